@@ -6,5 +6,5 @@ use libfuzzer_sys::fuzz_target;
 use ringhold_node::fuzzing::changes;
 
 fuzz_target!(|data: &[u8]| {
-    let _taken = changes(data);
+    let _is_accepted = changes(data);
 });

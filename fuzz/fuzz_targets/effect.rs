@@ -5,5 +5,5 @@ use libfuzzer_sys::fuzz_target;
 use ringhold_node::fuzzing::effects;
 
 fuzz_target!(|data: &[u8]| {
-    let _taken = effects(data);
+    let _is_accepted = effects(data);
 });

@@ -6,5 +6,5 @@ use libfuzzer_sys::fuzz_target;
 use ringhold_node::fuzzing::forwarded;
 
 fuzz_target!(|data: &[u8]| {
-    let _taken = forwarded(data);
+    let _is_accepted = forwarded(data);
 });

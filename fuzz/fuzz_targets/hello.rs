@@ -6,5 +6,5 @@ use libfuzzer_sys::fuzz_target;
 use ringhold_node::fuzzing::greeting;
 
 fuzz_target!(|data: &[u8]| {
-    let _taken = greeting(data);
+    let _is_accepted = greeting(data);
 });

@@ -8,16 +8,16 @@ use libfuzzer_sys::fuzz_target;
 use ringhold_wire::http::decode::{Decoder, Refusal};
 use ringhold_wire::http::routes::{of, resource};
 
-fn meaning(bytes: &[u8], piece: usize) -> Result<Option<String>, Refusal> {
+fn decode_in_chunks(bytes: &[u8], chunk_len: usize) -> Result<Option<String>, Refusal> {
     let (mut decoder, mut end) = (Decoder::new(), 0);
     while end < bytes.len() {
-        end = bytes.len().min(end + piece);
+        end = bytes.len().min(end + chunk_len);
         if let Some(request) = decoder.decode(&bytes[..end])? {
             assert!(request.head_len <= end && !request.key.is_empty());
             if let Some(plain) = request.plain(&bytes[..request.head_len], request.namespace) {
-                let again = plain.request(&bytes[..request.head_len]);
-                assert_eq!((&again.key, again.method), (&request.key, request.method));
-                assert_eq!((again.ttl, again.stale_for), (request.ttl, request.stale_for));
+                let reparsed = plain.request(&bytes[..request.head_len]);
+                assert_eq!((&reparsed.key, reparsed.method), (&request.key, request.method));
+                assert_eq!((reparsed.ttl, reparsed.stale_for), (request.ttl, request.stale_for));
             }
             return Ok(Some(format!("{request:?}")));
         }
@@ -26,9 +26,9 @@ fn meaning(bytes: &[u8], piece: usize) -> Result<Option<String>, Refusal> {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let Some((&piece, bytes)) = data.split_first() else { return };
-    let whole = meaning(bytes, bytes.len().max(1));
-    assert_eq!(meaning(bytes, usize::from(piece).max(1)), whole);
+    let Some((&chunk_len, bytes)) = data.split_first() else { return };
+    let whole = decode_in_chunks(bytes, bytes.len().max(1));
+    assert_eq!(decode_in_chunks(bytes, usize::from(chunk_len).max(1)), whole);
     if let Ok(path) = core::str::from_utf8(bytes) {
         if resource(path).is_none() {
             let served: Vec<_> = of(path).map(|route| route.path).collect();

@@ -9,10 +9,10 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits, ReplyError};
 
 const LIMITS: Limits = Limits { bulk_len_max: 1 << 16, elements_max: 1 << 10 };
 
-fn meaning(bytes: &[u8], piece: usize) -> (Vec<String>, Option<ReplyError>) {
+fn decode_in_chunks(bytes: &[u8], chunk_len: usize) -> (Vec<String>, Option<ReplyError>) {
     let (mut decoder, mut at, mut end, mut replies) = (Decoder::new(LIMITS), 0, 0, vec![]);
     while end < bytes.len() {
-        end = bytes.len().min(end + piece);
+        end = bytes.len().min(end + chunk_len);
         loop {
             match decoder.decode(&bytes[at..end]) {
                 Ok(Some(reply)) => {
@@ -35,7 +35,7 @@ fn meaning(bytes: &[u8], piece: usize) -> (Vec<String>, Option<ReplyError>) {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let Some((&piece, bytes)) = data.split_first() else { return };
-    let whole = meaning(bytes, bytes.len().max(1));
-    assert_eq!(meaning(bytes, usize::from(piece).max(1)), whole);
+    let Some((&chunk_len, bytes)) = data.split_first() else { return };
+    let whole = decode_in_chunks(bytes, bytes.len().max(1));
+    assert_eq!(decode_in_chunks(bytes, usize::from(chunk_len).max(1)), whole);
 });

@@ -12,13 +12,13 @@ use ringhold_wire::resp::table::find;
 
 const LIMITS: Limits = limits(1 << 16);
 
-type Meaning = (Vec<Vec<Vec<u8>>>, Option<DecodeError>);
+type DecodedStream = (Vec<Vec<Vec<u8>>>, Option<DecodeError>);
 
-fn meaning(bytes: &[u8], piece: usize) -> Meaning {
+fn decode_in_chunks(bytes: &[u8], chunk_len: usize) -> DecodedStream {
     let (mut decoder, mut at, mut commands, mut ranges) = (Decoder::new(), 0, vec![], vec![]);
     let (mut end, mut repeat, mut repeated) = (0, Repeat::new(), vec![]);
     while end < bytes.len() {
-        end = bytes.len().min(end + piece);
+        end = bytes.len().min(end + chunk_len);
         loop {
             ranges.clear();
             let input = &bytes[at..end];
@@ -64,11 +64,11 @@ fn meaning(bytes: &[u8], piece: usize) -> Meaning {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let Some((&piece, bytes)) = data.split_first() else { return };
-    let whole = meaning(bytes, bytes.len().max(1));
-    assert_eq!(meaning(bytes, usize::from(piece).max(1)), whole);
+    let Some((&chunk_len, bytes)) = data.split_first() else { return };
+    let whole = decode_in_chunks(bytes, bytes.len().max(1));
+    assert_eq!(decode_in_chunks(bytes, usize::from(chunk_len).max(1)), whole);
     for command in &whole.0 {
         let Some(id) = command.first().and_then(|name| find(name)) else { continue };
-        assert!(id.command().key_words(command.len()).all(|word| word < command.len().max(1)));
+        assert!(id.command().key_idxs(command.len()).all(|word| word < command.len().max(1)));
     }
 });

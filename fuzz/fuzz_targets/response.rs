@@ -8,15 +8,15 @@
 use libfuzzer_sys::fuzz_target;
 use ringhold_wire::http::response::{Asked, Body, Decoder, ResponseError};
 
-fn meaning(bytes: &[u8], piece: usize, asked: Asked) -> (Vec<String>, Option<ResponseError>) {
+fn decode_in_chunks(bytes: &[u8], chunk_len: usize, request_method: Asked) -> (Vec<String>, Option<ResponseError>) {
     let (mut decoder, mut body, mut at, mut end) = (Decoder::new(), None::<Body>, 0, 0);
     let mut read: Vec<String> = vec![];
     while end < bytes.len() {
-        end = bytes.len().min(end + piece);
+        end = bytes.len().min(end + chunk_len);
         loop {
             let input = &bytes[at..end];
-            let Some(under_way) = &mut body else {
-                match decoder.decode(input, asked) {
+            let Some(body_decoder) = &mut body else {
+                match decoder.decode(input, request_method) {
                     Ok(Some(head)) => {
                         assert!(input.starts_with(head.bytes));
                         read.push(format!("{head:?} {:?}", head.field("content-length")));
@@ -28,7 +28,7 @@ fn meaning(bytes: &[u8], piece: usize, asked: Asked) -> (Vec<String>, Option<Res
                     Err(error) => return (read, Some(error)),
                 }
             };
-            match under_way.decode(input) {
+            match body_decoder.decode(input) {
                 Ok(part) => {
                     assert!(part.used <= input.len() && part.content.len() <= part.used);
                     at += part.used;
@@ -50,7 +50,7 @@ fn meaning(bytes: &[u8], piece: usize, asked: Asked) -> (Vec<String>, Option<Res
 
 fuzz_target!(|data: &[u8]| {
     let Some((&first, bytes)) = data.split_first() else { return };
-    let asked = if first & 128 == 0 { Asked::Other } else { Asked::Head };
-    let whole = meaning(bytes, bytes.len().max(1), asked);
-    assert_eq!(meaning(bytes, usize::from(first & 127).max(1), asked), whole);
+    let request_method = if first & 128 == 0 { Asked::Other } else { Asked::Head };
+    let whole = decode_in_chunks(bytes, bytes.len().max(1), request_method);
+    assert_eq!(decode_in_chunks(bytes, usize::from(first & 127).max(1), request_method), whole);
 });

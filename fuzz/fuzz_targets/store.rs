@@ -22,13 +22,13 @@ type Content = (Vec<u8>, Deadlines, u32, String);
 
 /// A reference model that applies every logged change to a plain map.
 #[derive(Default)]
-struct Twin {
+struct Model {
     entries: BTreeMap<(NamespaceId, Vec<u8>), Content>,
     version: u64,
-    is_gated: bool,
+    is_removal_blocked: bool,
 }
 
-impl Log for Twin {
+impl Log for Model {
     fn append(&mut self, ns: NamespaceId, slot: Slot, change: Change<'_>) -> Version {
         self.version += 1;
         match change {
@@ -55,7 +55,7 @@ impl Log for Twin {
     }
 
     fn may_remove(&self, _slot: Slot) -> bool {
-        !self.is_gated
+        !self.is_removal_blocked
     }
 }
 
@@ -66,7 +66,7 @@ fuzz_target!(|data: &[u8]| {
     let budget = Budget::new(&geometry);
     let seed = HashSeed::new(7);
     let mut shard = Shard::new(0, geometry, seed, Arc::clone(&budget));
-    let mut twin = Twin::default();
+    let mut model = Model::default();
     let mut now = UnixTime(1_800_000_000_000);
     let mut readers = Vec::new();
     for op in data.chunks_exact(6) {
@@ -95,37 +95,37 @@ fuzz_target!(|data: &[u8]| {
                         row => ContentType::Row(ContentTypeId(u16::from(row))),
                     },
                 };
-                let done = shard.update(ns, &key, at, now, &mut twin, |_| Decision::Put(put));
+                let done = shard.update(ns, &key, at, now, &mut model, |_| Decision::Put(put));
                 if let Err(error) = done {
                     assert!(matches!(error, UpdateError::Full { .. } | UpdateError::TooLarge { .. }));
                 }
             }
             60..=69 => {
-                let _done = shard.update(ns, &key, at, now, &mut twin, |_| Decision::Delete);
+                let _result = shard.update(ns, &key, at, now, &mut model, |_| Decision::Delete);
             }
             70..=79 => {
                 let touch = |old: Option<ringhold_store::entry::EntryRef<'_>>| match old {
                     Some(_) => Decision::Touch(deadlines),
                     None => Decision::Keep,
                 };
-                let _done = shard.update(ns, &key, at, now, &mut twin, touch);
+                let _result = shard.update(ns, &key, at, now, &mut model, touch);
             }
             80..=84 => now.0 += u64::from(op[3]) * 20,
             85..=89 => {
-                shard.tick(now, &mut twin, u64::from(op[3]));
+                shard.tick(now, &mut model, u64::from(op[3]));
             }
-            90..=91 => shard.clear(ns, at.slot, &mut twin),
+            90..=91 => shard.clear(ns, at.slot, &mut model),
             92..=94 => {
-                shard.evict_one(now, &mut twin);
+                shard.evict_one(now, &mut model);
             }
             95..=96 => {
                 let role = if op[3] % 2 == 0 { Role::Primary } else { Role::Backup };
                 shard.set_role(at.slot, role);
             }
-            97 => twin.is_gated = op[3] < 32,
+            97 => model.is_removal_blocked = op[3] < 32,
             98..=99 => {
                 let quota = (op[3] > 40).then_some(u64::from(op[3]) << 15);
-                let _done = shard.configure(ns, quota, op[4] > 20, now, &mut twin);
+                let _result = shard.configure(ns, quota, op[4] > 20, now, &mut model);
             }
             100..=102 => {
                 if let Lookup::Hit(entry) = shard.lookup(ns, &key, at, now)
@@ -136,7 +136,7 @@ fuzz_target!(|data: &[u8]| {
             }
             103 => readers.clear(),
             104 => {
-                let _done = budget.set_limit((5 << 20) + (u64::from(op[3]) << 14));
+                let _result = budget.set_limit((5 << 20) + (u64::from(op[3]) << 14));
             }
             105 => {
                 let mut seen = 0;
@@ -144,23 +144,23 @@ fuzz_target!(|data: &[u8]| {
                 while let Some(at_fragment) = from {
                     from = shard.scan(ns, at.slot, at_fragment, size, now, |entry| {
                         seen += 1;
-                        assert!(twin.entries.contains_key(&(ns, entry.key().to_vec())));
+                        assert!(model.entries.contains_key(&(ns, entry.key().to_vec())));
                     });
                 }
-                let alive = twin.entries.iter().filter(|((of, key), content)| {
+                let alive = model.entries.iter().filter(|((of, key), content)| {
                     *of == ns && Slot::of_key(key) == at.slot && !content.1.is_expired(now)
                 });
                 assert_eq!(seen, alive.count());
             }
             106 => {
-                let writer = shard.begin_large(ns, (size * 20, Coming::InParts), now, &mut twin);
+                let writer = shard.begin_large(ns, (size * 20, Coming::Streamed), now, &mut model);
                 if let Ok(mut writer) = writer {
                     writer.write(&vec![op[5]; size * 10]);
                 }
             }
             _ => {}
         }
-        let expected = twin.entries.get(&(ns, key.clone()));
+        let expected = model.entries.get(&(ns, key.clone()));
         match shard.lookup(ns, &key, at, now) {
             Lookup::Hit(entry) => {
                 let value: Vec<u8> = match entry.value() {

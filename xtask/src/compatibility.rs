@@ -142,7 +142,7 @@ fn row(command: &Command, text: &mut String) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_table_of_commands_in_the_docs_is_the_one_in_the_code() {
+    fn compatibility_doc_matches_the_command_table() {
         let path = crate::tidy::root().join(super::PATH);
         let present = std::fs::read_to_string(path).expect("the document is readable");
         assert_eq!(present, super::text(), "run `cargo xtask gen`");

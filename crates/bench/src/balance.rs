@@ -23,7 +23,7 @@ use ringhold_types::slot::Slot;
 use serde_json::{Value, json};
 
 use crate::client::{Client, Protocol};
-use crate::record::{self, median, say, verdict};
+use crate::record::{self, log_progress, median, verdict};
 use crate::servers::build;
 
 const KEYS: usize = 20_000;
@@ -32,38 +32,38 @@ const VALUE_LEN: usize = 100;
 const RATE: usize = 100_000;
 const READS_PER_WRITE: u64 = 100;
 /// Interval at which clients check for a new cluster map.
-const LEARN_EVERY: Duration = Duration::from_secs(1);
+const MAP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of most popular keys that start out on the same node.
-const HOT: usize = 30;
+const HOT_KEYS: usize = 30;
 /// Number of request batches per second.
 const BATCHES: u32 = 500;
 /// Time from a load change to the measurement.
 const SETTLE: Duration = Duration::from_secs(55);
-/// Number of latency samples, each lasting `LOOK`. The p99 of one sample depends on a few batches,
+/// Number of latency samples, each lasting `SAMPLE_TIME`. The p99 of one sample depends on a few batches,
 /// and a single disturbance slows many, so the median of several samples is used.
-const LOOKS: usize = 10;
-const LOOK: Duration = Duration::from_secs(3);
+const SAMPLES: usize = 10;
+const SAMPLE_TIME: Duration = Duration::from_secs(3);
 /// Number of rounds in which two loads are compared. In each round they alternate `TURNS` times,
 /// for `TURN` each.
 const ROUNDS: u32 = 21;
 const TURNS: u32 = 4;
 const TURN: Duration = Duration::from_millis(500);
 /// Maximum ratio of the p99 latency to the p99 under a uniform load.
-const P99_MOST: f64 = 1.2;
+const P99_RATIO_MAX: f64 = 1.2;
 /// Maximum ratio of a node's load to its fair share. If whole slots cannot achieve that, the limit
-/// is `OF_BEST` times the best possible ratio.
-const MOST: f64 = 1.15;
-const OF_BEST: f64 = 1.05;
+/// is `OVER_BEST_MAX` times the best possible ratio.
+const IMBALANCE_MAX: f64 = 1.15;
+const OVER_BEST_MAX: f64 = 1.05;
 /// CPU quota of each node, in thousandths of a CPU.
-const PART: u64 = 200;
+const CPU_QUOTA: u64 = 200;
 /// CPU quota for latency measurements, in thousandths of a CPU. A node that exhausts its quota is
 /// throttled for several milliseconds, so the quota must cover the requests that arrive in that
 /// time.
-const LOADED: u64 = 300;
+const LATENCY_CPU_QUOTA: u64 = 300;
 
 /// A benchmark part. Takes the path of the server binary and returns the report text and its
 /// figures.
-type Part = fn(&str) -> anyhow::Result<(String, Value)>;
+type Measurement = fn(&str) -> anyhow::Result<(String, Value)>;
 
 /// Parses the flags and returns the selected part, or `None` for all parts.
 pub(crate) fn parse<'a>(flags: &[&'a str]) -> anyhow::Result<Option<&'a str>> {
@@ -76,16 +76,16 @@ pub(crate) fn parse<'a>(flags: &[&'a str]) -> anyhow::Result<Option<&'a str>> {
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, part: Option<&str>) -> anyhow::Result<()> {
-    let tool = build(root)?;
+    let binary = build(root)?;
     let (mut text, mut figures) = (String::new(), json!({}));
     let parts = [
-        ("load", loads as Part),
+        ("load", loads as Measurement),
         ("shift", shift::measure),
         ("spread", spread::measure),
         ("memory", memory::measure),
     ];
     for (name, measure) in parts.into_iter().filter(|(name, _)| part.is_none_or(|it| it == *name)) {
-        let (page, value) = measure(&tool)?;
+        let (page, value) = measure(&binary)?;
         text.push_str(&page);
         figures[name] = value;
     }
@@ -101,28 +101,28 @@ pub(crate) fn run(root: &Path, part: Option<&str>) -> anyhow::Result<()> {
 }
 
 /// A cluster whose nodes each have a CPU quota.
-struct Limited {
+struct ThrottledCluster {
     cluster: Option<Cluster>,
     groups: Vec<PathBuf>,
 }
 
-impl Limited {
-    fn start(tool: &str, parts: &[u64], clock: Clock) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(tool, None, &vec!["128MiB"; parts.len()], clock)?;
-        let mut limited = Self { groups: Vec::new(), cluster: None };
+impl ThrottledCluster {
+    fn start(binary: &str, parts: &[u64], clock: Clock) -> anyhow::Result<Self> {
+        let cluster = Cluster::start(binary, None, &vec!["128MiB"; parts.len()], clock)?;
+        let mut throttled = Self { groups: Vec::new(), cluster: None };
         for (pid, part) in cluster.pids().into_iter().zip(parts) {
             let name = format!("/sys/fs/cgroup/cpu/ringhold-{pid}");
             let group = PathBuf::from(name);
             std::fs::create_dir_all(&group)
                 .context("cannot create a cgroup: this benchmark needs cgroups v1 and root")?;
-            limited.groups.push(group.clone());
+            throttled.groups.push(group.clone());
             // Use the smallest possible quota, 1 ms, and vary the period.
             std::fs::write(group.join("cpu.cfs_period_us"), (1_000_000 / part).to_string())?;
             std::fs::write(group.join("cpu.cfs_quota_us"), "1000")?;
             std::fs::write(group.join("cgroup.procs"), pid.to_string())?;
         }
-        limited.cluster = Some(cluster);
-        Ok(limited)
+        throttled.cluster = Some(cluster);
+        Ok(throttled)
     }
 
     fn cluster(&self) -> anyhow::Result<&Cluster> {
@@ -130,7 +130,7 @@ impl Limited {
     }
 }
 
-impl Drop for Limited {
+impl Drop for ThrottledCluster {
     fn drop(&mut self) {
         // Stop the nodes first: a cgroup that contains a process cannot be removed.
         drop(self.cluster.take());
@@ -184,23 +184,23 @@ struct Clients<'c> {
 
 impl<'c> Clients<'c> {
     fn new(cluster: &'c Cluster) -> anyhow::Result<Self> {
-        let doors = cluster.doors();
+        let doors = cluster.client_addresses();
         let clients = doors.iter().map(|doors| Client::open(doors.resp.port(), Protocol::Resp));
         let clients = clients.collect::<anyhow::Result<_>>()?;
         let primaries = vec![0; usize::from(ringhold_types::slot::SLOTS)];
         let mut clients = Self { cluster, clients, primaries, idx: None };
-        clients.learn()?;
+        clients.refresh_map()?;
         Ok(clients)
     }
 
     /// Fetches the cluster map if it has changed, and returns whether it had. The index is checked
     /// first because the full map is expensive to serve for a node with a tenth of a CPU.
-    fn learn(&mut self) -> anyhow::Result<bool> {
+    fn refresh_map(&mut self) -> anyhow::Result<bool> {
         let idx = Some(self.cluster.map_idx()?);
         if idx == self.idx {
             return Ok(false);
         }
-        let map = self.cluster.ask(0, "GET /v1/cluster", "")?;
+        let map = self.cluster.request(0, "GET /v1/cluster", "")?;
         let ids: Vec<&Value> =
             map["nodes"].as_array().into_iter().flatten().map(|it| &it["id"]).collect();
         for run in map["slots"].as_array().context("the cluster map has no slots")? {
@@ -219,14 +219,14 @@ impl<'c> Clients<'c> {
     fn store(&mut self, numbers: Range<usize>, len: usize) -> anyhow::Result<()> {
         let (value, count) = (vec![b'v'; len], numbers.len());
         let stored =
-            self.exchange(numbers, |client, key| client.set(key, &value), Client::stored)?;
+            self.exchange(numbers, |client, key| client.set(key, &value), Client::read_stored)?;
         ensure!(stored == count, "a write was rejected");
         Ok(())
     }
 
     /// Counts the keys in the range that have a value.
     fn count(&mut self, numbers: Range<usize>) -> anyhow::Result<usize> {
-        self.exchange(numbers, Client::get, |client| Ok(client.got()?.is_some()))
+        self.exchange(numbers, Client::get, |client| Ok(client.read_value()?.is_some()))
     }
 
     /// Pipelines one request per key to the key's primary, and counts the replies for which the
@@ -234,20 +234,20 @@ impl<'c> Clients<'c> {
     fn exchange(
         &mut self,
         numbers: Range<usize>,
-        ask: impl Fn(&mut Client, &[u8]),
-        answer: impl Fn(&mut Client) -> anyhow::Result<bool>,
+        send_request: impl Fn(&mut Client, &[u8]),
+        read_reply: impl Fn(&mut Client) -> anyhow::Result<bool>,
     ) -> anyhow::Result<usize> {
-        let mut asked = vec![0; self.clients.len()];
+        let mut pending = vec![0; self.clients.len()];
         for key in numbers.map(key) {
             let node = self.node_of(&key);
-            ask(&mut self.clients[node], &key);
-            asked[node] += 1;
+            send_request(&mut self.clients[node], &key);
+            pending[node] += 1;
         }
         self.clients.iter_mut().try_for_each(Client::flush)?;
         let mut count = 0;
-        for (client, asked) in self.clients.iter_mut().zip(asked) {
-            for _ in 0..asked {
-                count += usize::from(answer(client)?);
+        for (client, pending) in self.clients.iter_mut().zip(pending) {
+            for _ in 0..pending {
+                count += usize::from(read_reply(client)?);
             }
         }
         Ok(count)
@@ -260,7 +260,7 @@ impl<'c> Clients<'c> {
 }
 
 /// A load generator that sends requests at a fixed rate, each to its key's primary.
-struct Offer<'c> {
+struct LoadGenerator<'c> {
     clock: Clock,
     clients: Clients<'c>,
     /// Index of the primary of each key.
@@ -268,7 +268,7 @@ struct Offer<'c> {
     prng: Prng,
 }
 
-impl<'c> Offer<'c> {
+impl<'c> LoadGenerator<'c> {
     fn new(cluster: &'c Cluster, clock: Clock) -> anyhow::Result<Self> {
         let mut clients = Clients::new(cluster)?;
         clients.store(0..KEYS, VALUE_LEN)?;
@@ -281,18 +281,18 @@ impl<'c> Offer<'c> {
         self.nodes = (0..KEYS).map(|number| self.clients.node_of(&key(number))).collect();
     }
 
-    /// Returns the key numbers in order of popularity, with the first `HOT` keys all on `node`.
+    /// Returns the key numbers in order of popularity, with the first `HOT_KEYS` keys all on `node`.
     fn ranked(&self, node: usize) -> Vec<usize> {
-        let its = (0..KEYS).filter(|number| self.nodes[*number] == node).take(HOT);
+        let its = (0..KEYS).filter(|number| self.nodes[*number] == node).take(HOT_KEYS);
         let mut ranked: Vec<usize> = its.collect();
         let others: Vec<usize> = (0..KEYS).filter(|number| !ranked.contains(number)).collect();
         ranked.extend(others);
         ranked
     }
 
-    /// Calls [`Offer::run`] [`LOOKS`] times, for [`LOOK`] each, and returns the median p99.
-    fn look(&mut self, popularity: &Popularity, keys: &[usize]) -> anyhow::Result<f64> {
-        let looks = (0..LOOKS).map(|_| self.run(popularity, keys, LOOK));
+    /// Calls [`LoadGenerator::run`] [`SAMPLES`] times, for [`SAMPLE_TIME`] each, and returns the median p99.
+    fn median_p99(&mut self, popularity: &Popularity, keys: &[usize]) -> anyhow::Result<f64> {
+        let looks = (0..SAMPLES).map(|_| self.run(popularity, keys, SAMPLE_TIME));
         Ok(median(&looks.collect::<anyhow::Result<Vec<_>>>()?))
     }
 
@@ -316,19 +316,19 @@ impl<'c> Offer<'c> {
         took: &mut Vec<f64>,
     ) -> anyhow::Result<()> {
         let (begin, mut batches) = (self.clock.now(), 0);
-        let mut asked_at = None;
+        let mut polled_at = None;
         let per_batch = RATE / BATCHES as usize;
         while self.clock.now() - begin < time {
-            let since = asked_at.map_or(LEARN_EVERY, |at| self.clock.now() - at);
-            if since >= LEARN_EVERY {
-                asked_at = Some(self.clock.now());
-                if self.clients.learn()? {
+            let since = polled_at.map_or(MAP_POLL_INTERVAL, |at| self.clock.now() - at);
+            if since >= MAP_POLL_INTERVAL {
+                polled_at = Some(self.clock.now());
+                if self.clients.refresh_map()? {
                     self.place();
                 }
             }
             batches += 1;
             let clients = &mut self.clients.clients;
-            let mut asked = vec![Vec::with_capacity(per_batch); clients.len()];
+            let mut pending = vec![Vec::with_capacity(per_batch); clients.len()];
             for _ in 0..per_batch {
                 let number = keys[popularity.draw(&mut self.prng)];
                 let (node, is_write) = (self.nodes[number], self.prng.below(READS_PER_WRITE) == 0);
@@ -336,15 +336,18 @@ impl<'c> Offer<'c> {
                     true => clients[node].set(&key(number), &[b'w'; VALUE_LEN]),
                     false => clients[node].get(&key(number)),
                 }
-                asked[node].push(is_write);
+                pending[node].push(is_write);
             }
             let sent = self.clock.now();
             clients.iter_mut().try_for_each(Client::flush)?;
-            for (client, asked) in clients.iter_mut().zip(asked) {
-                for is_write in asked {
-                    let is_answered =
-                        if is_write { client.stored()? } else { client.got()?.is_some() };
-                    ensure!(is_answered, "a key is missing or a write was rejected");
+            for (client, pending) in clients.iter_mut().zip(pending) {
+                for is_write in pending {
+                    let is_ok = if is_write {
+                        client.read_stored()?
+                    } else {
+                        client.read_value()?.is_some()
+                    };
+                    ensure!(is_ok, "a key is missing or a write was rejected");
                 }
             }
             took.push((self.clock.now() - sent).as_secs_f64() * 1e3);
@@ -365,7 +368,7 @@ fn p99(mut took: Vec<f64>) -> f64 {
 type Skewed = (&'static str, Popularity);
 
 /// Measures skewed loads on three and six nodes.
-fn loads(tool: &str) -> anyhow::Result<(String, Value)> {
+fn loads(binary: &str) -> anyhow::Result<(String, Value)> {
     let alike = [
         ("Zipf 0.99", Popularity::zipf(0.99)),
         ("Zipf 1.2", Popularity::zipf(1.2)),
@@ -373,19 +376,22 @@ fn loads(tool: &str) -> anyhow::Result<(String, Value)> {
     ];
     let half = [("Zipf 0.99, one node at half speed", Popularity::zipf(0.99))];
     let six = [("Zipf 0.99, six nodes", Popularity::zipf(0.99))];
-    let cases: [(&[u64], &[Skewed]); 3] =
-        [(&[LOADED; 3], &alike), (&[LOADED, LOADED, LOADED / 2], &half), (&[LOADED / 2; 6], &six)];
+    let cases: [(&[u64], &[Skewed]); 3] = [
+        (&[LATENCY_CPU_QUOTA; 3], &alike),
+        (&[LATENCY_CPU_QUOTA, LATENCY_CPU_QUOTA, LATENCY_CPU_QUOTA / 2], &half),
+        (&[LATENCY_CPU_QUOTA / 2; 6], &six),
+    ];
     let (mut rows, mut figures) = (String::new(), json!({}));
     for (parts, loads) in cases {
         let clock = Clock::start();
-        let limited = Limited::start(tool, parts, clock)?;
-        let cluster = limited.cluster()?;
+        let throttled = ThrottledCluster::start(binary, parts, clock)?;
+        let cluster = throttled.cluster()?;
         cluster.command(&["balancer", "set", "busy=0.001"])?;
-        let mut beside = Offer::new(cluster, clock)?;
-        beside.run(&Popularity::zipf(0.0), &beside.ranked(0), SETTLE)?;
+        let mut baseline = LoadGenerator::new(cluster, clock)?;
+        baseline.run(&Popularity::zipf(0.0), &baseline.ranked(0), SETTLE)?;
         cluster.command(&["balancer", "pause"])?;
         for load in loads {
-            let (row, value) = balanced((tool, parts), load, &mut beside)?;
+            let (row, value) = measure_load((binary, parts), load, &mut baseline)?;
             rows.push_str(&row);
             figures[load.0] = value;
         }
@@ -395,17 +401,17 @@ fn loads(tool: &str) -> anyhow::Result<(String, Value)> {
          divided by its weighted fair share) shortly after the load starts and {} s later. *best \
          possible* is the imbalance that the heaviest slot alone causes, or 1. The load is {RATE} \
          requests/s over {KEYS} keys, sent to each key's primary. One request in \
-         {READS_PER_WRITE} is a write, and the {HOT} most popular keys start on one node. Three \
+         {READS_PER_WRITE} is a write, and the {HOT_KEYS} most popular keys start on one node. Three \
          nodes get {} % of a CPU each, and six nodes half of that. No request failed.\n\nThe p99 \
          is over batches, {BATCHES} per second. *uniform* is the p99 of an identical cluster \
          under a uniform load. The two loads alternate every {} ms, so that noise on the machine \
          affects both. Figures are medians of {ROUNDS} rounds of {} s per load. These nodes are \
          lightly loaded, so the balancer's threshold is lowered to a thousandth of a CPU \
          (`busy=0.001`).\n\n| load | before | after | best possible | slots handed over | \
-         failovers | p99, ms | uniform | ratio | target: ≤ {MOST} or {OF_BEST} × best, and p99 ≤ \
-         {P99_MOST} × |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n{rows}\n",
+         failovers | p99, ms | uniform | ratio | target: ≤ {IMBALANCE_MAX} or {OVER_BEST_MAX} × best, and p99 ≤ \
+         {P99_RATIO_MAX} × |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n{rows}\n",
         SETTLE.as_secs(),
-        LOADED / 10,
+        LATENCY_CPU_QUOTA / 10,
         TURN.as_millis(),
         (TURN * TURNS).as_secs()
     );
@@ -414,29 +420,29 @@ fn loads(tool: &str) -> anyhow::Result<(String, Value)> {
 
 /// Measures one skewed load on a new cluster, alternating with a uniform load on a cluster of the
 /// same size to compare p99. Returns the table row and the figures.
-fn balanced(
-    (tool, parts): (&str, &[u64]),
+fn measure_load(
+    (binary, parts): (&str, &[u64]),
     (name, popularity): &Skewed,
-    beside: &mut Offer<'_>,
+    baseline: &mut LoadGenerator<'_>,
 ) -> anyhow::Result<(String, Value)> {
-    let limited = Limited::start(tool, parts, beside.clock)?;
-    let cluster = limited.cluster()?;
+    let throttled = ThrottledCluster::start(binary, parts, baseline.clock)?;
+    let cluster = throttled.cluster()?;
     cluster.command(&["balancer", "set", "busy=0.001"])?;
-    let mut offer = Offer::new(cluster, beside.clock)?;
+    let mut offer = LoadGenerator::new(cluster, baseline.clock)?;
     let (idx, keys) = (cluster.map_idx()?, offer.ranked(0));
     offer.run(popularity, &keys, Duration::from_secs(2))?;
-    let before = level(cluster)?;
+    let before = imbalance(cluster)?;
     offer.run(popularity, &keys, SETTLE)?;
-    let (after, best) = (level(cluster)?, best(cluster)?);
+    let (after, best) = (imbalance(cluster)?, best_imbalance(cluster)?);
     // Each cluster is idle half of the time from here on. The balancer must not react to that.
     cluster.command(&["balancer", "pause"])?;
-    let (even, alike) = (Popularity::zipf(0.0), beside.ranked(0));
+    let (even, alike) = (Popularity::zipf(0.0), baseline.ranked(0));
     let mut rounds = [Vec::new(), Vec::new(), Vec::new()];
     for _ in 0..ROUNDS {
         let mut took = [Vec::new(), Vec::new()];
         for _ in 0..TURNS {
             offer.offer((popularity, &keys), TURN, &mut took[0])?;
-            beside.offer((&even, &alike), TURN, &mut took[1])?;
+            baseline.offer((&even, &alike), TURN, &mut took[1])?;
         }
         let [p99, even] = took.map(p99);
         rounds.iter_mut().zip([p99, even, p99 / even]).for_each(|(all, one)| all.push(one));
@@ -444,8 +450,10 @@ fn balanced(
     let [p99, even, ratio] = rounds.map(|all| median(&all));
     let failovers = cluster.slots_since(idx, "failover")?;
     let moved = cluster.slots_since(idx, "hand-over")?;
-    let is_met = after <= MOST.max(best * OF_BEST) && failovers == 0 && ratio <= P99_MOST;
-    say(&format!(
+    let is_met = after <= IMBALANCE_MAX.max(best * OVER_BEST_MAX)
+        && failovers == 0
+        && ratio <= P99_RATIO_MAX;
+    log_progress(&format!(
         "{name}: imbalance {before:.2} to {after:.2}, best possible {best:.2}; p99 {p99:.1} ms, \
          uniform {even:.1} ms, {ratio:.2} ×"
     ))?;
@@ -458,14 +466,14 @@ fn balanced(
 }
 
 /// Returns the imbalance: the load of the busiest node divided by its fair share.
-fn level(cluster: &Cluster) -> anyhow::Result<f64> {
-    let plan = cluster.ask(0, "GET /v1/cluster/balancer/plan", "")?;
+fn imbalance(cluster: &Cluster) -> anyhow::Result<f64> {
+    let plan = cluster.request(0, "GET /v1/cluster/balancer/plan", "")?;
     plan["imbalance"].as_f64().context("the balancer plan has no imbalance")
 }
 
 /// Returns the lowest imbalance that any assignment of whole slots can reach.
-fn best(cluster: &Cluster) -> anyhow::Result<f64> {
-    let load = cluster.ask(0, "GET /v1/cluster/load?slots=1", "")?;
+fn best_imbalance(cluster: &Cluster) -> anyhow::Result<f64> {
+    let load = cluster.request(0, "GET /v1/cluster/load?slots=1", "")?;
     let cpu = |row: &Value| row["cpu"].as_f64().unwrap_or(0.0);
     let nodes = load["nodes"].as_array().context("the load report has no nodes")?;
     let all: f64 = nodes.iter().map(cpu).sum();

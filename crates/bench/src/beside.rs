@@ -14,7 +14,7 @@ use ringhold_types::slot::Slot;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::record::{self, median, say, text_of};
+use crate::record::{self, log_progress, median, stdout_of};
 use crate::servers::{Server, build, free_port, require};
 
 /// Number of primaries, each with one replica. Each primary is failed once.
@@ -32,7 +32,7 @@ const FAULTS: [(&str, Signal); 2] = [("killed", Signal::KILL), ("frozen", Signal
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     require("redis-server")?;
-    let tool = build(root)?;
+    let binary = build(root)?;
     let (mut rows, mut figures) = (String::new(), json!({}));
     let mut add = |name: &str, waits: [Vec<f64>; 2]| -> anyhow::Result<()> {
         write!(rows, "| {name} |")?;
@@ -46,9 +46,9 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
         writeln!(rows)?;
         Ok(())
     };
-    add("Ringhold", ours(&tool)?)?;
+    add("Ringhold", ringhold_failover_times(&binary)?)?;
     for timeout in TIMEOUTS {
-        let [killed, frozen] = FAULTS.map(|(_, signal)| theirs(timeout, signal));
+        let [killed, frozen] = FAULTS.map(|(_, signal)| redis_failover_times(timeout, signal));
         add(&format!("Redis Cluster, timeout {timeout} ms"), [killed?, frozen?])?;
     }
     let text = format!(
@@ -70,37 +70,38 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
 
 /// Retries a write of `key` through `port` until it is acknowledged, and returns the elapsed time
 /// in ms.
-fn wait_for(port: u16, key: &str) -> anyhow::Result<f64> {
+fn time_until_writable(port: u16, key: &str) -> anyhow::Result<f64> {
     let (port, clock) = (port.to_string(), Clock::start());
     let write =
-        || (text_of("redis-cli", &["-p", &port, "set", key, "v"]).ok()? == "OK").then_some(());
+        || (stdout_of("redis-cli", &["-p", &port, "set", key, "v"]).ok()? == "OK").then_some(());
     clock.wait_for(RECOVERY_MAX, write).context("timed out waiting for a failover")?;
     Ok(clock.now().as_secs_f64() * 1e3)
 }
 
 /// Returns Ringhold's failover times in ms, for each fault and each node.
-fn ours(tool: &str) -> anyhow::Result<[Vec<f64>; 2]> {
-    let mut cluster = Cluster::start(tool, None, &["256MiB"; PRIMARIES], Clock::start())?;
+fn ringhold_failover_times(binary: &str) -> anyhow::Result<[Vec<f64>; 2]> {
+    let mut cluster = Cluster::start(binary, None, &["256MiB"; PRIMARIES], Clock::start())?;
     let mut all = [Vec::new(), Vec::new()];
     for ((_, signal), waits) in FAULTS.into_iter().zip(&mut all) {
         for victim in 0..PRIMARIES {
-            cluster.await_whole()?;
-            let is_its = |key: &String| matches!(cluster.role(victim, key), Ok(Role::Primary));
-            let key = (0..1000).map(|number| format!("key:{number}")).find(is_its);
-            let other = cluster.doors()[(victim + 1) % PRIMARIES].resp.port();
+            cluster.await_healthy()?;
+            let is_on_victim =
+                |key: &String| matches!(cluster.role(victim, key), Ok(Role::Primary));
+            let key = (0..1000).map(|number| format!("key:{number}")).find(is_on_victim);
+            let other = cluster.client_addresses()[(victim + 1) % PRIMARIES].resp.port();
             cluster.signal(victim, signal)?;
-            waits.push(wait_for(other, &key.context("found no key on the node")?)?);
+            waits.push(time_until_writable(other, &key.context("found no key on the node")?)?);
             cluster.signal(victim, Signal::KILL)?;
             cluster.restart(victim)?;
-            say(&format!("ringhold: {:.0} ms", waits[victim]))?;
+            log_progress(&format!("ringhold: {:.0} ms", waits[victim]))?;
         }
     }
     Ok(all)
 }
 
 /// Returns Redis Cluster's failover time in ms for each primary, with the given node timeout.
-fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
-    let folder = Folder(std::env::temp_dir().join(format!("beside-{}", std::process::id())));
+fn redis_failover_times(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
+    let folder = TempDir(std::env::temp_dir().join(format!("beside-{}", std::process::id())));
     std::fs::create_dir_all(&folder.0)?;
     let mut servers = Vec::new();
     for _ in 0..2 * PRIMARIES {
@@ -117,27 +118,28 @@ fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
     let mut create = vec!["--cluster", "create"];
     create.extend(addresses.iter().map(String::as_str));
     create.extend(["--cluster-replicas", "1", "--cluster-yes"]);
-    text_of("redis-cli", &create)?;
-    let ask = |port: u16, words: [&str; 2]| {
-        text_of("redis-cli", &["-p", &port.to_string(), words[0], words[1]])
+    stdout_of("redis-cli", &create)?;
+    let redis_cli = |port: u16, args: [&str; 2]| {
+        stdout_of("redis-cli", &["-p", &port.to_string(), args[0], args[1]])
     };
-    let is_whole = || {
-        let is_copied = |server: &Server| {
-            ask(server.port, ["info", "replication"])
+    let is_ready = || {
+        let has_replica = |server: &Server| {
+            redis_cli(server.port, ["info", "replication"])
                 .is_ok_and(|text| text.contains("state=online"))
         };
-        let knows = |server: &Server| {
-            ask(server.port, ["cluster", "info"])
+        let is_cluster_ok = |server: &Server| {
+            redis_cli(server.port, ["cluster", "info"])
                 .is_ok_and(|text| text.contains("cluster_state:ok"))
         };
-        (servers[..PRIMARIES].iter().all(is_copied) && servers.iter().all(knows)).then_some(())
+        (servers[..PRIMARIES].iter().all(has_replica) && servers.iter().all(is_cluster_ok))
+            .then_some(())
     };
     Clock::start()
-        .wait_for(RECOVERY_MAX, is_whole)
+        .wait_for(RECOVERY_MAX, is_ready)
         .context("timed out waiting for Redis Cluster to form")?;
     let mut waits = Vec::new();
     for victim in 0..PRIMARIES {
-        let nodes = ask(servers[victim].port, ["cluster", "nodes"])?;
+        let nodes = redis_cli(servers[victim].port, ["cluster", "nodes"])?;
         // Each line is `<id> <address> <flags> <primary id> … <first slot range>`.
         let rows: Vec<Vec<&str>> = nodes.lines().map(|line| line.split(' ').collect()).collect();
         let own = rows
@@ -156,20 +158,20 @@ fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
             .and_then(|slots| slots.split_once('-'))
             .context("the primary has no slot range")?;
         let slots = slots.0.parse::<u16>()?..=slots.1.parse::<u16>()?;
-        let is_its = |key: &String| slots.contains(&Slot::of_key(key.as_bytes()).number());
-        let key = (0..1000).map(|number| format!("key:{number}")).find(is_its);
+        let is_on_victim = |key: &String| slots.contains(&Slot::of_key(key.as_bytes()).number());
+        let key = (0..1000).map(|number| format!("key:{number}")).find(is_on_victim);
         let pid = i32::try_from(servers[victim].pid())?;
         kill_process(Pid::from_raw(pid).context("invalid process ID")?, signal)?;
-        waits.push(wait_for(port, &key.context("found no key on the primary")?)?);
-        say(&format!("redis, {timeout} ms: {:.0} ms", waits[victim]))?;
+        waits.push(time_until_writable(port, &key.context("found no key on the primary")?)?);
+        log_progress(&format!("redis, {timeout} ms: {:.0} ms", waits[victim]))?;
     }
     Ok(waits)
 }
 
 /// A temporary directory for server files, removed on drop.
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         drop(std::fs::remove_dir_all(&self.0));
     }

@@ -11,7 +11,7 @@ use anyhow::{Context, bail, ensure};
 /// Number of requests that [`pipelined`] sends on a connection before it reads the replies.
 const BATCH: usize = 64;
 /// Read and write timeout.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IO_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum size of the buffer passed to a read, in bytes.
 const READ_LEN: usize = 64 * 1024;
 
@@ -40,8 +40,8 @@ impl Client {
         let stream =
             TcpStream::connect(("127.0.0.1", port)).context("cannot connect to the server")?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
         Ok(Self { stream, protocol, out: vec![], input: vec![], from: 0, to: 0 })
     }
 
@@ -100,7 +100,7 @@ impl Client {
 
     /// Reads the reply to a write. Returns true if the value was stored, and false if it was
     /// rejected as out of memory or with `TRYAGAIN`.
-    pub(crate) fn stored(&mut self) -> anyhow::Result<bool> {
+    pub(crate) fn read_stored(&mut self) -> anyhow::Result<bool> {
         let len = self.line()?;
         let line = &self.input[self.from..self.from + len];
         let refusals: [&[u8]; 3] = [b"-OOM", b"-TRYAGAIN", b"SERVER_ERROR out of memory"];
@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// Reads the reply to a read. Returns the value, or `None` on a miss.
-    pub(crate) fn got(&mut self) -> anyhow::Result<Option<&[u8]>> {
+    pub(crate) fn read_value(&mut self) -> anyhow::Result<Option<&[u8]>> {
         let len = self.line()?;
         let line = &self.input[self.from..self.from + len];
         let digits = match line {
@@ -133,7 +133,7 @@ impl Client {
         let value_len: usize = std::str::from_utf8(digits)?.parse()?;
         let end: &[u8] = if self.protocol == Protocol::Resp { b"\r\n" } else { b"\r\nEND\r\n" };
         let start = len + 2;
-        self.need(start + value_len + end.len())?;
+        self.fill_buffer(start + value_len + end.len())?;
         let start = self.from + start;
         let value = start..start + value_len;
         self.from = value.end + end.len();
@@ -163,12 +163,12 @@ impl Client {
                 return Ok((seen + at).saturating_sub(1));
             }
             seen += input.len();
-            self.need(seen + 1)?;
+            self.fill_buffer(seen + 1)?;
         }
     }
 
     /// Reads from the socket until at least `len` unconsumed bytes are buffered.
-    fn need(&mut self, len: usize) -> anyhow::Result<()> {
+    fn fill_buffer(&mut self, len: usize) -> anyhow::Result<()> {
         if self.from == self.to {
             (self.from, self.to) = (0, 0);
         }
@@ -199,22 +199,22 @@ impl Client {
 pub(crate) fn pipelined<T: Copy>(
     clients: &mut [Client],
     mut items: impl Iterator<Item = T>,
-    mut ask: impl FnMut(&mut Client, T),
-    mut answer: impl FnMut(&mut Client, T) -> anyhow::Result<()>,
+    mut queue_request: impl FnMut(&mut Client, T),
+    mut read_reply: impl FnMut(&mut Client, T) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut waiting: Vec<Vec<T>> = clients.iter().map(|_| Vec::with_capacity(BATCH)).collect();
     loop {
-        let mut is_over = true;
+        let mut is_done = true;
         for (client, waiting) in clients.iter_mut().zip(&mut waiting) {
             for item in waiting.drain(..) {
-                answer(client, item)?;
+                read_reply(client, item)?;
             }
             waiting.extend(items.by_ref().take(BATCH));
-            is_over &= waiting.is_empty();
-            waiting.iter().for_each(|&item| ask(client, item));
+            is_done &= waiting.is_empty();
+            waiting.iter().for_each(|&item| queue_request(client, item));
             client.flush()?;
         }
-        if is_over {
+        if is_done {
             return Ok(());
         }
     }

@@ -13,11 +13,11 @@ use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::Cluster;
 use serde_json::{Value, json};
 
-use crate::record::{self, median, say, verdict};
+use crate::record::{self, log_progress, median, verdict};
 use crate::servers::build;
 
 const PARTS: [&str; 4] = ["set", "move", "latency", "map"];
-const KNOWN_MAX_MS: f64 = 50.0;
+const PROPAGATION_MAX_MS: f64 = 50.0;
 /// Cluster sizes for the map propagation test. They cover a cluster in which every node votes, one
 /// with non-voters, and one with five voters among more nodes.
 const SIZES: [usize; 3] = [3, 5, 9];
@@ -48,23 +48,23 @@ impl<'a> Plan<'a> {
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
-    let tool = build(root)?;
+    let binary = build(root)?;
     let (mut text, mut figures) = (String::new(), json!({}));
-    let before = record::processor_ticks()?;
+    let before = record::cpu_ticks()?;
     for name in PARTS {
         if plan.part.is_some_and(|part| part != name) {
             continue;
         }
         let (page, value) = match name {
-            "set" => writes::run(&tool, plan.rounds)?,
-            "move" => moves::speed(&tool, plan.rounds)?,
-            "latency" => moves::latency(&tool, plan.rounds)?,
-            _ => maps(&tool)?,
+            "set" => writes::run(&binary, plan.rounds)?,
+            "move" => moves::speed(&binary, plan.rounds)?,
+            "latency" => moves::latency(&binary, plan.rounds)?,
+            _ => map_propagation(&binary)?,
         };
         text.push_str(&page);
         figures[name] = value;
     }
-    let after = record::processor_ticks()?;
+    let after = record::cpu_ticks()?;
     let stolen = 100.0 * (after[1] - before[1]) as f64 / (after[0] - before[0]) as f64;
     writeln!(text, "CPU steal time: {stolen:.1} %.")?;
     let part = plan.part.map_or_else(String::new, |part| format!(" --part {part}"));
@@ -75,14 +75,14 @@ pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
 
 /// Starts three nodes with the balancer paused. It would otherwise move slots in response to noise
 /// on the shared machine.
-fn trio(tool: &str, clock: Clock) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start(tool, None, &["1GiB"; 3], clock)?;
-    cluster.ask(0, "PATCH /v1/cluster/balancer", r#"{"enabled":false}"#)?;
+fn trio(binary: &str, clock: Clock) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::start(binary, None, &["1GiB"; 3], clock)?;
+    cluster.request(0, "PATCH /v1/cluster/balancer", r#"{"enabled":false}"#)?;
     Ok(cluster)
 }
 
 /// Returns the total CPU time of the processes in µs (fields 14 and 15 of `stat`, see proc(5)).
-fn used(pids: &[u32]) -> anyhow::Result<f64> {
+fn cpu_time_us(pids: &[u32]) -> anyhow::Result<f64> {
     let tick_us = 1e6 / rustix::param::clock_ticks_per_second() as f64;
     let mut sum = 0.0;
     for pid in pids {
@@ -96,17 +96,20 @@ fn used(pids: &[u32]) -> anyhow::Result<f64> {
 }
 
 /// Measures the time from a change request until every node has the resulting map.
-fn maps(tool: &str) -> anyhow::Result<(String, Value)> {
+fn map_propagation(binary: &str) -> anyhow::Result<(String, Value)> {
     let (mut rows, mut figures) = (String::new(), json!({}));
     for nodes in SIZES {
-        let times = times_of_maps(tool, nodes)?;
+        let times = propagation_times(binary, nodes)?;
         let (middle, longest) = (median(&times), times.iter().copied().fold(0.0, f64::max));
-        say(&format!(
+        log_progress(&format!(
             "{nodes} nodes: a new map propagates in {middle:.1} ms (median), {longest:.1} ms \
              (maximum)"
         ))?;
-        let verdict = verdict(longest < KNOWN_MAX_MS);
-        writeln!(rows, "| {nodes} | {middle:.1} | {longest:.1} | < {KNOWN_MAX_MS}: {verdict} |")?;
+        let verdict = verdict(longest < PROPAGATION_MAX_MS);
+        writeln!(
+            rows,
+            "| {nodes} | {middle:.1} | {longest:.1} | < {PROPAGATION_MAX_MS}: {verdict} |"
+        )?;
         figures[nodes.to_string()] = json!({ "median_ms": middle, "longest_ms": longest });
     }
     let text = format!(
@@ -119,23 +122,23 @@ fn maps(tool: &str) -> anyhow::Result<(String, Value)> {
 }
 
 /// Returns the propagation time in ms of each map change in a cluster of `nodes` nodes.
-fn times_of_maps(tool: &str, nodes: usize) -> anyhow::Result<Vec<f64>> {
+fn propagation_times(binary: &str, nodes: usize) -> anyhow::Result<Vec<f64>> {
     let clock = Clock::start();
-    let cluster = Cluster::start(tool, None, &vec!["64MiB"; nodes], clock)?;
+    let cluster = Cluster::start(binary, None, &vec!["64MiB"; nodes], clock)?;
     let mut times = Vec::new();
     for change in 0..CHANGES {
         clock.wait(Duration::from_millis(20));
         let idx = cluster.map_idx()?;
         let begin = clock.now();
         let rate = (64 << 20) + change + 1;
-        cluster.ask(0, "PATCH /v1/cluster", &format!("{{\"transfer_rate\":{rate}}}"))?;
+        cluster.request(0, "PATCH /v1/cluster", &format!("{{\"transfer_rate\":{rate}}}"))?;
         for node in 0..nodes {
-            let knows = || {
-                let map = cluster.ask(node, "GET /v1/cluster?slots=false", "").ok()?;
+            let has_new_map = || {
+                let map = cluster.request(node, "GET /v1/cluster?slots=false", "").ok()?;
                 (map["index"].as_u64() > Some(idx)).then_some(())
             };
             clock
-                .wait_for(Duration::from_secs(5), knows)
+                .wait_for(Duration::from_secs(5), has_new_map)
                 .context("timed out waiting for a node to receive the new map")?;
         }
         times.push((clock.now() - begin).as_secs_f64() * 1e3);

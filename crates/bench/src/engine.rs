@@ -13,7 +13,7 @@ mod slot_scan;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use ringhold_store::shard::Work;
+use ringhold_store::shard::WorkCounters;
 use serde_json::json;
 
 use crate::record;
@@ -24,7 +24,7 @@ const VALUE_LEN: usize = 100;
 /// Limits on the work of a single call: segments evacuated, table entries moved and bytes copied.
 /// See docs/design/engine.md.
 const EVACUATIONS_MAX: u64 = 4;
-const WORDS_MAX: u64 = 32 * 1024;
+const TABLE_MOVES_MAX: u64 = 32 * 1024;
 const COPIED_MAX: u64 = 64 * 1024;
 
 /// Names of the parts, as used in flags and reports.
@@ -90,23 +90,26 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
 
 /// The maximum work done by any single call.
 #[derive(Clone, Copy, Debug, Default)]
-struct Most {
+struct MaxWork {
     evacuations: u64,
-    words: u64,
+    table_moves: u64,
     copied: u64,
 }
 
-impl Most {
+impl MaxWork {
     /// Records a call that advanced the work counters from `before` to `after`.
-    fn note(&mut self, before: Work, after: Work) {
+    fn note(&mut self, before: WorkCounters, after: WorkCounters) {
         self.evacuations = self.evacuations.max(after.evacuations - before.evacuations);
-        self.words = self.words.max(after.words_moved - before.words_moved);
+        self.table_moves =
+            self.table_moves.max(after.table_entries_moved - before.table_entries_moved);
         self.copied = self.copied.max(after.bytes_moved - before.bytes_moved);
     }
 
-    /// Returns whether every call stayed within the given limits and `WORDS_MAX`.
+    /// Returns whether every call stayed within the given limits and `TABLE_MOVES_MAX`.
     fn is_within(&self, evacuations: u64, copied: u64) -> bool {
-        self.evacuations <= evacuations && self.words <= WORDS_MAX && self.copied <= copied
+        self.evacuations <= evacuations
+            && self.table_moves <= TABLE_MOVES_MAX
+            && self.copied <= copied
     }
 }
 

@@ -13,7 +13,7 @@ use ringhold_blackbox::cluster::Role;
 use ringhold_blackbox::trial::{Fault, Round, Trial};
 use serde_json::{Value, json};
 
-use crate::record::{self, say, verdict};
+use crate::record::{self, log_progress, verdict};
 use crate::servers::build;
 
 /// Number of keys. Each key has two clients.
@@ -56,17 +56,17 @@ impl<'a> Plan<'a> {
             "kill" => Fault::Kill,
             "stop" => Fault::Stop,
             "pause" => Fault::Pause(PAUSE_MIN + step * PAUSE_STEP),
-            "vanish" => Fault::Vanish,
+            "vanish" => Fault::HostLoss,
             "cut" => Fault::Cut,
-            "deaf" => Fault::Deaf,
-            "mute" => Fault::Mute,
+            "deaf" => Fault::InboundCut,
+            "mute" => Fault::OutboundCut,
             "link" => Fault::Link,
             _ => bail!("--fault must be kill, stop, pause, vanish, cut, deaf, mute or link"),
         })
     }
 
     /// Describes the fault for the report, as the predicate of "one node ...".
-    fn deed(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self.fault {
             "kill" => "is killed (kill -9) and restarted after the failover",
             "stop" => "is frozen (SIGSTOP) until the failover is complete",
@@ -92,7 +92,7 @@ impl<'a> Plan<'a> {
 
     /// Returns the targets for the p50 and p99 time without an acknowledgment, in ms, if the fault
     /// has any.
-    fn must(self) -> Option<[f64; 2]> {
+    fn targets(self) -> Option<[f64; 2]> {
         match self.fault {
             "kill" => Some([400.0, 1000.0]),
             "stop" | "vanish" | "cut" | "link" => Some([700.0, 1200.0]),
@@ -107,21 +107,21 @@ impl<'a> Plan<'a> {
 ///
 /// Fails if an acknowledged write was lost, a read was stale, or the trial could not run.
 pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
-    let tool = build(root)?;
-    let mut trial = Trial::start(&tool, KEYS, plan.fault(0)?.needs_network())?;
+    let binary = build(root)?;
+    let mut trial = Trial::start(&binary, KEYS, plan.fault(0)?.needs_network())?;
     let mut figures = json!({});
-    let before = record::processor_ticks()?;
+    let before = record::cpu_ticks()?;
     for number in 0..plan.rounds {
         let victim = number % 3;
         let round = trial.round(victim, plan.fault(number)?)?;
         let longest = round.waits.iter().map(|waits| waits.during).max().unwrap_or_default();
-        say(&format!("round {}: node {victim}: longest wait {longest:?}", number + 1))?;
+        log_progress(&format!("round {}: node {victim}: longest wait {longest:?}", number + 1))?;
         add(&mut figures, &summary(&round));
     }
-    let after = record::processor_ticks()?;
+    let after = record::cpu_ticks()?;
     add(&mut figures, &json!({ "ticks": after[0] - before[0], "stolen": after[1] - before[1] }));
     let topic = format!("failover-{}", plan.fault);
-    if let Some(earlier) = record::earlier(root, &topic)? {
+    if let Some(earlier) = record::earlier_figures(root, &topic)? {
         add(&mut figures, &earlier);
     }
     let command =
@@ -182,14 +182,16 @@ fn page(plan: Plan<'_>, figures: &Value) -> anyhow::Result<String> {
          acknowledgment for a key, measured from the fault, for clients that are not connected to \
          the faulty node. CPU steal time: {stolen:.1} %.\n\n| metric | measured | target | \
          |\n|---|--:|--:|---|\n",
-        plan.deed(),
+        plan.description(),
     );
     let primary = sorted(&figures["primary_ms"]);
     for (idx, hundredths) in [50, 99].into_iter().enumerate() {
         let figure = percentile(&primary, hundredths);
         write!(text, "| keys with their primary on the node: p{hundredths} | {figure:.0} |")?;
-        match plan.must() {
-            Some(must) => writeln!(text, " {:.0} | {} |", must[idx], verdict(figure <= must[idx]))?,
+        match plan.targets() {
+            Some(targets) => {
+                writeln!(text, " {:.0} | {} |", targets[idx], verdict(figure <= targets[idx]))?
+            }
             None => writeln!(text, " | |")?,
         }
     }
@@ -197,16 +199,16 @@ fn page(plan: Plan<'_>, figures: &Value) -> anyhow::Result<String> {
     let (p50, p99) = (percentile(&backup, 50), percentile(&backup, 99));
     writeln!(text, "| keys with their backup on the node: p50, p99 | {p50:.0}, {p99:.0} | | |")?;
     let others: Vec<[f64; 2]> = serde_json::from_value(figures["others_ms"].clone())?;
-    let is_calm = |[before, during]: &&[f64; 2]| *during <= before.max(OTHERS_MAX_MS);
-    let calm = others.iter().filter(is_calm).count();
+    let is_unaffected = |[before, during]: &&[f64; 2]| *during <= before.max(OTHERS_MAX_MS);
+    let unaffected = others.iter().filter(is_unaffected).count();
     let longest = |idx: usize| others.iter().map(|others| others[idx]).fold(0.0, f64::max);
     writeln!(
         text,
         "| other keys: maximum (before the fault: {:.0}) | {:.0} | per round: 50, or the maximum \
-         before the fault | {} in {calm} of {rounds} rounds |",
+         before the fault | {} in {unaffected} of {rounds} rounds |",
         longest(0),
         longest(1),
-        if calm == others.len() { "met" } else { "**missed**: met" },
+        if unaffected == others.len() { "met" } else { "**missed**: met" },
     )?;
     let after = sorted(&figures["after_ms"]);
     let (p50, last) = (percentile(&after, 50), percentile(&after, 100));

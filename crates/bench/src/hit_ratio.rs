@@ -21,7 +21,7 @@ use anyhow::{Context, bail};
 use serde_json::{Value, json};
 
 use engine::Engine;
-use policies::{Cache, Judge, Lru, S3Fifo};
+use policies::{Cache, Lru, S3Fifo, Variant};
 use requests::{Replay, Requests, value_len};
 use tiny::TinyLfu;
 
@@ -65,7 +65,7 @@ impl Plan {
 /// Hit ratio and byte hit ratio, in percent.
 type Ratio = (f64, f64);
 
-struct Row {
+struct TraceResult {
     name: String,
     copies: u32,
     ratios: [Ratio; 5],
@@ -86,11 +86,11 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
             let replay = source.for_budget(budget);
             let mut engine = Engine::new(budget, plan.cores)?;
             let ratios = [
-                replayed(&replay, &mut engine),
-                replayed(&replay, &mut S3Fifo::new(Judge::Credits, budget, replay.count)),
-                replayed(&replay, &mut S3Fifo::new(Judge::Paper, budget, replay.count)),
-                replayed(&replay, &mut TinyLfu::new(budget, replay.count)),
-                replayed(&replay, &mut Lru::new(budget, replay.count)),
+                run_replay(&replay, &mut engine),
+                run_replay(&replay, &mut S3Fifo::new(Variant::Credits, budget, replay.count)),
+                run_replay(&replay, &mut S3Fifo::new(Variant::Paper, budget, replay.count)),
+                run_replay(&replay, &mut TinyLfu::new(budget, replay.count)),
+                run_replay(&replay, &mut Lru::new(budget, replay.count)),
             ];
             let (evacuations, moved, evicted) = engine.work();
             writeln!(
@@ -103,7 +103,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
                 engine.refused
             )?;
             let (name, refused) = (source.name.clone(), engine.refused);
-            rows.push(Row { name, copies: replay.copies, ratios, refused });
+            rows.push(TraceResult { name, copies: replay.copies, ratios, refused });
         }
         text.push_str(&table(mib, &rows)?);
         records.push(
@@ -134,7 +134,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^53")]
-fn replayed(replay: &Replay, cache: &mut impl Cache) -> Ratio {
+fn run_replay(replay: &Replay, cache: &mut impl Cache) -> Ratio {
     let warm = replay.keys.len() / 4;
     let (mut hits, mut hit_bytes, mut bytes) = (0u64, 0u64, 0u64);
     for (at, &key) in replay.keys.iter().enumerate() {
@@ -151,7 +151,7 @@ fn replayed(replay: &Replay, cache: &mut impl Cache) -> Ratio {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the row count is small")]
-fn table(mib: u64, rows: &[Row]) -> anyhow::Result<String> {
+fn table(mib: u64, rows: &[TraceResult]) -> anyhow::Result<String> {
     let mut text = format!("## {mib} MiB\n\n| requests | copies | engine - simulator |");
     for name in NAMES {
         write!(text, " {name} |")?;
@@ -184,7 +184,7 @@ fn table(mib: u64, rows: &[Row]) -> anyhow::Result<String> {
     Ok(text)
 }
 
-fn record(row: &Row) -> Value {
+fn record(row: &TraceResult) -> Value {
     let mut json = json!({ "requests": row.name, "copies": row.copies, "refused": row.refused });
     for (name, (hits, bytes)) in NAMES.iter().zip(row.ratios) {
         json[*name] = json!({ "hits": hits, "bytes": bytes });

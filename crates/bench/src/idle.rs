@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::client::{Client, pipelined};
-use crate::record::{self, median, say, verdict};
+use crate::record::{self, log_progress, median, verdict};
 use crate::servers::{Program, Server, build};
 
 const ACTIVE: usize = 50;
@@ -54,7 +54,7 @@ impl Plan {
 
 /// Measures Ringhold and Redis and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
-    let tool = build(root)?;
+    let binary = build(root)?;
     let mut text = format!(
         "{IDLE} idle connections have each written and read one value. {ACTIVE} active \
          connections read {} values of 100 B per second, without pipelining. Latencies are in µs \
@@ -68,27 +68,27 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     );
     let mut figures = Vec::new();
     for program in [Program::Ringhold, Program::RedisLru] {
-        figures.push(measure(program, &tool, plan, &mut text)?);
+        figures.push(measure(program, &binary, plan, &mut text)?);
     }
     let command = format!("cargo xtask bench idle --rounds {} --rate {}", plan.rounds, plan.rate);
     record::write(root, ("idle", "Idle connections"), &command, &text, &json!(figures))
 }
 
 /// Measures one server, appends its table row to `text` and returns its figures.
-fn measure(program: Program, tool: &str, plan: Plan, text: &mut String) -> anyhow::Result<Value> {
+fn measure(program: Program, binary: &str, plan: Plan, text: &mut String) -> anyhow::Result<Value> {
     let is_ours = program == Program::Ringhold;
-    let further = if is_ours { "" } else { " --maxclients 11000" };
-    let server = program.start_with(tool, LIMIT, THREADS, further)?;
-    load(tool, &server, plan, &["--preload"])?;
+    let extra_flags = if is_ours { "" } else { " --maxclients 11000" };
+    let server = program.start_with(binary, LIMIT, THREADS, extra_flags)?;
+    load(binary, &server, plan, &["--preload"])?;
     let before = server.settled_rss()?;
     let idle = connect(program, server.port)?;
     let growth = server.settled_rss()?.saturating_sub(before) as f64 / f64::from(IDLE);
     drop(idle);
     let (mut without, mut with) = (Vec::new(), Vec::new());
     for _ in 0..plan.rounds {
-        without.push(load(tool, &server, plan, &[])?);
+        without.push(load(binary, &server, plan, &[])?);
         let idle = connect(program, server.port)?;
-        with.push(load(tool, &server, plan, &[])?);
+        with.push(load(binary, &server, plan, &[])?);
         drop(idle);
     }
     let mut ratios: Vec<f64> =
@@ -100,7 +100,7 @@ fn measure(program: Program, tool: &str, plan: Plan, text: &mut String) -> anyho
     let both =
         |figure: fn(&Load) -> f64| [median(&of(&without, figure)), median(&of(&with, figure))];
     let (p50, p99, cpu) = (both(|load| load.p50), both(|load| load.p99), both(|load| load.cpu));
-    let must = |is_met: bool| if is_ours { verdict(is_met) } else { "" };
+    let verdict_if_ours = |is_met: bool| if is_ours { verdict(is_met) } else { "" };
     writeln!(
         text,
         "| {} | {:.0}, {:.0} | {:.0}, {:.0} | {ratio:.2} ({low:.2}–{high:.2}) | {} | {:.1}, {:.1} | {growth:.0} | {} |",
@@ -109,12 +109,12 @@ fn measure(program: Program, tool: &str, plan: Plan, text: &mut String) -> anyho
         p50[1],
         p99[0],
         p99[1],
-        must(ratio < RATIO_MAX),
+        verdict_if_ours(ratio < RATIO_MAX),
         cpu[0],
         cpu[1],
-        must(growth < BYTES_MAX)
+        verdict_if_ours(growth < BYTES_MAX)
     )?;
-    say(&format!("{}: p99 {ratio:.2} ×, {growth:.0} B per connection", program.name()))?;
+    log_progress(&format!("{}: p99 {ratio:.2} ×, {growth:.0} B per connection", program.name()))?;
     Ok(json!({ "server": program.name(), "p50_us_without": of(&without, |load| load.p50),
         "p50_us_with": of(&with, |load| load.p50), "p99_us_without": of(&without, |load| load.p99),
         "p99_us_with": of(&with, |load| load.p99), "cpu_us_without": of(&without, |load| load.cpu),
@@ -135,12 +135,13 @@ fn connect(program: Program, port: u16) -> anyhow::Result<Vec<Client>> {
     let value = [b'v'; 100];
     for (number, client) in clients.iter_mut().enumerate() {
         let key = format!("idle:{number}");
-        let ask = |client: &mut Client, is_write: bool| {
+        let queue_request = |client: &mut Client, is_write: bool| {
             if is_write { client.set(key.as_bytes(), &value) } else { client.get(key.as_bytes()) }
         };
         let one = std::slice::from_mut(client);
-        pipelined(one, [true, false].into_iter(), ask, |client, is_write| {
-            let is_right = if is_write { client.stored()? } else { client.got()? == Some(&value) };
+        pipelined(one, [true, false].into_iter(), queue_request, |client, is_write| {
+            let is_right =
+                if is_write { client.read_stored()? } else { client.read_value()? == Some(&value) };
             ensure!(is_right, "an idle connection could not write or read its value");
             Ok(())
         })?;
@@ -149,13 +150,13 @@ fn connect(program: Program, port: u16) -> anyhow::Result<Vec<Client>> {
 }
 
 /// Runs the load generator for [`SECS`] seconds at the configured rate.
-fn load(tool: &str, server: &Server, plan: Plan, further: &[&str]) -> anyhow::Result<Load> {
-    let output = Command::new(tool)
+fn load(binary: &str, server: &Server, plan: Plan, extra_flags: &[&str]) -> anyhow::Result<Load> {
+    let output = Command::new(binary)
         .args(["bench", "--json", "--quiet", "--protocol", server.protocol])
         .args(["--addr", &format!("127.0.0.1:{}", server.port), "--keys", &KEYS.to_string()])
         .args(["--connections", &ACTIVE.to_string(), "--rate", &plan.rate.to_string()])
         .args(["--duration", &format!("{SECS}s"), "--server-pid", &server.pid().to_string()])
-        .args(further)
+        .args(extra_flags)
         .output()?;
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(output.status.success(), "the load generator failed: {text}");

@@ -24,7 +24,7 @@ use tokio::runtime::Runtime;
 
 use self::callers::{CALLERS, Callers, PROCESSES};
 use crate::clock::{now, thread_time, wait};
-use crate::record::{self, median, say, verdict};
+use crate::record::{self, log_progress, median, verdict};
 use crate::servers::{Server, build, free_port};
 
 /// Number of requests in flight. The load generator spreads the same number over four connections.
@@ -32,7 +32,7 @@ pub(crate) const TASKS: usize = 64;
 pub(crate) const SECS: u64 = 2;
 pub(crate) const KEYS: usize = 100_000;
 /// Time that the origin takes to produce a value.
-const MAKING: Duration = Duration::from_millis(100);
+const LOAD_TIME: Duration = Duration::from_millis(100);
 /// Number of reads per round, for both the expiring and the non-expiring value.
 const READS: usize = 20_000;
 const READERS: usize = 16;
@@ -70,12 +70,12 @@ impl Plan {
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
-    let tool = build(root)?;
+    let binary = build(root)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (mut text, mut figures) = (String::new(), json!({}));
-    cost(&tool, &runtime, plan, (&mut text, &mut figures))?;
+    cost(&binary, &runtime, plan, (&mut text, &mut figures))?;
     local(&runtime, plan, (&mut text, &mut figures))?;
-    let mut cluster = Cluster::start(&tool, None, &["256MiB"; 3], Clock::start())?;
+    let mut cluster = Cluster::start(&binary, None, &["256MiB"; 3], Clock::start())?;
     fills(&mut cluster, plan, (&mut text, &mut figures))?;
     expiry(&cluster, &runtime, plan, (&mut text, &mut figures))?;
     let Plan { rounds, fills, kills } = plan;
@@ -85,15 +85,20 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
 }
 
 /// The text and figures of the report being built.
-type Record<'a> = (&'a mut String, &'a mut Value);
+type Report<'a> = (&'a mut String, &'a mut Value);
 
 /// Compares the client's CPU time per request and its throughput with the load generator's.
-fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Result<()> {
+fn cost(
+    binary: &str,
+    runtime: &Runtime,
+    plan: Plan,
+    (text, all): Report<'_>,
+) -> anyhow::Result<()> {
     let port = free_port()?;
     let flags = format!(
         "serve --http 127.0.0.1:{port} --resp 127.0.0.1:0 --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 --memory 256MiB --threads 1"
     );
-    let _server = Server::start(tool, &flags, (port, "http"), None)?;
+    let _server = Server::start(binary, &flags, (port, "http"), None)?;
     let endpoint = format!("127.0.0.1:{port}");
     let client = runtime.block_on(Client::connect([&*endpoint]))?;
     let value = "x".repeat(100);
@@ -111,17 +116,19 @@ fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> a
     for (name, share) in [("GET", "1"), ("SET", "0")] {
         let (mut rows, mut ratios) = ([vec![], vec![]], [vec![], vec![]]);
         for _ in 0..plan.rounds {
-            let output = Command::new(tool)
+            let output = Command::new(binary)
                 .args(["bench", "--endpoint", &endpoint, "--connections", "4", "--pipeline", "16"])
                 .args(["--keys", &KEYS.to_string(), "--read-share", share, "--warmup", "100ms"])
                 .args(["--duration", &format!("{SECS}s"), "--quiet", "--json"])
                 .output()?;
-            let told: Value =
+            let load_report: Value =
                 serde_json::from_slice(&output.stdout).context("cannot parse the load report")?;
-            let rate = told["throughput"].as_f64().context("the load report has no throughput")?;
-            let theirs = told["own_cores"].as_f64().context("the load report has no own_cores")?
-                * 1e6
-                / rate;
+            let rate =
+                load_report["throughput"].as_f64().context("the load report has no throughput")?;
+            let theirs =
+                load_report["own_cores"].as_f64().context("the load report has no own_cores")?
+                    * 1e6
+                    / rate;
             let (our_rate, ours) = runtime.block_on(load(&client, &value, name == "GET"))?;
             rows[0].push(ours);
             rows[1].push(theirs);
@@ -137,18 +144,18 @@ fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> a
             verdict(rate >= THROUGHPUT_RATIO_MIN)
         )?;
         all[name] = json!({ "client_us": rows[0], "generator_us": rows[1], "cpu": ratios[0], "rate": ratios[1] });
-        say(&format!("{name}: {cpu:.2} × the CPU time, {rate:.2} × the throughput"))?;
+        log_progress(&format!("{name}: {cpu:.2} × the CPU time, {rate:.2} × the throughput"))?;
     }
     writeln!(text)?;
     Ok(())
 }
 
 /// Numbers of reads and writes per in-process round.
-const READ: u32 = 200_000;
-const WRITTEN: u32 = 20_000;
+const LOCAL_READS: u32 = 200_000;
+const LOCAL_WRITES: u32 = 20_000;
 
 /// Compares the cost of requests to an in-process node with that of a plain `Cache`.
-fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Result<()> {
+fn local(runtime: &Runtime, plan: Plan, (text, all): Report<'_>) -> anyhow::Result<()> {
     let value = "x".repeat(100);
     let cache = Cache::new(256 << 20)?;
     let first = Node::start(&settings("alone", None)?)?;
@@ -172,20 +179,20 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Resu
         // keys each round.
         let is_own = |name: &&String| clients[1].locate(name)[0] == address;
         let own: Vec<String> = names.iter().filter(is_own).cloned().collect();
-        rows[0].push(nanos_now((&names, READ), |name| cache.get(name).is_some())?);
+        rows[0].push(nanos_per_sync_call((&names, LOCAL_READS), |name| cache.get(name).is_some())?);
         let set = async |name: &str| Ok(cache.set(name, &value).is_ok());
-        rows[1].push(runtime.block_on(nanos((&names, WRITTEN), set))?);
+        rows[1].push(runtime.block_on(nanos_per_call((&names, LOCAL_WRITES), set))?);
         for (idx, (client, names)) in clients.iter().zip([&names, &own]).enumerate() {
             let get = async |name: &str| Ok(client.get(name).await?.is_some());
-            rows[2 + 2 * idx].push(runtime.block_on(nanos((names, READ), get))?);
+            rows[2 + 2 * idx].push(runtime.block_on(nanos_per_call((names, LOCAL_READS), get))?);
             let get_now = |name: &str| client.get_now(name).flatten().is_some();
-            rows[6 + idx].push(nanos_now((names, READ), get_now)?);
+            rows[6 + idx].push(nanos_per_sync_call((names, LOCAL_READS), get_now)?);
             let set = async |name: &str| Ok(client.set(name, &value).await?.0 > 0);
-            rows[3 + 2 * idx].push(runtime.block_on(nanos((names, WRITTEN), set))?);
+            rows[3 + 2 * idx].push(runtime.block_on(nanos_per_call((names, LOCAL_WRITES), set))?);
         }
     }
     let figures = rows.each_ref().map(|row| median(row));
-    let [ratio, beside] = [figures[6], figures[7]].map(|get| get / figures[0]);
+    let [ratio, two_node_ratio] = [figures[6], figures[7]].map(|get| get / figures[0]);
     writeln!(
         text,
         "## In-process node\n\nOne thread sends one request at a time, with 100 B values and \
@@ -195,7 +202,7 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Resu
          |\n|---|--:|--:|--:|---|\n| `Cache` | {:.0} | | {:.0} | |\n| `Node::client`, one node | \
          {:.0} | {:.0} | {:.0} | reads < 1,000: {}; ≤ 1.3 × `Cache`: {ratio:.2}, {} |\n| \
          `Node::client`, two nodes | {:.0} | {:.0} | {:.0} | reads < 1,000: {}; ≤ 1.3 × `Cache`: \
-         {beside:.2}, {} |\n",
+         {two_node_ratio:.2}, {} |\n",
         plan.rounds,
         figures[0],
         figures[1],
@@ -208,9 +215,9 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Resu
         figures[4],
         figures[5],
         verdict(figures[4] < LOCAL_NANOS_MAX),
-        verdict(beside <= LOCAL_RATIO_MAX),
+        verdict(two_node_ratio <= LOCAL_RATIO_MAX),
     )?;
-    say(&format!("in-process: {figures:.0?} ns"))?;
+    log_progress(&format!("in-process: {figures:.0?} ns"))?;
     all["local_ns"] = json!(rows);
     drop(clients);
     [first, third, second].into_iter().for_each(Node::stop);
@@ -230,7 +237,7 @@ fn settings(name: &str, other: Option<&Node>) -> anyhow::Result<Settings> {
 }
 
 /// Returns this thread's CPU time per call in ns. Fails if a timed call returns false.
-async fn nanos(
+async fn nanos_per_call(
     (names, count): (&[String], u32),
     call: impl AsyncFn(&str) -> anyhow::Result<bool>,
 ) -> anyhow::Result<f64> {
@@ -249,7 +256,10 @@ async fn nanos(
 }
 
 /// Returns this thread's CPU time per synchronous call in ns. Fails if a call returns false.
-fn nanos_now((names, count): (&[String], u32), call: impl Fn(&str) -> bool) -> anyhow::Result<f64> {
+fn nanos_per_sync_call(
+    (names, count): (&[String], u32),
+    call: impl Fn(&str) -> bool,
+) -> anyhow::Result<f64> {
     let found = names.iter().filter(|name| call(name)).count();
     ensure!(found == names.len(), "a key is missing");
     let (before, mut prng) = (thread_time(), Prng::new(1));
@@ -270,7 +280,7 @@ pub(crate) fn name_of(number: usize) -> String {
 }
 
 /// Overwrites the digits of a key in place, which is as cheap as the load generator's method.
-fn rename(name: &mut [u8], mut number: usize) {
+fn set_key_number(name: &mut [u8], mut number: usize) {
     for digit in name.iter_mut().rev().take(12) {
         *digit = b"0123456789"[number % 10];
         number /= 10;
@@ -294,7 +304,7 @@ pub(crate) async fn load(
                 let mut name = name_of(0).into_bytes();
                 while now() < end {
                     for _ in 0..32 {
-                        rename(&mut name, below(&mut prng, KEYS));
+                        set_key_number(&mut name, below(&mut prng, KEYS));
                         if is_read {
                             let read = client.get(&name).await?;
                             ensure!(
@@ -321,12 +331,12 @@ pub(crate) async fn load(
 
 /// Returns the HTTP address of each node.
 fn addresses(cluster: &Cluster) -> Vec<String> {
-    cluster.doors().iter().map(|doors| doors.http.to_string()).collect()
+    cluster.client_addresses().iter().map(|doors| doors.http.to_string()).collect()
 }
 
 /// Counts how often a value is loaded when many callers miss it at once, both in a healthy cluster
 /// and when the key's primary is killed during the load.
-fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::Result<()> {
+fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Report<'_>) -> anyhow::Result<()> {
     let mut callers = Callers::start(&addresses(cluster))?;
     writeln!(
         text,
@@ -334,7 +344,7 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
          key at once, on three nodes with two replicas. Loading the value takes {} ms, and loads \
          are counted at the origin.\n\n| | rounds | loaded once | twice | more often | callers \
          without a value | target |\n|---|--:|--:|--:|--:|--:|---|",
-        MAKING.as_millis()
+        LOAD_TIME.as_millis()
     )?;
     for (name, rounds, most) in [("no fault", plan.fills, 1), ("primary killed", plan.kills, 2)] {
         let (mut counts, mut without) = ([0; 3], 0);
@@ -342,7 +352,7 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
             let key = format!("{most}:{round}");
             let is_killed = most > 1;
             let victim = if is_killed {
-                cluster.await_whole()?;
+                cluster.await_healthy()?;
                 (0..3).find(|node| matches!(cluster.role(*node, &key), Ok(Role::Primary)))
             } else {
                 None
@@ -351,11 +361,11 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
                 Some(victim) => cluster.signal(victim, Signal::KILL),
                 None => Ok(()),
             })?;
-            counts[missed.made.clamp(1, 3) - 1] += 1;
+            counts[missed.loads.clamp(1, 3) - 1] += 1;
             without += missed.without;
             if let Some(victim) = victim {
                 cluster.restart(victim)?;
-                say(&format!("round {round}: loaded {} times", missed.made))?;
+                log_progress(&format!("round {round}: loaded {} times", missed.loads))?;
             }
         }
         let is_met = counts[2] == 0 && (most == 2 || counts[1] == 0) && without == 0;
@@ -366,7 +376,7 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
             verdict(is_met)
         )?;
         all[name] = json!({ "counts": counts, "without": without });
-        say(&format!(
+        log_progress(&format!(
             "{name}: {once} loaded once, {twice} twice, {more} more often, {without} callers \
              without a value"
         ))?;
@@ -380,7 +390,7 @@ fn expiry(
     cluster: &Cluster,
     runtime: &Runtime,
     plan: Plan,
-    (text, all): Record<'_>,
+    (text, all): Report<'_>,
 ) -> anyhow::Result<()> {
     let client = runtime.block_on(Client::connect(addresses(cluster)))?;
     let (mut ratios, mut longest) = (Vec::new(), Duration::ZERO);
@@ -388,7 +398,7 @@ fn expiry(
         let mut p99 = [Duration::ZERO; 2];
         for turn in 0..2 {
             let expires = (round + turn) % 2 == 0;
-            let ttl = if expires { 2 * MAKING } else { Duration::from_secs(3600) };
+            let ttl = if expires { 2 * LOAD_TIME } else { Duration::from_secs(3600) };
             let mut times = runtime
                 .block_on(read_all(&client, (&format!("popular:{expires}:{round}"), ttl)))?;
             times.sort_unstable();
@@ -407,11 +417,11 @@ fn expiry(
          expire. The two cases alternate for {} rounds each. The p99 with expiry is {ratio:.2} × \
          the p99 without (target ≤ {P99_RATIO_MAX}: {}). The slowest read took {:.0} ms, and \
          loading the value takes {} ms.\n",
-        2 * MAKING.as_millis(),
+        2 * LOAD_TIME.as_millis(),
         plan.rounds,
         verdict(ratio <= P99_RATIO_MAX),
         longest.as_secs_f64() * 1e3,
-        MAKING.as_millis()
+        LOAD_TIME.as_millis()
     )?;
     all["expiry"] = json!({ "ratios": ratios, "longest_ms": longest.as_secs_f64() * 1e3 });
     Ok(())
@@ -419,12 +429,12 @@ fn expiry(
 
 /// Reads `key` from several tasks and returns the latency of each read.
 async fn read_all(client: &Client, (key, ttl): (&str, Duration)) -> anyhow::Result<Vec<Duration>> {
-    let make = || async {
-        tokio::time::sleep(MAKING).await;
+    let loader = || async {
+        tokio::time::sleep(LOAD_TIME).await;
         Ok::<_, std::convert::Infallible>(Some("value"))
     };
     let read = move |client: Client, key: String| async move {
-        let call = client.get_or_load(key, make).ttl(ttl).stale_for(Duration::from_secs(60));
+        let call = client.get_or_load(key, loader).ttl(ttl).stale_for(Duration::from_secs(60));
         call.await.map(|value| value.is_some())
     };
     ensure!(read(client.clone(), key.to_owned()).await?, "the first load returned no value");

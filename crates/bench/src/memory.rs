@@ -25,7 +25,7 @@ use ringhold_types::prng::Prng;
 use serde_json::{Value, json};
 
 use crate::client::{Client, pipelined};
-use crate::record::{self, say, verdict};
+use crate::record::{self, log_progress, verdict};
 use crate::servers::{Program, build};
 
 /// Key length in bytes.
@@ -48,28 +48,28 @@ pub(crate) struct Plan {
     entries: u32,
     /// Number of times that every key is overwritten.
     rounds: u32,
-    lens: Lens,
+    lens: Lengths,
 }
 
 /// The lengths of the values that overwrite the initial ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lens {
+enum Lengths {
     /// The initial length.
     Same,
     /// A random length whose allocation size differs from that of the previous value.
-    Other,
+    Different,
 }
 
 impl Plan {
     /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
-        let mut plan = Self { entries: 10_000_000, rounds: 1, lens: Lens::Other };
+        let mut plan = Self { entries: 10_000_000, rounds: 1, lens: Lengths::Different };
         for pair in flags.chunks(2) {
             match *pair {
                 ["--entries", number] => plan.entries = number.parse().context("--entries")?,
                 ["--rounds", number] => plan.rounds = number.parse().context("--rounds")?,
-                ["--lens", "same"] => plan.lens = Lens::Same,
-                ["--lens", "other"] => plan.lens = Lens::Other,
+                ["--lens", "same"] => plan.lens = Lengths::Same,
+                ["--lens", "other"] => plan.lens = Lengths::Different,
                 _ => bail!("usage: bench memory [--entries N] [--rounds N] [--lens same|other]"),
             }
         }
@@ -80,56 +80,56 @@ impl Plan {
 
 /// Runs every part and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
-    let tool = build(root)?;
-    let (start_text, start) = start::run(&tool)?;
-    let (churn_text, churn) = churn::run(&tool)?;
+    let binary = build(root)?;
+    let (start_text, start) = start::run(&binary)?;
+    let (churn_text, churn) = churn::run(&binary)?;
     let mut rows = Vec::new();
     for program in [Program::Ringhold, Program::RedisLru, Program::Memcached] {
         let ample = ((u64::from(plan.entries) * 400) >> 20).max(64);
-        let ample = overhead(program, &tool, plan, ample)?;
+        let ample = overhead(program, &binary, plan, ample)?;
         let taken = ample.filled.context("the server evicted entries despite ample memory")?;
         let full = (taken - ample.empty) * FULL_SHARE.0 / FULL_SHARE.1;
         rows.push(ample);
-        rows.push(overhead(program, &tool, plan, (full >> 20).max(8))?);
+        rows.push(overhead(program, &binary, plan, (full >> 20).max(8))?);
     }
     let text = format!("{}{churn_text}{start_text}", table(plan, &rows)?);
     let figures = json!({ "entries": plan.entries, "rounds": plan.rounds, "churn": churn, "start": start,
-        "overhead": rows.iter().map(Row::json).collect::<Vec<_>>() });
-    let lens = if plan.lens == Lens::Same { "same" } else { "other" };
+        "overhead": rows.iter().map(MemoryUsage::json).collect::<Vec<_>>() });
+    let lens = if plan.lens == Lengths::Same { "same" } else { "other" };
     let command = format!(
         "cargo xtask bench memory --entries {} --rounds {} --lens {lens}",
         plan.entries, plan.rounds
     );
-    let name = if plan.lens == Lens::Same { "memory-same" } else { "memory" };
+    let name = if plan.lens == Lengths::Same { "memory-same" } else { "memory" };
     record::write(root, (name, "Memory"), &command, &text, &figures)
 }
 
 /// Resident memory measurements of one server, in bytes.
-struct Row {
+struct MemoryUsage {
     program: Program,
     limit_mib: u64,
     empty: u64,
     /// Resident memory after the initial fill, or `None` if any entry was evicted.
     filled: Option<u64>,
-    turned: u64,
+    after_turnover: u64,
     entries: u32,
     /// Total bytes of the keys and values stored at the end.
     held: u64,
 }
 
-impl Row {
+impl MemoryUsage {
     fn overhead_filled(&self, plan: Plan) -> Option<f64> {
         let held = u64::from(plan.entries) * as_u64(KEY_LEN + FIRST_LEN);
         self.filled.map(|filled| per_entry(filled, self.empty + held, plan.entries))
     }
 
     fn overhead(&self) -> f64 {
-        per_entry(self.turned, self.empty + self.held, self.entries)
+        per_entry(self.after_turnover, self.empty + self.held, self.entries)
     }
 
     fn json(&self) -> Value {
         json!({ "server": self.program.name(), "limit_mib": self.limit_mib, "empty_rss": self.empty,
-            "filled_rss": self.filled, "turned_rss": self.turned, "entries": self.entries,
+            "filled_rss": self.filled, "turned_rss": self.after_turnover, "entries": self.entries,
             "key_and_value_bytes": self.held, "overhead_after_turnover": self.overhead() })
     }
 }
@@ -143,35 +143,40 @@ fn as_u64(len: usize) -> u64 {
 }
 
 /// Fills a server, overwrites every key and reads back the remaining entries.
-fn overhead(program: Program, tool: &str, plan: Plan, limit_mib: u64) -> anyhow::Result<Row> {
-    let server = program.start(tool, limit_mib << 20, THREADS)?;
+fn overhead(
+    program: Program,
+    binary: &str,
+    plan: Plan,
+    limit_mib: u64,
+) -> anyhow::Result<MemoryUsage> {
+    let server = program.start(binary, limit_mib << 20, THREADS)?;
     let open = |_| Client::open(server.port, program.protocol());
     let mut clients = (0..CONNECTIONS).map(open).collect::<anyhow::Result<Vec<_>>>()?;
     let empty = server.settled_rss()?;
     let mut refused = write(&mut clients, 0..plan.entries, (0, plan.lens))?;
     let filled = server.settled_rss()?;
-    say(&format!("{} {limit_mib} MiB: filled, {} KiB", program.name(), filled / 1024))?;
+    log_progress(&format!("{} {limit_mib} MiB: filled, {} KiB", program.name(), filled / 1024))?;
     let mut numbers: Vec<u32> = (0..plan.entries).collect();
     for round in 1..=plan.rounds {
         shuffle(&mut numbers, round);
         refused += write(&mut clients, numbers.iter().copied(), (round, plan.lens))?;
     }
-    let turned = server.settled_rss()?;
-    let (entries, held) = held(&mut clients, plan)?;
-    say(&format!(
+    let after_turnover = server.settled_rss()?;
+    let (entries, held) = read_back(&mut clients, plan)?;
+    log_progress(&format!(
         "{} {limit_mib} MiB: overwritten, {} KiB, {entries} entries, {refused} writes rejected",
         program.name(),
-        turned / 1024
+        after_turnover / 1024
     ))?;
     let filled = (entries == plan.entries).then_some(filled);
-    Ok(Row { program, limit_mib, empty, filled, turned, entries, held })
+    Ok(MemoryUsage { program, limit_mib, empty, filled, after_turnover, entries, held })
 }
 
 /// Writes the values for `round` and returns the number of rejected writes.
 fn write(
     clients: &mut [Client],
     numbers: impl Iterator<Item = u32>,
-    (round, lens): (u32, Lens),
+    (round, lens): (u32, Lengths),
 ) -> anyhow::Result<u64> {
     let (mut value, mut refused) = (Vec::new(), 0);
     let set = |client: &mut Client, number: u32| {
@@ -179,7 +184,7 @@ fn write(
         client.set(&key(number), &value);
     };
     pipelined(clients, numbers, set, |client, _| {
-        refused += u64::from(!client.stored()?);
+        refused += u64::from(!client.read_stored()?);
         Ok(())
     })?;
     Ok(refused)
@@ -187,11 +192,11 @@ fn write(
 
 /// Reads every key and verifies that its value is from the last round. Returns the number of
 /// entries and the total bytes of their keys and values.
-fn held(clients: &mut [Client], plan: Plan) -> anyhow::Result<(u32, u64)> {
+fn read_back(clients: &mut [Client], plan: Plan) -> anyhow::Result<(u32, u64)> {
     let (mut entries, mut bytes, mut value) = (0, 0, Vec::new());
     let get = |client: &mut Client, number: u32| client.get(&key(number));
     pipelined(clients, 0..plan.entries, get, |client, number| {
-        if let Some(found) = client.got()? {
+        if let Some(found) = client.read_value()? {
             write_value(number, (plan.rounds, plan.lens), &mut value);
             ensure!(found == value, "key {number} does not have its most recent value");
             entries += 1;
@@ -225,11 +230,11 @@ fn value_len(number: u32, round: u32) -> usize {
     len
 }
 
-fn write_value(number: u32, (round, lens): (u32, Lens), value: &mut Vec<u8>) {
+fn write_value(number: u32, (round, lens): (u32, Lengths), value: &mut Vec<u8>) {
     value.clear();
     value.extend_from_slice(&number.to_le_bytes());
     value.extend_from_slice(&round.to_le_bytes());
-    let len = if lens == Lens::Same { FIRST_LEN } else { value_len(number, round) };
+    let len = if lens == Lengths::Same { FIRST_LEN } else { value_len(number, round) };
     value.resize(len, b'v');
 }
 
@@ -240,10 +245,10 @@ fn shuffle(numbers: &mut [u32], seed: u32) {
     }
 }
 
-fn table(plan: Plan, rows: &[Row]) -> anyhow::Result<String> {
+fn table(plan: Plan, rows: &[MemoryUsage]) -> anyhow::Result<String> {
     let lens = match plan.lens {
-        Lens::Same => "the same length".to_owned(),
-        Lens::Other => {
+        Lengths::Same => "the same length".to_owned(),
+        Lengths::Different => {
             format!(
                 "{} to {} B, none of which can reuse its predecessor's allocation",
                 LENS.0, LENS.1
@@ -264,14 +269,14 @@ fn table(plan: Plan, rows: &[Row]) -> anyhow::Result<String> {
         let fresh =
             row.overhead_filled(plan).map_or_else(String::new, |bytes| format!("{bytes:.1}"));
         let is_met = row.overhead() <= OVERHEAD_MAX;
-        let must = if row.program == Program::Ringhold { verdict(is_met) } else { "" };
+        let target = if row.program == Program::Ringhold { verdict(is_met) } else { "" };
         writeln!(
             text,
-            "| {} | {} | {} | {filled} | {} | {} | {fresh} | {:.1} | {must} |",
+            "| {} | {} | {} | {filled} | {} | {} | {fresh} | {:.1} | {target} |",
             row.program.name(),
             row.limit_mib,
             row.empty / 1024,
-            row.turned / 1024,
+            row.after_turnover / 1024,
             row.entries,
             row.overhead()
         )?;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use ringhold_blackbox::operations::{COPIES_MIN, Change};
+use ringhold_blackbox::operations::{Change, MOVED_REPLICAS_MIN};
 use ringhold_blackbox::trial::Trial;
 use serde_json::json;
 
@@ -41,13 +41,13 @@ pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<usize> {
 ///
 /// Fails if a change does not complete or an acknowledged write is lost.
 pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
-    let tool = build(root)?;
-    let mut trial = Trial::start(&tool, KEYS, false)?;
+    let binary = build(root)?;
+    let mut trial = Trial::start(&binary, KEYS, false)?;
     let mut outcomes = CHANGES.map(|_| Vec::new());
     for _ in 0..rounds {
         for ((change, name), outcomes) in CHANGES.iter().zip(&mut outcomes) {
             let outcome = trial.change(*change)?;
-            record::say(&format!("{name}: {outcome:?}"))?;
+            record::log_progress(&format!("{name}: {outcome:?}"))?;
             outcomes.push(outcome);
         }
     }
@@ -62,13 +62,13 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
     let mut figures = json!({});
     for ((_, name), outcomes) in CHANGES.iter().zip(&outcomes) {
         let sum = |of: fn(&_) -> u64| outcomes.iter().map(of).sum::<u64>();
-        let (answered, refused) = (sum(|it| it.answered), sum(|it| it.refused));
+        let (answered, refused) = (sum(|it| it.succeeded), sum(|it| it.refused));
         let failed = sum(|it| it.failed);
-        let longest = outcomes.iter().map(|it| it.longest.as_millis()).max().unwrap_or(0);
+        let longest = outcomes.iter().map(|it| it.longest_stall.as_millis()).max().unwrap_or(0);
         let took = outcomes.iter().map(|it| it.took.as_millis()).max().unwrap_or(0);
-        let copies: Option<Vec<u64>> = outcomes.iter().map(|it| it.copies).collect();
+        let copies: Option<Vec<u64>> = outcomes.iter().map(|it| it.moved_replicas).collect();
         let moved = copies.map_or_else(String::new, |copies| {
-            let least = COPIES_MIN * copies.len() as u64;
+            let least = MOVED_REPLICAS_MIN * copies.len() as u64;
             #[expect(
                 clippy::cast_precision_loss,
                 reason = "the ratio is printed with two decimals"

@@ -74,7 +74,7 @@ pub(crate) fn run(root: &Path, only: Option<&str>, rounds: usize, secs: u32) -> 
 /// Loads `a` and `b` alternately and returns the case's figures. Ratios are `b`'s CPU time per
 /// request divided by `a`'s.
 fn compare(
-    tool: &Path,
+    binary: &Path,
     case: &Case,
     a: &Server,
     b: &Server,
@@ -85,10 +85,10 @@ fn compare(
     let mut slowest = f64::INFINITY;
     let fill = if case.1.is_http() { " --fill v" } else { "" };
     for server in [a, b].into_iter().filter(|server| server.has_keys) {
-        load(tool, server, &format!("1 --preload --requests 1000{fill}"), 1)?;
+        load(binary, server, &format!("1 --preload --requests 1000{fill}"), 1)?;
     }
     for _ in 0..rounds {
-        let (ours, peer) = (load(tool, a, case.2, secs)?, load(tool, b, case.2, secs)?);
+        let (ours, peer) = (load(binary, a, case.2, secs)?, load(binary, b, case.2, secs)?);
         let (own_speed, speed) = (number(&ours, "throughput")?, number(&peer, "throughput")?);
         ratios.push(cpu(&peer)? / cpu(&ours)?);
         speeds.push(own_speed / speed);
@@ -101,7 +101,7 @@ fn compare(
             let rate = (slowest / 2.0).round();
             let flags = format!("{} --rate {rate}", case.2);
             let of = |server| -> anyhow::Result<Value> {
-                Ok(load(tool, server, &flags, LATENCY_SECS)?["latency_us"].take())
+                Ok(load(binary, server, &flags, LATENCY_SECS)?["latency_us"].take())
             };
             json!({ "rate": rate, "ours": of(a)?, "peer": of(b)? })
         }
@@ -125,10 +125,10 @@ fn number(of: &Value, name: &str) -> anyhow::Result<f64> {
 }
 
 /// Runs the load generator against `server` and returns its JSON report.
-fn load(tool: &Path, server: &Server, flags: &str, secs: u32) -> anyhow::Result<Value> {
+fn load(binary: &Path, server: &Server, flags: &str, secs: u32) -> anyhow::Result<Value> {
     let address = format!("127.0.0.1:{}", server.port);
     let (pid, duration) = (server.pid().to_string(), format!("{secs}s"));
-    let mut command = Command::new(tool);
+    let mut command = Command::new(binary);
     command.args(["bench", "--json", "--cpu", "1", "--addr", &address, "--server-pid", &pid]);
     command.args(["--protocol", server.protocol, PIPELINE]).args(flags.split(' '));
     if !flags.contains("--requests") {
@@ -140,14 +140,14 @@ fn load(tool: &Path, server: &Server, flags: &str, secs: u32) -> anyhow::Result<
     serde_json::from_slice(&output.stdout).context("cannot parse the load report")
 }
 
-fn start_ours(tool: &Path, peer: Peer) -> anyhow::Result<Server> {
+fn start_ours(binary: &Path, peer: Peer) -> anyhow::Result<Server> {
     let (http, resp) = (free_port()?, free_port()?);
     let flags = format!(
         "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{resp} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 \
          --memory 1GiB --threads 1"
     );
     let (port, protocol) = if peer.is_http() { (http, "http") } else { (resp, "resp") };
-    start(&tool.to_string_lossy(), &flags, port, protocol)
+    start(&binary.to_string_lossy(), &flags, port, protocol)
 }
 
 fn start_peer(peer: Peer) -> anyhow::Result<Server> {
@@ -170,23 +170,23 @@ fn start_peer(peer: Peer) -> anyhow::Result<Server> {
 /// mode the same process is also the origin, which is requested once per key.
 fn start_nginx(peer: Peer, port: u16) -> anyhow::Result<Server> {
     let value = "v".repeat(100);
-    let answer =
+    let location =
         format!("location / {{ default_type application/octet-stream; return 200 \"{value}\"; }}");
     let memory = Path::new("/dev/shm");
     let folder = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     let folder = folder.join(format!("ringhold-bench-nginx-{port}"));
     std::fs::create_dir_all(&folder)?;
     let servers = if peer == Peer::NginxCache {
-        let (behind, cache) = (free_port()?, folder.join("cache"));
+        let (origin_port, cache) = (free_port()?, folder.join("cache"));
         format!(
             "proxy_cache_path {} keys_zone=all:32m levels=1:2 inactive=1h use_temp_path=off;\n\
-             server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://127.0.0.1:{behind};\n\
+             server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://127.0.0.1:{origin_port};\n\
              proxy_cache all; proxy_cache_valid 200 1h; }} }}\n\
-             server {{ listen 127.0.0.1:{behind}; {answer} }}\n",
+             server {{ listen 127.0.0.1:{origin_port}; {location} }}\n",
             cache.display()
         )
     } else {
-        format!("server {{ listen 127.0.0.1:{port}; {answer} }}\n")
+        format!("server {{ listen 127.0.0.1:{port}; {location} }}\n")
     };
     let text = format!(
         "daemon off; master_process off; worker_processes 1; error_log stderr; pid {};\n\
@@ -218,15 +218,16 @@ fn record(root: &Path, rows: &[Value]) -> anyhow::Result<()> {
         let number = |name: &str| row[name].as_f64().unwrap_or(f64::NAN);
         let (median, low, high) = (number("median"), number("low"), number("high"));
         let name = row["case"].as_str().unwrap_or_default();
-        let (must, goal, speed) = (number("must"), number("goal"), number("throughput"));
+        let (required, goal, speed) = (number("must"), number("goal"), number("throughput"));
         writeln!(
             text,
-            "| {name} | {median:.2} × | {low:.2}–{high:.2} | {must} | {goal} | {speed:.2} × |"
+            "| {name} | {median:.2} × | {low:.2}–{high:.2} | {required} | {goal} | {speed:.2} × |"
         )?;
         let latency = &row["latency_us"];
         if let Some(rate) = latency["rate"].as_f64() {
-            let of = |who: &str| {
-                let part = |name: &str| latency[who][name].as_f64().unwrap_or(f64::NAN) / 1e3;
+            let of = |server_name: &str| {
+                let part =
+                    |name: &str| latency[server_name][name].as_f64().unwrap_or(f64::NAN) / 1e3;
                 format!("{:.2} / {:.2} / {:.2}", part("p50"), part("p99"), part("p999"))
             };
             writeln!(latencies, "| {name} | {rate:.0} | {} | {} |", of("ours"), of("peer"))?;

@@ -27,7 +27,7 @@ use ringhold_wire::resp::encode::Encoder;
 use serde_json::{Value, json};
 
 use crate::clock::thread_time;
-use crate::record::{self, median, say, verdict};
+use crate::record::{self, log_progress, median, verdict};
 
 const NODES: [usize; 4] = [3, 10, 100, 1000];
 /// Number of lookups per round. Rendezvous hashing does fewer, because each lookup visits every
@@ -62,7 +62,7 @@ impl Plan {
 
 /// The results for one algorithm and cluster size.
 struct Figures {
-    most: f64,
+    max_over_mean: f64,
     joined: f64,
     left: f64,
     lookup_ns: f64,
@@ -80,27 +80,30 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let mut figures = Vec::new();
     for nodes in NODES {
         let rows = [
-            ("ring", of_ring(nodes, plan.rounds)?),
-            ("ketama", of_hash::<Ketama>(nodes, plan.rounds)),
-            ("jump", of_hash::<Jump>(nodes, plan.rounds)),
-            ("rendezvous", of_hash::<Rendezvous>(nodes, plan.rounds)),
+            ("ring", measure_ring(nodes, plan.rounds)?),
+            ("ketama", measure_hash::<Ketama>(nodes, plan.rounds)),
+            ("jump", measure_hash::<Jump>(nodes, plan.rounds)),
+            ("rendezvous", measure_hash::<Rendezvous>(nodes, plan.rounds)),
         ];
         for (name, row) in rows {
-            let (is_ours, Figures { most, joined, left, lookup_ns }) = (name == "ring", &row);
-            let must = |is_met: bool| {
+            let (is_ours, Figures { max_over_mean, joined, left, lookup_ns }) =
+                (name == "ring", &row);
+            let verdict_if_ours = |is_met: bool| {
                 if is_ours { format!(" {}", verdict(is_met)) } else { String::new() }
             };
             writeln!(
                 text,
-                "| {nodes} | {name} | {most:.3} | {joined:.3}{} | {left:.3}{} | {lookup_ns:.1}{} |",
-                must(*joined <= MOVED_MAX),
-                must(*left <= MOVED_MAX),
-                must(*lookup_ns <= LOOKUP_NS_MAX)
+                "| {nodes} | {name} | {max_over_mean:.3} | {joined:.3}{} | {left:.3}{} | {lookup_ns:.1}{} |",
+                verdict_if_ours(*joined <= MOVED_MAX),
+                verdict_if_ours(*left <= MOVED_MAX),
+                verdict_if_ours(*lookup_ns <= LOOKUP_NS_MAX)
             )?;
-            figures.push(json!({ "nodes": nodes, "hash": name, "most": most, "joined": joined,
-                "left": left, "lookup_ns": lookup_ns }));
+            figures.push(
+                json!({ "nodes": nodes, "hash": name, "most": max_over_mean, "joined": joined,
+                "left": left, "lookup_ns": lookup_ns }),
+            );
         }
-        say(&format!("{nodes} nodes done"))?;
+        log_progress(&format!("{nodes} nodes done"))?;
     }
     let (page, plans) = plans(plan.rounds)?;
     text.push_str(&page);
@@ -116,22 +119,22 @@ fn names(nodes: usize) -> Vec<String> {
     (0..nodes).map(|idx| format!("node-{idx}")).collect()
 }
 
-fn of_ring(nodes: usize, rounds: usize) -> anyhow::Result<Figures> {
+fn measure_ring(nodes: usize, rounds: usize) -> anyhow::Result<Figures> {
     let names = names(nodes + 1);
     let fresh = vec![Owners::NONE; usize::from(SLOTS)];
     let placed = placed(&names[..nodes], None, &fresh, 1)?.owners;
     let joined = self::placed(&names, None, &placed, 1)?;
     let left = self::placed(&names[..nodes], Some(0), &placed, 1)?;
-    let mut held = vec![0u64; nodes];
-    placed.iter().flat_map(|owners| owners.iter()).for_each(|node| held[node.index()] += 1);
+    let mut slot_counts = vec![0u64; nodes];
+    placed.iter().flat_map(|owners| owners.iter()).for_each(|node| slot_counts[node.index()] += 1);
     let lookup = |number: u64| {
         let slot = usize::try_from(number % u64::from(SLOTS)).unwrap_or(0);
         placed.get(slot).and_then(Owners::primary).unwrap_or_default().index()
     };
     Ok(Figures {
-        most: most(&held),
+        max_over_mean: max_over_mean(&slot_counts),
         joined: joined.copies.made as f64 / share(nodes + 1),
-        left: left.copies.made as f64 / held[0] as f64,
+        left: left.copies.made as f64 / slot_counts[0] as f64,
         lookup_ns: lookup_ns(rounds, LOOKUPS, lookup),
     })
 }
@@ -150,35 +153,35 @@ fn placed(
     Ok(place(&Request { nodes: &nodes, present, replicas, overrides: &[] })?)
 }
 
-fn of_hash<H: Hash>(nodes: usize, rounds: usize) -> Figures {
+fn measure_hash<H: Hash>(nodes: usize, rounds: usize) -> Figures {
     let names = names(nodes + 1);
     let before = H::new(&names[..nodes]);
     let joined = H::new(&names);
-    let gone = H::leaver(nodes);
+    let gone = H::node_to_remove(nodes);
     let kept: Vec<String> =
         (0..nodes).filter(|&idx| idx != gone).map(|idx| names[idx].clone()).collect();
     let left = H::new(&kept);
     let old_idx = |idx: usize| idx + usize::from(idx >= gone);
-    let mut held = vec![0u64; nodes];
+    let mut slot_counts = vec![0u64; nodes];
     let (mut joining, mut leaving) = (0u64, 0u64);
     for slot in 0..u64::from(SLOTS) {
         let node = before.node_of(slot);
-        held[node] += 1;
+        slot_counts[node] += 1;
         joining += u64::from(joined.node_of(slot) != node);
         leaving += u64::from(old_idx(left.node_of(slot)) != node);
     }
     let count = LOOKUPS / if H::IS_LINEAR { nodes as u64 } else { 1 };
     Figures {
-        most: most(&held),
+        max_over_mean: max_over_mean(&slot_counts),
         joined: joining as f64 / share(nodes + 1),
-        left: leaving as f64 / held[gone] as f64,
+        left: leaving as f64 / slot_counts[gone] as f64,
         lookup_ns: lookup_ns(rounds, count, |slot| before.node_of(slot % u64::from(SLOTS))),
     }
 }
 
 /// Returns the slot count of the fullest node divided by the mean.
-fn most(held: &[u64]) -> f64 {
-    held.iter().copied().max().unwrap_or(0) as f64 / share(held.len())
+fn max_over_mean(slot_counts: &[u64]) -> f64 {
+    slot_counts.iter().copied().max().unwrap_or(0) as f64 / share(slot_counts.len())
 }
 
 /// Returns the mean number of slots per node.

@@ -16,9 +16,9 @@ pub(crate) fn write(
     text: &str,
     figures: &Value,
 ) -> anyhow::Result<()> {
-    let (date, commit) = (text_of("date", &["+%F"])?, text_of("git", &["rev-parse", "HEAD"])?);
-    let (kernel, cpus) = (text_of("uname", &["-srm"])?, text_of("nproc", &[])?);
-    let model = processor()?;
+    let (date, commit) = (stdout_of("date", &["+%F"])?, stdout_of("git", &["rev-parse", "HEAD"])?);
+    let (kernel, cpus) = (stdout_of("uname", &["-srm"])?, stdout_of("nproc", &[])?);
+    let model = cpu_model()?;
     let page = format!(
         "# {title}, {date}\n\nCommit {commit}; {kernel}; {cpus} CPUs ({model}). `{command}`\n\n{text}"
     );
@@ -33,18 +33,18 @@ pub(crate) fn write(
 }
 
 /// Returns the figures of today's report on `topic`, if it was made at the current commit.
-pub(crate) fn earlier(root: &Path, topic: &str) -> anyhow::Result<Option<Value>> {
-    let date = text_of("date", &["+%F"])?;
+pub(crate) fn earlier_figures(root: &Path, topic: &str) -> anyhow::Result<Option<Value>> {
+    let date = stdout_of("date", &["+%F"])?;
     let path = root.join("target/bench").join(format!("{date}-{topic}.json"));
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(None) };
     let mut record: Value =
         serde_json::from_str(&text).context("cannot parse the earlier report as JSON")?;
-    let is_ours = record["commit"] == text_of("git", &["rev-parse", "HEAD"])?;
+    let is_ours = record["commit"] == stdout_of("git", &["rev-parse", "HEAD"])?;
     Ok(is_ours.then(|| record["figures"].take()))
 }
 
 /// Prints a progress line to stderr.
-pub(crate) fn say(line: &str) -> anyhow::Result<()> {
+pub(crate) fn log_progress(line: &str) -> anyhow::Result<()> {
     writeln!(std::io::stderr(), "{line}").context("cannot write to stderr")
 }
 
@@ -68,13 +68,13 @@ pub(crate) fn with_spread(figures: &[f64], decimals: usize) -> String {
 }
 
 /// Runs a program and returns its trimmed standard output.
-pub(crate) fn text_of(program: &str, flags: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn stdout_of(program: &str, flags: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(program).args(flags).output().with_context(|| program.to_owned())?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Returns the total clock ticks of all CPUs since boot, and the steal ticks among them.
-pub(crate) fn processor_ticks() -> anyhow::Result<[u64; 2]> {
+pub(crate) fn cpu_ticks() -> anyhow::Result<[u64; 2]> {
     let text = std::fs::read_to_string("/proc/stat")?;
     let line = text.lines().next().unwrap_or_default();
     let ticks: Vec<u64> = line.split_whitespace().skip(1).flat_map(str::parse).collect();
@@ -83,7 +83,7 @@ pub(crate) fn processor_ticks() -> anyhow::Result<[u64; 2]> {
     Ok([ticks.iter().take(8).sum(), ticks.get(7).copied().context("/proc/stat has no steal time")?])
 }
 
-fn processor() -> anyhow::Result<String> {
+fn cpu_model() -> anyhow::Result<String> {
     let text = std::fs::read_to_string("/proc/cpuinfo")?;
     let line = text.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or_default();
     Ok(line.trim_start_matches([' ', '\t', ':']).to_owned())

@@ -10,9 +10,9 @@ use anyhow::{Context, bail, ensure};
 use crate::client::Protocol;
 use crate::clock;
 
-/// Number of times to poll, at intervals of `LOOK_PERIOD`, for a starting server to listen.
-const START_LOOKS: usize = 500;
-const LOOK_PERIOD: Duration = Duration::from_millis(10);
+/// Number of times to poll, at intervals of `POLL_INTERVAL`, for a starting server to listen.
+const START_POLLS: usize = 500;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A cache server that can be started with a memory limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -46,17 +46,17 @@ impl Program {
 
     /// Starts the server with a memory limit of `limit` bytes, rounded up to whole MiB for
     /// memcached. Redis ignores `threads` and uses one.
-    pub(crate) fn start(self, tool: &str, limit: u64, threads: usize) -> anyhow::Result<Server> {
-        self.start_with(tool, limit, threads, "")
+    pub(crate) fn start(self, binary: &str, limit: u64, threads: usize) -> anyhow::Result<Server> {
+        self.start_with(binary, limit, threads, "")
     }
 
     /// Starts the server as `start` does, with additional flags.
     pub(crate) fn start_with(
         self,
-        tool: &str,
+        binary: &str,
         limit: u64,
         threads: usize,
-        further: &str,
+        extra_flags: &str,
     ) -> anyhow::Result<Server> {
         let port = free_port()?;
         match self {
@@ -64,16 +64,16 @@ impl Program {
                 let http = free_port()?;
                 let flags = format!(
                     "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{port} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 \
-                     --memory {limit} --threads {threads}{further}"
+                     --memory {limit} --threads {threads}{extra_flags}"
                 );
-                Server::start(tool, &flags, (port, "resp"), None)
+                Server::start(binary, &flags, (port, "resp"), None)
             }
             Self::RedisLru | Self::RedisLfu => {
                 require("redis-server")?;
                 let policy = if self == Self::RedisLru { "allkeys-lru" } else { "allkeys-lfu" };
                 let flags = format!(
                     "--port {port} --bind 127.0.0.1 --save  --appendonly no --maxmemory {limit} \
-                     --maxmemory-policy {policy} --maxmemory-samples 5{further}"
+                     --maxmemory-policy {policy} --maxmemory-samples 5{extra_flags}"
                 );
                 Server::start("redis-server", &flags, (port, "resp"), None)
             }
@@ -81,7 +81,7 @@ impl Program {
                 require("memcached")?;
                 let mib = limit.div_ceil(1 << 20);
                 let flags = format!(
-                    "-u root -l 127.0.0.1 -p {port} -U 0 -t {threads} -m {mib} -R 200{further}"
+                    "-u root -l 127.0.0.1 -p {port} -U 0 -t {threads} -m {mib} -R 200{extra_flags}"
                 );
                 Server::start("memcached", &flags, (port, "memcached"), None)
             }
@@ -123,14 +123,14 @@ impl Server {
         cpu: Option<usize>,
     ) -> anyhow::Result<Self> {
         let mut server = Self::spawn(program, flags, (port, protocol), cpu)?;
-        for _ in 0..START_LOOKS {
+        for _ in 0..START_POLLS {
             if TcpStream::connect(("127.0.0.1", port)).is_ok() {
                 return Ok(server);
             }
             if let Some(status) = server.child.try_wait()? {
                 bail!("{program} exited during startup: {status}");
             }
-            clock::wait(LOOK_PERIOD);
+            clock::wait(POLL_INTERVAL);
         }
         bail!("timed out waiting for {program} to listen")
     }
@@ -206,13 +206,13 @@ impl Server {
 
 /// Builds the release binary of Ringhold and returns its path.
 pub(crate) fn build(root: &Path) -> anyhow::Result<String> {
-    let tool = root.join("target/release/ringhold");
+    let binary = root.join("target/release/ringhold");
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--release", "--package", "ringhold-cli"])
         .current_dir(root)
         .status()?;
-    ensure!(status.success() && tool.exists(), "the release build failed");
-    Ok(tool.to_string_lossy().into_owned())
+    ensure!(status.success() && binary.exists(), "the release build failed");
+    Ok(binary.to_string_lossy().into_owned())
 }
 
 /// Checks that `program` can be run. The error names the package to install.

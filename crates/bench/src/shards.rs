@@ -22,9 +22,9 @@ const ATTEMPTS_MAX: usize = 1000;
 
 /// A replication log stub that assigns versions and allows every removal.
 #[derive(Debug, Default)]
-pub(crate) struct Stamps(u64);
+pub(crate) struct VersionLog(u64);
 
-impl Log for Stamps {
+impl Log for VersionLog {
     fn append(&mut self, _ns: NamespaceId, _slot: Slot, _change: Change<'_>) -> Version {
         self.0 += 1;
         Version(self.0)
@@ -42,7 +42,7 @@ pub(crate) struct Shards {
     pub(crate) budget: Arc<Budget>,
     pub(crate) geometry: Geometry,
     pub(crate) seed: HashSeed,
-    pub(crate) log: Stamps,
+    pub(crate) log: VersionLog,
 }
 
 impl Shards {
@@ -54,7 +54,7 @@ impl Shards {
         let seed = HashSeed::new(1);
         let shard = |idx| Shard::new(idx, geometry, seed, Arc::clone(&budget));
         let all = (0..geometry.shards).map(shard).collect();
-        Ok(Self { all, budget, geometry, seed, log: Stamps::default() })
+        Ok(Self { all, budget, geometry, seed, log: VersionLog::default() })
     }
 
     /// Returns the shard that holds a key.

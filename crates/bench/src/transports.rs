@@ -10,7 +10,7 @@ use ringhold::client::Transport;
 use serde_json::json;
 
 use crate::library::{KEYS, SECS, TASKS, load, name_of};
-use crate::record::{self, median, say, verdict};
+use crate::record::{self, log_progress, median, verdict};
 use crate::servers::{Server, build, free_port};
 
 /// Parses the flags and returns the number of rounds.
@@ -29,13 +29,13 @@ type Cost = [f64; 3];
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
-    let tool = build(root)?;
+    let binary = build(root)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (http, resp) = (free_port()?, free_port()?);
     let flags = format!(
         "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{resp} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 --memory 256MiB --threads 1"
     );
-    let server = Server::start(&tool, &flags, (http, "http"), None)?;
+    let server = Server::start(&binary, &flags, (http, "http"), None)?;
     let connect = |transport| {
         let builder = Client::builder().transport(transport);
         runtime.block_on(builder.connect([format!("127.0.0.1:{http}")]))
@@ -71,16 +71,16 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
             let [http, resp] = [of(&costs[0]), of(&costs[1])];
             let ratios: Vec<f64> = resp.iter().zip(&http).map(|(resp, http)| resp / http).collect();
             let (ratio, is_rate) = (median(&ratios), idx == 2);
-            let (must, digits) = if is_rate { ("≥ 1", 0) } else { ("≤ 1", 2) };
+            let (target, digits) = if is_rate { ("≥ 1", 0) } else { ("≤ 1", 2) };
             let is_met = if is_rate { ratio >= 1.0 } else { ratio <= 1.0 };
             writeln!(
                 text,
-                "| {name} | {row} | {:.digits$} | {:.digits$} | {ratio:.2} | {must}: {} |",
+                "| {name} | {row} | {:.digits$} | {:.digits$} | {ratio:.2} | {target}: {} |",
                 median(&http),
                 median(&resp),
                 verdict(is_met)
             )?;
-            say(&format!("{name}: {row}: {ratio:.2} ×"))?;
+            log_progress(&format!("{name}: {row}: {ratio:.2} ×"))?;
             figures[name][row] = json!({ "http": http, "resp": resp });
         }
     }

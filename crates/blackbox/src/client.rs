@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::history::ABSENT;
 
 /// Timeout for connecting to a node.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a reply. A node guarantees a reply within five seconds.
-const ANSWER_MAX: Duration = Duration::from_secs(6);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The client-facing addresses of a node.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,7 @@ pub enum Request {
 
 /// A node's reply, classified by outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Reply {
     /// The value that was read or written. A missing key reads as [`ABSENT`].
     Done(u64),
     /// The request was definitely not executed.
@@ -48,7 +48,7 @@ pub enum Answer {
     /// The request may or may not have been executed.
     InDoubt,
     /// A reply that a correct node never sends, with its text.
-    Strange(String),
+    Unexpected(String),
 }
 
 /// A connection to one node.
@@ -66,11 +66,11 @@ impl Connection {
     /// # Errors
     ///
     /// Fails if the connection is refused or times out.
-    pub fn open(doors: ListenAddresses, protocol: Protocol) -> io::Result<Self> {
-        let address = if protocol == Protocol::Http { doors.http } else { doors.resp };
-        let stream = TcpStream::connect_timeout(&address, CONNECT_MAX)?;
+    pub fn open(addresses: ListenAddresses, protocol: Protocol) -> io::Result<Self> {
+        let address = if protocol == Protocol::Http { addresses.http } else { addresses.resp };
+        let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         Ok(Self { stream: BufReader::new(stream), protocol, is_closing: false })
     }
 
@@ -110,20 +110,20 @@ impl Connection {
     /// # Errors
     ///
     /// Fails if the connection closes or times out before the reply is complete.
-    pub fn receive(&mut self, request: Request) -> io::Result<Answer> {
-        let (verdict, body) = match self.protocol {
-            Protocol::Http => self.http_answer()?,
-            Protocol::Resp => self.resp_answer()?,
+    pub fn receive(&mut self, request: Request) -> io::Result<Reply> {
+        let (class, body) = match self.protocol {
+            Protocol::Http => self.read_http_response()?,
+            Protocol::Resp => self.read_resp_reply()?,
         };
-        Ok(match (verdict, request) {
-            (Verdict::Done, Request::Set(number)) => Answer::Done(number),
-            (Verdict::Done, Request::Get) => {
-                body.parse().map_or(Answer::Strange(body), Answer::Done)
+        Ok(match (class, request) {
+            (ReplyClass::Done, Request::Set(number)) => Reply::Done(number),
+            (ReplyClass::Done, Request::Get) => {
+                body.parse().map_or(Reply::Unexpected(body), Reply::Done)
             }
-            (Verdict::Absent, Request::Get) => Answer::Done(ABSENT),
-            (Verdict::NotDone, _) => Answer::NotDone,
-            (Verdict::InDoubt, _) => Answer::InDoubt,
-            (Verdict::Absent | Verdict::Strange, _) => Answer::Strange(body),
+            (ReplyClass::Absent, Request::Get) => Reply::Done(ABSENT),
+            (ReplyClass::NotDone, _) => Reply::NotDone,
+            (ReplyClass::InDoubt, _) => Reply::InDoubt,
+            (ReplyClass::Absent | ReplyClass::Unexpected, _) => Reply::Unexpected(body),
         })
     }
 
@@ -143,7 +143,7 @@ impl Connection {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    fn http_answer(&mut self) -> io::Result<(Verdict, String)> {
+    fn read_http_response(&mut self) -> io::Result<(ReplyClass, String)> {
         let status = self.line()?;
         let mut len = 0;
         loop {
@@ -157,43 +157,43 @@ impl Connection {
             self.is_closing |= field == "connection: close";
         }
         let body = self.bytes(len)?;
-        let verdict = match status.split(' ').nth(1).unwrap_or_default() {
-            "200" | "201" | "204" => Verdict::Done,
-            "404" => Verdict::Absent,
-            "503" | "507" => Verdict::NotDone,
-            "504" => Verdict::InDoubt,
-            _ => return Ok((Verdict::Strange, format!("{status} {body}"))),
+        let class = match status.split(' ').nth(1).unwrap_or_default() {
+            "200" | "201" | "204" => ReplyClass::Done,
+            "404" => ReplyClass::Absent,
+            "503" | "507" => ReplyClass::NotDone,
+            "504" => ReplyClass::InDoubt,
+            _ => return Ok((ReplyClass::Unexpected, format!("{status} {body}"))),
         };
-        Ok((verdict, body))
+        Ok((class, body))
     }
 
-    fn resp_answer(&mut self) -> io::Result<(Verdict, String)> {
+    fn read_resp_reply(&mut self) -> io::Result<(ReplyClass, String)> {
         let line = self.line()?;
         let word = line.split(' ').next().unwrap_or_default();
-        let verdict = match word {
-            "$-1" => Verdict::Absent,
-            "+OK" => Verdict::Done,
-            "-TRYAGAIN" | "-CLUSTERDOWN" | "-NOREPLICAS" | "-OOM" => Verdict::NotDone,
-            "-INDOUBT" => Verdict::InDoubt,
+        let class = match word {
+            "$-1" => ReplyClass::Absent,
+            "+OK" => ReplyClass::Done,
+            "-TRYAGAIN" | "-CLUSTERDOWN" | "-NOREPLICAS" | "-OOM" => ReplyClass::NotDone,
+            "-INDOUBT" => ReplyClass::InDoubt,
             _ => {
                 let Some(Ok(len)) = word.strip_prefix('$').map(str::parse::<usize>) else {
-                    return Ok((Verdict::Strange, line));
+                    return Ok((ReplyClass::Unexpected, line));
                 };
                 let body = self.bytes(len)?;
                 self.line()?;
-                return Ok((Verdict::Done, body));
+                return Ok((ReplyClass::Done, body));
             }
         };
-        Ok((verdict, line))
+        Ok((class, line))
     }
 }
 
 /// The class of a reply, independent of the request type.
 #[derive(Clone, Copy, Debug)]
-enum Verdict {
+enum ReplyClass {
     Done,
     Absent,
     NotDone,
     InDoubt,
-    Strange,
+    Unexpected,
 }

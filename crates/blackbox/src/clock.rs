@@ -29,12 +29,12 @@ impl Clock {
         }
     }
 
-    /// Calls `look` every few milliseconds until it returns a value. Returns `None` if `within`
+    /// Calls `poll` every few milliseconds until it returns a value. Returns `None` if `within`
     /// elapses first.
-    pub fn wait_for<T>(self, within: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    pub fn wait_for<T>(self, within: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
         let end = self.now() + within;
         loop {
-            if let Some(found) = look() {
+            if let Some(found) = poll() {
                 return Some(found);
             }
             if self.now() >= end {

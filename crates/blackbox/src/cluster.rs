@@ -21,11 +21,11 @@ use crate::network::Network;
 /// Number of slots in a cluster.
 pub const SLOTS: u64 = 16_384;
 /// Smallest cluster size that has five voters. Smaller clusters have three.
-const FIVE_DECIDE_FROM: usize = 7;
+const FIVE_VOTERS_NODES_MIN: usize = 7;
 /// Timeout for a node to start serving, and for the cluster to become healthy.
-pub(crate) const HEAL_MAX: Duration = Duration::from_secs(60);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for an administrative HTTP request.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of clusters that this process has started. Makes directory names unique.
 static TRIALS: AtomicU32 = AtomicU32::new(0);
@@ -34,7 +34,7 @@ static TRIALS: AtomicU32 = AtomicU32::new(0);
 #[derive(Debug)]
 struct Node {
     process: Child,
-    doors: ListenAddresses,
+    client_addresses: ListenAddresses,
     peer: SocketAddr,
 }
 
@@ -104,7 +104,7 @@ impl Cluster {
                 cluster.launch(number, any, ListenAddresses { http: any, resp: any }, &[])?;
             cluster.nodes.push(node);
         }
-        cluster.await_whole()?;
+        cluster.await_healthy()?;
         Ok(cluster)
     }
 
@@ -113,7 +113,7 @@ impl Cluster {
         &self,
         number: usize,
         peer: SocketAddr,
-        doors: ListenAddresses,
+        client_addresses: ListenAddresses,
         flags: &[&str],
     ) -> anyhow::Result<Node> {
         let log = self.folder.join(format!("n{number}"));
@@ -130,7 +130,12 @@ impl Cluster {
             .context("no memory size given")?;
         command
             .args(["serve", "--node", &format!("n{number}"), "--peer", &peer.to_string()])
-            .args(["--http", &doors.http.to_string(), "--resp", &doors.resp.to_string()])
+            .args([
+                "--http",
+                &client_addresses.http.to_string(),
+                "--resp",
+                &client_addresses.resp.to_string(),
+            ])
             .args(["--resp-cluster", &any, "--memory", memory, "--threads", "1", "--insecure"])
             .arg("--ends-with-parent")
             .args(flags)
@@ -143,24 +148,24 @@ impl Cluster {
             command.args(["--join", &join.join(",")]);
         }
         let mut process = command.spawn().with_context(|| self.program.clone())?;
-        let said = || std::fs::read_to_string(&log).unwrap_or_default();
-        let serves = self.clock.wait_for(HEAL_MAX, || {
+        let log_text = || std::fs::read_to_string(&log).unwrap_or_default();
+        let serves = self.clock.wait_for(RECOVERY_TIMEOUT, || {
             let has_ended = matches!(process.try_wait(), Ok(Some(_)) | Err(_));
-            let addresses = addresses(&said());
+            let addresses = addresses(&log_text());
             (has_ended || addresses.is_some()).then_some(addresses)
         });
-        let Some((doors, peer)) = serves.flatten() else {
+        let Some((client_addresses, peer)) = serves.flatten() else {
             drop(process.kill());
             drop(process.wait());
-            return Err(anyhow!("n{number} failed to start: {}", said()));
+            return Err(anyhow!("n{number} failed to start: {}", log_text()));
         };
-        Ok(Node { process, doors, peer })
+        Ok(Node { process, client_addresses, peer })
     }
 
     /// Returns the client addresses of every node.
     #[must_use]
-    pub fn doors(&self) -> Vec<ListenAddresses> {
-        self.nodes.iter().map(|node| node.doors).collect()
+    pub fn client_addresses(&self) -> Vec<ListenAddresses> {
+        self.nodes.iter().map(|node| node.client_addresses).collect()
     }
 
     /// Returns the process id of every node.
@@ -196,10 +201,12 @@ impl Cluster {
     pub fn restart(&mut self, number: usize) -> anyhow::Result<()> {
         let node = &mut self.nodes[number];
         node.process.wait()?;
-        let (peer, doors) = (node.peer, node.doors);
+        let (peer, client_addresses) = (node.peer, node.client_addresses);
         let mut last = None;
-        let started = self.clock.wait_for(HEAL_MAX, || {
-            self.launch(number, peer, doors, &[]).map_err(|error| last = Some(error)).ok()
+        let started = self.clock.wait_for(RECOVERY_TIMEOUT, || {
+            self.launch(number, peer, client_addresses, &[])
+                .map_err(|error| last = Some(error))
+                .ok()
         });
         self.nodes[number] = started
             .ok_or_else(|| last.unwrap_or_else(|| anyhow!("restart was never attempted")))?;
@@ -213,8 +220,8 @@ impl Cluster {
     /// Fails if the next node does not respond.
     pub fn role(&self, number: usize, key: &str) -> anyhow::Result<Role> {
         let name = Value::from(format!("n{number}"));
-        let asked = (number + 1) % self.nodes.len();
-        let owners = self.get(asked, &format!("/v1/cluster/locate/{key}"))?;
+        let queried = (number + 1) % self.nodes.len();
+        let owners = self.get(queried, &format!("/v1/cluster/locate/{key}"))?;
         let mut backups = owners["replicas"].as_array().into_iter().flatten();
         Ok(if owners["primary"]["name"] == name {
             Role::Primary
@@ -234,33 +241,35 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails after a minute. The error includes each node's last report.
-    pub fn await_whole(&self) -> anyhow::Result<()> {
+    pub fn await_healthy(&self) -> anyhow::Result<()> {
         let mut last = Vec::new();
-        let whole = self.clock.wait_for(HEAL_MAX, || {
-            let ask = |number| self.get(number, "/v1/cluster?slots=false");
-            let answers = (0..self.nodes.len()).map(ask).collect::<anyhow::Result<Vec<Value>>>();
-            last = answers.unwrap_or_else(|error| vec![error.to_string().into()]);
+        let healthy = self.clock.wait_for(RECOVERY_TIMEOUT, || {
+            let request = |number| self.get(number, "/v1/cluster?slots=false");
+            let responses =
+                (0..self.nodes.len()).map(request).collect::<anyhow::Result<Vec<Value>>>();
+            last = responses.unwrap_or_else(|error| vec![error.to_string().into()]);
             let is_same = last.iter().all(|cluster| cluster["index"] == last[0]["index"]);
-            let is_decided = self.has_voters(&last);
-            (is_same && is_decided && last.iter().all(|cluster| self.is_whole(cluster)))
+            let has_all_voters = self.has_voters(&last);
+            (is_same && has_all_voters && last.iter().all(|cluster| self.is_healthy(cluster)))
                 .then_some(())
         });
-        whole.ok_or_else(|| anyhow!("timed out waiting for a healthy cluster: {last:#?}"))
+        healthy.ok_or_else(|| anyhow!("timed out waiting for a healthy cluster: {last:#?}"))
     }
 
     /// Returns whether the voter set has the expected size and every voter reports it.
-    fn has_voters(&self, answers: &[Value]) -> bool {
-        let wanted = if self.nodes.len() < FIVE_DECIDE_FROM { 3 } else { 5 };
-        let told = answers.iter().map(|cluster| &cluster["metadata"]);
-        let told: Vec<&Value> = told.filter(|metadata| !metadata["voters"].is_null()).collect();
+    fn has_voters(&self, responses: &[Value]) -> bool {
+        let wanted = if self.nodes.len() < FIVE_VOTERS_NODES_MIN { 3 } else { 5 };
+        let reported = responses.iter().map(|cluster| &cluster["metadata"]);
+        let reported: Vec<&Value> =
+            reported.filter(|metadata| !metadata["voters"].is_null()).collect();
         let is_full = |metadata: &&Value| {
             let voters = metadata["voters"].as_array().map_or(0, Vec::len);
             voters == wanted && metadata["missing_voters"] == 0
         };
-        told.len() >= wanted && told.iter().all(is_full)
+        reported.len() >= wanted && reported.iter().all(is_full)
     }
 
-    fn is_whole(&self, cluster: &Value) -> bool {
+    fn is_healthy(&self, cluster: &Value) -> bool {
         let count = self.nodes.len();
         let nodes = cluster["nodes"].as_array().map_or(&[][..], Vec::as_slice);
         let live: Vec<&Value> = nodes.iter().filter(|node| node["alive"] == true).collect();
@@ -279,8 +288,8 @@ impl Cluster {
     /// Fails if the node does not start.
     pub fn add_standby(&mut self) -> anyhow::Result<SocketAddr> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let doors = ListenAddresses { http: any, resp: any };
-        let node = self.launch(self.nodes.len(), any, doors, &["--standby"])?;
+        let client_addresses = ListenAddresses { http: any, resp: any };
+        let node = self.launch(self.nodes.len(), any, client_addresses, &["--standby"])?;
         let peer = node.peer;
         self.nodes.push(node);
         Ok(peer)
@@ -291,9 +300,9 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the node does not exit within a minute.
-    pub fn await_end(&mut self, number: usize) -> anyhow::Result<()> {
+    pub fn await_exit(&mut self, number: usize) -> anyhow::Result<()> {
         let process = &mut self.nodes[number].process;
-        let ended = self.clock.wait_for(HEAL_MAX, || process.try_wait().ok().flatten());
+        let ended = self.clock.wait_for(RECOVERY_TIMEOUT, || process.try_wait().ok().flatten());
         ended.with_context(|| format!("timed out waiting for n{number} to exit"))?;
         self.nodes.truncate(number);
         Ok(())
@@ -310,20 +319,21 @@ impl Cluster {
             .context("response has no map index")
     }
 
-    /// Returns the number of slots in all events of kind `what` since map index `idx`.
+    /// Returns the number of slots in all events of kind `kind` since map index `idx`.
     ///
     /// The kinds are `filled` (a replica was synced), `hand-over` and `failover`.
     ///
     /// # Errors
     ///
     /// Fails if the first node's event stream cannot be read.
-    pub fn slots_since(&self, idx: u64, what: &str) -> anyhow::Result<u64> {
+    pub fn slots_since(&self, idx: u64, kind: &str) -> anyhow::Result<u64> {
         let last = self.map_idx()?;
         if last == idx {
             return Ok(0);
         }
-        let mut stream = TcpStream::connect_timeout(&self.nodes[0].doors.http, ANSWER_MAX)?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
+        let mut stream =
+            TcpStream::connect_timeout(&self.nodes[0].client_addresses.http, RESPONSE_TIMEOUT)?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let line = "GET /v1/cluster/events HTTP/1.1\r\nhost: localhost";
         write!(stream, "{line}\r\nlast-event-id: {idx}\r\n\r\n")?;
         let (mut slots, mut event) = (0, String::new());
@@ -331,7 +341,7 @@ impl Cluster {
             let line = line?;
             match line.split_once(": ") {
                 Some(("event", name)) => name.clone_into(&mut event),
-                Some(("data", data)) if event == what => {
+                Some(("data", data)) if event == kind => {
                     let data: Value = serde_json::from_str(data)?;
                     slots += data["slots"].as_u64().context("event has no slot count")?;
                 }
@@ -348,19 +358,19 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the command fails. The error includes its standard error.
-    pub fn command(&self, words: &[&str]) -> anyhow::Result<String> {
-        let endpoint = format!("http://{}", self.nodes[0].doors.http);
+    pub fn command(&self, args: &[&str]) -> anyhow::Result<String> {
+        let endpoint = format!("http://{}", self.nodes[0].client_addresses.http);
         let mut command = Command::new(&self.program);
-        command.args(words).env("RINGHOLD_ENDPOINT", endpoint).stdin(Stdio::null());
+        command.args(args).env("RINGHOLD_ENDPOINT", endpoint).stdin(Stdio::null());
         let output = command.output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{words:?}: {said}");
+        let log_text = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{args:?}: {log_text}");
         Ok(String::from_utf8(output.stdout)?)
     }
 
     /// Sends `GET path` to a node and returns the JSON response.
     fn get(&self, number: usize, path: &str) -> anyhow::Result<Value> {
-        self.ask(number, &format!("GET {path}"), "")
+        self.request(number, &format!("GET {path}"), "")
     }
 
     /// Sends an HTTP request to a node and returns the JSON response. `line` is `METHOD PATH`.
@@ -368,27 +378,30 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the node does not respond, or responds with an error status.
-    pub fn ask(&self, number: usize, line: &str, body: &str) -> anyhow::Result<Value> {
-        let mut stream = TcpStream::connect_timeout(&self.nodes[number].doors.http, ANSWER_MAX)?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
+    pub fn request(&self, number: usize, line: &str, body: &str) -> anyhow::Result<Value> {
+        let mut stream = TcpStream::connect_timeout(
+            &self.nodes[number].client_addresses.http,
+            RESPONSE_TIMEOUT,
+        )?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let len = body.len();
         write!(
             stream,
             "{line} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{body}"
         )?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).with_context(|| format!("n{number} {line}"))?;
-        ensure!(answer.starts_with("HTTP/1.1 20"), "{line}: {answer}");
-        let (_, body) = answer.split_once("\r\n\r\n").context("response has no body")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).with_context(|| format!("n{number} {line}"))?;
+        ensure!(response.starts_with("HTTP/1.1 20"), "{line}: {response}");
+        let (_, body) = response.split_once("\r\n\r\n").context("response has no body")?;
         serde_json::from_str(body).context("response body is not JSON")
     }
 }
 
 /// Parses the client and peer addresses from a node's startup log. Returns `None` until all are
 /// there.
-fn addresses(said: &str) -> Option<(ListenAddresses, SocketAddr)> {
+fn addresses(log_text: &str) -> Option<(ListenAddresses, SocketAddr)> {
     let after = |word: &str| {
-        let mut lines = said.lines().filter_map(|line| line.trim().strip_prefix(word));
+        let mut lines = log_text.lines().filter_map(|line| line.trim().strip_prefix(word));
         lines.find_map(|rest| rest.trim().parse().ok())
     };
     Some((ListenAddresses { http: after("HTTP")?, resp: after("RESP")? }, after("peer")?))

@@ -49,14 +49,14 @@ impl Operation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
     /// Description of the violation.
-    pub what: &'static str,
+    pub description: &'static str,
     /// All operations on the values involved.
     pub operations: Vec<Operation>,
 }
 
 impl fmt::Display for Anomaly {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:", self.what)?;
+        write!(f, "{}:", self.description)?;
         for Operation { kind, value, start, end } in &self.operations {
             write!(f, "\n  {kind:?} {value} from {start:?} to {end:?}")?;
         }
@@ -103,22 +103,22 @@ impl Register {
     /// Returns the conflicting operations if the history is not linearizable.
     pub fn check(&mut self) -> Result<(), Anomaly> {
         self.operations.sort_unstable_by_key(|it| (it.value, it.kind, it.start));
-        let (mut lasting, mut brief) = (Vec::new(), Vec::new());
+        let (mut forward, mut backward) = (Vec::new(), Vec::new());
         for of_value in self.operations.chunk_by(|one, other| one.value == other.value) {
             let Some(zone) = zone(of_value)? else { continue };
-            if zone.end < zone.start { &mut lasting } else { &mut brief }.push(zone);
+            if zone.end < zone.start { &mut forward } else { &mut backward }.push(zone);
         }
-        lasting.sort_unstable_by_key(|zone| zone.end);
-        for pair in lasting.windows(2) {
+        forward.sort_unstable_by_key(|zone| zone.end);
+        for pair in forward.windows(2) {
             if pair[1].end < pair[0].start {
                 return Err(
                     self.anomaly("the key held two values at the same time", [pair[0], pair[1]])
                 );
             }
         }
-        for zone in brief {
-            let next = lasting.partition_point(|other| other.end < zone.start);
-            let around = next.checked_sub(1).map(|idx| lasting[idx]);
+        for zone in backward {
+            let next = forward.partition_point(|other| other.end < zone.start);
+            let around = next.checked_sub(1).map(|idx| forward[idx]);
             if let Some(other) = around.filter(|other| zone.end < other.start) {
                 return Err(self.anomaly(
                     "a value was observed while the key held another value",
@@ -131,7 +131,7 @@ impl Register {
 
     /// Prunes the history after `last` was read with no write in progress. Keeps the operations on
     /// `last`, and the in-doubt writes that may still take effect.
-    pub fn settle(&mut self, last: u64) {
+    pub fn prune(&mut self, last: u64) {
         self.operations.sort_unstable_by_key(|it| (it.value, it.kind, it.start));
         let chunks = self.operations.chunk_by(|one, other| one.value == other.value);
         let is_left = |chunk: &&[Operation]| {
@@ -140,16 +140,16 @@ impl Register {
         self.operations = chunks.filter(is_left).flatten().copied().collect();
     }
 
-    fn anomaly(&self, what: &'static str, zones: [Zone; 2]) -> Anomaly {
+    fn anomaly(&self, description: &'static str, zones: [Zone; 2]) -> Anomaly {
         let is_of = |it: &&Operation| zones.iter().any(|zone| zone.value == it.value);
-        Anomaly { what, operations: self.operations.iter().filter(is_of).copied().collect() }
+        Anomaly { description, operations: self.operations.iter().filter(is_of).copied().collect() }
     }
 }
 
 /// Computes the zone of the operations on one value, which must be sorted with the write first.
 /// Returns `None` for an in-doubt write that no read observed.
 fn zone(operations: &[Operation]) -> Result<Option<Zone>, Anomaly> {
-    let anomaly = |what| Anomaly { what, operations: operations.to_vec() };
+    let anomaly = |description| Anomaly { description, operations: operations.to_vec() };
     let first = operations[0];
     if first.kind == Kind::Read {
         return Err(anomaly("read of an overwritten or never-written value"));

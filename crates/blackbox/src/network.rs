@@ -25,7 +25,7 @@ pub struct Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for host in 0..self.hosts.len() {
-            drop(run("ip", &["netns", "del", &self.space(host)]));
+            drop(run("ip", &["netns", "del", &self.namespace(host)]));
         }
         // Deleting the namespace also deletes its links.
         drop(run("ip", &["netns", "del", &self.name]));
@@ -54,26 +54,26 @@ impl Network {
         run("ip", &["link", "set", &name, "up"])?;
         for host in 1..=count {
             network.hosts.push(address(host));
-            network.plug(usize::from(host - 1), &format!("{}/24", address(host)))?;
+            network.attach_host(usize::from(host - 1), &format!("{}/24", address(host)))?;
         }
         Ok(network)
     }
 
-    fn plug(&self, host: usize, address: &str) -> anyhow::Result<()> {
-        let (space, link) = (self.space(host), Self::link(host));
-        run("ip", &["netns", "add", &space])?;
-        let peer = ["type", "veth", "peer", "name", "eth0", "netns", &space];
+    fn attach_host(&self, host: usize, address: &str) -> anyhow::Result<()> {
+        let (namespace, link) = (self.namespace(host), Self::link(host));
+        run("ip", &["netns", "add", &namespace])?;
+        let peer = ["type", "veth", "peer", "name", "eth0", "netns", &namespace];
         run("ip", &[&["-n", &self.name, "link", "add", &link][..], &peer].concat())?;
         run("ip", &["-n", &self.name, "link", "set", &link, "master", "bridge", "up"])?;
-        run("ip", &["-n", &space, "addr", "add", address, "dev", "eth0"])?;
+        run("ip", &["-n", &namespace, "addr", "add", address, "dev", "eth0"])?;
         for device in ["lo", "eth0"] {
-            run("ip", &["-n", &space, "link", "set", device, "up"])?;
+            run("ip", &["-n", &namespace, "link", "set", device, "up"])?;
         }
-        run("ip", &["netns", "exec", &space, "nft", FILTER])
+        run("ip", &["netns", "exec", &namespace, "nft", FILTER])
     }
 
     /// Returns the name of a host's network namespace.
-    fn space(&self, host: usize) -> String {
+    fn namespace(&self, host: usize) -> String {
         format!("{}n{host}", self.name)
     }
 
@@ -93,18 +93,18 @@ impl Network {
     #[must_use]
     pub fn command(&self, host: usize, program: &str) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.space(host), program]);
+        command.args(["netns", "exec", &self.namespace(host), program]);
         command
     }
 
-    /// Drops all packets from host `speaker` to host `hearer`.
+    /// Drops all packets from host `source` to host `target`.
     ///
     /// # Errors
     ///
     /// Fails if the packet filter cannot be changed.
-    pub fn deafen(&self, hearer: usize, speaker: usize) -> anyhow::Result<()> {
-        let element = format!("add element ip cut unheard {{ {} }}", self.hosts[speaker]);
-        run("ip", &["netns", "exec", &self.space(hearer), "nft", &element])
+    pub fn block_traffic(&self, target: usize, source: usize) -> anyhow::Result<()> {
+        let element = format!("add element ip cut unheard {{ {} }}", self.hosts[source]);
+        run("ip", &["netns", "exec", &self.namespace(target), "nft", &element])
     }
 
     /// Takes a host's link down or brings it up.
@@ -124,7 +124,10 @@ impl Network {
     /// Fails if a filter or link cannot be changed.
     pub fn heal(&self) -> anyhow::Result<()> {
         for host in 0..self.hosts.len() {
-            run("ip", &["netns", "exec", &self.space(host), "nft", "flush set ip cut unheard"])?;
+            run(
+                "ip",
+                &["netns", "exec", &self.namespace(host), "nft", "flush set ip cut unheard"],
+            )?;
             self.set_link(host, Link::Up)?;
         }
         Ok(())
@@ -140,9 +143,9 @@ pub enum Link {
     Down,
 }
 
-fn run(program: &str, words: &[&str]) -> anyhow::Result<()> {
-    let output = Command::new(program).args(words).output().with_context(|| program.to_owned())?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{program} {}: {said}", words.join(" "));
+fn run(program: &str, args: &[&str]) -> anyhow::Result<()> {
+    let output = Command::new(program).args(args).output().with_context(|| program.to_owned())?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} {}: {stderr}", args.join(" "));
     Ok(())
 }

@@ -8,16 +8,16 @@ use serde_json::{Value, json};
 
 use crate::client::Protocol;
 use crate::clock::Clock;
-use crate::cluster::{Cluster, HEAL_MAX, SLOTS};
+use crate::cluster::{Cluster, RECOVERY_TIMEOUT, SLOTS};
 use crate::load::{Load, Log};
 use crate::trial::Trial;
 
 /// Timeout for a cluster operation. It is long because the transfer rate may be throttled.
-const OPERATION_MAX: Duration = HEAL_MAX.saturating_mul(5);
+const OPERATION_TIMEOUT: Duration = RECOVERY_TIMEOUT.saturating_mul(5);
 /// Interval between polls of an operation. Each poll costs the node a new connection.
-const ASK_PERIOD: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// A quarter of all replicas: the number that moves when a fourth node is added or removed.
-pub const COPIES_MIN: u64 = 2 * SLOTS / 4;
+pub const MOVED_REPLICAS_MIN: u64 = 2 * SLOTS / 4;
 /// Number of batches, and writes per batch, that preload the cluster: 20 MB in total.
 const BATCHES: usize = 20;
 const BATCH_LEN: usize = 100;
@@ -27,7 +27,7 @@ const VALUE: &str = "v";
 /// A transfer rate, in bytes per second, at which moving a third of the data takes seconds.
 const SLOW_RATE: u64 = 4 << 20;
 /// How long clients run before and after the change.
-const AROUND: Duration = Duration::from_millis(500);
+const LOAD_MARGIN: Duration = Duration::from_millis(500);
 
 /// A planned change to a three-node cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,18 +48,18 @@ pub enum Change {
 #[derive(Clone, Copy, Debug)]
 pub struct Outcome {
     /// Number of requests that succeeded.
-    pub answered: u64,
+    pub succeeded: u64,
     /// Number of requests rejected as not executed, which are safe to retry.
     pub refused: u64,
     /// Number of requests that were in doubt or got no reply.
     pub failed: u64,
     /// Longest gap between acknowledged writes to any key.
-    pub longest: Duration,
+    pub longest_stall: Duration,
     /// Duration of the change.
     pub took: Duration,
     /// Number of slot replicas transferred. `None` for a restart, because a node's event history is
     /// lost when it stops.
-    pub copies: Option<u64>,
+    pub moved_replicas: Option<u64>,
 }
 
 /// The measured effect of a rebalance.
@@ -83,9 +83,9 @@ impl Trial {
     /// Fails if the change fails or the history is not linearizable.
     pub fn change(&mut self, change: Change) -> anyhow::Result<Outcome> {
         let before = self.cluster.map_idx()?;
-        let (mut outcome, ()) = self.while_clients_work(|it, clock| make(it, clock, change))?;
+        let (mut outcome, ()) = self.under_load(|it, clock| apply_change(it, clock, change))?;
         if change != Change::Restart {
-            outcome.copies = Some(self.cluster.slots_since(before, "filled")?);
+            outcome.moved_replicas = Some(self.cluster.slots_since(before, "filled")?);
         }
         Ok(outcome)
     }
@@ -101,7 +101,7 @@ impl Trial {
     /// Fails if the rebalance fails, an entry is lost, or the history is not linearizable.
     pub fn rebalance(&mut self, weight: u8) -> anyhow::Result<Rebalance> {
         let rate = format!("{{\"transfer_rate\":{SLOW_RATE}}}");
-        operate(&self.cluster, self.clock, "PATCH /v1/cluster", &rate)?;
+        run_operation(&self.cluster, self.clock, "PATCH /v1/cluster", &rate)?;
         batch(
             &self.cluster,
             &|key| json!({ "op": "put", "key": key, "value": VALUE.repeat(VALUE_LEN) }),
@@ -111,9 +111,9 @@ impl Trial {
             let plan: Value = serde_json::from_str(&text)?;
             plan["index"].as_u64().zip(plan["slots"].as_u64()).context("invalid rebalance plan")
         };
-        let (outcome, (idx, planned)) = self.while_clients_work(|cluster, _| {
+        let (outcome, (idx, planned)) = self.under_load(|cluster, _| {
             let weight = format!("{{\"weight\":{weight}}}");
-            cluster.ask(0, "PATCH /v1/cluster/nodes/n0", &weight)?;
+            cluster.request(0, "PATCH /v1/cluster/nodes/n0", &weight)?;
             let plan = plan_of(cluster)?;
             cluster.command(&["rebalance"])?;
             Ok(plan)
@@ -125,14 +125,14 @@ impl Trial {
     }
 
     /// Runs the clients before, during and after `act`.
-    fn while_clients_work<T>(
+    fn under_load<T>(
         &mut self,
         act: impl FnOnce(&mut Cluster, Clock) -> anyhow::Result<T>,
     ) -> anyhow::Result<(Outcome, T)> {
         let clock = self.clock;
         let load = Load {
             keys: self.registers.len(),
-            doors: self.cluster.doors(),
+            addresses: self.cluster.client_addresses(),
             avoided: None,
             protocols: [Protocol::Http; 2],
             clock,
@@ -140,34 +140,36 @@ impl Trial {
         };
         let cluster = &mut self.cluster;
         let (done, logs) = load.during(|_| {
-            clock.wait(AROUND);
+            clock.wait(LOAD_MARGIN);
             let begin = clock.now();
-            let given = act(cluster, clock)?;
+            let result = act(cluster, clock)?;
             let took = clock.now() - begin;
-            clock.wait(AROUND);
-            anyhow::Ok((took, given))
+            clock.wait(LOAD_MARGIN);
+            anyhow::Ok((took, result))
         })?;
-        self.judge(&logs, &[])?;
-        let (took, given) = done?;
-        let (longest, copies) = (Duration::ZERO, None);
-        let mut outcome = Outcome { answered: 0, refused: 0, failed: 0, longest, took, copies };
+        self.check_histories(&logs, &[])?;
+        let (took, result) = done?;
+        let (longest_stall, moved_replicas) = (Duration::ZERO, None);
+        let mut outcome =
+            Outcome { succeeded: 0, refused: 0, failed: 0, longest_stall, took, moved_replicas };
         logs.iter().for_each(|log| outcome.add(log));
-        Ok((outcome, given))
+        Ok((outcome, result))
     }
 }
 
 impl Outcome {
     fn add(&mut self, log: &Log) {
-        let answered = log.operations.iter().filter(|it| it.end.is_some()).count() as u64;
-        let in_doubt = log.operations.len() as u64 - answered;
-        self.answered += answered;
+        let succeeded = log.operations.iter().filter(|it| it.end.is_some()).count() as u64;
+        let in_doubt = log.operations.len() as u64 - succeeded;
+        self.succeeded += succeeded;
         self.refused += log.refused;
-        self.failed += in_doubt + log.unanswered;
-        self.longest = log.waits().map(|(_, wait)| wait).fold(self.longest, Duration::max);
+        self.failed += in_doubt + log.reads_without_reply;
+        self.longest_stall =
+            log.write_gaps().map(|(_, wait)| wait).fold(self.longest_stall, Duration::max);
     }
 }
 
-fn make(cluster: &mut Cluster, clock: Clock, change: Change) -> anyhow::Result<()> {
+fn apply_change(cluster: &mut Cluster, clock: Clock, change: Change) -> anyhow::Result<()> {
     const FOURTH: &str = "/v1/cluster/nodes/n3";
     let (line, body) = match change {
         Change::Add => {
@@ -181,14 +183,14 @@ fn make(cluster: &mut Cluster, clock: Clock, change: Change) -> anyhow::Result<(
             for node in 0..3 {
                 cluster.signal(node, Signal::TERM)?;
                 cluster.restart(node)?;
-                cluster.await_whole()?;
+                cluster.await_healthy()?;
             }
             return Ok(());
         }
     };
-    operate(cluster, clock, &line, &body)?;
+    run_operation(cluster, clock, &line, &body)?;
     if change == Change::Remove {
-        cluster.await_end(3)?;
+        cluster.await_exit(3)?;
     }
     Ok(())
 }
@@ -198,10 +200,10 @@ fn batch(cluster: &Cluster, operation: &dyn Fn(String) -> Value) -> anyhow::Resu
     for number in 0..BATCHES {
         let keys = (0..BATCH_LEN).map(|idx| format!("ballast{number}-{idx}"));
         let body = json!({ "operations": keys.map(operation).collect::<Vec<_>>() });
-        let answer = cluster.ask(number % 3, "POST /v1/batch", &body.to_string())?;
-        let results = answer["results"].as_array().context("results")?;
+        let response = cluster.request(number % 3, "POST /v1/batch", &body.to_string())?;
+        let results = response["results"].as_array().context("results")?;
         let is_done = |result: &Value| matches!(result["status"].as_u64(), Some(200..300));
-        ensure!(results.len() == BATCH_LEN && results.iter().all(is_done), "{answer}");
+        ensure!(results.len() == BATCH_LEN && results.iter().all(is_done), "{response}");
     }
     Ok(())
 }
@@ -211,12 +213,17 @@ fn batch(cluster: &Cluster, operation: &dyn Fn(String) -> Value) -> anyhow::Resu
 /// # Errors
 ///
 /// Fails if the operation is rejected, fails, or takes more than five minutes.
-pub fn operate(cluster: &Cluster, clock: Clock, line: &str, body: &str) -> anyhow::Result<()> {
-    let mut operation = cluster.ask(0, line, body)?;
+pub fn run_operation(
+    cluster: &Cluster,
+    clock: Clock,
+    line: &str,
+    body: &str,
+) -> anyhow::Result<()> {
+    let mut operation = cluster.request(0, line, body)?;
     let id = operation["id"].as_str().context("response has no operation id")?.to_owned();
-    let state = clock.wait_for(OPERATION_MAX, || {
-        clock.wait(ASK_PERIOD);
-        operation = cluster.ask(0, &format!("GET /v1/cluster/operations/{id}"), "").ok()?;
+    let state = clock.wait_for(OPERATION_TIMEOUT, || {
+        clock.wait(POLL_PERIOD);
+        operation = cluster.request(0, &format!("GET /v1/cluster/operations/{id}"), "").ok()?;
         Some(operation["state"].clone()).filter(|state| state != "running")
     });
     ensure!(state == Some(Value::from("done")), "{line}: {operation}");

@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use rustix::process::Signal;
 
-use crate::client::{Answer, Connection, Protocol, Request};
+use crate::client::{Connection, Protocol, Reply, Request};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Role};
 use crate::history::{Kind, Operation, Register};
-use crate::load::{Board, Load, Log, name_of};
+use crate::load::{Load, LoadProgress, Log, name_of};
 use crate::network::{Link, Network};
 
 /// How long clients run before the fault.
@@ -33,13 +33,13 @@ pub enum Fault {
     /// `SIGSTOP` for a fixed time, which may end before, during or after the failover.
     Pause(Duration),
     /// The node's link goes down. Simulates a lost host.
-    Vanish,
+    HostLoss,
     /// The node is cut off from the other nodes in both directions. Clients still reach it.
     Cut,
     /// The node receives nothing from the other nodes.
-    Deaf,
+    InboundCut,
     /// The other nodes receive nothing from the node.
-    Mute,
+    OutboundCut,
     /// The link between the node and the next node is cut in both directions.
     Link,
 }
@@ -54,13 +54,13 @@ impl Fault {
     /// Returns whether the node still receives client requests during the fault. It may reply
     /// later.
     fn is_reachable(self) -> bool {
-        !matches!(self, Self::Kill | Self::Vanish)
+        !matches!(self, Self::Kill | Self::HostLoss)
     }
 }
 
 /// The longest gap between acknowledged writes to one key, in each phase of a round.
 #[derive(Clone, Copy, Debug)]
-pub struct Waits {
+pub struct WriteStalls {
     /// The faulty node's role for the key.
     pub role: Role,
     /// Before the fault.
@@ -75,7 +75,7 @@ pub struct Waits {
 #[derive(Clone, Debug, Default)]
 pub struct Round {
     /// The write stalls of each key.
-    pub waits: Vec<Waits>,
+    pub waits: Vec<WriteStalls>,
     /// Number of acknowledged writes.
     pub acked: u64,
     /// Number of writes with an unknown outcome.
@@ -100,7 +100,7 @@ pub struct Trial {
 }
 
 /// A read that was sent to the faulty node and whose reply is still pending.
-struct Late {
+struct PendingRead {
     key: usize,
     start: Duration,
     connection: Connection,
@@ -133,7 +133,7 @@ impl Trial {
         let clock = self.clock;
         let load = Load {
             keys,
-            doors: self.cluster.doors(),
+            addresses: self.cluster.client_addresses(),
             avoided: Some(victim),
             protocols: [Protocol::Http, Protocol::Resp],
             clock,
@@ -141,7 +141,7 @@ impl Trial {
         };
         let cluster = &mut self.cluster;
         let (times, logs) =
-            load.during(|board| disturb(cluster, clock, (victim, fault), board, keys))?;
+            load.during(|progress| run_fault(cluster, clock, (victim, fault), progress, keys))?;
         // Check the history before reporting a stall: a wrong reply is the more serious and more
         // informative failure.
         let times = times.map(|(times, late)| (times, self.late_reads(late)));
@@ -149,31 +149,31 @@ impl Trial {
             Ok((times, late)) => (Ok(times), late?),
             Err(error) => (Err(error), Vec::new()),
         };
-        self.judge(&logs, &late)?;
+        self.check_histories(&logs, &late)?;
         Ok(summary(&roles, times?, &logs, late.len()))
     }
 
     /// Collects the replies to the reads that were sent to the node during its fault.
-    fn late_reads(&self, late: Vec<Late>) -> anyhow::Result<Vec<(usize, Operation)>> {
+    fn late_reads(&self, late: Vec<PendingRead>) -> anyhow::Result<Vec<(usize, Operation)>> {
         let mut reads = Vec::new();
-        for Late { key, start, mut connection } in late {
+        for PendingRead { key, start, mut connection } in late {
             // The node may close the connection instead of replying.
             match connection.receive(Request::Get) {
-                Ok(Answer::Done(value)) => {
+                Ok(Reply::Done(value)) => {
                     let end = Some(self.clock.now());
                     reads.push((key, Operation { kind: Kind::Read, value, start, end }));
                 }
-                Ok(Answer::Strange(answer)) => {
-                    bail!("unexpected reply to a read of {}: {answer}", name_of(key))
+                Ok(Reply::Unexpected(reply)) => {
+                    bail!("unexpected reply to a read of {}: {reply}", name_of(key))
                 }
-                Ok(Answer::NotDone | Answer::InDoubt) | Err(_) => {}
+                Ok(Reply::NotDone | Reply::InDoubt) | Err(_) => {}
             }
         }
         Ok(reads)
     }
 
     /// Checks the history of every key. All clients must have stopped.
-    pub(crate) fn judge(
+    pub(crate) fn check_histories(
         &mut self,
         logs: &[Log],
         late: &[(usize, Operation)],
@@ -189,19 +189,19 @@ impl Trial {
             let register = &mut self.registers[key];
             register.extend([last]);
             register.check().with_context(|| format!("{} is not linearizable", name_of(key)))?;
-            register.settle(last.value);
+            register.prune(last.value);
         }
         Ok(())
     }
 
     /// Reads a key, trying the nodes in turn until one replies.
     fn read(&self, key: usize) -> anyhow::Result<Operation> {
-        let mut doors = self.cluster.doors().into_iter().cycle();
+        let mut addresses = self.cluster.client_addresses().into_iter().cycle();
         let read = self.clock.wait_for(STALL_MAX, || {
             let start = self.clock.now();
-            let mut connection = Connection::open(doors.next()?, Protocol::Http).ok()?;
+            let mut connection = Connection::open(addresses.next()?, Protocol::Http).ok()?;
             connection.send(&name_of(key), Request::Get).ok()?;
-            let Ok(Answer::Done(value)) = connection.receive(Request::Get) else { return None };
+            let Ok(Reply::Done(value)) = connection.receive(Request::Get) else { return None };
             Some(Operation { kind: Kind::Read, value, start, end: Some(self.clock.now()) })
         });
         read.with_context(|| format!("timed out reading {}", name_of(key)))
@@ -209,27 +209,27 @@ impl Trial {
 }
 
 /// The start and end time of a fault.
-type Times = (Duration, Duration);
+type FaultInterval = (Duration, Duration);
 
 /// Injects a fault, ends it, and waits for recovery. Runs while the clients are active.
-fn disturb(
+fn run_fault(
     cluster: &mut Cluster,
     clock: Clock,
     (victim, fault): (usize, Fault),
-    board: &Board,
+    progress: &LoadProgress,
     keys: usize,
-) -> anyhow::Result<(Times, Vec<Late>)> {
+) -> anyhow::Result<(FaultInterval, Vec<PendingRead>)> {
     clock.wait(BEFORE);
     let begin = clock.now();
-    strike(cluster, victim, fault)?;
+    inject(cluster, victim, fault)?;
     // Writes sent while the fault was being injected do not prove recovery.
-    let struck = clock.now();
+    let injected_at = clock.now();
     if let Fault::Pause(length) = fault {
         clock.wait(length);
     } else {
-        let is_written = || board.unwritten_since(struck).is_none().then_some(());
+        let is_written = || progress.unwritten_since(injected_at).is_none().then_some(());
         if clock.wait_for(STALL_MAX, is_written).is_none() {
-            let key = board.unwritten_since(struck).map(name_of).unwrap_or_default();
+            let key = progress.unwritten_since(injected_at).map(name_of).unwrap_or_default();
             bail!("{key} was unwritable for {STALL_MAX:?}");
         }
         clock.wait(AFTER);
@@ -238,42 +238,42 @@ fn disturb(
     if fault.is_reachable() {
         for key in 0..keys {
             let protocol = if key % 2 == 0 { Protocol::Resp } else { Protocol::Http };
-            let mut connection = Connection::open(cluster.doors()[victim], protocol)?;
+            let mut connection = Connection::open(cluster.client_addresses()[victim], protocol)?;
             let start = clock.now();
             connection.send(&name_of(key), Request::Get)?;
-            late.push(Late { key, start, connection });
+            late.push(PendingRead { key, start, connection });
         }
     }
     let end = clock.now();
     match fault {
         Fault::Kill => cluster.restart(victim)?,
         Fault::Stop | Fault::Pause(_) => cluster.signal(victim, Signal::CONT)?,
-        Fault::Vanish | Fault::Cut | Fault::Deaf | Fault::Mute | Fault::Link => {
+        Fault::HostLoss | Fault::Cut | Fault::InboundCut | Fault::OutboundCut | Fault::Link => {
             cluster.network()?.heal()?;
         }
     }
-    cluster.await_whole()?;
+    cluster.await_healthy()?;
     Ok(((begin, end), late))
 }
 
-fn strike(cluster: &Cluster, victim: usize, fault: Fault) -> anyhow::Result<()> {
+fn inject(cluster: &Cluster, victim: usize, fault: Fault) -> anyhow::Result<()> {
     let next = (victim + 1) % 3;
     let (both, last) = ([next, (victim + 2) % 3], [next]);
-    let (deaf, mute) = match fault {
+    let (inbound, outbound) = match fault {
         Fault::Kill => return cluster.signal(victim, Signal::KILL),
         Fault::Stop | Fault::Pause(_) => return cluster.signal(victim, Signal::STOP),
-        Fault::Vanish => return cluster.network()?.set_link(victim, Link::Down),
+        Fault::HostLoss => return cluster.network()?.set_link(victim, Link::Down),
         Fault::Cut => (&both[..], &both[..]),
-        Fault::Deaf => (&both[..], &[][..]),
-        Fault::Mute => (&[][..], &both[..]),
+        Fault::InboundCut => (&both[..], &[][..]),
+        Fault::OutboundCut => (&[][..], &both[..]),
         Fault::Link => (&last[..], &last[..]),
     };
     let network = cluster.network()?;
-    deaf.iter().try_for_each(|speaker| network.deafen(victim, *speaker))?;
-    mute.iter().try_for_each(|hearer| network.deafen(*hearer, victim))
+    inbound.iter().try_for_each(|source| network.block_traffic(victim, *source))?;
+    outbound.iter().try_for_each(|target| network.block_traffic(*target, victim))
 }
 
-fn summary(roles: &[Role], (begin, end): Times, logs: &[Log], late_reads: usize) -> Round {
+fn summary(roles: &[Role], (begin, end): FaultInterval, logs: &[Log], late_reads: usize) -> Round {
     let late_reads = late_reads as u64;
     let mut round = Round { reads: late_reads, late_reads, ..Round::default() };
     for log in logs {
@@ -287,12 +287,12 @@ fn summary(roles: &[Role], (begin, end): Times, logs: &[Log], late_reads: usize)
         }
         if log.avoids {
             let mut waits = [Duration::ZERO; 3];
-            for (now, wait) in log.waits() {
+            for (now, wait) in log.write_gaps() {
                 let phase = usize::from(now > begin) + usize::from(now > end);
                 waits[phase] = waits[phase].max(wait);
             }
             let [before, during, after] = waits;
-            round.waits.push(Waits { role: roles[log.key], before, during, after });
+            round.waits.push(WriteStalls { role: roles[log.key], before, during, after });
         }
     }
     round

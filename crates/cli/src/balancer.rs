@@ -6,7 +6,7 @@ use ringhold_types::size::ByteSize;
 use serde_json::{Map, Value, json};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, print_answer};
+use crate::client::{ClientArgs, Effect, encoded, send_and_print};
 
 /// The balancer's HTTP route.
 const PATH: &str = "/v1/cluster/balancer";
@@ -62,7 +62,7 @@ struct WhyArgs {
 #[derive(Args, Clone, Debug)]
 struct SetArgs {
     /// Settings to change, such as threshold=1.2
-    #[arg(required = true, value_name = "NAME=VALUE", value_parser = setting, help = SETTINGS)]
+    #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_setting, help = SETTINGS)]
     settings: Vec<(String, Value)>,
     #[command(flatten)]
     client: ClientArgs,
@@ -72,10 +72,10 @@ struct SetArgs {
 pub(crate) fn run(args: &BalancerArgs) -> anyhow::Result<Exit> {
     let tune = |client: &ClientArgs, settings: Value| {
         let sent = settings.to_string();
-        print_answer(client, (Effect::Write, "PATCH"), PATH, sent.as_bytes(), settings_text)
+        send_and_print(client, (Effect::Write, "PATCH"), PATH, sent.as_bytes(), settings_text)
     };
     let read = |client: &ClientArgs, part: &str, text: fn(&Value) -> String| {
-        print_answer(client, (Effect::Read, "GET"), &format!("{PATH}/{part}"), &[], text)
+        send_and_print(client, (Effect::Read, "GET"), &format!("{PATH}/{part}"), &[], text)
     };
     match &args.action {
         Action::Why(args) => {
@@ -114,14 +114,14 @@ fn log_text(log: &Value) -> String {
     decisions.iter().map(|it| format!("{}: {}\n", it["number"], text(&it["text"]))).collect()
 }
 
-fn why_text(answer: &Value) -> String {
-    format!("{}\n{}", text(&answer["why"]), decisions_text(answer))
+fn why_text(response: &Value) -> String {
+    format!("{}\n{}", text(&response["why"]), decisions_text(response))
 }
 
 /// Formats the related decisions in a response, or returns an empty string if there are none.
-fn decisions_text(answer: &Value) -> String {
-    match answer["decisions"].as_array() {
-        Some(decisions) if !decisions.is_empty() => format!("\n{}", log_text(answer)),
+fn decisions_text(response: &Value) -> String {
+    match response["decisions"].as_array() {
+        Some(decisions) if !decisions.is_empty() => format!("\n{}", log_text(response)),
         _ => String::new(),
     }
 }
@@ -138,7 +138,7 @@ fn plan_text(plan: &Value) -> String {
 }
 
 /// Parses a `NAME=VALUE` argument into a JSON field.
-fn setting(text: &str) -> Result<(String, Value), String> {
+fn parse_setting(text: &str) -> Result<(String, Value), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     let value = match name {
         "threshold" | "goal" | "busy" => value.parse::<f64>().ok().map(Value::from),

@@ -36,14 +36,14 @@ use std::io::Write;
 use anyhow::Context;
 
 use crate::bench::settings::BenchArgs;
-use crate::{Exit, say};
+use crate::{Exit, print_stderr};
 
 /// Runs the benchmark that `args` describes and prints the report to standard output.
 pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<Exit> {
     let plan = match args.plan() {
         Ok(plan) => plan,
         Err(error) => {
-            say(&format!("error: {error:#}"));
+            print_stderr(&format!("error: {error:#}"));
             return Ok(Exit::Usage);
         }
     };

@@ -11,11 +11,11 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use ringhold_wire::http::encode;
-use ringhold_wire::http::response::{Asked, Body, Decoder, Framing, Head};
+use ringhold_wire::http::response::{Body, Decoder, Framing, Head, RequestMethod};
 use serde_json::Value;
 
 use crate::key::Key;
-use crate::{Exit, say};
+use crate::{Exit, print_stderr};
 
 /// Timeout for connecting and for each read or write.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ pub(crate) struct Client {
 }
 
 /// A complete HTTP response.
-pub(crate) struct Answer {
+pub(crate) struct Response {
     /// The status code.
     pub(crate) status: u16,
     /// The body.
@@ -64,10 +64,10 @@ pub(crate) struct Answer {
     head: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     /// Returns the value of a header, if it is present and valid UTF-8.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        let head = Decoder::new().decode(&self.head, Asked::Other).ok().flatten()?;
+        let head = Decoder::new().decode(&self.head, RequestMethod::Other).ok().flatten()?;
         head.field(name).and_then(|value| std::str::from_utf8(value).ok())
     }
 
@@ -87,14 +87,14 @@ pub(crate) enum Effect {
 }
 
 /// A successful response, or the exit code for a failure that has already been reported.
-pub(crate) type Outcome = Result<Answer, Exit>;
+pub(crate) type Outcome = Result<Response, Exit>;
 
 /// The reason why a request got no response.
 enum Failure {
     /// The request was not sent.
     NotSent(anyhow::Error),
     /// The request was sent at least in part, so the node may have executed it.
-    Unanswered(anyhow::Error),
+    NoResponse(anyhow::Error),
 }
 
 impl Client {
@@ -140,7 +140,7 @@ impl Client {
     }
 
     /// Sends `GET path` and returns the JSON body, or `None` on any error.
-    pub(crate) fn ask(&self, path: &str) -> Option<Value> {
+    pub(crate) fn get_json(&self, path: &str) -> Option<Value> {
         let answer = self.exchange("GET", path, &[], &[]).ok()?;
         let body = serde_json::from_slice(&answer.body).ok();
         body.filter(|_| answer.status < 400)
@@ -163,10 +163,10 @@ impl Client {
     /// Deletes a key and returns whether it existed.
     pub(crate) fn delete(&self, key: &Key) -> anyhow::Result<Result<bool, Exit>> {
         let path = self.key_path(key, "?strict=true");
-        Ok(match self.answer(Effect::Write, "DELETE", &path, &[], &[])? {
+        Ok(match self.send_unchecked(Effect::Write, "DELETE", &path, &[], &[])? {
             Ok(answer) if answer.status < 400 => Ok(true),
             Ok(answer) if answer.problem()["code"] == "no-such-key" => Ok(false),
-            Ok(answer) => Err(refused(&answer)),
+            Ok(answer) => Err(report_error(&answer)),
             Err(exit) => Err(exit),
         })
     }
@@ -180,32 +180,32 @@ impl Client {
         fields: &[(&str, String)],
         body: &[u8],
     ) -> anyhow::Result<Outcome> {
-        Ok(match self.answer(effect, method, path, fields, body)? {
-            Ok(answer) if answer.status >= 400 => Err(refused(&answer)),
+        Ok(match self.send_unchecked(effect, method, path, fields, body)? {
+            Ok(answer) if answer.status >= 400 => Err(report_error(&answer)),
             outcome => outcome,
         })
     }
 
     /// Sends a request and returns the response regardless of its status.
-    fn answer(
+    fn send_unchecked(
         &self,
         effect: Effect,
         method: &str,
         path: &str,
         fields: &[(&str, String)],
         body: &[u8],
-    ) -> anyhow::Result<Result<Answer, Exit>> {
+    ) -> anyhow::Result<Result<Response, Exit>> {
         match self.exchange(method, path, fields, body) {
             Ok(answer) => Ok(Ok(answer)),
-            Err(Failure::Unanswered(error)) if effect == Effect::Write => {
-                say(&format!(
+            Err(Failure::NoResponse(error)) if effect == Effect::Write => {
+                print_stderr(&format!(
                     "error: no response from {} ({error:#}): the write may or may not have been \
                      applied",
                     self.authority
                 ));
                 Ok(Err(Exit::Unknown))
             }
-            Err(Failure::NotSent(error) | Failure::Unanswered(error)) => {
+            Err(Failure::NotSent(error) | Failure::NoResponse(error)) => {
                 Err(error.context(format!("request to {} failed", self.authority)))
             }
         }
@@ -218,7 +218,7 @@ impl Client {
         path: &str,
         fields: &[(&str, String)],
         body: &[u8],
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let mut request = Vec::new();
         let target = format!("{}{path}", self.prefix);
         let mut head = encode::Head::request(&mut request, method, &target);
@@ -246,8 +246,8 @@ impl Client {
                 }
                 Ok(answer)
             }
-            (Err(_), Err(error)) => Err(Failure::Unanswered(error.into())),
-            (Err(error), Ok(())) => Err(Failure::Unanswered(error)),
+            (Err(_), Err(error)) => Err(Failure::NoResponse(error.into())),
+            (Err(error), Ok(())) => Err(Failure::NoResponse(error)),
         }
     }
 
@@ -269,17 +269,17 @@ impl Client {
 }
 
 /// Reads a response. Also returns whether the connection can be reused.
-fn receive(stream: &mut TcpStream) -> anyhow::Result<(Answer, bool)> {
+fn receive(stream: &mut TcpStream) -> anyhow::Result<(Response, bool)> {
     let (mut decoder, mut bytes) = (Decoder::new(), Vec::new());
     loop {
         // Skip interim responses (RFC 9110, 15.2).
-        while let Some(head) = decoder.decode(&bytes, Asked::Other)? {
+        while let Some(head) = decoder.decode(&bytes, RequestMethod::Other)? {
             let len = head.bytes.len();
             if head.status >= 200 {
                 let Head { status, framing, is_keep_alive, .. } = head;
                 let rest = bytes.split_off(len);
-                let (body, is_whole) = receive_body(stream, framing, rest)?;
-                return Ok((Answer { status, body, head: bytes }, is_keep_alive && is_whole));
+                let (body, is_complete) = receive_body(stream, framing, rest)?;
+                return Ok((Response { status, body, head: bytes }, is_keep_alive && is_complete));
             }
             bytes.drain(..len);
         }
@@ -345,7 +345,7 @@ fn read(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> anyhow::Result<usize> {
 }
 
 /// Sends a request and prints the response: verbatim with `--json`, otherwise formatted by `text`.
-pub(crate) fn print_answer(
+pub(crate) fn send_and_print(
     args: &ClientArgs,
     (effect, method): (Effect, &str),
     path: &str,
@@ -362,19 +362,19 @@ pub(crate) fn print_answer(
     if args.json || bytes.is_empty() {
         out.write_all(&bytes).context(crate::STDOUT)?;
     } else {
-        let answered: Value = serde_json::from_slice(&bytes).context("invalid JSON response")?;
-        out.write_all(text(&answered).as_bytes()).context(crate::STDOUT)?;
+        let json: Value = serde_json::from_slice(&bytes).context("invalid JSON response")?;
+        out.write_all(text(&json).as_bytes()).context(crate::STDOUT)?;
     }
     Ok(Exit::Done)
 }
 
 /// Prints an error response (RFC 9457) and returns the matching exit code.
-fn refused(answer: &Answer) -> Exit {
+fn report_error(answer: &Response) -> Exit {
     let problem = answer.problem();
     let word = |field: &str| problem[field].as_str().unwrap_or_default();
     match (word("title"), word("detail")) {
-        ("", "") => say(&format!("error: HTTP status {}", answer.status)),
-        (title, detail) => say(&format!("error: {title}: {detail}")),
+        ("", "") => print_stderr(&format!("error: HTTP status {}", answer.status)),
+        (title, detail) => print_stderr(&format!("error: {title}: {detail}")),
     }
     if word("outcome") == "unknown" || answer.status == GATEWAY_TIMEOUT {
         Exit::Unknown

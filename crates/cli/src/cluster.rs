@@ -5,7 +5,7 @@ use ringhold::settings::ByteCount;
 use serde_json::{Map, Value};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, print_answer};
+use crate::client::{ClientArgs, Effect, encoded, send_and_print};
 use crate::operation::change;
 use crate::status::table_of_nodes;
 
@@ -46,7 +46,7 @@ struct ForceTakeoverArgs {
 #[derive(Args, Clone, Debug)]
 struct SetArgs {
     /// Settings to change, such as replicas=3
-    #[arg(required = true, value_name = "NAME=VALUE", value_parser = setting, help = SETTINGS)]
+    #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_setting, help = SETTINGS)]
     settings: Vec<(String, Value)>,
     #[command(flatten)]
     client: ClientArgs,
@@ -59,7 +59,13 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
         Action::ForceTakeover(args) => {
             let confirmed = args.confirm.iter().map(|id| format!("?confirm={}", encoded(id)));
             let path = format!("/v1/cluster/force-takeover{}", confirmed.collect::<String>());
-            return print_answer(&args.client, (Effect::Write, "POST"), &path, &[], table_of_nodes);
+            return send_and_print(
+                &args.client,
+                (Effect::Write, "POST"),
+                &path,
+                &[],
+                table_of_nodes,
+            );
         }
     };
     let body = Value::Object(args.settings.iter().cloned().collect::<Map<_, _>>()).to_string();
@@ -67,7 +73,7 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
 }
 
 /// Parses a `NAME=VALUE` argument into a JSON field.
-fn setting(text: &str) -> Result<(String, Value), String> {
+fn parse_setting(text: &str) -> Result<(String, Value), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     let value = match name {
         "replicas" | "min_insync" | "voters" => value.parse::<u8>().ok().map(Value::from),

@@ -29,7 +29,7 @@ pub(crate) struct ConfigArgs {
 }
 
 /// A setting's flag name, its value, and whether the configuration file sets it.
-type Row = (&'static str, Value, bool);
+type SettingRow = (&'static str, Value, bool);
 
 /// Runs `ringhold config`. `matches` must be the subcommand's matches.
 pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Exit> {
@@ -73,7 +73,7 @@ pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Ex
     Ok(Exit::Done)
 }
 
-fn rows(settings: &Settings, file: &SettingsFile) -> Vec<Row> {
+fn rows(settings: &Settings, file: &SettingsFile) -> Vec<SettingRow> {
     let addresses = |all: &[ListenAddress]| -> Value {
         all.iter().map(|address| Value::from(address.to_string())).collect()
     };

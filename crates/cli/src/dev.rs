@@ -18,7 +18,7 @@ use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::client::Client;
-use crate::{Exit, say, serve};
+use crate::{Exit, print_stderr, serve};
 
 /// Distance between the port ranges of consecutive nodes.
 const STRIDE: u16 = 100;
@@ -28,12 +28,12 @@ const OFFSETS: [u16; 4] = [0, 1, 2, 10];
 /// Number of slots in a cluster.
 const SLOTS: u64 = 16_384;
 /// Interval between polls while nodes start or stop.
-const LOOK_PERIOD: Duration = Duration::from_millis(50);
+const POLL_PERIOD: Duration = Duration::from_millis(50);
 /// Maximum number of polls while waiting for the cluster to form (one minute).
-const LOOKS_MAX: usize = 1200;
+const START_POLLS_MAX: usize = 1200;
 /// Maximum number of polls while waiting for the nodes to stop, before killing them (three
 /// seconds).
-const STOP_LOOKS: usize = 60;
+const STOP_POLLS_MAX: usize = 60;
 /// Delay before restarting a node that exited.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
@@ -121,12 +121,21 @@ fn ports(args: &DevArgs) -> anyhow::Result<Vec<Ports>> {
 impl Dev {
     /// Starts a node that joins the existing nodes, or bootstraps the cluster if there are none.
     fn start(&self, name: &str, ports: Ports) -> anyhow::Result<Child> {
-        let [resp, http, peer, view] = ports.map(|port| format!("127.0.0.1:{port}"));
+        let [resp, http, peer, resp_cluster] = ports.map(|port| format!("127.0.0.1:{port}"));
         let program = std::env::current_exe().context("cannot locate the ringhold executable")?;
         let mut command = Command::new(program);
         command
             .args(["serve", "--ends-with-parent", "--node", name])
-            .args(["--resp", &resp, "--http", &http, "--peer", &peer, "--resp-cluster", &view])
+            .args([
+                "--resp",
+                &resp,
+                "--http",
+                &http,
+                "--peer",
+                &peer,
+                "--resp-cluster",
+                &resp_cluster,
+            ])
             .args(["--memory", &self.memory.to_string()]);
         let others = self.nodes.iter().filter(|node| node.name != name);
         let others: Vec<String> =
@@ -151,7 +160,7 @@ impl Dev {
                 for line in BufReader::new(lines).lines().map_while(Result::ok) {
                     has_panicked |= line.starts_with("thread '");
                     if has_panicked || line.starts_with("error") || line.starts_with("warning") {
-                        say(&format!("{name}: {line}"));
+                        print_stderr(&format!("{name}: {line}"));
                     }
                 }
             })?;
@@ -162,8 +171,8 @@ impl Dev {
     /// Waits until all started nodes form one fully replicated cluster. Returns false if
     /// interrupted by a signal.
     fn await_cluster(&mut self, signals: &mut Signals) -> anyhow::Result<bool> {
-        for _ in 0..LOOKS_MAX {
-            if self.is_whole() {
+        for _ in 0..START_POLLS_MAX {
+            if self.is_healthy() {
                 return Ok(true);
             }
             for node in &mut self.nodes {
@@ -174,43 +183,43 @@ impl Dev {
             if signals.pending().any(|signal| signal != SIGCHLD) {
                 return Ok(false);
             }
-            std::thread::park_timeout(LOOK_PERIOD);
+            std::thread::park_timeout(POLL_PERIOD);
         }
         bail!("timed out after a minute waiting for the nodes to form a cluster")
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         let Some(newest) = self.nodes.last() else { return false };
         let client = Client::of(format!("127.0.0.1:{}", newest.ports[1]));
-        let Some(cluster) = client.ask("/v1/cluster?slots=false") else { return false };
+        let Some(cluster) = client.get_json("/v1/cluster?slots=false") else { return false };
         let nodes = cluster["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-        let copies = nodes.iter().filter_map(|node| node["copies"].as_u64()).sum::<u64>();
+        let replicas = nodes.iter().filter_map(|node| node["copies"].as_u64()).sum::<u64>();
         let wanted = cluster["settings"]["replicas"].as_u64().unwrap_or(1);
         let count = u64::try_from(self.nodes.len()).unwrap_or(u64::MAX);
         nodes.iter().filter(|node| node["alive"] == true).count() == self.nodes.len()
-            && copies == wanted.min(count) * SLOTS
+            && replicas == wanted.min(count) * SLOTS
     }
 
     fn announce(&self) {
         let each = ByteSize(self.memory);
-        say(&format!(
+        print_stderr(&format!(
             "started a {}-node cluster with {each} of memory for entries per node",
             self.nodes.len()
         ));
         for Node { name, ports: [resp, http, ..], process } in &self.nodes {
-            say(&format!(
+            print_stderr(&format!(
                 "  {name:<4} HTTP 127.0.0.1:{http:<6} RESP 127.0.0.1:{resp:<6} pid {}",
                 process.id()
             ));
         }
         let [first, last] = [self.nodes.first(), self.nodes.last()];
         if let (Some(first), Some(last)) = (first, last) {
-            say(&format!(
+            print_stderr(&format!(
                 "try: curl -X PUT --data hello http://127.0.0.1:{}/v1/keys/greeting && curl http://127.0.0.1:{}/v1/keys/greeting",
                 first.ports[1], last.ports[1]
             ));
         }
-        say(match self.nodes.len() {
+        print_stderr(match self.nodes.len() {
             1 => "a killed node restarts empty; Ctrl-C stops it",
             _ => "a killed node restarts automatically; Ctrl-C stops all nodes",
         });
@@ -221,11 +230,11 @@ impl Dev {
         for idx in 0..self.nodes.len() {
             let node = &mut self.nodes[idx];
             let Some(status) = node.process.try_wait()? else { continue };
-            say(&format!("{} exited ({status}), restarting", node.name));
+            print_stderr(&format!("{} exited ({status}), restarting", node.name));
             std::thread::park_timeout(RESTART_PAUSE);
             let (name, ports) = (node.name.clone(), node.ports);
             self.nodes[idx].process = self.start(&name, ports)?;
-            say(&format!("{name} restarted, pid {}", self.nodes[idx].process.id()));
+            print_stderr(&format!("{name} restarted, pid {}", self.nodes[idx].process.id()));
         }
         Ok(())
     }
@@ -237,14 +246,14 @@ impl Dev {
     fn stop(mut self, signals: &mut Signals) -> anyhow::Result<Exit> {
         use rustix::process::{Pid, Signal, kill_process};
 
-        say("stopping all nodes; send a second signal to stop immediately");
+        print_stderr("stopping all nodes; send a second signal to stop immediately");
         for node in &self.nodes {
             if let Some(pid) = i32::try_from(node.process.id()).ok().and_then(Pid::from_raw) {
                 // Ignore the error for a node that has already exited.
-                let _is_there = kill_process(pid, Signal::TERM).is_ok();
+                let _is_running = kill_process(pid, Signal::TERM).is_ok();
             }
         }
-        for _ in 0..STOP_LOOKS {
+        for _ in 0..STOP_POLLS_MAX {
             let mut is_over = true;
             for node in &mut self.nodes {
                 is_over &= node.process.try_wait()?.is_some();
@@ -255,7 +264,7 @@ impl Dev {
             if signals.pending().any(|signal| signal != SIGCHLD) {
                 return Ok(Exit::NotDone);
             }
-            std::thread::park_timeout(LOOK_PERIOD);
+            std::thread::park_timeout(POLL_PERIOD);
         }
         Ok(Exit::Done)
     }

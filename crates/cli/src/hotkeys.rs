@@ -35,9 +35,9 @@ pub(crate) fn run(args: &HotKeysArgs) -> anyhow::Result<Exit> {
     let path = format!("/v1/hotkeys?limit={}", args.limit);
     loop {
         match client.send(Effect::Read, "GET", &path, &[], &[])? {
-            Ok(answer) => {
+            Ok(response) => {
                 let keys: Value =
-                    serde_json::from_slice(&answer.body).context("invalid JSON response")?;
+                    serde_json::from_slice(&response.body).context("invalid JSON response")?;
                 let keys = &keys[if args.bytes { "bytes" } else { "requests" }];
                 let text =
                     if args.client.json { format!("{keys}\n") } else { table(keys, args.bytes) };

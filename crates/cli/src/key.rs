@@ -10,19 +10,21 @@ use base64::engine::general_purpose::STANDARD;
 use clap::builder::{OsStringValueParser, TypedValueParser as _, ValueParser, ValueParserFactory};
 
 /// The prefix that marks a base64-encoded key.
-const MARK: &str = "base64:";
+const BASE64_PREFIX: &str = "base64:";
 
 /// A key or key prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Key(Vec<u8>);
 
 impl Key {
-    fn parse(word: OsString) -> Result<Self, String> {
-        let bytes = word.into_encoded_bytes();
-        let Some(text) = bytes.strip_prefix(MARK.as_bytes()) else { return Ok(Self(bytes)) };
+    fn parse(arg: OsString) -> Result<Self, String> {
+        let bytes = arg.into_encoded_bytes();
+        let Some(text) = bytes.strip_prefix(BASE64_PREFIX.as_bytes()) else {
+            return Ok(Self(bytes));
+        };
         STANDARD.decode(text).map(Self).map_err(|error| {
             format!(
-                "invalid base64 after `{MARK}` ({error}): use the form that `ringhold keys` prints"
+                "invalid base64 after `{BASE64_PREFIX}` ({error}): use the form that `ringhold keys` prints"
             )
         })
     }
@@ -46,13 +48,13 @@ impl ValueParserFactory for Key {
 /// a flag, or starts with the base64 prefix.
 pub(crate) fn line(key: &str) -> Cow<'_, str> {
     let is_plain =
-        !key.contains(char::is_control) && !key.starts_with('-') && !key.starts_with(MARK);
+        !key.contains(char::is_control) && !key.starts_with('-') && !key.starts_with(BASE64_PREFIX);
     if is_plain { key.into() } else { line_of_base64(&STANDARD.encode(key)).into() }
 }
 
 /// Formats a key that is already base64-encoded as one line.
 pub(crate) fn line_of_base64(key: &str) -> String {
-    format!("{MARK}{key}")
+    format!("{BASE64_PREFIX}{key}")
 }
 
 #[cfg(test)]
@@ -60,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_read_as_it_was_printed() {
+    fn printed_keys_parse_back() {
         for (key, expected) in [
             ("plain key/ü%", "plain key/ü%"),
             ("two\nlines", "base64:dHdvCmxpbmVz"),

@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::client::{Answer, Client, ClientArgs, Effect, Outcome, encoded};
+use crate::client::{Client, ClientArgs, Effect, Outcome, Response, encoded};
 use crate::key::{Key, line, line_of_base64};
 
 /// The flags of `get`.
@@ -115,8 +115,8 @@ fn print_json(value: &Value) -> anyhow::Result<Exit> {
 }
 
 /// Returns the entry version from a response's `ETag`.
-fn version(answer: &Answer) -> Option<String> {
-    Some(answer.field("etag")?.trim_matches('"').to_owned())
+fn version(response: &Response) -> Option<String> {
+    Some(response.field("etag")?.trim_matches('"').to_owned())
 }
 
 /// Encodes bytes as a JSON field: UTF-8 as text under `name`, anything else as base64 under
@@ -136,16 +136,16 @@ fn bytes_json(name: &str, bytes: &[u8]) -> (String, Value) {
 pub(crate) fn get(args: &GetArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     let path = client.key_path(&args.key, "");
-    let answer = match client.send(Effect::Read, "GET", &path, &[], &[])? {
-        Ok(answer) => answer,
+    let response = match client.send(Effect::Read, "GET", &path, &[], &[])? {
+        Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
     if !args.client.json {
-        return print(&answer.body);
+        return print(&response.body);
     }
-    let (name, text) = bytes_json("value", &answer.body);
+    let (name, text) = bytes_json("value", &response.body);
     let (key_name, key) = bytes_json("key", args.key.as_ref());
-    print_json(&json!({ key_name: key, name: text, "version": version(&answer) }))
+    print_json(&json!({ key_name: key, name: text, "version": version(&response) }))
 }
 
 /// Runs `ringhold set`.
@@ -186,10 +186,10 @@ pub(crate) fn set(args: &SetArgs) -> anyhow::Result<Exit> {
     let (key_name, key) = bytes_json("key", args.key.as_ref());
     match client.send(Effect::Write, "PUT", &path, &fields, &value)? {
         Err(exit) => Ok(exit),
-        Ok(answer) if args.client.json => print_json(&json!({
+        Ok(response) if args.client.json => print_json(&json!({
             key_name: key,
-            "created": answer.status == 201,
-            "version": version(&answer),
+            "created": response.status == 201,
+            "version": version(&response),
         })),
         Ok(_) => Ok(Exit::Done),
     }
@@ -201,7 +201,7 @@ pub(crate) fn del(args: &DelArgs) -> anyhow::Result<Exit> {
     let mut deleted = 0;
     for key in &args.keys {
         match client.delete(key)? {
-            Ok(was_there) => deleted += u64::from(was_there),
+            Ok(existed) => deleted += u64::from(existed),
             Err(exit) => return Ok(exit),
         }
     }
@@ -216,15 +216,15 @@ pub(crate) fn incr(args: &IncrArgs) -> anyhow::Result<Exit> {
         suffix.extend(["&ttl=", &encoded(ttl)]);
     }
     let path = client.key_path(&args.key, &suffix);
-    let answer = match client.send(Effect::Write, "POST", &path, &[], &[])? {
-        Ok(answer) => answer,
+    let response = match client.send(Effect::Write, "POST", &path, &[], &[])? {
+        Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
-    let text = String::from_utf8_lossy(&answer.body).into_owned();
+    let text = String::from_utf8_lossy(&response.body).into_owned();
     if args.client.json {
         let value: i64 = text.parse().context("the response is not an integer")?;
         let (name, key) = bytes_json("key", args.key.as_ref());
-        return print_json(&json!({ name: key, "value": value, "version": version(&answer) }));
+        return print_json(&json!({ name: key, "value": value, "version": version(&response) }));
     }
     print(format!("{text}\n").as_bytes())
 }
@@ -239,11 +239,11 @@ pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
     }
     let path = client.key_path(&args.key, "");
     // Use GET, because a response to HEAD has no body to describe an error.
-    let answer = match client.send(Effect::Read, "GET", &path, &[], &[])? {
-        Ok(answer) => answer,
+    let response = match client.send(Effect::Read, "GET", &path, &[], &[])? {
+        Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
-    let status = answer.field("cache-status");
+    let status = response.field("cache-status");
     let seconds = status
         .and_then(|status| status.split("ttl=").nth(1))
         .and_then(|seconds| seconds.parse::<i64>().ok());
@@ -268,11 +268,12 @@ pub(crate) fn keys(args: &KeysArgs) -> anyhow::Result<Exit> {
             encoded(&args.prefix),
             left.min(1000)
         );
-        let answer = match client.send(Effect::Read, "GET", &path, &[], &[])? {
-            Ok(answer) => answer,
+        let response = match client.send(Effect::Read, "GET", &path, &[], &[])? {
+            Ok(response) => response,
             Err(exit) => return Ok(exit),
         };
-        let page: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
+        let page: Value =
+            serde_json::from_slice(&response.body).context("invalid JSON response")?;
         let mut text = String::new();
         for entry in page["keys"].as_array().into_iter().flatten().take(left) {
             left -= 1;

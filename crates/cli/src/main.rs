@@ -89,9 +89,9 @@ fn main() -> ExitCode {
     };
     match outcome {
         Ok(exit) => exit.into(),
-        Err(error) if is_unread(&error) => Exit::NotDone.into(),
+        Err(error) if is_broken_stdout_pipe(&error) => Exit::NotDone.into(),
         Err(error) => {
-            say(&format!("error: {error:#}"));
+            print_stderr(&format!("error: {error:#}"));
             Exit::NotDone.into()
         }
     }
@@ -102,12 +102,12 @@ pub(crate) const STDOUT: &str = "cannot write to standard output";
 
 /// Returns whether `error` is a broken pipe on standard output, as with `ringhold keys | head`.
 /// Such an error is not reported.
-fn is_unread(error: &anyhow::Error) -> bool {
+fn is_broken_stdout_pipe(error: &anyhow::Error) -> bool {
     let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
     kind == Some(std::io::ErrorKind::BrokenPipe) && error.to_string() == STDOUT
 }
 
 /// Writes a line to standard error. Ignores failures, since there is nowhere left to report them.
-pub(crate) fn say(line: &str) {
+pub(crate) fn print_stderr(line: &str) {
     drop(writeln!(std::io::stderr(), "{line}"));
 }

@@ -5,7 +5,7 @@ use ringhold_types::size::ByteSize;
 use serde_json::{Map, Value};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, print_answer};
+use crate::client::{ClientArgs, Effect, encoded, send_and_print};
 
 /// The flags of `ns`.
 #[derive(Args, Clone, Debug)]
@@ -64,14 +64,14 @@ struct SetArgs {
 pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::List(args) => {
-            print_answer(&args.client, (Effect::Read, "GET"), "/v1/ns", &[], |all| {
+            send_and_print(&args.client, (Effect::Read, "GET"), "/v1/ns", &[], |all| {
                 let rows = all["namespaces"].as_array().map_or(&[][..], Vec::as_slice);
                 rows.iter().map(line).collect()
             })
         }
         Action::Get(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
-            print_answer(&args.client, (Effect::Read, "GET"), &path, &[], table)
+            send_and_print(&args.client, (Effect::Read, "GET"), &path, &[], table)
         }
         Action::Set(args) => {
             let mut settings = Map::new();
@@ -84,17 +84,17 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
             }
             let path = format!("/v1/ns/{}", encoded(&args.name));
             let body = Value::Object(settings).to_string();
-            print_answer(&args.client, (Effect::Write, "PUT"), &path, body.as_bytes(), table)
+            send_and_print(&args.client, (Effect::Write, "PUT"), &path, body.as_bytes(), table)
         }
         Action::Del(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
-            print_answer(&args.client, (Effect::Write, "DELETE"), &path, &[], |_| String::new())
+            send_and_print(&args.client, (Effect::Write, "DELETE"), &path, &[], |_| String::new())
         }
     }
 }
 
 /// Formats a JSON value as plain text, using `none` for null.
-fn word(value: &Value, none: &str) -> String {
+fn plain_text(value: &Value, none: &str) -> String {
     match value {
         Value::Null => none.to_owned(),
         Value::String(text) => text.clone(),
@@ -116,10 +116,10 @@ fn line(row: &Value) -> String {
     };
     format!(
         "{:<24} quota {:<14} ttl {:<14} {:<8} {eviction}\n",
-        word(&row["name"], ""),
+        plain_text(&row["name"], ""),
         size(&row["quota"]),
-        word(&row["default_ttl"], "none"),
-        word(&row["ack"], ""),
+        plain_text(&row["default_ttl"], "none"),
+        plain_text(&row["ack"], ""),
     )
 }
 
@@ -129,7 +129,7 @@ fn table(row: &Value) -> String {
         .iter()
         .map(|name| match *name {
             "quota" | "used_bytes" => format!("{name:<14}{}\n", size(&row[*name])),
-            _ => format!("{name:<14}{}\n", word(&row[*name], "none")),
+            _ => format!("{name:<14}{}\n", plain_text(&row[*name], "none")),
         })
         .collect()
 }

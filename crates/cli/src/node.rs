@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, print_answer};
+use crate::client::{ClientArgs, Effect, encoded, send_and_print};
 use crate::operation::change;
 use crate::status::table_of_nodes;
 
@@ -95,16 +95,16 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::List(args) => {
             let path = "/v1/cluster?slots=false";
-            print_answer(&args.client, (Effect::Read, "GET"), path, &[], table_of_nodes)
+            send_and_print(&args.client, (Effect::Read, "GET"), path, &[], table_of_nodes)
         }
         Action::Add(args) => {
-            let mut body = place(args.weight, args.zone.as_deref());
+            let mut body = placement_body(args.weight, args.zone.as_deref());
             body["peer"] = args.peer.as_str().into();
             change(&args.client, ("POST", "/v1/cluster/nodes"), body.to_string().as_bytes())
         }
         Action::Set(args) => {
             let path = format!("/v1/cluster/nodes/{}", encoded(&args.node));
-            let body = place(args.weight, args.zone.as_deref()).to_string();
+            let body = placement_body(args.weight, args.zone.as_deref()).to_string();
             change(&args.client, ("PATCH", &path), body.as_bytes())
         }
         Action::Remove(args) => {
@@ -122,7 +122,7 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
 }
 
 /// Builds a JSON body with the placement settings that were given.
-fn place(weight: Option<f64>, zone: Option<&str>) -> Value {
+fn placement_body(weight: Option<f64>, zone: Option<&str>) -> Value {
     let mut body = json!({});
     if let Some(weight) = weight {
         body["weight"] = weight.into();

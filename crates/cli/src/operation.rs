@@ -9,10 +9,10 @@ use ringhold_types::size::ByteSize;
 use serde_json::Value;
 
 use crate::client::{Client, ClientArgs, Effect};
-use crate::{Exit, say};
+use crate::{Exit, print_stderr};
 
 /// Interval between polls of an operation.
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// Requests a cluster change and waits for it to finish, showing a progress bar on a terminal.
 pub(crate) fn change(
@@ -23,16 +23,18 @@ pub(crate) fn change(
     let client = Client::new(args)?;
     let fields = [("content-type", "application/json".to_owned())];
     let fields = if body.is_empty() { &[][..] } else { &fields };
-    let answer = match client.send(Effect::Write, method, path, fields, body)? {
-        Ok(answer) => answer,
+    let response = match client.send(Effect::Write, method, path, fields, body)? {
+        Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
     let mut operation: Value =
-        serde_json::from_slice(&answer.body).context("invalid JSON response")?;
+        serde_json::from_slice(&response.body).context("invalid JSON response")?;
     let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().unwrap_or_default());
     // Print warnings before waiting, so that the operator can still cancel.
     let warnings = operation["warnings"].as_array().into_iter().flatten();
-    warnings.filter_map(Value::as_str).for_each(|warning| say(&format!("warning: {warning}")));
+    warnings
+        .filter_map(Value::as_str)
+        .for_each(|warning| print_stderr(&format!("warning: {warning}")));
     // The bar is drawn only on a terminal.
     let bar = ProgressBar::new(count(&operation, "slots_total"));
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos} of {len} slots{msg}, {eta} left")?);
@@ -40,19 +42,21 @@ pub(crate) fn change(
         bar.set_length(count(&operation, "slots_total"));
         bar.set_position(count(&operation, "slots_done"));
         bar.set_message(bytes_moved(&operation));
-        std::thread::park_timeout(LOOK_PERIOD);
-        let Some(next) = client.ask(&path) else {
+        std::thread::park_timeout(POLL_PERIOD);
+        let Some(next) = client.get_json(&path) else {
             bar.finish_and_clear();
-            say("error: no response from the node that runs the operation: its outcome is unknown");
+            print_stderr(
+                "error: no response from the node that runs the operation: its outcome is unknown",
+            );
             return Ok(Exit::Unknown);
         };
         operation = next;
     }
     bar.finish_and_clear();
-    tell(&operation, args.json)
+    report_result(&operation, args.json)
 }
 
-fn tell(operation: &Value, is_json: bool) -> anyhow::Result<Exit> {
+fn report_result(operation: &Value, is_json: bool) -> anyhow::Result<Exit> {
     let mut out = std::io::stdout().lock();
     let is_done = operation["state"] == "done";
     if is_json {
@@ -64,11 +68,11 @@ fn tell(operation: &Value, is_json: bool) -> anyhow::Result<Exit> {
         writeln!(out, "done: {slots} slots moved in {seconds:.1} s{bytes}")
             .context(crate::STDOUT)?;
     } else {
-        say("error: the operation was canceled or superseded by a newer change");
+        print_stderr("error: the operation was canceled or superseded by a newer change");
     }
     if count(operation, "slots_lost") > 0 {
         let lost = count(operation, "slots_lost");
-        say(&format!("warning: {lost} slots lost their only replica and are now empty"));
+        print_stderr(&format!("warning: {lost} slots lost their only replica and are now empty"));
     }
     Ok(if is_done { Exit::Done } else { Exit::NotDone })
 }

@@ -5,7 +5,7 @@ use ringhold_types::size::ByteSize;
 use serde_json::Value;
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, print_answer};
+use crate::client::{ClientArgs, Effect, send_and_print};
 use crate::operation::change;
 
 /// The flags of `rebalance`.
@@ -24,7 +24,7 @@ pub(crate) fn run(args: &RebalanceArgs) -> anyhow::Result<Exit> {
         return change(&args.client, ("POST", "/v1/cluster/rebalance"), &[]);
     }
     let path = "/v1/cluster/rebalance?dry_run=true";
-    print_answer(&args.client, (Effect::Read, "POST"), path, &[], plan)
+    send_and_print(&args.client, (Effect::Read, "POST"), path, &[], plan)
 }
 
 /// Formats a plan as one line per move, followed by a summary.

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, print_answer};
+use crate::client::{ClientArgs, Effect, encoded, send_and_print};
 use crate::key::Key;
 
 /// Number of slots in a cluster.
@@ -47,11 +47,11 @@ struct LocateArgs {
 pub(crate) fn run(args: &RingArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::Show(args) => {
-            print_answer(&args.client, (Effect::Read, "GET"), "/v1/cluster", &[], shares)
+            send_and_print(&args.client, (Effect::Read, "GET"), "/v1/cluster", &[], shares)
         }
         Action::Locate(args) => {
             let path = format!("/v1/cluster/locate/{}", encoded(&args.key));
-            print_answer(&args.client, (Effect::Read, "GET"), &path, &[], location)
+            send_and_print(&args.client, (Effect::Read, "GET"), &path, &[], location)
         }
     }
 }

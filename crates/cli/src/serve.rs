@@ -16,7 +16,7 @@ use ringhold_types::size::ByteSize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::{Exit, say};
+use crate::{Exit, print_stderr};
 
 /// The flags of `serve`. A setting can also come from a `RINGHOLD_…` environment variable or from
 /// the `--config` file. Flags override the environment, which overrides the file.
@@ -48,7 +48,7 @@ pub(crate) struct ServeArgs {
     /// With --join: start a new cluster if none of those nodes has one, so that all nodes can use
     /// the same flags
     #[arg(long, env = "RINGHOLD_BOOTSTRAP", value_name = "true|false", num_args = 0..=1)]
-    #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     bootstrap: Option<bool>,
     /// Start the sole voter from the log in --data-dir although no peer responds. Use once, and
     /// only if the other nodes are gone
@@ -64,7 +64,7 @@ pub(crate) struct ServeArgs {
     /// If the log in --data-dir is damaged or belongs to another cluster, set it aside and join as
     /// a new node
     #[arg(long, env = "RINGHOLD_REJOIN_EMPTY", value_name = "true|false", num_args = 0..=1)]
-    #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     rejoin_empty: Option<bool>,
     /// Replicas per slot, including the primary, 1 to 8 [default: 2, or the joined cluster's
     /// setting]
@@ -82,11 +82,11 @@ pub(crate) struct ServeArgs {
     weight: Option<f64>,
     /// Vote but hold no data, so that a cluster with two data nodes survives the failure of either
     #[arg(long, env = "RINGHOLD_WITNESS", value_name = "true|false", num_args = 0..=1)]
-    #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     witness: Option<bool>,
     /// Join the cluster but hold no data until added with `ringhold node add`
     #[arg(long, env = "RINGHOLD_STANDBY", value_name = "true|false", num_args = 0..=1)]
-    #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     standby: Option<bool>,
     /// Memory for entries, such as 512MiB or 2GiB [default: the cluster's memory setting, or half
     /// of the machine's memory]
@@ -103,7 +103,7 @@ pub(crate) struct ServeArgs {
     password_file: Option<PathBuf>,
     /// Allow listening on non-local addresses without --password-file or --secret-file
     #[arg(long, env = "RINGHOLD_INSECURE", value_name = "true|false", num_args = 0..=1)]
-    #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     insecure: Option<bool>,
     /// Redis commands to reject as unknown, comma-separated
     #[arg(long, env = "RINGHOLD_DISABLE_COMMAND", value_delimiter = ',', value_name = "NAME")]
@@ -128,12 +128,12 @@ pub(crate) struct ServeArgs {
     /// On a graceful stop, wait only for other nodes to take over, not for replacement replicas
     /// [default: false]
     #[arg(long, env = "RINGHOLD_FAST_DRAIN", value_name = "true|false", num_args = 0..=1)]
-    #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     fast_drain: Option<bool>,
     /// Batch the socket calls of many clients with `io_uring`, if the kernel allows it [default:
     /// true]
     #[arg(long, env = "RINGHOLD_IO_URING", value_name = "true|false", num_args = 0..=1)]
-    #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     io_uring: Option<bool>,
     /// TOML configuration file, with the flag names as keys
     #[arg(long, env = "RINGHOLD_CONFIG", value_name = "FILE")]
@@ -151,7 +151,7 @@ impl ServeArgs {
 }
 
 /// Parses the value of a boolean flag.
-fn on_or_off(text: &str) -> Result<bool, String> {
+fn parse_bool(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -174,7 +174,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     let mut settings = settings(args)?;
     check(&settings, config.as_deref())?;
     let mut signals = Signals::new([SIGTERM, SIGINT]).context("cannot install signal handlers")?;
-    warn_of_descriptors(&settings);
+    raise_open_file_limit(&settings);
     // During startup a signal terminates the process at once: there is nothing to drain yet, and
     // joining can take a long time.
     let is_starting = Arc::new(AtomicBool::new(true));
@@ -185,14 +185,14 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     let mut node = Node::start(&settings)?;
     is_starting.store(false, Ordering::Relaxed);
     announce(&node, &settings);
-    while let Some(why) = watch(&node, &mut signals)? {
+    while let Some(why) = watch_membership(&node, &mut signals)? {
         match &*why {
-            MembershipEnd::Superseded => say(
+            MembershipEnd::Superseded => print_stderr(
                 "warning: the cluster declared this node dead while it was unreachable: dropping \
                  all entries and rejoining",
             ),
             MembershipEnd::CalledBack { peers } => {
-                say(&format!(
+                print_stderr(&format!(
                     "this node was recalled by the cluster of {}: rejoining it",
                     peers.join(", ")
                 ));
@@ -204,11 +204,13 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
             | MembershipEnd::System(_) => return Err(anyhow!("{why}")),
         }
         is_starting.store(true, Ordering::Relaxed);
-        node = start_anew(node, &mut settings)?;
+        node = restart_empty(node, &mut settings)?;
         is_starting.store(false, Ordering::Relaxed);
     }
-    say("stopping: handing over slots and finishing requests in flight; send a second signal to \
-         stop immediately");
+    print_stderr(
+        "stopping: handing over slots and finishing requests in flight; send a second signal to \
+         stop immediately",
+    );
     let deadline = std::thread::Builder::new()
         .name("drain".to_owned())
         .spawn(move || leave(node, settings.drain_timeout))?;
@@ -226,35 +228,39 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
 ///
 /// Returns the reason if the node's membership ended. Returns `None` on a signal, or when the
 /// cluster has released the node.
-fn watch(node: &Node, signals: &mut Signals) -> anyhow::Result<Option<Arc<MembershipEnd>>> {
+fn watch_membership(
+    node: &Node,
+    signals: &mut Signals,
+) -> anyhow::Result<Option<Arc<MembershipEnd>>> {
     let (membership, waiting) = (node.membership(), signals.handle());
-    let watch = std::thread::Builder::new().name("membership".to_owned()).spawn(move || {
-        while let Some(notice) = membership.next() {
-            // Closing the handle ends the wait for signals below.
-            if let Notice::Ended(why) = notice {
-                waiting.close();
-                return Some(why);
+    let watch_membership =
+        std::thread::Builder::new().name("membership".to_owned()).spawn(move || {
+            while let Some(notice) = membership.next() {
+                // Closing the handle ends the wait for signals below.
+                if let Notice::Ended(why) = notice {
+                    waiting.close();
+                    return Some(why);
+                }
+                if matches!(notice, Notice::LetGo) {
+                    print_stderr(&notice.to_string());
+                    waiting.close();
+                    return None;
+                }
+                print_stderr(&format!("warning: {notice}"));
             }
-            if matches!(notice, Notice::LetGo) {
-                say(&notice.to_string());
-                waiting.close();
-                return None;
-            }
-            say(&format!("warning: {notice}"));
-        }
-        None
-    })?;
+            None
+        })?;
     if signals.forever().next().is_some() {
         return Ok(None);
     }
     // Register the new handlers before checking the old ones, so that no signal is missed.
     let next = Signals::new([SIGTERM, SIGINT]).context("cannot install signal handlers")?;
-    let is_told = std::mem::replace(signals, next).pending().next().is_some();
-    Ok(watch.join().ok().flatten().filter(|_| !is_told))
+    let is_signaled = std::mem::replace(signals, next).pending().next().is_some();
+    Ok(watch_membership.join().ok().flatten().filter(|_| !is_signaled))
 }
 
 /// Stops a node whose membership has ended and starts an empty node at the same addresses.
-fn start_anew(node: Node, settings: &mut Settings) -> anyhow::Result<Node> {
+fn restart_empty(node: Node, settings: &mut Settings) -> anyhow::Result<Node> {
     let others = node.cluster().nodes.into_iter().filter(|other| other.is_alive && !other.is_self);
     let known: Vec<String> = others.flat_map(|other| other.peer).collect();
     if !known.is_empty() {
@@ -292,15 +298,17 @@ fn await_stopped(node: &Node, within: Duration) -> bool {
 fn leave(node: Node, drain_timeout: Duration) -> bool {
     let is_handed_over = node.hand_over(drain_timeout);
     if !is_handed_over {
-        say("warning: timed out waiting for other nodes to take over all slots: consider raising \
-             --drain-timeout");
+        print_stderr(
+            "warning: timed out waiting for other nodes to take over all slots: consider raising \
+             --drain-timeout",
+        );
     }
     node.drain();
     let is_stopped = await_stopped(&node, drain_timeout);
     let closed = node.resp_closed_count();
     if closed > 0 {
         let plural = if closed == 1 { "" } else { "s" };
-        say(&format!(
+        print_stderr(&format!(
             "closed {closed} RESP connection{plural}: requests sent at that moment got no reply"
         ));
     }
@@ -311,8 +319,8 @@ fn leave(node: Node, drain_timeout: Duration) -> bool {
 }
 
 /// Applies an explicit memory limit. Without one, a data node follows the cluster's setting.
-fn set_memory(settings: &mut Settings, told: Option<ByteCount>) {
-    match told {
+fn set_memory(settings: &mut Settings, limit: Option<ByteCount>) {
+    match limit {
         Some(ByteCount(memory)) => settings.memory = memory,
         None if settings.duty == Duty::Data => settings.memory_by = MemoryBy::Cluster,
         None => {}
@@ -443,7 +451,7 @@ pub(crate) fn machine_memory() -> u64 {
 }
 
 /// Raises the open file limit to cover `--max-connections`, and warns if it cannot.
-fn warn_of_descriptors(settings: &Settings) {
+fn raise_open_file_limit(settings: &Settings) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let connections = settings.connections_max;
@@ -460,7 +468,7 @@ fn warn_of_descriptors(settings: &Settings) {
     let is_raised = setrlimit(Resource::Nofile, wanted).is_ok();
     if !is_raised || now.maximum.is_some_and(|max| max < needed) {
         let allowed = now.maximum.or(now.current).unwrap_or(0);
-        say(&format!(
+        print_stderr(&format!(
             "warning: the open file limit is {allowed}, but {connections} connections need \
              {needed}: raise the limit (ulimit -n {needed}) or lower --max-connections"
         ));
@@ -470,25 +478,25 @@ fn warn_of_descriptors(settings: &Settings) {
 fn announce(node: &Node, settings: &Settings) {
     let join =
         |all: &[ListenAddress]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    say(&format!(
+    print_stderr(&format!(
         "ringhold {} · node {} · {} for entries · {} threads",
         env!("CARGO_PKG_VERSION"),
         settings.node,
         ByteSize(settings.memory),
         settings.threads
     ));
-    say(&format!("  HTTP  {}", join(node.http())));
-    say(&format!("  RESP  {}", join(node.resp())));
-    say(&format!("        {} for clients of Redis Cluster", join(node.resp_cluster())));
-    say(&format!("  peer  {}", node.peer()));
+    print_stderr(&format!("  HTTP  {}", join(node.http())));
+    print_stderr(&format!("  RESP  {}", join(node.resp())));
+    print_stderr(&format!("        {} for clients of Redis Cluster", join(node.resp_cluster())));
+    print_stderr(&format!("  peer  {}", node.peer()));
     let others = node.cluster().nodes.len().saturating_sub(1);
     if others > 0 {
         let plural = if others == 1 { "" } else { "s" };
-        say(&format!(
+        print_stderr(&format!(
             "  joined a cluster with {others} other node{plural}; see `ringhold node list`"
         ));
     }
     if let Some(ListenAddress::Tcp(address)) = node.http().first() {
-        say(&format!("try: curl -X PUT --data hello http://{address}/v1/keys/greeting"));
+        print_stderr(&format!("try: curl -X PUT --data hello http://{address}/v1/keys/greeting"));
     }
 }

@@ -49,16 +49,17 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     if args.load {
         return load(&client, args.client.json);
     }
-    let answer = match client.send(Effect::Read, "GET", "/v1/node", &[], &[])? {
-        Ok(answer) => answer,
+    let response = match client.send(Effect::Read, "GET", "/v1/node", &[], &[])? {
+        Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
-    let mut node: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
-    let answer = match client.send(Effect::Read, "GET", "/v1/cluster?slots=false", &[], &[])? {
-        Ok(answer) => answer,
+    let mut node: Value =
+        serde_json::from_slice(&response.body).context("invalid JSON response")?;
+    let response = match client.send(Effect::Read, "GET", "/v1/cluster?slots=false", &[], &[])? {
+        Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
-    let cluster: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
+    let cluster: Value = serde_json::from_slice(&response.body).context("invalid JSON response")?;
     let running = running_operations(&client);
     let mut out = std::io::stdout().lock();
     if args.client.json {
@@ -96,11 +97,11 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
 
 /// Runs `ringhold status --load`.
 fn load(client: &Client, is_json: bool) -> anyhow::Result<Exit> {
-    let answer = match client.send(Effect::Read, "GET", "/v1/cluster/load?slots=10", &[], &[])? {
-        Ok(answer) => answer,
+    let response = match client.send(Effect::Read, "GET", "/v1/cluster/load?slots=10", &[], &[])? {
+        Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
-    let load: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
+    let load: Value = serde_json::from_slice(&response.body).context("invalid JSON response")?;
     let text = if is_json { format!("{load}\n") } else { tables_of_load(&load) };
     std::io::stdout().lock().write_all(text.as_bytes()).context(crate::STDOUT)?;
     Ok(Exit::Done)
@@ -146,14 +147,14 @@ fn tables_of_load(load: &Value) -> String {
         format!("; the busiest node has {imbalance} times the mean load for its weight")
     });
     let note = format!("\nmeasured over the last 10 seconds{}\n", note.unwrap_or_default());
-    let untold = rows_of("untold").map(|name| format!("no load report from {}\n", text(name)));
-    rows.into_iter().map(line).chain([note]).chain(untold).collect()
+    let unreported = rows_of("untold").map(|name| format!("no load report from {}\n", text(name)));
+    rows.into_iter().map(line).chain([note]).chain(unreported).collect()
 }
 
 /// Returns the cluster's running operations, regardless of which node started them.
 fn running_operations(client: &Client) -> Vec<Value> {
-    let mut answer = client.ask("/v1/cluster/operations").unwrap_or_default();
-    let Value::Array(mut operations) = answer["operations"].take() else { return Vec::new() };
+    let mut response = client.get_json("/v1/cluster/operations").unwrap_or_default();
+    let Value::Array(mut operations) = response["operations"].take() else { return Vec::new() };
     operations.retain(|operation| operation["state"] == "running");
     operations
 }
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_on_is_a_line_with_a_bar() {
+    fn running_operation_is_shown_with_a_progress_bar() {
         let operation = json!({ "kind": "drain", "node": "n2", "slots_done": 4096, "slots_total": 16_384, "remaining_ms": 2600 });
         let expected = format!("drain n2         {} 4096 of 16384 slots, 3 s left\n", bar(0.25));
         assert_eq!(progress(&operation), expected);

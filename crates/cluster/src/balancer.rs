@@ -22,7 +22,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use crate::map::Map;
-use crate::map::balancing::{Balancing, Cause, Decision, Level, Means, Outcome};
+use crate::map::balancing::{Balancing, Cause, Decision, Level, Outcome, Strategy};
 use crate::map::command::Command;
 use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
@@ -30,22 +30,22 @@ use planner::LoadModel;
 use report::LoadReport;
 
 /// Interval between a member's load reports.
-pub const REPORT_EVERY: Duration = Duration::from_secs(2);
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Age at which a load report is ignored.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// Time without progress after which a move is abandoned and its slots stay where they are. The
 /// target node may be out of memory.
-const STALLED: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of recent decisions checked for failures. Each decision that barely helped delays the
 /// next one by a further cooldown period. One failure about load is not counted, because it may
 /// have been based on a workload that had only just started.
-const TRIES: usize = 4;
+const BACKOFF_WINDOW: usize = 4;
 /// Rise in the busiest node's level that indicates a changed workload. Such a rise since the last
 /// decision cancels the backoff, and a decision followed by such a rise does not count as a
 /// failure.
-const WORSE: Level = 100;
+const WORKLOAD_CHANGE_MIN: Level = 100;
 /// Interval between evaluations of the load reports.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Balancer state for one metadata leader.
 #[derive(Debug)]
@@ -58,10 +58,10 @@ pub struct Balancer {
     /// Time since which pending moves have made no progress.
     stalled_since: Option<Instant>,
     /// Whether nodes have joined or left since the last decision.
-    is_disturbed: bool,
+    have_nodes_changed: bool,
     /// Time since which load or memory use has been above its threshold.
     above_since: Option<Instant>,
-    looked_at: Instant,
+    polled_at: Instant,
 }
 
 impl Balancer {
@@ -73,15 +73,15 @@ impl Balancer {
             map: Map::unknown(),
             quiet_since: now,
             stalled_since: None,
-            is_disturbed: false,
+            have_nodes_changed: false,
             above_since: None,
-            looked_at: now,
+            polled_at: now,
         }
     }
 
     /// Records a member's load report. An implausible report is dropped along with the member's
     /// previous one.
-    pub fn take(&mut self, now: Instant, member: Member, report: LoadReport) {
+    pub fn record_report(&mut self, now: Instant, member: Member, report: LoadReport) {
         if report.is_plausible() {
             self.reports.insert(member, (now, report));
         } else {
@@ -91,25 +91,25 @@ impl Balancer {
 
     /// Evaluates the reports if the poll interval has passed, and appends any decision or outcome
     /// to `out`.
-    pub fn look(&mut self, now: Instant, map: &Map, out: &mut Vec<Command>) {
-        if now.since(self.looked_at) < LOOK_EVERY {
+    pub fn poll(&mut self, now: Instant, map: &Map, out: &mut Vec<Command>) {
+        if now.since(self.polled_at) < POLL_INTERVAL {
             return;
         }
-        self.looked_at = now;
-        if let Some(number) = map.under_way().filter(|_| !map.balancing.tuning.is_on) {
+        self.polled_at = now;
+        if let Some(number) = map.pending_decision().filter(|_| !map.balancing.tuning.is_enabled) {
             out.push(Command::BalancerOutcome { number, outcome: Outcome::Cancelled });
             return;
         }
         let has_changed = map.changed_since(&self.map).next().is_some();
-        if has_changed || !is_at_rest(map) {
-            self.is_disturbed |= self.map.idx > MapIdx(0) && self.map.nodes != map.nodes;
+        if has_changed || !is_settled(map) {
+            self.have_nodes_changed |= self.map.idx > MapIdx(0) && self.map.nodes != map.nodes;
             (self.map, self.quiet_since, self.above_since) = (map.clone(), now, None);
             if has_changed {
                 self.stalled_since = None;
             }
-            if now.since(*self.stalled_since.get_or_insert(now)) >= STALLED {
+            if now.since(*self.stalled_since.get_or_insert(now)) >= STALL_TIMEOUT {
                 let outcome = Outcome::GivenUp;
-                let last = map.under_way();
+                let last = map.pending_decision();
                 out.extend(last.map(|number| Command::BalancerOutcome { number, outcome }));
             }
             return;
@@ -122,20 +122,21 @@ impl Balancer {
         let fresh = self.reports.iter().filter(|(_, (at, _))| is_fresh(*at));
         let fresh = fresh.map(|(member, (_, report))| (*member, report)).collect();
         let now_ms = self.wall_clock(now);
-        let Ok(scales) = LoadModel::new(map, &fresh, &resting(&map.balancing, now_ms)) else {
+        let Ok(model) = LoadModel::new(map, &fresh, &slots_in_cooldown(&map.balancing, now_ms))
+        else {
             self.above_since = None;
             return;
         };
         if let Some(last) = map.balancing.decisions.last().filter(|last| last.outcome.is_none()) {
             // A leader elected after the decision has not seen nodes join or leave.
-            let has_gone = last.figures.iter().any(|it| map.taker(it.node).is_none());
-            let outcome = match self.is_disturbed || has_gone {
+            let has_gone = last.node_levels.iter().any(|it| map.data_member(it.node).is_none());
+            let outcome = match self.have_nodes_changed || has_gone {
                 true => Outcome::Disturbed,
-                false => Outcome::Measured { level: scales.level_by(last.cause) },
+                false => Outcome::Measured { level: model.level_by(last.cause) },
             };
             out.push(Command::BalancerOutcome { number: last.number, outcome });
         }
-        if !tuning.is_on || scales.causes().next().is_none() {
+        if !tuning.is_enabled || model.causes().next().is_none() {
             self.above_since = None;
             return;
         }
@@ -144,22 +145,23 @@ impl Balancer {
             return;
         }
         self.above_since = None;
-        let is_in_vain =
-            |cause: &Cause| waits_ms(&map.balancing, *cause, (scales.top(), now_ms)) > 0;
+        let is_backing_off = |cause: &Cause| {
+            backoff_ms(&map.balancing, *cause, (model.load_level_max(), now_ms)) > 0
+        };
         // The search is expensive, so skip causes that are in backoff.
-        let Some(cause) = scales.causes().find(|cause| !is_in_vain(cause)) else { return };
-        let (decision, overrides) = scales.decide(cause, (map.balancing.next(), now_ms));
+        let Some(cause) = model.causes().find(|cause| !is_backing_off(cause)) else { return };
+        let (decision, overrides) = model.decide(cause, (map.balancing.next_number(), now_ms));
         // If memory pressure cannot be relieved, `decide` falls back to balancing load.
-        if decision.cause != cause && is_in_vain(&decision.cause) {
+        if decision.cause != cause && is_backing_off(&decision.cause) {
             return;
         }
-        let is_nothing = |it: &Decision| it.chosen.means == Means::Nothing;
+        let is_nothing = |it: &Decision| it.chosen.strategy == Strategy::Nothing;
         let cooldown_ms = u64::from(tuning.cooldown_s) * 1000;
         let is_known = map.balancing.decisions.last().is_some_and(|last| {
             is_nothing(last) && now_ms.saturating_sub(last.at_ms) < cooldown_ms
         });
         if !is_nothing(&decision) || !is_known {
-            self.is_disturbed = false;
+            self.have_nodes_changed = false;
             let decision = Box::new(decision);
             out.push(Command::BalancerRecord { decision, overrides, as_of: map.idx });
         }
@@ -183,14 +185,19 @@ impl Balancer {
 /// The balancer backs off when its recent decisions barely helped, which can happen because slot
 /// costs are estimated from a sample. `top` is the current load level of the busiest node.
 #[must_use]
-pub fn waits_ms(balancing: &Balancing, cause: Cause, (top, now_ms): (Level, u64)) -> u64 {
-    let is_try = |it: &&Decision| it.cause == cause && it.chosen.means != Means::Nothing;
-    let mut tries = balancing.decisions.iter().rev().filter(is_try).take(TRIES).peekable();
-    let Some(last) = tries.peek().copied() else { return 0 };
+pub fn backoff_ms(balancing: &Balancing, cause: Cause, (top, now_ms): (Level, u64)) -> u64 {
+    let is_attempt = |it: &&Decision| it.cause == cause && it.chosen.strategy != Strategy::Nothing;
+    let mut attempts =
+        balancing.decisions.iter().rev().filter(is_attempt).take(BACKOFF_WINDOW).peekable();
+    let Some(last) = attempts.peek().copied() else { return 0 };
     let has_failed = |it: &&Decision| match it.outcome {
         Some(Outcome::GivenUp) => true,
         // The workload has changed, so the result does not reflect on the decision.
-        Some(Outcome::Measured { level }) if level >= it.before().saturating_add(WORSE) => false,
+        Some(Outcome::Measured { level })
+            if level >= it.before().saturating_add(WORKLOAD_CHANGE_MIN) =>
+        {
+            false
+        }
         // Only load decisions are judged by their gain: writes continue while memory is being
         // freed.
         Some(Outcome::Measured { level }) if cause == Cause::Load => {
@@ -203,13 +210,13 @@ pub fn waits_ms(balancing: &Balancing, cause: Cause, (top, now_ms): (Level, u64)
         Some(Outcome::Measured { level }) => level,
         Some(Outcome::GivenUp | Outcome::Disturbed | Outcome::Cancelled) | None => last.before(),
     };
-    let is_worse = cause == Cause::Load && top >= level.saturating_add(WORSE);
-    let failed: Vec<&Decision> = tries.filter(has_failed).collect();
+    let is_worse = cause == Cause::Load && top >= level.saturating_add(WORKLOAD_CHANGE_MIN);
+    let failed: Vec<&Decision> = attempts.filter(has_failed).collect();
     let has_moved = failed.iter().any(|it| it.outcome != Some(Outcome::GivenUp));
     let forgiven = usize::from(cause == Cause::Load && has_moved);
     let failed = (failed.len() - forgiven) as u64;
     // Each failure also adds the time that it takes to abandon a stalled move.
-    let stalled_ms = u64::try_from(STALLED.as_millis()).unwrap_or(u64::MAX);
+    let stalled_ms = u64::try_from(STALL_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
     let wait_ms = (u64::from(balancing.tuning.cooldown_s) * 1000 + stalled_ms) * failed;
     // If the clock went backward, the age of the decision is unknown.
     if is_worse || now_ms < last.at_ms {
@@ -220,20 +227,22 @@ pub fn waits_ms(balancing: &Balancing, cause: Cause, (top, now_ms): (Level, u64)
 
 /// Returns the slots that were moved within the cooldown period and must not move again yet.
 #[must_use]
-pub fn resting(balancing: &Balancing, now_ms: u64) -> SlotSet {
+pub fn slots_in_cooldown(balancing: &Balancing, now_ms: u64) -> SlotSet {
     let cooldown = u64::from(balancing.tuning.cooldown_s) * 1000;
     // If the clock went backward, the age of the decision is unknown.
     let is_recent = |at_ms: u64| at_ms <= now_ms && now_ms - at_ms < cooldown;
     let recent = balancing.decisions.iter().filter(|decision| is_recent(decision.at_ms));
-    let mut resting = SlotSet::default();
-    recent.flat_map(|decision| &decision.shifts).for_each(|shift| resting.extend(&shift.slots));
-    resting
+    let mut slots_in_cooldown = SlotSet::default();
+    recent
+        .flat_map(|decision| &decision.moves)
+        .for_each(|shift| slots_in_cooldown.extend(&shift.slots));
+    slots_in_cooldown
 }
 
 impl Map {
     /// Returns the current incarnation of `node` if it is a live data node.
-    fn taker(&self, node: NodeId) -> Option<Member> {
-        let record = self.node(node).filter(|record| record.takes_data())?;
+    fn data_member(&self, node: NodeId) -> Option<Member> {
+        let record = self.node(node).filter(|record| record.is_live_data_node())?;
         Some(record.member(node))
     }
 
@@ -242,17 +251,17 @@ impl Map {
     fn is_placed(&self, slot: Slot) -> bool {
         let config = self.slot(slot);
         let owners = self.balancing.owners_of(slot).iter();
-        let mut owners = owners.filter_map(|node| self.taker(*node));
+        let mut owners = owners.filter_map(|node| self.data_member(*node));
         owners.next().is_none_or(|first| config.primary == Some(first))
             && owners.all(|owner| config.isr.contains(&owner))
     }
 
     /// Abandons decision `number`: pins each slot that has not reached its target to its current
     /// owners.
-    pub(crate) fn give_up(&mut self, number: u64) {
+    pub(crate) fn abandon_decision(&mut self, number: u64) {
         let decision = self.balancing.decisions.iter().find(|decision| decision.number == number);
         let Some(decision) = decision.filter(|decision| decision.outcome.is_none()) else { return };
-        let slots = decision.shifts.iter().flat_map(|shift| shift.slots.iter());
+        let slots = decision.moves.iter().flat_map(|shift| shift.slots.iter());
         let mut owners: BTreeMap<Vec<NodeId>, SlotSet> = BTreeMap::new();
         for slot in slots.filter(|slot| !self.is_placed(*slot)) {
             let config = self.slot(slot);
@@ -261,23 +270,23 @@ impl Map {
             owners.entry(present.collect()).or_default().insert(slot);
         }
         let balancing = Arc::make_mut(&mut self.balancing);
-        owners.iter().for_each(|(owners, slots)| balancing.place(slots, owners));
+        owners.iter().for_each(|(owners, slots)| balancing.set_override(slots, owners));
     }
 
     /// Returns the number of the last decision if some of its slots have not yet reached their
     /// targets.
-    fn under_way(&self) -> Option<u64> {
+    fn pending_decision(&self) -> Option<u64> {
         let last = self.balancing.decisions.last().filter(|last| last.outcome.is_none())?;
-        let mut slots = last.shifts.iter().flat_map(|shift| shift.slots.iter());
+        let mut slots = last.moves.iter().flat_map(|shift| shift.slots.iter());
         slots.any(|slot| !self.is_placed(slot)).then_some(last.number)
     }
 }
 
 /// Returns whether every slot is fully replicated and every slot placed by the balancer has the
 /// chosen primary.
-fn is_at_rest(map: &Map) -> bool {
+fn is_settled(map: &Map) -> bool {
     let is_placed = |of: &crate::map::balancing::Override| {
-        let wanted = of.owners.first().and_then(|node| map.taker(*node));
+        let wanted = of.owners.first().and_then(|node| map.data_member(*node));
         wanted.is_none() || of.slots.iter().all(|slot| map.slot(slot).primary == wanted)
     };
     is_complete(map) && map.balancing.overrides.iter().all(is_placed)

@@ -61,7 +61,7 @@ impl fmt::Display for Malformed {
 impl std::error::Error for Malformed {}
 
 /// Initial buffer capacity, in bytes. Most peer messages fit in it.
-const USUAL_LEN: usize = 96;
+const INITIAL_CAPACITY: usize = 96;
 
 /// A value that can be encoded as bytes.
 pub trait Encode {
@@ -70,7 +70,7 @@ pub trait Encode {
 
     /// Returns the encoding of this value in a new buffer.
     fn to_bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(USUAL_LEN);
+        let mut out = Vec::with_capacity(INITIAL_CAPACITY);
         self.encode(&mut out);
         out
     }
@@ -122,7 +122,7 @@ impl<'a> Reader<'a> {
     ///
     /// If the range is out of bounds.
     #[must_use]
-    pub fn of_buffer(buffer: &'a Arc<Vec<u8>>, part: Range<usize>) -> Self {
+    pub fn from_shared(buffer: &'a Arc<Vec<u8>>, part: Range<usize>) -> Self {
         let end = part.end;
         Self { rest: &buffer[part], buffer: Some((buffer, end)) }
     }
@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
     /// Returns the shared buffer and the reader's offset in it, or `None` if the input is not in a
     /// shared buffer.
     #[must_use]
-    pub const fn place(&self) -> Option<(&'a Arc<Vec<u8>>, usize)> {
+    pub const fn shared_position(&self) -> Option<(&'a Arc<Vec<u8>>, usize)> {
         match self.buffer {
             Some((buffer, end)) => Some((buffer, end - self.rest.len())),
             None => None,
@@ -208,11 +208,11 @@ impl<'a> Reader<'a> {
 
 /// Appends a length-prefixed list.
 pub fn encode_list<'a, T: Encode + 'a>(
-    members: impl ExactSizeIterator<Item = &'a T>,
+    elements: impl ExactSizeIterator<Item = &'a T>,
     out: &mut Vec<u8>,
 ) {
-    (members.len() as u64).encode(out);
-    members.for_each(|member| member.encode(out));
+    (elements.len() as u64).encode(out);
+    elements.for_each(|element| element.encode(out));
 }
 
 /// Appends a length-prefixed byte string.

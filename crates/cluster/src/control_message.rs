@@ -8,30 +8,30 @@ use ringhold_types::id::{MapIdx, Member};
 use crate::balancer::report::LoadReport;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum};
 use crate::failover::Suspicions;
-use crate::failover::detector::Beat;
+use crate::failover::detector::HeartbeatMessage;
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
 use crate::meta::message::MetaMessage;
 use crate::meta::observers::Committed;
-use crate::replication::Want;
+use crate::replication::MigrationStep;
 
 /// A message between two nodes that is not specific to one slot.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Control {
     /// A peer heartbeat or its reply.
-    Beat { beat: Beat },
+    Beat { beat: HeartbeatMessage },
     /// A heartbeat to the metadata leader.
     MetaBeat {
         /// Heartbeat number, echoed in the reply.
         id: u64,
         /// Peers that the sender suspects or reaches only through a relay.
-        unheard: Suspicions,
+        suspicions: Suspicions,
         /// The sender's map index. The leader sends any newer entries.
-        have: MapIdx,
+        map_idx: MapIdx,
     },
     /// The leader's reply to a metadata heartbeat, sent after a quorum has confirmed its
     /// leadership.
-    MetaAnswer {
+    MetaBeatReply {
         /// Number of the heartbeat being acknowledged.
         id: u64,
         /// The leader's Raft term.
@@ -40,7 +40,7 @@ pub enum Control {
         is_voter: bool,
     },
     /// Asks which member is the metadata leader.
-    WhoLeads,
+    LeaderQuery,
     /// Names the metadata leader, as far as the sender knows.
     LeaderIs {
         /// The leader's Raft term.
@@ -48,24 +48,24 @@ pub enum Control {
         leader: Member,
     },
     /// Requests the map changes after the sender's index.
-    MapAsk {
+    MapRequest {
         /// The sender's map index, or 0 if it has no map.
-        have: MapIdx,
+        map_idx: MapIdx,
     },
     /// Consecutive committed log entries.
     MapEntries { entries: Vec<Committed> },
     /// A full snapshot of the map.
-    MapWhole { map: Arc<Map> },
+    MapSnapshot { map: Arc<Map> },
     /// Asks the leader to propose a command.
     Propose {
         command: Command,
         /// The suspected member, if the command results from a failure report.
-        accused: Option<Member>,
+        suspect: Option<Member>,
     },
     /// A migration order from the leader to a primary.
-    Wish {
+    MigrationOrder {
         /// The requested action.
-        want: Want,
+        action: MigrationStep,
         /// The affected slots, and the map index that the order is based on.
         batch: Batch,
     },
@@ -87,15 +87,15 @@ pub enum Control {
 
 encoded_enum!(Control, "message" {
     1 => Beat { beat },
-    2 => MetaBeat { id, unheard, have },
-    3 => MetaAnswer { id, term, is_voter },
-    4 => WhoLeads,
+    2 => MetaBeat { id, suspicions, map_idx },
+    3 => MetaBeatReply { id, term, is_voter },
+    4 => LeaderQuery,
     5 => LeaderIs { term, leader },
-    6 => MapAsk { have },
+    6 => MapRequest { map_idx },
     7 => MapEntries { entries },
-    8 => MapWhole { map },
-    9 => Propose { command, accused },
-    10 => Wish { want, batch },
+    8 => MapSnapshot { map },
+    9 => Propose { command, suspect },
+    10 => MigrationOrder { action, batch },
     11 => Raft { message },
     12 => NameTaken,
     13 => Starting { rank, is_candidate },

@@ -15,15 +15,15 @@ pub struct Suspicions {
     /// Peers that the member cannot reach at all and suspects to be dead.
     pub suspects: Vec<Member>,
     /// Peers that the member reaches only by relaying through a third member.
-    pub around: Vec<Member>,
+    pub relayed: Vec<Member>,
 }
 
-encoded_struct!(Suspicions { suspects, around });
+encoded_struct!(Suspicions { suspects, relayed });
 
 impl Suspicions {
     /// Returns whether the direct link to `member` is down, with or without a relay.
     #[must_use]
     pub fn contains(&self, member: Member) -> bool {
-        self.suspects.contains(&member) || self.around.contains(&member)
+        self.suspects.contains(&member) || self.relayed.contains(&member)
     }
 }

@@ -22,25 +22,25 @@ use ringhold_types::time::{Duration, Instant};
 use crate::balancer::Balancer;
 use crate::balancer::report::LoadReport;
 use crate::failover::Suspicions;
-use crate::failover::arbiter::{Arbiter, FRESH, Ruling};
-use crate::failover::dead_nodes::Deaths;
+use crate::failover::arbiter::{Arbiter, Decision, FRESH};
+use crate::failover::dead_nodes::DeadNodeDetector;
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
 use crate::map::slot_set::SlotSet;
-use crate::replication::Want;
+use crate::replication::MigrationStep;
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::HEARTBEAT_PERIOD;
-use migration::Owning;
+use migration::MigrationPlan;
 
 /// Time after which a granted metadata lease has expired on every node's clock (section 13).
-const LEASE_OVER: Duration = Duration::from_millis(10_800);
+const LEASE_EXPIRED_AFTER: Duration = Duration::from_millis(10_800);
 /// Time without a heartbeat after which placement assigns no slots to a member.
-const ABSENT: Duration = Duration::from_secs(1);
+const ABSENT_AFTER: Duration = Duration::from_secs(1);
 /// Interval between checks of slot placement.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum time since its election before a suspected leader steps down.
-const SETTLED: Duration = HEARTBEAT_PERIOD.saturating_mul(10);
+const TENURE_MIN: Duration = HEARTBEAT_PERIOD.saturating_mul(10);
 
 /// An order from the leader to a primary about a batch of slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,39 +48,39 @@ pub struct MigrationOrder {
     /// The recipient.
     pub primary: Member,
     /// The requested action.
-    pub want: Want,
+    pub action: MigrationStep,
     /// The affected slots, as of map index `as_of`.
     pub batch: Batch,
 }
 
 /// Actions that the leader asks its caller to perform.
 #[derive(Debug, Default)]
-pub struct LeadOut {
+pub struct LeaderOutput {
     /// Commands to propose.
     pub commands: Vec<Command>,
     /// Orders to send to primaries. They are repeated until they have been carried out.
-    pub wishes: Vec<MigrationOrder>,
-    /// Members to probe with a new connection. Call [`Lead::refused`] if the connection is refused.
-    pub dials: BTreeSet<Member>,
+    pub orders: Vec<MigrationOrder>,
+    /// Members to probe with a new connection. Call [`Leader::on_connection_refused`] if the connection is refused.
+    pub probes: BTreeSet<Member>,
     /// The voter to transfer leadership to.
-    pub abdicates_to: Option<Member>,
+    pub transfer_to: Option<Member>,
 }
 
 /// State of the metadata leader for one Raft term.
 #[derive(Debug)]
-pub struct Lead {
+pub struct Leader {
     own: Member,
     term: u64,
     arbiter: Arbiter,
-    deaths: Deaths,
-    owning: Owning,
+    deaths: DeadNodeDetector,
+    migrations: MigrationPlan,
     balancer: Balancer,
     /// Members whose process has exited but which the map still lists as alive.
-    gone: BTreeSet<Member>,
-    looked_at: Option<Instant>,
+    exited: BTreeSet<Member>,
+    polled_at: Option<Instant>,
 }
 
-impl Lead {
+impl Leader {
     /// Creates the state of member `own`, elected leader at `now` in Raft term `term`.
     #[must_use]
     pub fn new(now: Instant, own: Member, term: u64) -> Self {
@@ -88,11 +88,11 @@ impl Lead {
             own,
             term,
             arbiter: Arbiter::new(own, now),
-            deaths: Deaths::new(now),
-            owning: Owning::default(),
+            deaths: DeadNodeDetector::new(now),
+            migrations: MigrationPlan::default(),
             balancer: Balancer::new(now),
-            gone: BTreeSet::new(),
-            looked_at: None,
+            exited: BTreeSet::new(),
+            polled_at: None,
         }
     }
 
@@ -110,8 +110,8 @@ impl Lead {
 
     /// Returns whether a failure report is awaiting a decision.
     #[must_use]
-    pub fn is_judging(&self) -> bool {
-        self.arbiter.is_judging()
+    pub fn has_pending_report(&self) -> bool {
+        self.arbiter.has_pending_reports()
     }
 
     /// Returns the time of the last heartbeat from `member`, or `None` if none has arrived since
@@ -123,20 +123,20 @@ impl Lead {
 
     /// Returns whether `member` has sent a heartbeat within [`FRESH`].
     #[must_use]
-    pub fn is_heard(&self, now: Instant, member: Member) -> bool {
+    pub fn is_responsive(&self, now: Instant, member: Member) -> bool {
         self.arbiter.is_fresh(now, member)
     }
 
     /// Handles a metadata heartbeat from `member`, which lists the peers that it cannot reach.
-    pub fn hear(
+    pub fn on_heartbeat(
         &mut self,
         now: Instant,
-        (member, unheard): (Member, Suspicions),
+        (member, suspicions): (Member, Suspicions),
         map: &Map,
-        out: &mut LeadOut,
+        out: &mut LeaderOutput,
     ) {
-        self.gone.remove(&member);
-        self.arbiter.hear(now, (member, unheard), map, &mut out.commands);
+        self.exited.remove(&member);
+        self.arbiter.on_heartbeat(now, (member, suspicions), map, &mut out.commands);
     }
 
     /// Records that another process is waiting to register under the name of `member`. That member
@@ -154,32 +154,34 @@ impl Lead {
     }
 
     /// Records a member's load report.
-    pub fn take_load(&mut self, now: Instant, member: Member, report: LoadReport) {
-        self.balancer.take(now, member, report);
+    pub fn on_load_report(&mut self, now: Instant, member: Member, report: LoadReport) {
+        self.balancer.record_report(now, member, report);
     }
 
-    /// Handles a failure report: member `by` requests `command` because it suspects `accused`.
-    pub fn accuse(
+    /// Handles a failure report: member `by` requests `command` because it suspects `suspect`.
+    pub fn report_failure(
         &mut self,
         now: Instant,
-        (by, accused): (Member, Member),
+        (by, suspect): (Member, Member),
         command: Command,
-        (map, out): (&Map, &mut LeadOut),
+        (map, out): (&Map, &mut LeaderOutput),
     ) {
         if without(Rule::Arbitration) {
             return out.commands.push(command);
         }
-        if self.is_refused(accused) {
+        if self.has_refused_connection(suspect) {
             mark("accusation.of-refused");
             return out.commands.push(command);
         }
-        if let Ruling::Grant(command) = self.arbiter.accuse(now, (by, accused), command, map) {
+        if let Decision::Grant(command) =
+            self.arbiter.report_failure(now, (by, suspect), command, map)
+        {
             out.commands.push(*command);
         }
         // Whether the report was granted or is pending, probe the suspect to find out if its
         // process has exited or is only stalled.
-        if map.is_alive(accused) {
-            out.dials.insert(accused);
+        if map.is_alive(suspect) {
+            out.probes.insert(suspect);
         }
     }
 
@@ -188,24 +190,29 @@ impl Lead {
     /// That is the case if the member itself makes the request, if it is leaving and holds no
     /// slots, or if it has been unresponsive for so long that all its leases have expired.
     #[must_use]
-    pub fn may_go(&self, now: Instant, (by, member): (Member, Member), map: &Map) -> bool {
-        let silent_since =
+    pub fn may_declare_dead(
+        &self,
+        now: Instant,
+        (by, member): (Member, Member),
+        map: &Map,
+    ) -> bool {
+        let unresponsive_since =
             self.arbiter.heard_at(member).unwrap_or_else(|| self.arbiter.elected_at());
         by == member
-            || is_leaving(map, member) && map.is_empty_handed(member)
-            || now.since(silent_since) > LEASE_OVER
+            || is_leaving(map, member) && map.holds_no_slots(member)
+            || now.since(unresponsive_since) > LEASE_EXPIRED_AFTER
     }
 
     /// Returns whether `member` has refused a connection since its last heartbeat.
     #[must_use]
-    pub fn is_refused(&self, member: Member) -> bool {
-        self.gone.contains(&member)
+    pub fn has_refused_connection(&self, member: Member) -> bool {
+        self.exited.contains(&member)
     }
 
-    /// Records that `accused` refused the leader's connection.
-    pub fn refused(&mut self, accused: Member, out: &mut LeadOut) {
-        self.gone.insert(accused);
-        self.arbiter.refused(accused, &mut out.commands);
+    /// Records that `suspect` refused the leader's connection.
+    pub fn on_connection_refused(&mut self, suspect: Member, out: &mut LeaderOutput) {
+        self.exited.insert(suspect);
+        self.arbiter.refused(suspect, &mut out.commands);
     }
 
     /// Runs the leader's periodic work. Call it every 10 ms. `voters` returns the current voters.
@@ -214,39 +221,40 @@ impl Lead {
         now: Instant,
         map: &Map,
         voters: impl FnOnce() -> BTreeSet<Member>,
-        out: &mut LeadOut,
+        out: &mut LeaderOutput,
     ) {
-        self.gone.retain(|member| map.is_alive(*member));
+        self.exited.retain(|member| map.is_alive(*member));
         // Check whether this tick itself is late before judging any member.
         self.deaths.tick(now, map);
         self.arbiter.tick(now, map, &mut out.commands);
-        out.abdicates_to = self.heir(now, map, voters);
-        if self.looked_at.is_some_and(|at| now.since(at) < LOOK) {
+        out.transfer_to = self.successor(now, map, voters);
+        if self.polled_at.is_some_and(|at| now.since(at) < POLL_INTERVAL) {
             return;
         }
-        self.looked_at = Some(now);
+        self.polled_at = Some(now);
         let heard = |member| self.arbiter.heard_at(member);
         self.deaths.declare(now, (map, self.term), heard, &mut out.commands);
-        let is_there = |member: Member| {
+        let is_present = |member: Member| {
             let heard_at =
                 self.arbiter.heard_at(member).unwrap_or_else(|| self.arbiter.elected_at());
-            member == self.own || now.since(heard_at) < ABSENT && !self.gone.contains(&member)
+            member == self.own
+                || now.since(heard_at) < ABSENT_AFTER && !self.exited.contains(&member)
         };
-        self.owning.look((map, self.term), is_there, out);
-        self.declare_gone(now, map, &mut out.commands);
-        self.balancer.look(now, map, &mut out.commands);
+        self.migrations.poll((map, self.term), is_present, out);
+        self.declare_exited_dead(now, map, &mut out.commands);
+        self.balancer.poll(now, map, &mut out.commands);
     }
 
     /// Declares dead the members whose process has exited and that hold no slots. Their leases no
     /// longer matter, and they would otherwise still be listed as live nodes.
-    fn declare_gone(&self, now: Instant, map: &Map, commands: &mut Vec<Command>) {
+    fn declare_exited_dead(&self, now: Instant, map: &Map, commands: &mut Vec<Command>) {
         if now.since(self.elected_at()) < FRESH {
             // Too soon after the election to tell which members are unresponsive.
             return;
         }
         let is_over =
-            |member: &Member| !self.arbiter.is_fresh(now, *member) && map.is_empty_handed(*member);
-        for &member in self.gone.iter().filter(|member| is_over(member)) {
+            |member: &Member| !self.arbiter.is_fresh(now, *member) && map.holds_no_slots(*member);
+        for &member in self.exited.iter().filter(|member| is_over(member)) {
             mark("death.of-refused");
             commands.push(Command::DeclareDead { member, term: Some(self.term) });
         }
@@ -254,7 +262,7 @@ impl Lead {
 
     /// Returns the voter that should take over leadership, if this leader's node is leaving or at
     /// least two members suspect it.
-    fn heir(
+    fn successor(
         &self,
         now: Instant,
         map: &Map,
@@ -264,23 +272,24 @@ impl Lead {
             let mut others = voters().into_iter().filter(|&member| !is_leaving(map, member));
             return others.find(|&member| self.arbiter.is_fresh(now, member));
         }
-        let is_settled = now.since(self.arbiter.elected_at()) >= SETTLED;
-        let against_me = self.arbiter.missing(now, self.own, map);
-        if !is_settled || against_me < 2 || without(Rule::Abdication) {
+        let is_settled = now.since(self.arbiter.elected_at()) >= TENURE_MIN;
+        let own_suspicions = self.arbiter.lost_contact_count(now, self.own, map);
+        if !is_settled || own_suspicions < 2 || without(Rule::Abdication) {
             return None;
         }
         let others = voters().into_iter().filter(|&member| member != self.own);
         let heard = others.filter(|&member| self.arbiter.is_fresh(now, member));
-        let counted = heard.map(|member| (self.arbiter.missing(now, member, map), member));
-        let heir = counted.min().filter(|(against, _)| *against < against_me)?;
+        let counted =
+            heard.map(|member| (self.arbiter.lost_contact_count(now, member, map), member));
+        let successor = counted.min().filter(|(against, _)| *against < own_suspicions)?;
         mark("lead.abdicates");
-        Some(heir.1)
+        Some(successor.1)
     }
 }
 
 /// Returns whether the member's node is draining or leaving.
 fn is_leaving(map: &Map, member: Member) -> bool {
-    map.node(member.node).is_some_and(|record| record.state.gives_up())
+    map.node(member.node).is_some_and(|record| record.state.is_draining())
 }
 
 /// Slots grouped by their next action.

@@ -6,7 +6,7 @@
 //! history share one configuration (see `table`).
 //!
 //! Invariants for every slot: no member appears twice in `isr`; no member is in both `isr` and
-//! `filling`; `ver` ≤ `idx`; a serving primary is in `isr`. Epoch, generation and `ver` never
+//! `transfer_targets`; `ver` ≤ `idx`; a serving primary is in `isr`. Epoch, generation and `ver` never
 //! decrease. Within one log, two configurations of a slot with the same `ver` are equal.
 
 pub mod balancing;
@@ -34,7 +34,7 @@ use table::Table;
 /// Maximum size of an in-sync set: the regular replicas plus their replacements during migration.
 pub const ISR_MAX: usize = 12;
 /// Maximum number of members that sync one slot at the same time.
-pub const FILLING_MAX: usize = 4;
+pub const TRANSFER_TARGETS_MAX: usize = 4;
 /// Maximum length of a namespace name, in bytes.
 pub const NAMESPACE_NAME_LEN_MAX: usize = 128;
 
@@ -76,16 +76,16 @@ pub struct SlotConfig {
     /// The in-sync set: the members that hold every acknowledged write.
     pub isr: ArrayVec<Member, ISR_MAX>,
     /// Members that are syncing the slot.
-    pub filling: ArrayVec<TransferTarget, FILLING_MAX>,
+    pub transfer_targets: ArrayVec<TransferTarget, TRANSFER_TARGETS_MAX>,
 }
 
-encoded_struct!(SlotConfig { ver, epoch, generation, is_clean, primary, isr, filling });
+encoded_struct!(SlotConfig { ver, epoch, generation, is_clean, primary, isr, transfer_targets });
 
 impl SlotConfig {
     /// Returns the transfer id of `member` if it is syncing this slot.
     #[must_use]
     pub fn transfer_id_of(&self, member: Member) -> Option<MapIdx> {
-        self.filling
+        self.transfer_targets
             .iter()
             .find(|filling| filling.member == member)
             .map(|filling| filling.transfer_id)
@@ -111,7 +111,7 @@ encoded_struct!(Settings { replicas, insync_min, is_auto_reset, voters, transfer
 
 impl Settings {
     /// The default settings.
-    pub const STANDARD: Self = Self {
+    pub const DEFAULT: Self = Self {
         replicas: 2,
         insync_min: 1,
         is_auto_reset: true,
@@ -155,13 +155,13 @@ pub struct NamespaceRecord {
     /// Memory limit on each node, in bytes.
     pub quota: Option<u64>,
     /// Whether entries may be evicted.
-    pub is_evicted: bool,
+    pub is_evictable: bool,
 }
 
-encoded_struct!(NamespaceRecord { name, ack, default_ttl_ms, quota, is_evicted });
+encoded_struct!(NamespaceRecord { name, ack, default_ttl_ms, quota, is_evictable });
 
 const _: () = assert!(
-    ISR_MAX >= REPLICAS_MAX as usize + FILLING_MAX,
+    ISR_MAX >= REPLICAS_MAX as usize + TRANSFER_TARGETS_MAX,
     "the in-sync set must have capacity for all replicas and transfer targets"
 );
 
@@ -195,7 +195,7 @@ pub struct Map {
 
 /// Parameters for bootstrapping a new cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Founding {
+pub struct BootstrapParams {
     pub cluster: ClusterId,
     /// Hash seed of the key tables.
     pub hash_seed: u64,
@@ -206,44 +206,44 @@ pub struct Founding {
 }
 
 /// The member that bootstraps a cluster.
-pub const FOUNDER: Member = Member { node: NodeId(1), incarnation: Incarnation(1) };
+pub const FIRST_MEMBER: Member = Member { node: NodeId(1), incarnation: Incarnation(1) };
 
 impl Map {
     /// Creates the initial map, at index 1, in which a single node is the primary of every slot.
     #[must_use]
-    pub fn founded(founding: Founding, name: NodeName, announced: Announcement) -> Self {
+    pub fn bootstrap(params: BootstrapParams, name: NodeName, announced: Announcement) -> Self {
         let idx = MapIdx(1);
         let config = SlotConfig {
             ver: idx,
             epoch: Epoch(1),
             generation: Generation(1),
             is_clean: true,
-            primary: Some(FOUNDER),
-            isr: [FOUNDER].into_iter().collect(),
-            filling: ArrayVec::new(),
+            primary: Some(FIRST_MEMBER),
+            isr: [FIRST_MEMBER].into_iter().collect(),
+            transfer_targets: ArrayVec::new(),
         };
         let record = NodeRecord {
             name,
-            incarnation: FOUNDER.incarnation,
+            incarnation: FIRST_MEMBER.incarnation,
             is_alive: true,
             state: NodeState::Active,
             announced,
         };
         Self {
             idx,
-            cluster: founding.cluster,
+            cluster: params.cluster,
             cluster_incarnation: 1,
-            hash_seed: founding.hash_seed,
-            settings: founding.settings,
+            hash_seed: params.hash_seed,
+            settings: params.settings,
             ack: AckMode::Strict,
             memory: 0,
             balancing: Arc::default(),
             unleased: Arc::default(),
-            nodes: Arc::new(BTreeMap::from([(FOUNDER.node, record)])),
-            node_next: NodeId(FOUNDER.node.0 + 1),
+            nodes: Arc::new(BTreeMap::from([(FIRST_MEMBER.node, record)])),
+            node_next: NodeId(FIRST_MEMBER.node.0 + 1),
             namespaces: Arc::default(),
             namespace_next: NamespaceId(DATABASES),
-            table: Table::of_first(founding.slots, config),
+            table: Table::with_first(params.slots, config),
         }
     }
 
@@ -256,16 +256,16 @@ impl Map {
             cluster: ClusterId(0),
             cluster_incarnation: 0,
             hash_seed: 0,
-            settings: Settings::STANDARD,
+            settings: Settings::DEFAULT,
             ack: AckMode::Strict,
             memory: 0,
             balancing: Arc::default(),
             unleased: Arc::default(),
             nodes: Arc::default(),
-            node_next: FOUNDER.node,
+            node_next: FIRST_MEMBER.node,
             namespaces: Arc::default(),
             namespace_next: NamespaceId(DATABASES),
-            table: Table::of(SlotConfig::default()),
+            table: Table::uniform(SlotConfig::default()),
         }
     }
 
@@ -276,7 +276,7 @@ impl Map {
     /// Every slot starts a new epoch. A survivor may have promised an epoch that only the lost
     /// voters' map contained, and it would never serve or follow at a lower one.
     #[must_use]
-    pub fn taken_over(&self, by: NodeId) -> Self {
+    pub fn for_replacement_log(&self, by: NodeId) -> Self {
         // If two nodes do this concurrently, their logs get different numbers and the higher one
         // wins.
         let cluster_incarnation = self.cluster_incarnation.saturating_add(1 + by.0);
@@ -310,9 +310,9 @@ impl Map {
         self.table.configs()
     }
 
-    /// Returns the slots whose configuration satisfies `is_it`.
-    pub fn slots_where(&self, is_it: impl Fn(&SlotConfig) -> bool) -> SlotSet {
-        self.table.slots_where(is_it)
+    /// Returns the slots whose configuration satisfies `predicate`.
+    pub fn slots_where(&self, predicate: impl Fn(&SlotConfig) -> bool) -> SlotSet {
+        self.table.slots_where(predicate)
     }
 
     /// Applies `change` to each of `slots` that has not changed since `as_of`. `change` must depend
@@ -334,12 +334,12 @@ impl Map {
 
     /// Returns the slots whose configuration differs from `older`, in ascending order.
     pub fn changed_since<'m>(&'m self, older: &'m Self) -> impl Iterator<Item = Slot> + 'm {
-        self.changed_of_shard(older, (0, 0))
+        self.changed_in_shard(older, (0, 0))
     }
 
     /// Like [`Map::changed_since`], but only for one shard's slots: every 2^`log2`-th slot,
     /// starting at `first`.
-    pub fn changed_of_shard<'m>(
+    pub fn changed_in_shard<'m>(
         &'m self,
         older: &'m Self,
         (first, log2): (usize, u32),
@@ -361,7 +361,7 @@ impl Map {
 
     /// Looks up a node by name.
     #[must_use]
-    pub fn named(&self, name: &NodeName) -> Option<(NodeId, &NodeRecord)> {
+    pub fn node_by_name(&self, name: &NodeName) -> Option<(NodeId, &NodeRecord)> {
         self.nodes().find(|(_, record)| record.name == *name)
     }
 
@@ -374,9 +374,10 @@ impl Map {
     /// Returns the acknowledgment mode of every namespace, starting with the unconfigured
     /// databases.
     pub fn acks(&self) -> impl Iterator<Item = (NamespaceId, AckMode)> {
-        let is_untold = |id: &NamespaceId| !self.namespaces.contains_key(id);
-        let untold = (0..DATABASES).map(NamespaceId).filter(is_untold).map(|id| (id, self.ack));
-        untold.chain(self.namespaces().map(|(id, record)| (id, record.ack)))
+        let is_unconfigured = |id: &NamespaceId| !self.namespaces.contains_key(id);
+        let unconfigured =
+            (0..DATABASES).map(NamespaceId).filter(is_unconfigured).map(|id| (id, self.ack));
+        unconfigured.chain(self.namespaces().map(|(id, record)| (id, record.ack)))
     }
 
     /// Returns whether every namespace uses [`AckMode::Strict`].
@@ -414,19 +415,19 @@ impl Map {
 
     /// Returns whether `member` neither holds nor is syncing any slot.
     #[must_use]
-    pub fn is_empty_handed(&self, member: Member) -> bool {
-        let is_of_it = |config: &SlotConfig| {
+    pub fn holds_no_slots(&self, member: Member) -> bool {
+        let involves_member = |config: &SlotConfig| {
             config.isr.contains(&member)
                 || config.transfer_id_of(member).is_some()
                 || config.primary == Some(member)
         };
-        !self.configs().any(|(config, _)| is_of_it(config))
+        !self.configs().any(|(config, _)| involves_member(config))
     }
 
     /// Returns the number of live data nodes.
     #[must_use]
-    pub fn takers(&self) -> usize {
-        self.nodes.values().filter(|record| record.takes_data()).count()
+    pub fn data_node_count(&self) -> usize {
+        self.nodes.values().filter(|record| record.is_live_data_node()).count()
     }
 
     /// Returns the live members in node id order.
@@ -494,23 +495,26 @@ impl Encode for Map {
         // Trailing fields with default values are omitted. The decoder detects this from the end of
         // the input, so a map must be the last item in any message.
         let is_balancing = *self.balancing != Balancing::default();
-        let is_told = [
+        let is_non_default = [
             self.ack != AckMode::Strict,
             is_balancing,
             self.memory != 0,
             !self.unleased.is_empty(),
         ];
-        let told = is_told.iter().rposition(|is_told| *is_told).map_or(0, |last| last + 1);
-        if told > 0 {
+        let optional_field_count = is_non_default
+            .iter()
+            .rposition(|is_non_default| *is_non_default)
+            .map_or(0, |last| last + 1);
+        if optional_field_count > 0 {
             self.ack.encode(out);
         }
-        if told > 1 {
+        if optional_field_count > 1 {
             self.balancing.encode(out);
         }
-        if told > 2 {
+        if optional_field_count > 2 {
             self.memory.encode(out);
         }
-        if told > 3 {
+        if optional_field_count > 3 {
             encode_table(&self.unleased, out);
         }
     }
@@ -538,27 +542,31 @@ impl Decode for Map {
             runs.push((count, SlotConfig::decode(reader)?));
             first += count;
         }
-        map.table = Table::of_runs(runs);
+        map.table = Table::from_runs(runs);
         // The remaining fields are optional and absent from older formats. The last one present
         // must not have its default value, so that each map has exactly one encoding.
-        let mut is_told = true;
+        let mut is_non_default = true;
         if !reader.is_empty() {
             map.ack = AckMode::decode(reader)?;
-            is_told = map.ack != AckMode::Strict;
+            is_non_default = map.ack != AckMode::Strict;
         }
         if !reader.is_empty() {
             map.balancing = Arc::new(Balancing::decode(reader)?);
-            is_told = *map.balancing != Balancing::default();
+            is_non_default = *map.balancing != Balancing::default();
         }
         if !reader.is_empty() {
             map.memory = u64::decode(reader)?;
-            is_told = map.memory != 0;
+            is_non_default = map.memory != 0;
         }
         if !reader.is_empty() {
             map.unleased = Arc::new(decode_table(reader, NODES_MAX)?);
-            is_told = !map.unleased.is_empty();
+            is_non_default = !map.unleased.is_empty();
         }
-        if is_told { Ok(map) } else { Err(Malformed::OutOfRange { what: "trailing map field" }) }
+        if is_non_default {
+            Ok(map)
+        } else {
+            Err(Malformed::OutOfRange { what: "trailing map field" })
+        }
     }
 }
 

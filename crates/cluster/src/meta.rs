@@ -53,7 +53,7 @@ use self::disk::{Recovered, Saved};
 use self::entry::{LogEntry, SavedMap};
 use self::membership::{Membership, RaftId};
 use self::message::MetaMessage;
-use self::observers::{History, Since};
+use self::observers::{CatchUp, History};
 use self::output::MetaOut;
 use self::ready::Pending;
 use self::store::Store;
@@ -140,18 +140,18 @@ impl MetaLog {
     ///
     /// If `raft_id` or the map's index is 0.
     #[must_use]
-    pub fn found(raft_id: RaftId, seed: u64, durability: Durability, map: Map) -> Self {
-        Self::succeed((raft_id, GENESIS_TERM), seed, durability, map)
+    pub fn bootstrap(raft_id: RaftId, seed: u64, durability: Durability, map: Map) -> Self {
+        Self::bootstrap_at_term((raft_id, GENESIS_TERM), seed, durability, map)
     }
 
-    /// Like [`MetaLog::found`], but replaces an earlier log of the same cluster whose terms are all
+    /// Like [`MetaLog::bootstrap`], but replaces an earlier log of the same cluster whose terms are all
     /// below `term`.
     ///
     /// # Panics
     ///
     /// If `raft_id` or the map's index is 0.
     #[must_use]
-    pub fn succeed(
+    pub fn bootstrap_at_term(
         (raft_id, term): (RaftId, u64),
         seed: u64,
         durability: Durability,
@@ -162,7 +162,7 @@ impl MetaLog {
         let saved = SavedMap {
             idx: map.idx.0,
             term,
-            membership: Membership::of_one(raft_id),
+            membership: Membership::single_voter(raft_id),
             map: map.to_bytes().into(),
         };
         store.install(&saved, Arc::new(map));
@@ -188,8 +188,8 @@ impl MetaLog {
     pub fn recover(seed: u64, recovered: &Recovered) -> Self {
         let saved = &recovered.saved;
         let mut store = Store::empty();
-        if let (Some(place), Some(map)) = (&saved.map, &recovered.map) {
-            store.install(place, Arc::clone(map));
+        if let (Some(saved_map), Some(map)) = (&saved.map, &recovered.map) {
+            store.install(saved_map, Arc::clone(map));
         }
         store.append(saved.entries.iter().cloned().map(LogEntry::into_raft).collect());
         store.hard = saved.hard.to_raft();
@@ -200,7 +200,7 @@ impl MetaLog {
     /// this node if it is the only voter. Nothing is persisted, so the result must only be
     /// inspected and then dropped.
     #[must_use]
-    pub fn rehearse(recovered: &Recovered) -> Self {
+    pub fn dry_run(recovered: &Recovered) -> Self {
         let (mut log, mut out) = (Self::recover(0, recovered), MetaOut::default());
         for step in [Self::ready, Self::campaign] {
             step(&mut log, &mut out);
@@ -244,7 +244,7 @@ impl MetaLog {
             appended_len: 0,
             persisted_hard: (0, 0, 0),
         };
-        log.draw_timeout();
+        log.set_election_timeout();
         log
     }
 
@@ -321,7 +321,7 @@ impl MetaLog {
 
     /// Returns the updates needed by an observer whose map is at `idx`.
     #[must_use]
-    pub fn since(&self, idx: MapIdx) -> Since {
+    pub fn since(&self, idx: MapIdx) -> CatchUp {
         self.history.since(idx, self.map())
     }
 
@@ -337,7 +337,7 @@ impl MetaLog {
         Saved {
             map: store.saved(),
             entries: store.unapplied().collect(),
-            hard: disk::Hard::from_raft(&self.raw.raft.hard_state()),
+            hard: disk::PersistentState::from_raft(&self.raw.raft.hard_state()),
         }
     }
 
@@ -393,7 +393,7 @@ impl MetaLog {
     pub fn tick(&mut self, out: &mut MetaOut) {
         self.assert_idle();
         self.raw.tick();
-        self.give_up_snapshots();
+        self.expire_snapshots();
         self.ready(out);
     }
 
@@ -418,15 +418,15 @@ impl MetaLog {
 
     /// Marks snapshots that have been unacknowledged for too long as failed, so that they are
     /// resent.
-    fn give_up_snapshots(&mut self) {
-        let is_owing = |state| state == raft::ProgressState::Snapshot;
+    fn expire_snapshots(&mut self) {
+        let is_awaiting_snapshot = |state| state == raft::ProgressState::Snapshot;
         let progress = self.raw.raft.prs().iter();
-        let owing: Vec<u64> = progress
-            .filter(|(_, progress)| self.is_leader() && is_owing(progress.state))
+        let awaiting: Vec<u64> = progress
+            .filter(|(_, progress)| self.is_leader() && is_awaiting_snapshot(progress.state))
             .map(|(&id, _)| id)
             .collect();
-        self.snapshot_ticks.retain(|id, _| owing.contains(id));
-        for id in owing {
+        self.snapshot_ticks.retain(|id, _| awaiting.contains(id));
+        for id in awaiting {
             let ticks = self.snapshot_ticks.entry(id).or_default();
             *ticks += 1;
             if *ticks > SNAPSHOT_TICKS_MAX {
@@ -437,7 +437,7 @@ impl MetaLog {
     }
 
     /// Replaces the random election timeout of `raft` with one derived from the seed, id and term.
-    fn draw_timeout(&mut self) {
+    fn set_election_timeout(&mut self) {
         let mut prng = Prng::new(self.seed);
         let seed = prng.next_u64() ^ self.raft_id.0.rotate_left(17) ^ self.term().rotate_left(41);
         let range = ELECTION_TICKS.len() as u64;
@@ -455,7 +455,7 @@ impl MetaLog {
         self.history.check_invariants(self.map());
         assert!(self.map().idx.0 <= self.commit_idx(), "applied entries must be committed");
         assert!(
-            self.membership().is_unknown() || self.membership().is_coherent(),
+            self.membership().is_unknown() || self.membership().is_valid(),
             "the membership must be valid"
         );
         assert_eq!(

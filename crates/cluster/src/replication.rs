@@ -50,29 +50,29 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::map::slot_set::SlotSet;
 use crate::map::view::View;
-use crate::map::{FILLING_MAX, ISR_MAX, Map};
+use crate::map::{ISR_MAX, Map, TRANSFER_TARGETS_MAX};
 use crate::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use crate::replication::message::{Body, Message, Position, Stamp};
 use crate::testing::mutants::{Rule, without};
 use hot_key_leases::HotKeyLeases;
 use log::Spares;
-use replica::{Needs, Replica};
 pub use replica::{Phase, Role};
-use scheduler::{Next, Scheduler, Set};
-use slow_backups::Paces;
+use replica::{Replica, RequiredSet};
+use scheduler::{NextCheck, Scheduler, SlotBitset};
+use slow_backups::AckLatencies;
 
 /// Timeout after which unacknowledged operations are sent again.
 pub const RESEND_AFTER: Duration = Duration::from_millis(60);
 /// Delay before a transfer restarts because its target ran out of memory or did not acknowledge the
 /// end of the transfer.
-pub const TRANSFER_STALL: Duration = Duration::from_millis(1500);
+pub const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(1500);
 /// A backup gives up a slot after it has lacked memory for the next operation for this long.
-pub const FULL_MAX: Duration = Duration::from_millis(500);
+pub const OUT_OF_MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of operations in a slot's log. Writes wait while the log is full.
-pub const TAIL_COUNT_MAX: usize = 4096;
+pub const LOG_COUNT_MAX: usize = 4096;
 /// Maximum size of a slot's log in bytes. A single larger operation is admitted when the log is
 /// empty.
-pub const TAIL_LEN_MAX: usize = 4 << 20;
+pub const LOG_LEN_MAX: usize = 4 << 20;
 
 /// Maximum age of an unacknowledged write in relaxed mode. Beyond it, replies wait for the commit.
 pub const LAG_MAX: Duration = Duration::from_millis(10);
@@ -81,7 +81,7 @@ pub const LAG_MAX: Duration = Duration::from_millis(10);
 pub const LAG_LEN_MAX: usize = 1 << 20;
 
 /// The members whose acknowledgments and read leases a primary needs.
-pub(crate) type Required = ArrayVec<Member, { ISR_MAX + FILLING_MAX }>;
+pub(crate) type Required = ArrayVec<Member, { ISR_MAX + TRANSFER_TARGETS_MAX }>;
 
 /// The storage that holds the slots' data.
 pub trait SlotStore {
@@ -89,14 +89,14 @@ pub trait SlotStore {
     ///
     /// # Errors
     ///
-    /// [`Refused`] if memory is insufficient or the effect is malformed. Nothing was applied.
-    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), Refused>;
+    /// [`ApplyError`] if memory is insufficient or the effect is malformed. Nothing was applied.
+    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError>;
 
     /// Removes all data of a slot.
     fn clear(&mut self, slot: Slot);
 
     /// Sets the role in which the store holds a slot's data.
-    fn set_kept(&mut self, slot: Slot, kept: Kept);
+    fn set_role(&mut self, slot: Slot, role: StoreRole);
 
     /// Emits a bounded number of a slot's entries, starting at `cursor`, as effects that recreate
     /// them. Returns the next cursor, or `None` at the end. Every entry that exists for the whole
@@ -117,7 +117,7 @@ pub trait SlotStore {
 
 /// The role in which a store holds a slot's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub enum StoreRole {
     /// This node serves the slot, and expires and evicts its entries.
     Primary,
     /// Only the primary's operations change the slot.
@@ -128,9 +128,9 @@ pub enum Kept {
 
 /// The reason why a store did not apply an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum ApplyError {
     /// There is not enough memory.
-    NoRoom,
+    OutOfMemory,
     /// The bytes are not a valid effect.
     Malformed,
 }
@@ -182,7 +182,7 @@ pub enum Event {
         slot: Slot,
     },
     /// An invariant check failed, and this replica is now invalid.
-    Void {
+    Invalidated {
         /// The slot whose replica was discarded.
         slot: Slot,
         /// The failed check, A1 to A7 in section 16 of docs/design/replication.md.
@@ -206,7 +206,7 @@ pub enum Additions {
     /// Propose them now.
     Proposed,
     /// Defer them to a later call, so that one map change covers more slots.
-    Gathered,
+    Deferred,
 }
 
 /// A map change that a shard requests for some of its slots. The shard repeats it on every tick
@@ -216,7 +216,7 @@ pub enum Proposal {
     /// Add a member to the in-sync set after its transfer has finished.
     Add {
         /// The transfer target.
-        who: Member,
+        target: Member,
         /// The transfer that synced the member.
         transfer_id: MapIdx,
     },
@@ -239,7 +239,7 @@ pub type Proposals = BTreeMap<Proposal, SlotSet>;
 
 /// A migration step that the metadata leader requests from a slot's primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Want {
+pub enum MigrationStep {
     /// Hand the slot over to another in-sync member.
     HandOver {
         /// The new primary.
@@ -252,7 +252,7 @@ pub enum Want {
     },
 }
 
-crate::codec::encoded_enum!(Want, "wish" { 0 => HandOver { to }, 1 => Remove { victim } });
+crate::codec::encoded_enum!(MigrationStep, "wish" { 0 => HandOver { to }, 1 => Remove { victim } });
 
 /// The reason why a request cannot be executed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -263,7 +263,7 @@ pub enum Admission {
     /// The request must wait: the primary is not ready yet or is waiting for a lease.
     Held,
     /// The slot has fewer in-sync replicas than `min_insync`.
-    TooFewCopies,
+    TooFewReplicas,
 }
 
 /// The replication state of one shard's slots.
@@ -281,25 +281,25 @@ pub struct Replicas {
     /// The last session id that this shard assigned.
     sid: u64,
     /// Slots with pending work.
-    agenda: Scheduler,
+    scheduler: Scheduler,
     /// Indices of the slots with unsent operations, without duplicates.
     unsent: Vec<usize>,
     /// Slots with an outgoing state transfer.
-    moving: Set,
-    /// Round-robin cursor into `moving`.
-    moving_next: usize,
+    transferring: SlotBitset,
+    /// Round-robin cursor into `transferring`.
+    transferring_next: usize,
     /// Acknowledgment latency of each backup.
-    paces: Paces,
-    loans: HotKeyLeases,
+    ack_latencies: AckLatencies,
+    hot_key_leases: HotKeyLeases,
     /// Total size of the slot logs.
-    tails: Tails,
+    log_sizes: LogSizes,
     /// Writes wait while the logs of this shard's primary slots hold at least this many bytes.
-    tails_len_max: usize,
+    logs_len_max: usize,
 }
 
 /// Size of slot logs in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Tails {
+struct LogSizes {
     /// Total for all slots.
     all: usize,
     /// Total for the slots of which this member is the primary.
@@ -320,14 +320,14 @@ impl Replicas {
             idle: Replica::default(),
             spares: Spares::default(),
             sid: 0,
-            agenda: Scheduler::new(slots),
+            scheduler: Scheduler::new(slots),
             unsent: Vec::new(),
-            moving: Set::new(slots),
-            moving_next: 0,
-            paces: Paces::default(),
-            loans: HotKeyLeases::default(),
-            tails: Tails::default(),
-            tails_len_max: usize::MAX,
+            transferring: SlotBitset::new(slots),
+            transferring_next: 0,
+            ack_latencies: AckLatencies::default(),
+            hot_key_leases: HotKeyLeases::default(),
+            log_sizes: LogSizes::default(),
+            logs_len_max: usize::MAX,
         }
     }
 
@@ -338,7 +338,7 @@ impl Replicas {
     ///
     /// Panics unless `view` shows the member as the primary and only in-sync member of each slot.
     #[must_use]
-    pub fn alone(view: Arc<View>, shard: usize, shards: usize) -> Self {
+    pub fn standalone(view: Arc<View>, shard: usize, shards: usize) -> Self {
         let mut replicas = Self::new(view, shard, shards);
         let (map, me) = (replicas.map(), replicas.view.me);
         for slot in map.slots().filter(|slot| slot.index() & (shards - 1) == shard) {
@@ -347,7 +347,7 @@ impl Replicas {
                 config.primary == Some(me) && config.isr[..] == [me],
                 "a standalone member is the primary and only replica of every slot"
             );
-            *replicas.replica_mut(slot) = Replica::alone(config.epoch, config.generation);
+            *replicas.replica_mut(slot) = Replica::standalone(config.epoch, config.generation);
             replicas.wake(slot);
         }
         replicas
@@ -355,31 +355,31 @@ impl Replicas {
 
     /// Makes writes wait while the logs of the primary slots hold `len_max` bytes or more. A single
     /// larger operation is still admitted.
-    pub fn bound_tails(&mut self, len_max: usize) {
-        self.tails_len_max = len_max;
+    pub fn set_logs_len_max(&mut self, len_max: usize) {
+        self.logs_len_max = len_max;
     }
 
     /// Returns the total size of the slot logs in bytes.
     #[must_use]
-    pub fn tails_len(&self) -> usize {
-        self.tails.all
+    pub fn logs_len(&self) -> usize {
+        self.log_sizes.all
     }
 
     #[inline]
-    fn tail_of(&self, slot: Slot) -> Tails {
+    fn log_size_of(&self, slot: Slot) -> LogSizes {
         let replica = self.replica(slot);
-        let all = replica.tail.len();
-        Tails { all, own: if replica.primary.is_some() { all } else { 0 } }
+        let all = replica.log.len();
+        LogSizes { all, own: if replica.primary.is_some() { all } else { 0 } }
     }
 
     /// Updates the log size totals after a change to `slot`, whose log had the size `before`.
     #[inline]
-    fn count_tail(&mut self, slot: Slot, before: Tails, out: &mut Outbox) {
-        let after = self.tail_of(slot);
-        let was_full = self.tails.own >= self.tails_len_max;
-        self.tails.all = self.tails.all + after.all - before.all;
-        self.tails.own = self.tails.own + after.own - before.own;
-        if was_full && self.tails.own < self.tails_len_max {
+    fn update_log_sizes(&mut self, slot: Slot, before: LogSizes, out: &mut Outbox) {
+        let after = self.log_size_of(slot);
+        let was_full = self.log_sizes.own >= self.logs_len_max;
+        self.log_sizes.all = self.log_sizes.all + after.all - before.all;
+        self.log_sizes.own = self.log_sizes.own + after.own - before.own;
+        if was_full && self.log_sizes.own < self.logs_len_max {
             out.events.push(Event::Ready { slot });
         }
     }
@@ -399,14 +399,14 @@ impl Replicas {
     /// Returns the sequence number of this replica's last operation on `slot`.
     #[must_use]
     pub fn last(&self, slot: Slot) -> Seq {
-        self.replica(slot).tail.last().seq
+        self.replica(slot).log.last().seq
     }
 
     /// Returns the position of operation `seq` of `slot`, or `None` if it has been trimmed or has
     /// not arrived.
     #[must_use]
     pub fn position(&self, slot: Slot, seq: Seq) -> Option<Position> {
-        self.replica(slot).tail.at(seq)
+        self.replica(slot).log.at(seq)
     }
 
     /// Returns the last operation of `slot` that every in-sync member is known to have.
@@ -418,11 +418,11 @@ impl Replicas {
     /// Returns the number of primary slots and the number of backup or syncing slots. Takes time
     /// linear in the shard's slots.
     #[must_use]
-    pub fn parts(&self) -> (u64, u64) {
-        self.slots.iter().fold((0, 0), |(own, copies), replica| match replica.role {
-            Role::Idle => (own, copies),
-            Role::Filling | Role::Backup => (own, copies + 1),
-            Role::Primary(_) => (own + 1, copies),
+    pub fn role_counts(&self) -> (u64, u64) {
+        self.slots.iter().fold((0, 0), |(own, backups), replica| match replica.role {
+            Role::Idle => (own, backups),
+            Role::Syncing | Role::Backup => (own, backups + 1),
+            Role::Primary(_) => (own + 1, backups),
         })
     }
 
@@ -453,13 +453,13 @@ impl Replicas {
     fn replica_with_spares(&mut self, slot: Slot) -> (&mut Replica, &mut Spares) {
         let idx = self.index(slot);
         if idx >= self.slots.len() {
-            self.make_slots(idx + 1);
+            self.grow_slots(idx + 1);
         }
         (&mut self.slots[idx], &mut self.spares)
     }
 
     #[cold]
-    fn make_slots(&mut self, count: usize) {
+    fn grow_slots(&mut self, count: usize) {
         self.slots.resize_with(count, Replica::default);
     }
 
@@ -471,27 +471,27 @@ impl Replicas {
 
     /// Prefetches the state that a read of `slot` needs.
     #[inline]
-    pub fn fetch(&self, slot: Slot) {
+    pub fn prefetch_for_read(&self, slot: Slot) {
         prefetch(self.replica(slot));
     }
 
     /// Prefetches the state that a write or a message for `slot` needs, including the pointers that
-    /// [`Replicas::fetch_more`] follows.
+    /// [`Replicas::prefetch_indirect`] follows.
     #[inline]
-    pub fn fetch_to_write(&self, slot: Slot) {
+    pub fn prefetch_for_write(&self, slot: Slot) {
         prefetch_lines::<2>(self.replica(slot));
     }
 
     /// Prefetches the slot's heap-allocated state. Call this once the first prefetch has had time
     /// to complete.
     #[inline]
-    pub fn fetch_more(&self, slot: Slot) {
+    pub fn prefetch_indirect(&self, slot: Slot) {
         let replica = self.replica(slot);
-        let is_under_way = replica.tail.fetch();
+        let is_in_flight = replica.log.prefetch();
         if let Some(primary) = &replica.primary {
             prefetch_lines::<2>(&**primary);
-            if !is_under_way {
-                self.spares.fetch();
+            if !is_in_flight {
+                self.spares.prefetch();
             }
         }
     }
@@ -504,7 +504,7 @@ impl Replicas {
 
     /// Schedules `slot` for the next tick.
     fn wake(&mut self, slot: Slot) {
-        self.agenda.wake(self.index(slot));
+        self.scheduler.wake(self.index(slot));
     }
 
     fn map(&self) -> Arc<Map> {
@@ -525,12 +525,12 @@ impl Replicas {
             return;
         }
         let map = Arc::clone(&self.view.map);
-        self.paces.retain(|member| map.is_alive(member));
+        self.ack_latencies.retain(|member| map.is_alive(member));
         let shard = (self.shard, self.shards_log2);
-        for slot in map.changed_of_shard(&old.map, shard) {
-            let tail = self.tail_of(slot);
+        for slot in map.changed_in_shard(&old.map, shard) {
+            let log_size = self.log_size_of(slot);
             self.configure(now, (slot, old.map.slot(slot)), store, out);
-            self.count_tail(slot, tail, out);
+            self.update_log_sizes(slot, log_size, out);
         }
     }
 
@@ -545,11 +545,11 @@ impl Replicas {
         let slot = message.slot;
         // An invalid replica can recover only through a new state transfer.
         let is_new = matches!(message.body, Body::TransferStart { .. });
-        if !self.has(slot) || self.replica(slot).is_void && !is_new {
+        if !self.has(slot) || self.replica(slot).is_invalid && !is_new {
             return;
         }
         let at = (slot, from);
-        let tail = self.tail_of(slot);
+        let log_size = self.log_size_of(slot);
         match &message.body {
             &Body::Sync { epoch, generation, sid, ver } => {
                 let session = backup::Session { epoch, generation, sid, ver };
@@ -563,7 +563,7 @@ impl Replicas {
                 self.on_fetched(now, at, ((epoch, sid, from), operations), store, out);
             }
             &Body::Replicate { epoch, sid, prev, ref operations, commit, stamp } => {
-                let head = backup::Head { epoch, sid, prev, commit, stamp };
+                let head = backup::ReplicateHeader { epoch, sid, prev, commit, stamp };
                 self.on_replicate(now, at, (head, operations), store, out);
             }
             &Body::Ack { epoch, sid, seq } => self.on_ack(now, at, (epoch, sid, seq), store, out),
@@ -583,38 +583,39 @@ impl Replicas {
             // The caller handles this message, because evictions are executed like any other write.
             Body::Room { .. } => {}
         }
-        self.count_tail(slot, tail, out);
+        self.update_log_sizes(slot, log_size, out);
     }
 
     /// Runs timed work: ends fences, retransmits operations and starts transfers. Call this every
     /// 10 ms.
     pub fn tick(&mut self, now: Instant, store: &mut impl SlotStore, out: &mut Outbox) {
-        self.paces.judge(now);
-        self.loans.tick(now);
-        for idx in self.agenda.due(now) {
+        self.ack_latencies.classify(now);
+        self.hot_key_leases.tick(now);
+        for idx in self.scheduler.due(now) {
             let slot = self.slot_at(idx);
-            if self.replica(slot).is_void {
+            if self.replica(slot).is_invalid {
                 let is_listed = self.view.map.slot(slot).isr.contains(&self.view.me);
-                self.agenda.keep(idx, if is_listed { Next::Turn } else { Next::Nothing });
+                self.scheduler
+                    .reschedule(idx, if is_listed { NextCheck::Poll } else { NextCheck::OnWake });
             } else if self.replica(slot).primary.is_some() {
-                let tail = self.tail_of(slot);
+                let log_size = self.log_size_of(slot);
                 self.tick_primary(now, slot, store, out);
-                self.count_tail(slot, tail, out);
+                self.update_log_sizes(slot, log_size, out);
                 let replica = self.replica(slot);
                 if replica.role == Role::Primary(Phase::Fence) {
-                    self.agenda.fence(idx, replica.fence_until);
+                    self.scheduler.fence(idx, replica.fence_until);
                 } else {
                     let next = match self.has_work(slot) {
-                        false => Next::Nothing,
+                        false => NextCheck::OnWake,
                         // Only waiting replies need every tick. Other work advances on a reply, a
                         // new map or the end of a fence.
-                        true if replica.tail.has_waiting() => Next::Tick,
-                        true => Next::Turn,
+                        true if replica.log.has_waiting() => NextCheck::Tick,
+                        true => NextCheck::Poll,
                     };
-                    self.agenda.keep(idx, next);
+                    self.scheduler.reschedule(idx, next);
                 }
                 if self.may_propose(slot) {
-                    self.agenda.proposing.insert(idx);
+                    self.scheduler.proposing.insert(idx);
                 }
             }
         }
@@ -623,27 +624,27 @@ impl Replicas {
     /// Returns the members whose acknowledgments and read leases the primary of `slot` needs: the
     /// other in-sync members in the newest map, plus every addition that it has proposed under this
     /// configuration.
-    pub(crate) fn requires(&self, slot: Slot) -> impl Iterator<Item = Member> {
-        let needs = self.replica(slot).needs;
-        let one = if let Needs::One(member) = needs { Some(member) } else { None };
-        let by_map = (needs == Needs::ByMap).then(|| self.requires_by_map(slot));
+    pub(crate) fn required_members(&self, slot: Slot) -> impl Iterator<Item = Member> {
+        let needs = self.replica(slot).required_set;
+        let one = if let RequiredSet::One(member) = needs { Some(member) } else { None };
+        let by_map = (needs == RequiredSet::ByMap).then(|| self.required_by_map(slot));
         one.into_iter().chain(by_map.into_iter().flatten())
     }
 
-    /// Collects [`Replicas::requires`] into a list, for callers that modify the slot while they
+    /// Collects [`Replicas::required_members`] into a list, for callers that modify the slot while they
     /// iterate.
     #[must_use]
     pub(crate) fn required(&self, slot: Slot) -> Required {
         let mut required = Required::new();
-        match self.replica(slot).needs {
-            Needs::Nobody => {}
-            Needs::One(member) => required.push(member),
-            Needs::ByMap => required.extend(self.requires_by_map(slot)),
+        match self.replica(slot).required_set {
+            RequiredSet::Empty => {}
+            RequiredSet::One(member) => required.push(member),
+            RequiredSet::ByMap => required.extend(self.required_by_map(slot)),
         }
         required
     }
 
-    fn requires_by_map(&self, slot: Slot) -> impl Iterator<Item = Member> {
+    fn required_by_map(&self, slot: Slot) -> impl Iterator<Item = Member> {
         let isr = &self.view.map.slot(slot).isr;
         let in_sync = isr.iter().copied().filter(|member| *member != self.view.me);
         let pending = self.replica(slot).primary.iter().flat_map(|primary| &primary.pending_add);
@@ -653,19 +654,19 @@ impl Replicas {
 
     /// Updates the cached required set of `slot` after a change to the map or to the proposed
     /// additions.
-    fn note_needs(&mut self, slot: Slot) {
-        let mut required = self.requires_by_map(slot);
+    fn cache_required(&mut self, slot: Slot) {
+        let mut required = self.required_by_map(slot);
         let needs = match (required.next(), required.next()) {
-            (None, _) => Needs::Nobody,
-            (Some(one), None) => Needs::One(one),
-            (Some(_), Some(_)) => Needs::ByMap,
+            (None, _) => RequiredSet::Empty,
+            (Some(one), None) => RequiredSet::One(one),
+            (Some(_), Some(_)) => RequiredSet::ByMap,
         };
         drop(required);
-        let has_filling = !self.view.map.slot(slot).filling.is_empty();
+        let has_transfer_targets = !self.view.map.slot(slot).transfer_targets.is_empty();
         let replica = self.replica_mut(slot);
         if let Some(primary) = &mut replica.primary {
-            replica.needs = needs;
-            primary.is_changing = has_filling || primary.has_change();
+            replica.required_set = needs;
+            primary.is_changing = has_transfer_targets || primary.has_change();
         }
     }
 
@@ -692,7 +693,7 @@ impl Replicas {
     }
 
     /// Marks the replica invalid and discards its data after the invariant `check` failed.
-    fn void(
+    fn invalidate(
         &mut self,
         slot: Slot,
         check: &'static str,
@@ -701,13 +702,13 @@ impl Replicas {
     ) {
         self.step_down(slot, out);
         let replica = self.replica_mut(slot);
-        replica.is_void = true;
+        replica.is_invalid = true;
         replica.role = Role::Idle;
-        replica.forget();
+        replica.clear_log();
         store.clear(slot);
-        store.set_kept(slot, Kept::Nothing);
+        store.set_role(slot, StoreRole::Nothing);
         self.wake(slot);
-        out.events.push(Event::Void { slot, check });
+        out.events.push(Event::Invalidated { slot, check });
     }
 
     /// Checks the invariants of every slot of this shard.
@@ -716,34 +717,31 @@ impl Replicas {
     ///
     /// Panics if an invariant is violated.
     pub fn check_invariants(&self) {
-        let mut tails = Tails::default();
+        let mut log_sizes = LogSizes::default();
         for slot in Slot::all().filter(|&slot| self.has(slot)) {
             let replica = self.replica(slot);
             assert!(
-                replica.tail.base().seq <= replica.commit,
+                replica.log.base().seq <= replica.commit,
                 "the log starts at or before the commit"
             );
-            assert!(
-                replica.commit <= replica.tail.last().seq,
-                "the commit does not exceed the log"
-            );
+            assert!(replica.commit <= replica.log.last().seq, "the commit does not exceed the log");
             let is_primary = matches!(replica.role, Role::Primary(_));
             assert_eq!(replica.primary.is_some(), is_primary, "only a primary has primary state");
             let is_noted = replica.primary.iter().all(|it| it.is_changing || !it.has_change());
             assert!(is_noted, "`is_changing` is set while a membership change is pending");
-            let required = self.requires_by_map(slot);
-            assert!(self.requires(slot).eq(required), "the cached required set matches the map");
+            let required = self.required_by_map(slot);
             assert!(
-                is_primary || !replica.tail.has_waiting(),
-                "only a primary has waiting replies"
+                self.required_members(slot).eq(required),
+                "the cached required set matches the map"
             );
+            assert!(is_primary || !replica.log.has_waiting(), "only a primary has waiting replies");
             assert!(
-                replica.tail.is_in_order(replica.commit),
+                replica.log.is_in_order(replica.commit),
                 "replies are released in gate order, at most once"
             );
-            let Tails { all, own } = self.tail_of(slot);
-            tails = Tails { all: tails.all + all, own: tails.own + own };
+            let LogSizes { all, own } = self.log_size_of(slot);
+            log_sizes = LogSizes { all: log_sizes.all + all, own: log_sizes.own + own };
         }
-        assert_eq!(tails, self.tails, "the log size totals match the logs");
+        assert_eq!(log_sizes, self.log_sizes, "the log size totals match the logs");
     }
 }

@@ -24,7 +24,7 @@ pub struct LargeArg {
     /// not be allocated.
     pub writer: Option<LargeWriter>,
     /// The error that occurred if the pages could not be allocated.
-    pub refusal: Option<UpdateError>,
+    pub error: Option<UpdateError>,
 }
 
 impl<'a> Args<'a> {
@@ -53,7 +53,7 @@ impl<'a> Args<'a> {
     /// All key extraction goes through this method, which sees the arguments and not only their
     /// number.
     pub(crate) fn key_idxs(self, command: &Command) -> impl Iterator<Item = usize> {
-        command.key_words(self.len())
+        command.key_idxs(self.len())
     }
 
     /// Returns the arguments that are keys of `command`, in order.
@@ -69,7 +69,7 @@ impl<'a> Args<'a> {
 
     /// Returns whether argument `idx` equals `keyword`, ignoring ASCII case.
     #[must_use]
-    pub fn is(&self, idx: usize, word: &str) -> bool {
-        idx < self.len() && self.get(idx).eq_ignore_ascii_case(word.as_bytes())
+    pub fn is(&self, idx: usize, keyword: &str) -> bool {
+        idx < self.len() && self.get(idx).eq_ignore_ascii_case(keyword.as_bytes())
     }
 }

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_password_or_its_digest() {
+    fn accepts_plaintext_and_hashed_lines() {
         let digest = "sha256:5e884898da28047151d0e56f8dc6292773603d0d6aabbdd62a11ef721d1542d8";
         let passwords =
             Passwords::parse(&format!("secret\r\n\n{digest}\n")).expect("two passwords");
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_locks_everybody_out_is_refused() {
+    fn invalid_password_files_are_rejected() {
         assert_eq!(Passwords::parse("\n\n").err(), Some(PasswordsError::Empty));
         assert_eq!(
             Passwords::parse("a\nsha256:12").err(),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn without_passwords_nothing_is_required() {
+    fn authentication_is_off_without_passwords() {
         assert!(!Passwords::default().are_required());
     }
 }

@@ -16,14 +16,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use ringhold_types::time::{Duration, Instant};
 
 /// Default limit on the bytes that all connections together buffer beyond their free allowances.
-pub const HELD_LEN_MAX: usize = 64 * 1024 * 1024;
+pub const BUFFER_LEN_MAX_DEFAULT: usize = 64 * 1024 * 1024;
 /// Free allowance of each connection, in bytes. It applies separately to requests and to replies.
 pub const FREE_LEN_MAX: usize = 64 * 1024;
 /// Bytes by which replies that cannot be deferred may exceed the limit: twice the maximum reply
 /// size.
-const SPARE_LEN: usize = 128 * 1024 * 1024;
+const RESERVE_LEN: usize = 128 * 1024 * 1024;
 /// How long a connection waits for the budget while no connection makes progress.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The buffer budget shared by all connections of a node.
 #[derive(Debug)]
@@ -31,22 +31,22 @@ pub struct BufferBudget {
     bytes: AtomicUsize,
     len_max: usize,
     /// Whether a waiting connection currently has priority.
-    has_first: AtomicBool,
+    is_priority_taken: AtomicBool,
     /// Wrapping progress counter, incremented when a buffer changes size or a client reads part of
     /// a reply.
-    moves: AtomicU64,
+    progress_count: AtomicU64,
 }
 
 /// The progress count that a waiting connection last saw, and the time at which it first saw it.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting {
-    moves: u64,
+    progress_count: u64,
     since: Instant,
 }
 
 impl Default for BufferBudget {
     fn default() -> Self {
-        Self::new(HELD_LEN_MAX)
+        Self::new(BUFFER_LEN_MAX_DEFAULT)
     }
 }
 
@@ -57,8 +57,8 @@ impl BufferBudget {
         Self {
             bytes: AtomicUsize::new(0),
             len_max,
-            has_first: AtomicBool::new(false),
-            moves: AtomicU64::new(0),
+            is_priority_taken: AtomicBool::new(false),
+            progress_count: AtomicU64::new(0),
         }
     }
 
@@ -74,12 +74,12 @@ impl BufferBudget {
         } else {
             self.bytes.fetch_sub(before - after, Ordering::Relaxed);
         }
-        self.note_move();
+        self.record_progress();
     }
 
     /// Records progress, such as a client reading part of a reply.
-    pub fn note_move(&self) {
-        self.moves.fetch_add(1, Ordering::Relaxed);
+    pub fn record_progress(&self) {
+        self.progress_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the bytes buffered beyond the free allowances.
@@ -105,37 +105,39 @@ impl BufferBudget {
     /// same batch.
     #[inline]
     #[must_use]
-    pub fn has_room(&self, len: usize, before: usize) -> bool {
+    pub fn has_capacity(&self, len: usize, before: usize) -> bool {
         let others = self.bytes().saturating_add(before);
         len <= FREE_LEN_MAX || others == 0 || others.saturating_add(len) <= self.len_max
     }
 
     /// Returns whether the reserve for replies that cannot be deferred is also used up.
     #[must_use]
-    pub fn is_spent(&self) -> bool {
-        self.bytes() >= self.len_max.saturating_add(SPARE_LEN)
+    pub fn is_exhausted(&self) -> bool {
+        self.bytes() >= self.len_max.saturating_add(RESERVE_LEN)
     }
 
     /// Gives the caller priority unless another connection has it. On success, the caller must
-    /// later call [`BufferBudget::let_others`].
+    /// later call [`BufferBudget::release_priority`].
     #[must_use]
-    pub(crate) fn go_first(&self) -> bool {
-        !self.has_first.swap(true, Ordering::Relaxed)
+    pub(crate) fn try_take_priority(&self) -> bool {
+        !self.is_priority_taken.swap(true, Ordering::Relaxed)
     }
 
     /// Releases the priority.
-    pub(crate) fn let_others(&self) {
-        self.has_first.store(false, Ordering::Relaxed);
+    pub(crate) fn release_priority(&self) {
+        self.is_priority_taken.store(false, Ordering::Relaxed);
     }
 
     /// Updates `waiting` and returns whether the wait has timed out, that is, no connection has
     /// made progress for a minute.
-    pub(crate) fn is_in_vain(&self, waiting: &mut Option<Waiting>, now: Instant) -> bool {
-        let moves = self.moves.load(Ordering::Relaxed);
+    pub(crate) fn has_timed_out(&self, waiting: &mut Option<Waiting>, now: Instant) -> bool {
+        let progress_count = self.progress_count.load(Ordering::Relaxed);
         match waiting {
-            Some(waiting) if waiting.moves == moves => now.since(waiting.since) >= PATIENCE,
+            Some(waiting) if waiting.progress_count == progress_count => {
+                now.since(waiting.since) >= STALL_TIMEOUT
+            }
             _ => {
-                *waiting = Some(Waiting { moves, since: now });
+                *waiting = Some(Waiting { progress_count, since: now });
                 false
             }
         }
@@ -147,43 +149,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn little_is_always_granted_and_much_only_while_there_is_room() {
-        let held = BufferBudget::default();
-        held.change(0, FREE_LEN_MAX);
-        assert_eq!(held.bytes(), 0);
+    fn small_buffers_always_fit_and_large_ones_need_capacity() {
+        let budget = BufferBudget::default();
+        budget.change(0, FREE_LEN_MAX);
+        assert_eq!(budget.bytes(), 0);
         assert!(
-            held.has_room(2 * HELD_LEN_MAX, 0),
+            budget.has_capacity(2 * BUFFER_LEN_MAX_DEFAULT, 0),
             "a single reply always fits into an unused budget"
         );
-        assert!(!held.has_room(2 * HELD_LEN_MAX, 1));
-        held.change(0, FREE_LEN_MAX + HELD_LEN_MAX - 100_000);
-        assert!(!held.is_full() && held.has_room(100_000, 0) && !held.has_room(100_000, 1));
-        held.change(FREE_LEN_MAX, FREE_LEN_MAX + 100_000);
-        assert!(held.is_full() && held.has_room(FREE_LEN_MAX, 9));
-        assert!(!held.has_room(FREE_LEN_MAX + 1, 0));
-        held.change(FREE_LEN_MAX + 100_000, FREE_LEN_MAX + SPARE_LEN);
-        assert!(!held.is_spent());
-        held.change(0, FREE_LEN_MAX + 100_000);
-        assert!(held.is_spent());
-        held.change(FREE_LEN_MAX + SPARE_LEN, 0);
-        held.change(FREE_LEN_MAX + 100_000, 0);
-        held.change(FREE_LEN_MAX + HELD_LEN_MAX - 100_000, 1);
-        assert_eq!(held.bytes(), 0);
+        assert!(!budget.has_capacity(2 * BUFFER_LEN_MAX_DEFAULT, 1));
+        budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT - 100_000);
+        assert!(
+            !budget.is_full()
+                && budget.has_capacity(100_000, 0)
+                && !budget.has_capacity(100_000, 1)
+        );
+        budget.change(FREE_LEN_MAX, FREE_LEN_MAX + 100_000);
+        assert!(budget.is_full() && budget.has_capacity(FREE_LEN_MAX, 9));
+        assert!(!budget.has_capacity(FREE_LEN_MAX + 1, 0));
+        budget.change(FREE_LEN_MAX + 100_000, FREE_LEN_MAX + RESERVE_LEN);
+        assert!(!budget.is_exhausted());
+        budget.change(0, FREE_LEN_MAX + 100_000);
+        assert!(budget.is_exhausted());
+        budget.change(FREE_LEN_MAX + RESERVE_LEN, 0);
+        budget.change(FREE_LEN_MAX + 100_000, 0);
+        budget.change(FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT - 100_000, 1);
+        assert_eq!(budget.bytes(), 0);
     }
 
     #[test]
-    fn one_goes_first_and_who_waits_gives_up_when_nothing_moves() {
-        let held = BufferBudget::default();
-        assert!(held.go_first() && !held.go_first());
-        held.let_others();
-        assert!(held.go_first());
+    fn priority_is_exclusive_and_waits_time_out_without_progress() {
+        let budget = BufferBudget::default();
+        assert!(budget.try_take_priority() && !budget.try_take_priority());
+        budget.release_priority();
+        assert!(budget.try_take_priority());
         let at = |secs: u64| Instant(0).after(Duration::from_secs(secs));
         let mut waiting = None;
-        assert!(!held.is_in_vain(&mut waiting, at(10)));
-        assert!(!held.is_in_vain(&mut waiting, at(69)));
-        held.change(0, 2 * FREE_LEN_MAX);
-        assert!(!held.is_in_vain(&mut waiting, at(70)), "progress restarts the timeout");
-        assert!(!held.is_in_vain(&mut waiting, at(129)));
-        assert!(held.is_in_vain(&mut waiting, at(130)));
+        assert!(!budget.has_timed_out(&mut waiting, at(10)));
+        assert!(!budget.has_timed_out(&mut waiting, at(69)));
+        budget.change(0, 2 * FREE_LEN_MAX);
+        assert!(!budget.has_timed_out(&mut waiting, at(70)), "progress restarts the timeout");
+        assert!(!budget.has_timed_out(&mut waiting, at(129)));
+        assert!(budget.has_timed_out(&mut waiting, at(130)));
     }
 }

@@ -1,8 +1,8 @@
 //! Client-side routing and retry policy, without I/O.
 //!
-//! [`Table`] is the client's copy of the cluster map. A [`Call`] is one user request, including all
+//! [`RoutingTable`] is the client's copy of the cluster map. A [`Call`] is one user request, including all
 //! its attempts. The transport picks a node with [`Call::target`], passes the outcome to
-//! [`Call::judge`], and acts on the decision. [`Call::takes`] is a fast path for the common case of
+//! [`Call::decide`], and acts on the decision. [`Call::accept_if_final`] is a fast path for the common case of
 //! a final response.
 //!
 //! ```text
@@ -31,9 +31,9 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 use smallvec::SmallVec;
 
-pub use freshness::{Freshness, Reading, Writing};
-pub use hot_keys::Spread;
-pub use table::{Table, TableError};
+pub use freshness::{Freshness, ReadStamp, WriteGuard};
+pub use hot_keys::HotKeySet;
+pub use table::{RoutingTable, TableError};
 
 /// Base delay of the exponential backoff, which doubles with each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(4);
@@ -55,48 +55,48 @@ pub enum Effect {
 
 /// The outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum AttemptOutcome {
     /// A response with this HTTP status.
     Status(u16),
     /// The node was unreachable or definitely did not process the request.
-    NotAsked,
+    NotSent,
     /// The request was sent, but no response arrived.
-    Silence,
+    NoResponse,
 }
 
 /// The action to take after an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum RetryDecision {
     /// Return the response to the user, even if it is an error.
-    Take,
+    Accept,
     /// Retry after a delay.
-    Again {
+    Retry {
         /// Delay before the next attempt.
         after: Duration,
     },
     /// Give up. The request had no effect.
-    NotDone,
+    NotExecuted,
     /// Give up. The write may or may not have been applied.
     Unknown,
 }
 
 /// Whether the request was executed, as far as the outcome shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Done {
-    Answered,
+enum Execution {
+    Completed,
     /// Not executed. A retry may succeed.
-    Nothing,
-    Perhaps,
+    NotExecuted,
+    InDoubt,
 }
 
-impl Heard {
-    const fn done(self) -> Done {
+impl AttemptOutcome {
+    const fn execution(self) -> Execution {
         match self {
             // All other errors are final: a retry would fail the same way.
-            Self::NotAsked | Self::Status(408 | 429 | 503) => Done::Nothing,
+            Self::NotSent | Self::Status(408 | 429 | 503) => Execution::NotExecuted,
             // Nodes never send 500 or 502. These come from a proxy in front of the node.
-            Self::Silence | Self::Status(500 | 502 | 504) => Done::Perhaps,
-            Self::Status(_) => Done::Answered,
+            Self::NoResponse | Self::Status(500 | 502 | 504) => Execution::InDoubt,
+            Self::Status(_) => Execution::Completed,
         }
     }
 }
@@ -106,11 +106,11 @@ impl Heard {
 /// Each final response earns one retry, up to a thousand. When none are left, every retry uses the
 /// maximum backoff.
 #[derive(Debug)]
-pub struct Budget {
+pub struct RetryBudget {
     left: AtomicU32,
 }
 
-impl Budget {
+impl RetryBudget {
     /// Creates a full budget.
     #[must_use]
     pub const fn new() -> Self {
@@ -130,7 +130,7 @@ impl Budget {
     }
 }
 
-impl Default for Budget {
+impl Default for RetryBudget {
     fn default() -> Self {
         Self::new()
     }
@@ -140,26 +140,26 @@ impl Default for Budget {
 #[derive(Clone, Debug)]
 pub struct Call {
     effect: Effect,
-    within: Duration,
+    timeout: Duration,
     attempts: u32,
     /// Nodes that have failed this call. Cleared once every node has been tried.
-    passed: SmallVec<[NodeIdx; 4]>,
+    failed_nodes: SmallVec<[NodeIdx; 4]>,
     /// Selects the node for the first attempt, if that need not be the primary.
-    anywhere: Option<usize>,
+    via_any_node: Option<usize>,
 }
 
 impl Call {
-    /// Creates a call that times out after `within`.
+    /// Creates a call that times out after `timeout`.
     #[must_use]
-    pub fn new(effect: Effect, within: Duration) -> Self {
-        Self { effect, within, attempts: 0, passed: SmallVec::new(), anywhere: None }
+    pub fn new(effect: Effect, timeout: Duration) -> Self {
+        Self { effect, timeout, attempts: 0, failed_nodes: SmallVec::new(), via_any_node: None }
     }
 
     /// Lets the first attempt go to any node, for reads of a [hot key](Spread). `number` selects
     /// the node and can be a request counter, for example.
     #[must_use]
-    pub fn anywhere(self, number: usize) -> Self {
-        Self { anywhere: Some(number), ..self }
+    pub fn via_any_node(self, number: usize) -> Self {
+        Self { via_any_node: Some(number), ..self }
     }
 
     /// Returns the node for the next attempt on a key in `slot`, or `None` if there are no nodes.
@@ -169,11 +169,11 @@ impl Call {
     /// primary has failed), then any other node, since every node can forward the request.
     pub fn target(
         &mut self,
-        table: &Table,
+        table: &RoutingTable,
         slot: Slot,
         is_up: impl Fn(NodeIdx) -> bool,
     ) -> Option<NodeIdx> {
-        if let Some(number) = self.anywhere.take()
+        if let Some(number) = self.via_any_node.take()
             && let Some(node) = route(table.nodes(), &[], Need::AnyOwner(number), &is_up)
         {
             return Some(node);
@@ -181,76 +181,76 @@ impl Call {
         let owners = table.owners(slot);
         // Start at a different non-owner for each slot to spread the forwarding load.
         let start = slot.index().wrapping_add(self.attempts as usize);
-        let choose = |may_ask: &dyn Fn(NodeIdx) -> bool| {
-            route(owners, &[], Need::Primary, may_ask)
-                .or_else(|| route(table.nodes(), &[], Need::AnyOwner(start), may_ask))
+        let choose = |is_eligible: &dyn Fn(NodeIdx) -> bool| {
+            route(owners, &[], Need::Primary, is_eligible)
+                .or_else(|| route(table.nodes(), &[], Need::AnyOwner(start), is_eligible))
         };
-        let fresh = choose(&|node| is_up(node) && !self.passed.contains(&node));
+        let fresh = choose(&|node| is_up(node) && !self.failed_nodes.contains(&node));
         fresh.or_else(|| {
-            self.passed.clear();
+            self.failed_nodes.clear();
             choose(&is_up).or_else(|| choose(&|_| true))
         })
     }
 
     /// Clears the list of failed nodes. Call this when the table has been replaced.
-    pub fn forget(&mut self) {
-        self.passed.clear();
+    pub fn clear_failed_nodes(&mut self) {
+        self.failed_nodes.clear();
     }
 
     /// Returns whether any node has not been tried yet.
-    fn has_others(&self, table: &Table) -> bool {
-        self.passed.len() < table.nodes().len()
+    fn has_untried_nodes(&self, table: &RoutingTable) -> bool {
+        self.failed_nodes.len() < table.nodes().len()
     }
 
     /// Returns whether a response with `status` is final, and if so credits `budget` with one
-    /// retry. All other outcomes must be passed to [`Call::judge`].
+    /// retry. All other outcomes must be passed to [`Call::decide`].
     #[must_use]
-    pub fn takes(status: u16, budget: &Budget) -> bool {
-        let is_taken = Heard::Status(status).done() == Done::Answered;
-        if is_taken {
+    pub fn accept_if_final(status: u16, budget: &RetryBudget) -> bool {
+        let is_final = AttemptOutcome::Status(status).execution() == Execution::Completed;
+        if is_final {
             budget.earn();
         }
-        is_taken
+        is_final
     }
 
     /// Decides what to do after an attempt on `node`.
     ///
     /// `when` returns the time since the call started and a random number for the jitter that keeps
     /// clients from retrying in lockstep. It is called only if a retry is possible.
-    pub fn judge(
+    pub fn decide(
         &mut self,
-        heard: Heard,
-        (node, table): (NodeIdx, &Table),
+        outcome: AttemptOutcome,
+        (node, table): (NodeIdx, &RoutingTable),
         when: impl FnOnce() -> (Duration, u64),
-        budget: &Budget,
-    ) -> Next {
-        if let Heard::Status(status) = heard
-            && Self::takes(status, budget)
+        budget: &RetryBudget,
+    ) -> RetryDecision {
+        if let AttemptOutcome::Status(status) = outcome
+            && Self::accept_if_final(status, budget)
         {
-            return Next::Take;
+            return RetryDecision::Accept;
         }
-        let done = heard.done();
-        if done == Done::Perhaps && self.effect == Effect::Write {
-            return Next::Unknown;
+        let execution = outcome.execution();
+        if execution == Execution::InDoubt && self.effect == Effect::Write {
+            return RetryDecision::Unknown;
         }
-        let (past, random) = when();
+        let (elapsed, random) = when();
         self.attempts += 1;
-        if !self.passed.contains(&node) {
-            self.passed.push(node);
+        if !self.failed_nodes.contains(&node) {
+            self.failed_nodes.push(node);
         }
         let after = if !budget.spend() {
             BACKOFF_MAX
-        } else if heard == Heard::NotAsked && self.has_others(table) {
+        } else if outcome == AttemptOutcome::NotSent && self.has_untried_nodes(table) {
             Duration::ZERO
         } else {
             let doubled = BACKOFF_MIN.saturating_mul(1 << self.attempts.min(10));
             let most = u64::try_from(doubled.min(BACKOFF_MAX).as_micros()).unwrap_or(u64::MAX);
             Duration::from_micros(most / 2 + Prng::new(random).below(most / 2 + 1))
         };
-        if past.saturating_add(after) >= self.within {
-            Next::NotDone
+        if elapsed.saturating_add(after) >= self.timeout {
+            RetryDecision::NotExecuted
         } else {
-            Next::Again { after }
+            RetryDecision::Retry { after }
         }
     }
 }

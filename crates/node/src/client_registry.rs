@@ -25,11 +25,11 @@ pub struct ClientRecord {
     /// The local address that the client connected to.
     pub local_address: Box<str>,
     /// Time at which the client connected.
-    pub since: UnixTime,
+    pub connected_at: UnixTime,
     names: Mutex<Names>,
     is_killed: AtomicBool,
     /// Time of the client's last request, in Unix milliseconds.
-    active: AtomicU64,
+    last_active_ms: AtomicU64,
     /// The last command, as an index into [`COMMANDS`].
     command: AtomicU16,
     /// Index of the last command's subcommand, or `u8::MAX` if it had none.
@@ -43,7 +43,7 @@ pub struct ClientRecord {
     is_no_touch: AtomicBool,
     /// The socket's file descriptor, or -1 if unknown.
     descriptor: i32,
-    held: Buffers,
+    buffers: Buffers,
     /// One of the `WAIT_*` states. See [`Unblocked`].
     wait: AtomicU8,
     /// Whether the blocked command has a timeout.
@@ -84,7 +84,7 @@ struct Buffers {
     /// chunks.
     output: AtomicUsize,
     output_large: AtomicUsize,
-    output_pieces: AtomicUsize,
+    output_chunks: AtomicUsize,
 }
 
 /// Memory that a connection uses to buffer requests, in bytes.
@@ -108,7 +108,7 @@ pub struct Unsent {
     /// Bytes of large values, which stay in the store's memory.
     pub large_len: usize,
     /// Number of chunks that hold both kinds of bytes.
-    pub pieces: usize,
+    pub chunks: usize,
 }
 
 /// The names that a client has set for itself.
@@ -151,32 +151,37 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl ClientRecord {
     /// Returns whether the record stands for requests from a node (this one or a peer) rather than
     /// for a client connection.
-    pub(crate) const fn is_of_node(&self) -> bool {
+    pub(crate) const fn is_internal(&self) -> bool {
         self.id == 0
     }
 
     /// Creates the record of a newly accepted connection.
     #[must_use]
-    pub fn new(id: u64, address: Box<str>, local_address: Box<str>, since: UnixTime) -> Self {
-        Self::of_descriptor(id, (address, local_address), since, -1)
+    pub fn new(
+        id: u64,
+        address: Box<str>,
+        local_address: Box<str>,
+        connected_at: UnixTime,
+    ) -> Self {
+        Self::with_descriptor(id, (address, local_address), connected_at, -1)
     }
 
     /// Like [`Self::new`], but also records the socket's file descriptor.
     #[must_use]
-    pub fn of_descriptor(
+    pub fn with_descriptor(
         id: u64,
         (address, local_address): (Box<str>, Box<str>),
-        since: UnixTime,
+        connected_at: UnixTime,
         descriptor: i32,
     ) -> Self {
         Self {
             id,
             address,
             local_address,
-            since,
+            connected_at,
             names: Mutex::default(),
             is_killed: AtomicBool::new(false),
-            active: AtomicU64::new(since.as_millis()),
+            last_active_ms: AtomicU64::new(connected_at.as_millis()),
             command: AtomicU16::new(u16::MAX),
             subcommand: AtomicU8::new(u8::MAX),
             namespace: AtomicU16::new(0),
@@ -186,43 +191,43 @@ impl ClientRecord {
             is_no_evict: AtomicBool::new(false),
             is_no_touch: AtomicBool::new(false),
             descriptor,
-            held: Buffers::default(),
+            buffers: Buffers::default(),
             wait: AtomicU8::new(WAIT_NONE),
             is_wait_timed: AtomicBool::new(false),
         }
     }
 
     /// Records the memory that the connection uses to buffer requests.
-    pub fn hold_input(&self, input: Input) {
-        self.held.input.store(input.len, Ordering::Relaxed);
-        self.held.input_free.store(input.free, Ordering::Relaxed);
-        self.held.args.store(input.args, Ordering::Relaxed);
-        self.held.queue.store(input.queue, Ordering::Relaxed);
+    pub fn set_input(&self, input: Input) {
+        self.buffers.input.store(input.len, Ordering::Relaxed);
+        self.buffers.input_free.store(input.free, Ordering::Relaxed);
+        self.buffers.args.store(input.args, Ordering::Relaxed);
+        self.buffers.queue.store(input.queue, Ordering::Relaxed);
     }
 
     /// Records the size of the connection's unsent replies.
-    pub fn hold_unsent(&self, unsent: Unsent) {
-        self.held.output.store(unsent.len, Ordering::Relaxed);
-        self.held.output_large.store(unsent.large_len, Ordering::Relaxed);
-        self.held.output_pieces.store(unsent.pieces, Ordering::Relaxed);
+    pub fn set_unsent(&self, unsent: Unsent) {
+        self.buffers.output.store(unsent.len, Ordering::Relaxed);
+        self.buffers.output_large.store(unsent.large_len, Ordering::Relaxed);
+        self.buffers.output_chunks.store(unsent.chunks, Ordering::Relaxed);
     }
 
     /// Returns the bytes of unsent replies in the connection's own buffer.
     #[must_use]
     pub fn output_len(&self) -> usize {
-        self.held.output.load(Ordering::Relaxed)
+        self.buffers.output.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes of input that have not been executed.
     #[must_use]
     pub fn input_len(&self) -> usize {
-        self.held.input.load(Ordering::Relaxed)
+        self.buffers.input.load(Ordering::Relaxed)
     }
 
     /// Returns the total memory that the connection owns, in bytes.
     #[must_use]
     pub fn memory_len(&self) -> usize {
-        let held = &self.held;
+        let held = &self.buffers;
         let parts = [&held.input, &held.input_free, &held.args, &held.queue, &held.output];
         let held: usize = parts.iter().map(|part| part.load(Ordering::Relaxed)).sum();
         let names = self.names();
@@ -295,7 +300,7 @@ impl ClientRecord {
 
     /// Records the session's latest activity.
     pub fn update(&self, state: ClientState) {
-        self.active.store(state.now.unix().as_millis(), Ordering::Relaxed);
+        self.last_active_ms.store(state.now.unix().as_millis(), Ordering::Relaxed);
         self.command.store(state.command, Ordering::Relaxed);
         self.subcommand.store(state.subcommand, Ordering::Relaxed);
         self.namespace.store(state.namespace, Ordering::Relaxed);
@@ -316,7 +321,7 @@ impl ClientRecord {
         flags.extend(self.is_no_evict.load(Ordering::Relaxed).then_some('e'));
         flags.extend(self.is_no_touch.load(Ordering::Relaxed).then_some('T'));
         let held = |part: &AtomicUsize| part.load(Ordering::Relaxed);
-        let (output, pieces) = (held(&self.held.output), held(&self.held.output_pieces));
+        let (output, chunks) = (held(&self.buffers.output), held(&self.buffers.output_chunks));
         let command = COMMANDS.get(usize::from(self.command.load(Ordering::Relaxed)));
         let sub = usize::from(self.subcommand.load(Ordering::Relaxed));
         let command = command.map(|command| command.subcommands.get(sub).unwrap_or(command));
@@ -328,20 +333,20 @@ impl ClientRecord {
             self.local_address,
             self.descriptor,
             names.name,
-            seconds(self.since.as_millis()),
-            seconds(self.active.load(Ordering::Relaxed)),
+            seconds(self.connected_at.as_millis()),
+            seconds(self.last_active_ms.load(Ordering::Relaxed)),
             if flags.is_empty() { "N" } else { &flags },
             self.namespace.load(Ordering::Relaxed),
             self.watched.load(Ordering::Relaxed),
-            held(&self.held.input),
-            held(&self.held.input_free),
-            held(&self.held.args),
-            held(&self.held.queue),
-            output + held(&self.held.output_large),
-            pieces,
+            held(&self.buffers.input),
+            held(&self.buffers.input_free),
+            held(&self.buffers.args),
+            held(&self.buffers.queue),
+            output + held(&self.buffers.output_large),
+            chunks,
             output,
             self.memory_len(),
-            if pieces > 0 { "rw" } else { "r" },
+            if chunks > 0 { "rw" } else { "r" },
             command.map_or("NULL", |command| command.name),
             self.protocol.load(Ordering::Relaxed),
             names.library,
@@ -353,7 +358,7 @@ impl ClientRecord {
     /// Returns the age of the connection, in seconds.
     #[must_use]
     pub fn age_s(&self, now: Now) -> u64 {
-        now.unix().as_millis().saturating_sub(self.since.as_millis()) / 1000
+        now.unix().as_millis().saturating_sub(self.connected_at.as_millis()) / 1000
     }
 }
 
@@ -376,7 +381,7 @@ pub struct Clients {
     kills: AtomicU64,
     /// End of the pause in Unix milliseconds, or 0 if there is no pause.
     pause_until: AtomicU64,
-    is_pause_of_all: AtomicBool,
+    is_all_paused: AtomicBool,
     peaks: Peaks,
 }
 
@@ -405,7 +410,7 @@ impl Clients {
     }
 
     /// Includes one client's buffer sizes in the recent peaks.
-    pub fn note_buffers(&self, input_len: usize, output_len: usize) {
+    pub fn record_buffer_sizes(&self, input_len: usize, output_len: usize) {
         self.peaks.input[0].fetch_max(input_len, Ordering::Relaxed);
         self.peaks.output[0].fetch_max(output_len, Ordering::Relaxed);
     }
@@ -443,12 +448,12 @@ impl Clients {
         lock(&self.all).len()
     }
 
-    /// Marks every client that matches `is_meant` for closing and returns their number. These
+    /// Marks every client that matches `is_match` for closing and returns their number. These
     /// clients execute no further requests.
-    pub fn kill(&self, mut is_meant: impl FnMut(&ClientRecord) -> bool) -> usize {
+    pub fn kill(&self, mut is_match: impl FnMut(&ClientRecord) -> bool) -> usize {
         let all = lock(&self.all);
-        let meant = all.values().filter(|record| is_meant(record));
-        let count = meant.map(|record| record.is_killed.store(true, Ordering::Relaxed)).count();
+        let matching = all.values().filter(|record| is_match(record));
+        let count = matching.map(|record| record.is_killed.store(true, Ordering::Relaxed)).count();
         drop(all);
         if count > 0 {
             self.kills.fetch_add(1, Ordering::Release);
@@ -464,12 +469,12 @@ impl Clients {
 
     /// Pauses commands until `until`, for `CLIENT PAUSE`. A new pause never shortens an active one,
     /// and never reduces a pause of all commands to a pause of writes.
-    pub fn pause(&self, until: UnixTime, is_of_all: bool, now: Now) {
-        let goes_on = self.pause_at(now) != Pause::Off;
+    pub fn pause(&self, until: UnixTime, pauses_all: bool, now: Now) {
+        let is_active = self.pause_at(now) != Pause::Off;
         let before = self.pause_until.load(Ordering::Relaxed);
-        let is_stronger = is_of_all || (goes_on && self.is_pause_of_all.load(Ordering::Relaxed));
-        self.is_pause_of_all.store(is_stronger, Ordering::Relaxed);
-        let until = if goes_on { until.as_millis().max(before) } else { until.as_millis() };
+        let is_stronger = pauses_all || (is_active && self.is_all_paused.load(Ordering::Relaxed));
+        self.is_all_paused.store(is_stronger, Ordering::Relaxed);
+        let until = if is_active { until.as_millis().max(before) } else { until.as_millis() };
         self.pause_until.store(until, Ordering::Release);
     }
 
@@ -486,7 +491,7 @@ impl Clients {
         // This runs for every request, so skip the time conversion if there is no pause.
         if until == 0 || until <= now.unix().as_millis() {
             Pause::Off
-        } else if self.is_pause_of_all.load(Ordering::Relaxed) {
+        } else if self.is_all_paused.load(Ordering::Relaxed) {
             Pause::All
         } else {
             Pause::Writes

@@ -47,7 +47,7 @@ use crate::error::{Failure, Fault};
 use crate::number;
 use crate::output::Output;
 use crate::session::Disposition;
-use crate::session::resp::{Replies, RespSession};
+use crate::session::resp::{ReplyMode, RespSession};
 use crate::shard::Key;
 use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
@@ -56,9 +56,9 @@ use crate::stats::{CallId, Counter, Counts};
 pub use deferral::Deferred;
 pub(crate) use keys::copy_options;
 pub use load::{load_report, load_text};
-pub(crate) use strings::{answer_get, set_plain};
+pub(crate) use strings::{reply_to_get, set_plain};
 pub(crate) use transactions::detach_watched;
-pub use transactions::forget_watched;
+pub use transactions::unwatch_all;
 
 /// Maximum number of bytes of client input that an error message quotes, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
@@ -78,7 +78,7 @@ pub struct Call<'a, 'c, C: ShardLocks> {
     /// The arguments that were streamed into the store's pages.
     pub large: &'a mut [LargeArg],
     /// Whether the command may run even if its reply exceeds the buffer budget.
-    pub may_exceed: bool,
+    pub may_exceed_budget: bool,
     /// The statistics counters to update.
     pub counts: &'a mut Counts,
     /// The buffer that receives the reply.
@@ -92,7 +92,7 @@ impl<C: ShardLocks> std::fmt::Debug for Call<'_, '_, C> {
 }
 
 /// The result of a command handler.
-pub type Done = Result<(), Failure>;
+pub type CommandResult = Result<(), Failure>;
 
 /// Executes one command, appends its reply, and returns whether the connection stays open.
 ///
@@ -106,19 +106,19 @@ pub fn command<C: ShardLocks>(
     mut call: Call<'_, '_, C>,
 ) -> Result<Disposition, Deferred> {
     let mark = (call.out.bytes.len(), call.out.inserts.len());
-    let counted = call.counts.mark();
-    let before = call.session.replies;
-    let is_dropped = before != Replies::On;
-    if before == Replies::SkipNext {
-        call.session.replies = Replies::On;
+    let counted = call.counts.snapshot();
+    let before = call.session.reply_mode;
+    let is_dropped = before != ReplyMode::On;
+    if before == ReplyMode::SkipNext {
+        call.session.reply_mode = ReplyMode::On;
     }
     call.counts.add(Counter::Commands, 1);
-    let fate = match checked(id, &mut call) {
-        Ok(fate) => fate,
-        Err(failure) if failure.is_put_off() => {
+    let disposition = match validate_and_run(id, &mut call) {
+        Ok(disposition) => disposition,
+        Err(failure) if failure.is_deferred() => {
             call.out.truncate(mark.0, mark.1);
-            call.counts.go_back(counted, id.map(|id| CallId::of(id, call.args.get(1))));
-            call.session.replies = before;
+            call.counts.roll_back(counted, id.map(|id| CallId::of(id, call.args.get(1))));
+            call.session.reply_mode = before;
             return Err(Deferred);
         }
         Err(Failure(text)) => {
@@ -130,25 +130,25 @@ pub fn command<C: ShardLocks>(
         }
     };
     if let Some(wait) = &mut call.session.wait {
-        wait.is_answered = !is_dropped && call.session.replies == Replies::On;
+        wait.has_reply = !is_dropped && call.session.reply_mode == ReplyMode::On;
     }
-    if is_dropped || call.session.replies != Replies::On {
+    if is_dropped || call.session.reply_mode != ReplyMode::On {
         let is_turned_on = is_dropped
-            && call.session.replies == Replies::On
+            && call.session.reply_mode == ReplyMode::On
             && match id {
                 Some(CommandId::Client) => call.args.is(1, "reply"),
-                Some(CommandId::Reset) => before == Replies::Off,
+                Some(CommandId::Reset) => before == ReplyMode::Off,
                 _ => false,
             };
         if !is_turned_on {
             call.out.truncate(mark.0, mark.1);
         }
     }
-    Ok(fate)
+    Ok(disposition)
 }
 
 /// Validates a command and executes it, or queues it if a transaction is open.
-fn checked<C: ShardLocks>(
+fn validate_and_run<C: ShardLocks>(
     id: Option<CommandId>,
     call: &mut Call<'_, '_, C>,
 ) -> Result<Disposition, Failure> {
@@ -162,7 +162,7 @@ fn checked<C: ShardLocks>(
                 return Err(transactions::abort(call, &failure));
             }
             if let Some(queue) = &mut call.session.queue {
-                queue.is_broken = true;
+                queue.has_error = true;
             }
             return Err(failure);
         }
@@ -178,12 +178,12 @@ fn checked<C: ShardLocks>(
     }
     let start = call.out.bytes.len();
     run(id, call).inspect_err(|failure| {
-        if !failure.is_put_off() {
+        if !failure.is_deferred() {
             call.counts.failed(counted);
         }
     })?;
     if !id.command().is_write() && !traits.has(Traits::BUDGETS_REPLY) {
-        call.check_room(start)?;
+        call.check_reply_budget(start)?;
     }
     Ok(if id == CommandId::Quit { Disposition::Close } else { Disposition::Open })
 }
@@ -194,9 +194,9 @@ fn admit<C: ShardLocks>(
     id: Option<CommandId>,
     call: &Call<'_, '_, C>,
 ) -> Result<CommandId, Failure> {
-    let id = id.ok_or_else(|| unknown(call.args))?;
+    let id = id.ok_or_else(|| unknown_command(call.args))?;
     let command = id.command();
-    if !command.takes(call.args.len()) {
+    if !command.accepts_arity(call.args.len()) {
         return Err(Failure::arity(command));
     }
     if !call.session.is_authenticated && !command.flags.has(Flags::NO_AUTH) {
@@ -205,10 +205,10 @@ fn admit<C: ShardLocks>(
     if !command.subcommands.is_empty() && call.args.len() > 1 {
         let sub = command.subcommand(call.args.get(1));
         let sub = sub.ok_or_else(|| unknown_subcommand(command, call.args.get(1)))?;
-        if !sub.takes(call.args.len()) {
+        if !sub.accepts_arity(call.args.len()) {
             return Err(Failure::arity(sub));
         }
-        if sub.traits.has(Traits::INTERNAL) && !call.session.record.is_of_node() {
+        if sub.traits.has(Traits::INTERNAL) && !call.session.record.is_internal() {
             return Err(Failure::INTERNAL);
         }
         check_keys(sub, call.args)?;
@@ -222,7 +222,7 @@ fn admit<C: ShardLocks>(
 
 /// Fails if a key exceeds the length limit. Reads fail too: such a key cannot exist, so the request
 /// is a client error.
-fn check_keys(command: &Command, args: Args<'_>) -> Done {
+fn check_keys(command: &Command, args: Args<'_>) -> CommandResult {
     // If the whole command is within the limit, every key is.
     let end = args.ranges.last().map_or(0, |range| range.end);
     if args.ranges.first().is_none_or(|range| end - range.start <= KEY_LEN_MAX) {
@@ -240,13 +240,13 @@ fn check_keys(command: &Command, args: Args<'_>) -> Done {
 /// Fails with `CROSSSLOT` if the keys span several slots. Fails with `MOVED` if a transaction is
 /// open and another node is the key's primary, so that the client resends the whole transaction
 /// there.
-fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> Done {
+fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> CommandResult {
     let mut slots = call.args.keys(command).map(Slot::of_key);
     let Some(first) = slots.next() else { return Ok(()) };
     if slots.any(|slot| slot != first) {
         return Err(cluster::CROSS_SLOT);
     }
-    let view = call.session.queue.as_ref().and_then(|_| call.node.newest.get());
+    let view = call.session.queue.as_ref().and_then(|_| call.node.latest_view.get());
     match view.filter(|view| view.map.slot(first).primary != Some(view.me)) {
         Some(view) => Err(cluster::moved(&view.map, first)),
         None => Ok(()),
@@ -256,7 +256,7 @@ fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> Done
 macro_rules! define_run {
     ($($id:ident => $module:ident::$handler:ident $fields:tt)*) => {
         /// Calls the handler of a command that passed [`admit`].
-        fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
+        fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
             match id {
                 $(CommandId::$id => $module::$handler(call),)*
             }
@@ -267,36 +267,36 @@ macro_rules! define_run {
 ringhold_wire::command_rows!(define_run);
 
 /// Builds the Redis error for an unknown command.
-fn unknown(args: Args<'_>) -> Failure {
-    let word = |idx: usize, max: usize| {
-        let word = args.get(idx);
-        String::from_utf8_lossy(&word[..word.len().min(max)]).into_owned()
+fn unknown_command(args: Args<'_>) -> Failure {
+    let arg = |idx: usize, max: usize| {
+        let arg = args.get(idx);
+        String::from_utf8_lossy(&arg[..arg.len().min(max)]).into_owned()
     };
     let mut echoed = String::new();
     for idx in 1..args.len() {
         if echoed.len() >= ECHO_LEN_MAX {
             break;
         }
-        let word = word(idx, ECHO_LEN_MAX - echoed.len());
-        echoed.extend(["'", &word, "' "]);
+        let arg = arg(idx, ECHO_LEN_MAX - echoed.len());
+        echoed.extend(["'", &arg, "' "]);
     }
     Failure::owned(format!(
         "ERR unknown command '{}', with args beginning with: {echoed}",
-        word(0, ECHO_LEN_MAX)
+        arg(0, ECHO_LEN_MAX)
     ))
 }
 
 /// Builds the Redis error for an unknown subcommand.
-fn unknown_subcommand(command: &Command, word: &[u8]) -> Failure {
-    let word = String::from_utf8_lossy(&word[..word.len().min(ECHO_LEN_MAX)]).into_owned();
+fn unknown_subcommand(command: &Command, arg: &[u8]) -> Failure {
+    let arg = String::from_utf8_lossy(&arg[..arg.len().min(ECHO_LEN_MAX)]).into_owned();
     let name = command.name.to_uppercase();
-    Failure::owned(format!("ERR unknown subcommand '{word}'. Try {name} HELP."))
+    Failure::owned(format!("ERR unknown subcommand '{arg}'. Try {name} HELP."))
 }
 
 /// Appends the reply to a finished `WAIT`: the number of `backups`, or the `UNBLOCKED` error.
-pub(crate) fn waited(
+pub(crate) fn write_wait_reply(
     (ended, backups): (Unblocked, i64),
-    is_answered: bool,
+    is_reply_enabled: bool,
     counts: &mut Counts,
     out: &mut Output,
 ) {
@@ -310,26 +310,26 @@ pub(crate) fn waited(
             reply.error(text);
         }
     }
-    if !is_answered {
+    if !is_reply_enabled {
         out.bytes.truncate(mark);
     }
 }
 
 /// Appends the error reply for a command that failed before execution.
-pub(crate) fn failed(text: &str, counts: &mut Counts, out: &mut Output) {
+pub(crate) fn write_error(text: &str, counts: &mut Counts, out: &mut Output) {
     counts.error(text);
     Encoder::new(&mut out.bytes, Protocol::Two).error(text);
 }
 
 /// Appends the error reply for input that could not be decoded.
-pub fn broken(error: DecodeError, counts: &mut Counts, out: &mut Output) {
+pub fn write_decode_error(error: DecodeError, counts: &mut Counts, out: &mut Output) {
     let text = error.to_string();
     counts.error(&text);
     Encoder::new(&mut out.bytes, Protocol::Two).error(&text);
 }
 
 /// Appends the error reply for a valid request that failed because of the state of the cluster.
-pub(crate) fn fault(fault: Fault, out: &mut Output) {
+pub(crate) fn write_fault(fault: Fault, out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two).error(match fault {
         Fault::InDoubt => {
             "INDOUBT the write was executed but timed out waiting for acknowledgment: read the \
@@ -340,18 +340,18 @@ pub(crate) fn fault(fault: Fault, out: &mut Output) {
              retry"
         }
         Fault::Down => "CLUSTERDOWN The cluster is down",
-        Fault::TooFewCopies => "NOREPLICAS Not enough good replicas to write.",
+        Fault::TooFewReplicas => "NOREPLICAS Not enough good replicas to write.",
     });
 }
 
 /// Appends the error reply for a command whose bytes arrived too slowly.
-pub fn too_slow(out: &mut Output) {
+pub fn write_too_slow(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two)
         .error("ERR the command comes too slowly: timed out reading it, send it without pauses");
 }
 
 /// Appends the error reply for a command that timed out while the buffer budget was exhausted.
-pub fn crowded(out: &mut Output) {
+pub fn write_overloaded(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two)
         .error("TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry");
 }
@@ -381,8 +381,8 @@ impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
 }
 
 /// Parses an argument as a database number.
-fn database(word: &[u8]) -> Result<NamespaceId, Failure> {
-    let number = number::parse_i64(word).ok_or(Failure::NOT_INTEGER)?;
+fn parse_database(arg: &[u8]) -> Result<NamespaceId, Failure> {
+    let number = number::parse_i64(arg).ok_or(Failure::NOT_INTEGER)?;
     let number = i32::try_from(number).map_err(|_| {
         Failure::text("ERR value is out of range, value must between -2147483648 and 2147483647")
     })?;

@@ -1,14 +1,14 @@
 //! Processes the requests of many connections as one batch, in three phases.
 //!
 //! 1. The worker reads each ready connection into the batch's input buffer
-//!    ([`RequestBatch::space`], [`RequestBatch::received`]), and every complete request is decoded.
+//!    ([`RequestBatch::read_buffer`], [`RequestBatch::received`]), and every complete request is decoded.
 //! 2. [`RequestBatch::execute`] runs the requests in order, in blocks. It prefetches the memory for
 //!    all keys of a block together, so that the cache misses overlap.
 //! 3. The worker sends the replies, which are stored consecutively in one output buffer
-//!    ([`RequestBatch::answer`]).
+//!    ([`RequestBatch::output_of`]).
 //!
 //! Limits: a batch reads at most [`READ_LEN`] bytes from a connection. It produces at most
-//! `ANSWER_LEN_MAX` bytes plus one more reply for that connection, whose remaining requests wait
+//! `CONNECTION_OUTPUT_LEN_MAX` bytes plus one more reply for that connection, whose remaining requests wait
 //! until that output has been sent. Expensive requests also make the remaining ones wait for a
 //! later batch.
 
@@ -35,21 +35,21 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
-use ringhold_wire::http::decode::{Method, Plain, Refusal};
+use ringhold_wire::http::decode::{Method, PlainRequest, Refusal};
 use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::table::CommandId;
 
-use crate::dispatch::prefetch::{Place, ShardSet};
+use crate::dispatch::prefetch::{KeyLocation, ShardSet};
 use crate::forward_frame::Outcome;
 use crate::load::Sampler;
 use crate::output::{Insert, Output};
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
-use decode::{decode_http, decode_resp, end_with_last};
-use hot_key_cache::Borrowed;
+use decode::{close_after_last_request, decode_http, decode_resp};
+use hot_key_cache::HotKeyCache;
 use peer_backpressure::Undelivered;
-use route::Waiting;
+use route::PendingOutput;
 
 /// Maximum number of bytes read from a connection at once.
 pub const READ_LEN: usize = 64 * 1024;
@@ -58,18 +58,18 @@ const INPUT_LEN: usize = 16 * READ_LEN;
 /// Number of requests at which a batch accepts no more connections. It is large enough to amortize
 /// the phases, and small enough that requests and replies stay in the core's private cache between
 /// them.
-const TURN_REQUESTS: usize = 512;
+const BATCH_REQUESTS_MAX: usize = 512;
 /// A connection with more unexecuted bytes than this is read and executed separately from the
 /// others.
 const SHARED_LEFTOVER_MAX: usize = 4 * READ_LEN;
 /// Reply bytes per connection and batch. Above this limit, the connection's remaining requests wait
 /// until the replies have been sent.
-const ANSWER_LEN_MAX: usize = 256 * 1024;
+const CONNECTION_OUTPUT_LEN_MAX: usize = 256 * 1024;
 
 /// Work limit of a batch, in bytes that requests touch in addition to their own entries. Above this
 /// limit, each connection executes one more expensive request and its remaining requests wait for
 /// the next batch, so that other connections are served in between.
-const EFFORT_MAX: u64 = 1 << 20;
+const WORK_MAX: u64 = 1 << 20;
 
 /// Access to the sessions of a worker's connections.
 pub trait Sessions {
@@ -87,11 +87,11 @@ pub struct RequestBatch {
     ranges: Vec<Range<usize>>,
     requests: Vec<Request>,
     reads: Vec<ConnectionInput>,
-    answers: Vec<Answer>,
+    output_ranges: Vec<OutputRange>,
     output: Output,
     /// Work that the batch's requests did in addition to reading and writing their own entries, in
     /// bytes touched.
-    effort: u64,
+    work: u64,
     /// The arguments of inline commands.
     inline: Vec<u8>,
     counts: Counts,
@@ -99,17 +99,17 @@ pub struct RequestBatch {
     /// Index of the worker whose statistics receive `counts`.
     worker: usize,
     /// Replies of the current connection that cannot be sent with this batch.
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingOutput>,
     /// Output position (bytes, inserts) up to which the current connection's replies are final.
-    handed_out: (usize, usize),
+    released_end: (usize, usize),
     /// The next ticket number that this worker will issue.
     ticket_next: u32,
     /// Shards that may have pending replication messages or notifications.
     dirty: ShardSet,
     /// Slot and connection of each forwarded request that is on hold, oldest first.
-    held: Vec<(Slot, usize)>,
+    held_requests: Vec<(Slot, usize)>,
     sampler: Sampler,
-    borrowed: Borrowed,
+    hot_keys: HotKeyCache,
     undelivered: Undelivered,
 }
 
@@ -129,10 +129,10 @@ struct ConnectionInput {
 #[derive(Clone, Debug)]
 struct Request {
     /// Location of the request's first key, for prefetching.
-    place: Option<Place>,
+    location: Option<KeyLocation>,
     /// Offset of the request in the input buffer.
     start: usize,
-    what: RequestKind,
+    kind: RequestKind,
 }
 
 #[derive(Clone, Debug)]
@@ -147,19 +147,19 @@ enum RequestKind {
         /// Whether the argument ranges refer to the `inline` buffer instead of the input buffer.
         is_inline: bool,
     },
-    RespBroken(DecodeError),
+    RespInvalid(DecodeError),
     Http {
         head: Range<usize>,
         body: Range<usize>,
         key: KeyHash,
         /// The decoded request, if it is simple enough that the head need not be parsed again.
-        plain: Option<Plain>,
+        plain: Option<PlainRequest>,
         /// Whether the connection stays open after the response.
         is_keep_alive: bool,
         /// Whether the client is authorized to send this request.
-        is_let_in: bool,
+        is_authorized: bool,
     },
-    HttpRefused(Refusal),
+    HttpRejected(Refusal),
     /// The control plane serves the connection from this request on.
     HandOver,
     /// The client waits for `100 Continue` before it sends the body.
@@ -171,18 +171,18 @@ impl Request {
     /// decoding its later requests.
     fn may_authenticate(&self) -> bool {
         matches!(
-            self.what,
+            self.kind,
             RequestKind::Resp { command: Some(CommandId::Auth | CommandId::Hello), .. }
         )
     }
 
     /// Returns the slot and hash of the first key.
     fn key(&self) -> Option<KeyHash> {
-        match &self.what {
+        match &self.kind {
             RequestKind::Resp { key, .. } => *key,
             RequestKind::Http { key, .. } => Some(*key),
-            RequestKind::RespBroken(_)
-            | RequestKind::HttpRefused(_)
+            RequestKind::RespInvalid(_)
+            | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
             | RequestKind::HttpContinue => None,
         }
@@ -190,16 +190,16 @@ impl Request {
 
     #[inline]
     fn is_get(&self) -> bool {
-        matches!(self.what, RequestKind::Resp { command: Some(CommandId::Get), .. })
+        matches!(self.kind, RequestKind::Resp { command: Some(CommandId::Get), .. })
     }
 
     /// Creates a request whose bytes begin at offset `start` of the input buffer.
     #[inline(always)]
-    fn new(start: usize, what: RequestKind) -> Self {
-        let place = match &what {
+    fn new(start: usize, kind: RequestKind) -> Self {
+        let location = match &kind {
             RequestKind::Resp { key, namespace, command, .. } => {
                 let may_write = *command != Some(CommandId::Get);
-                key.map(|at| Place::new(*namespace, at, may_write))
+                key.map(|at| KeyLocation::new(*namespace, at, may_write))
             }
             RequestKind::Http { key, plain, .. } => {
                 let (namespace, may_write) = match plain {
@@ -208,20 +208,20 @@ impl Request {
                         (plain.namespace, !matches!(plain.method, Method::Get | Method::Head))
                     }
                 };
-                Some(Place::new(namespace, *key, may_write))
+                Some(KeyLocation::new(namespace, *key, may_write))
             }
-            RequestKind::RespBroken(_)
-            | RequestKind::HttpRefused(_)
+            RequestKind::RespInvalid(_)
+            | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
             | RequestKind::HttpContinue => None,
         };
-        Self { place, start, what }
+        Self { location, start, kind }
     }
 }
 
 /// The part of a batch's output that goes to one connection.
 #[derive(Clone, Copy, Debug)]
-pub struct AnswerRef<'a> {
+pub struct ConnectionOutput<'a> {
     /// Index of the connection.
     pub connection: usize,
     /// Start offset in the output buffer.
@@ -233,7 +233,7 @@ pub struct AnswerRef<'a> {
 }
 
 #[derive(Clone, Debug)]
-struct Answer {
+struct OutputRange {
     connection: usize,
     bytes: Range<usize>,
     inserts: Range<usize>,
@@ -249,20 +249,20 @@ impl RequestBatch {
             ranges: Vec::new(),
             requests: Vec::new(),
             reads: Vec::new(),
-            answers: Vec::new(),
+            output_ranges: Vec::new(),
             output: Output::default(),
-            effort: 0,
+            work: 0,
             inline: Vec::new(),
             counts: Counts::default(),
             value_len_max: node.geometry.value_len_max,
             worker,
             waiting: Vec::new(),
-            handed_out: (0, 0),
+            released_end: (0, 0),
             ticket_next: 0,
             dirty: ShardSet::default(),
-            held: Vec::new(),
+            held_requests: Vec::new(),
             sampler: Sampler::new(&node.load, worker, worker < node.workers),
-            borrowed: Borrowed::default(),
+            hot_keys: HotKeyCache::default(),
             undelivered: Undelivered::default(),
         }
     }
@@ -273,9 +273,9 @@ impl RequestBatch {
         self.ranges.clear();
         self.requests.clear();
         self.reads.clear();
-        self.answers.clear();
+        self.output_ranges.clear();
         self.output.clear();
-        self.effort = 0;
+        self.work = 0;
         self.inline.clear();
         if self.input.len() > INPUT_LEN {
             self.input.truncate(INPUT_LEN);
@@ -285,29 +285,29 @@ impl RequestBatch {
 
     /// Returns whether the batch has capacity to read another connection.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.requests.len() < TURN_REQUESTS
+    pub fn has_capacity(&self) -> bool {
+        self.requests.len() < BATCH_REQUESTS_MAX
             && self.input_len + SHARED_LEFTOVER_MAX + READ_LEN <= INPUT_LEN
     }
 
     /// Returns the buffer for the next read of `session`. It is either the pages of a large value
     /// that is being received, or a part of the input buffer that leaves space for the session's
     /// unexecuted bytes.
-    pub fn space<'s>(&'s mut self, session: &'s mut Session) -> &'s mut [u8] {
-        let is_apart = session.missing > 0 || session.awaits_value();
+    pub fn read_buffer<'s>(&'s mut self, session: &'s mut Session) -> &'s mut [u8] {
+        let is_separate = session.missing_len > 0 || session.awaits_value();
         if let Some(incoming) = &mut session.incoming
             && let Some(spare) = incoming.spare()
         {
             return spare;
         }
-        let from = self.input_len + if is_apart { 0 } else { session.leftover.len() };
+        let from = self.input_len + if is_separate { 0 } else { session.leftover.len() };
         if from + READ_LEN > self.input.len() {
             self.input.resize(from + READ_LEN, 0);
         }
         &mut self.input[from..from + READ_LEN]
     }
 
-    /// Records that `len` bytes were read into [`RequestBatch::space`], and decodes all complete
+    /// Records that `len` bytes were read into [`RequestBatch::read_buffer`], and decodes all complete
     /// requests.
     pub fn received(
         &mut self,
@@ -317,22 +317,22 @@ impl RequestBatch {
         len: usize,
     ) {
         self.counts.add(Counter::BytesIn, len as u64);
-        if session.fate != Disposition::Open {
+        if session.disposition != Disposition::Open {
             // The connection only waits for its last replies. Any remaining input belongs to the
             // control plane.
             session.is_paused = false;
-            return self.pass(connection);
+            return self.push_empty_read(connection);
         }
         let start = self.input_len;
         let is_fresh =
-            session.leftover.is_empty() && session.missing == 0 && session.incoming.is_none();
-        let end = if is_fresh { Some(start + len) } else { self.join(session, len) };
-        let Some(mut end) = end else { return self.pass(connection) };
+            session.leftover.is_empty() && session.missing_len == 0 && session.incoming.is_none();
+        let end = if is_fresh { Some(start + len) } else { self.prepend_leftover(session, len) };
+        let Some(mut end) = end else { return self.push_empty_read(connection) };
         self.input_len = end;
         session.has_work = false;
         session.is_paused = false;
         let first = self.requests.len();
-        let decoded = match &mut session.speaks {
+        let decoded = match &mut session.protocol {
             ProtocolState::Resp(resp) => {
                 let limits = resp.limits(VALUE_LEN_CEILING);
                 let decoded = decode_resp(self, node, resp, limits, start..end);
@@ -342,11 +342,11 @@ impl RequestBatch {
                 decoded
             }
             ProtocolState::Http(http) => {
-                let is_body_apart = session.incoming.is_some();
-                let decoded = decode_http(self, node, http, start..end, is_body_apart);
+                let is_body_streamed = session.incoming.is_some();
+                let decoded = decode_http(self, node, http, start..end, is_body_streamed);
                 let is_leaving = node.process.is_leaving.load(Ordering::Relaxed);
-                if is_leaving && decoded == end && session.guest.is_none() {
-                    end = end_with_last(self, node, http, first, is_body_apart);
+                if is_leaving && decoded == end && session.forwarded.is_none() {
+                    end = close_after_last_request(self, node, http, first, is_body_streamed);
                     end
                 } else {
                     decoded
@@ -364,12 +364,12 @@ impl RequestBatch {
     /// Places the unexecuted bytes of `session` in front of the `len` new bytes, at the end of the
     /// input buffer. Returns the end offset of the result, or `None` if more input is needed before
     /// decoding.
-    fn join(&mut self, session: &mut Session, mut len: usize) -> Option<usize> {
+    fn prepend_leftover(&mut self, session: &mut Session, mut len: usize) -> Option<usize> {
         let start = self.input_len;
-        if session.missing > 0 {
+        if session.missing_len > 0 {
             session.leftover.extend_from_slice(&self.input[start..start + len]);
-            session.missing = session.missing.saturating_sub(len);
-            if session.missing > 0 {
+            session.missing_len = session.missing_len.saturating_sub(len);
+            if session.missing_len > 0 {
                 return None;
             }
             len = 0;
@@ -377,7 +377,7 @@ impl RequestBatch {
         // Bytes that follow the large value are appended to the retained start of its request.
         let mut unread = start..start + len;
         if let Some(incoming) = &mut session.incoming
-            && !incoming.is_whole()
+            && !incoming.is_complete()
         {
             if incoming.spare().is_some() {
                 incoming.advance(len);
@@ -404,7 +404,7 @@ impl RequestBatch {
     }
 
     /// Adds a connection that has no input to decode yet.
-    fn pass(&mut self, connection: usize) {
+    fn push_empty_read(&mut self, connection: usize) {
         let (start, request) = (self.input_len, self.requests.len());
         let (bytes, requests) = (start..start, request..request);
         self.reads.push(ConnectionInput { connection, bytes, requests, decoded: start });
@@ -412,17 +412,17 @@ impl RequestBatch {
 
     /// Caches a peer's reply if it comes with a hot-key lease. Call this before passing the reply
     /// to the session.
-    pub fn answered(&mut self, ticket: Ticket, outcome: Outcome<'_>) {
-        if let Outcome::Lent(micros, answer) = outcome {
+    pub fn cache_leased_reply(&mut self, ticket: Ticket, outcome: Outcome<'_>) {
+        if let Outcome::Leased(micros, answer) = outcome {
             let length = Duration::from_micros(micros.into()).min(HOT_KEY_LEASE_MAX);
-            self.borrowed.lent(ticket, length, answer);
+            self.hot_keys.insert_leased(ticket, length, answer);
         }
     }
 
     /// Returns the number of connections that have output, which may be empty.
     #[must_use]
-    pub fn answers(&self) -> usize {
-        self.answers.len()
+    pub fn output_count(&self) -> usize {
+        self.output_ranges.len()
     }
 
     /// Returns the output of the connection that was read at position `number`.
@@ -431,9 +431,9 @@ impl RequestBatch {
     ///
     /// If `number` is not less than [`RequestBatch::answers`].
     #[must_use]
-    pub fn answer(&self, number: usize) -> AnswerRef<'_> {
-        let answer = &self.answers[number];
-        AnswerRef {
+    pub fn output_of(&self, number: usize) -> ConnectionOutput<'_> {
+        let answer = &self.output_ranges[number];
+        ConnectionOutput {
             connection: answer.connection,
             from: answer.bytes.start,
             to: answer.bytes.end,

@@ -40,14 +40,14 @@ impl Failure {
 
     /// The command would exceed the buffer budget. The command is deferred, so clients never see
     /// this error.
-    pub(crate) const NO_ROOM: Self = Self::text("TRYAGAIN the reply exceeds the buffer budget");
+    pub(crate) const OVER_BUDGET: Self = Self::text("TRYAGAIN the reply exceeds the buffer budget");
 
     /// The command has yielded and resumes in the next batch. Clients never see this error.
     pub(crate) const UNFINISHED: Self = Self::text("TRYAGAIN the command is still in progress");
 
     /// Returns whether the command must be deferred instead of failing.
-    pub(crate) fn is_put_off(&self) -> bool {
-        *self == Self::NO_ROOM || *self == Self::UNFINISHED
+    pub(crate) fn is_deferred(&self) -> bool {
+        *self == Self::OVER_BUDGET || *self == Self::UNFINISHED
     }
 
     /// Creates a failure from a static message.
@@ -104,19 +104,19 @@ impl From<UpdateError> for Failure {
 pub(crate) enum Fault {
     /// The request was executed, at least in part, but may not survive a failover.
     InDoubt,
-    /// Not executed: no node could serve the slot within [`crate::session::reply_queue::HOLD`].
+    /// Not executed: no node could serve the slot within [`crate::session::reply_queue::HOLD_TIMEOUT`].
     NotServed,
     /// Not executed: a quorum of voters is unreachable, so no primary can be assigned.
     Down,
     /// Not executed: the slot had too few in-sync replicas for a write until the request timed out.
-    TooFewCopies,
+    TooFewReplicas,
 }
 
 impl Fault {
     /// Classifies a RESP reply by the error codes that [`crate::commands::fault`] writes. Returns
     /// `None` for any other reply.
-    pub(crate) fn told_by(answer: &[u8]) -> Option<Self> {
-        match answer.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
+    pub(crate) fn from_reply(reply: &[u8]) -> Option<Self> {
+        match reply.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
             b"TRYAGAIN" | b"NOREPLICAS" => Some(Self::NotServed),
             b"CLUSTERDOWN" => Some(Self::Down),
             b"INDOUBT" => Some(Self::InDoubt),

@@ -2,7 +2,7 @@
 //!
 //! Requests and replies travel in the client's own encoding, so a command behaves the same on every
 //! node. A request is forwarded at most one hop: a member that is not the slot's primary replies
-//! with [`Outcome::Elsewhere`].
+//! with [`Outcome::NotPrimary`].
 //!
 //! ```text
 //! frame   = 1 ticket map namespace protocol bytes   request
@@ -24,19 +24,19 @@ const CONNECTION_SHIFT: u32 = 32;
 const WORKER_SHIFT: u32 = 54;
 /// First connection index reserved for peer sessions. Each of these executes one request forwarded
 /// by another member.
-pub const GUEST_FIRST: usize = 1 << (WORKER_SHIFT - CONNECTION_SHIFT - 1);
+pub const PEER_SESSION_FIRST: usize = 1 << (WORKER_SHIFT - CONNECTION_SHIFT - 1);
 
 /// Maximum frame header size in bytes: tag, ticket, map index, outcome, lease duration and payload
 /// length.
-const HEAD_LEN_MAX: usize = 1 + 8 + 8 + 1 + 5 + 10;
+const HEADER_LEN_MAX: usize = 1 + 8 + 8 + 1 + 5 + 10;
 
 /// Maximum size in bytes of a short reply. Neither node reserves memory for a short reply, since it
 /// is about as large as the pending request.
 pub const SHORT_LEN_MAX: usize = 1024;
 
-const ASK: u8 = 1;
-const ANSWER: u8 = 2;
-const ASK_LOAN: u8 = 3;
+const REQUEST: u8 = 1;
+const REPLY: u8 = 2;
+const REQUEST_WITH_LEASE: u8 = 3;
 
 /// Packs a worker index, a connection index and a sequence number into a ticket.
 #[must_use]
@@ -47,14 +47,14 @@ pub fn ticket(worker: usize, connection: usize, number: u32) -> Ticket {
 
 /// Returns the ticket issued `by` tickets after `ticket` on the same connection.
 pub(crate) fn ticket_after(ticket: Ticket, by: u32) -> Ticket {
-    let (_, number) = place_of(ticket);
+    let (_, number) = connection_and_number_of(ticket);
     let place = ticket.0 & !u64::from(u32::MAX);
     Ticket(place | u64::from(number.wrapping_add(by)))
 }
 
 /// Returns the connection index and the sequence number of a ticket.
 #[must_use]
-pub fn place_of(ticket: Ticket) -> (usize, u32) {
+pub fn connection_and_number_of(ticket: Ticket) -> (usize, u32) {
     let connection = ticket.0 >> CONNECTION_SHIFT & ((1 << (WORKER_SHIFT - CONNECTION_SHIFT)) - 1);
     let number = u32::try_from(ticket.0 & u64::from(u32::MAX)).unwrap_or(0);
     (usize::try_from(connection).unwrap_or(usize::MAX), number)
@@ -68,7 +68,7 @@ pub fn worker_of(ticket: Ticket) -> usize {
 
 /// The client protocol in which a request and its reply are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Language {
+pub enum ClientProtocol {
     /// RESP2.
     Resp2,
     /// RESP3.
@@ -77,7 +77,7 @@ pub enum Language {
     Http,
 }
 
-encoded_enum!(Language, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http });
+encoded_enum!(ClientProtocol, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http });
 
 /// A client request forwarded to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,9 +90,9 @@ pub struct ForwardedRequest<'a> {
     /// The client's selected database. An HTTP request carries its namespace in `bytes` instead.
     pub namespace: NamespaceId,
     /// Encoding of the request and its reply.
-    pub language: Language,
+    pub protocol: ClientProtocol,
     /// Whether the sender requests a hot-key lease, to serve the reply to other clients too.
-    pub wants_loan: bool,
+    pub wants_lease: bool,
     /// The request as the client sent it.
     pub bytes: &'a [u8],
 }
@@ -104,12 +104,12 @@ pub enum Outcome<'a> {
     Done(&'a [u8]),
     /// A hot-key lease duration in microseconds, and the reply. The sender may reuse the reply for
     /// identical requests for that long, counted from when it sent the request.
-    Lent(u32, &'a [u8]),
+    Leased(u32, &'a [u8]),
     /// Not executed, because another member is the primary in the map with this index.
-    Elsewhere(MapIdx),
+    NotPrimary(MapIdx),
     /// Nothing was modified and there is currently no memory for the reply. The sender should
     /// retry.
-    Later,
+    RetryLater,
 }
 
 /// A frame on the request lane.
@@ -118,7 +118,7 @@ pub enum Frame<'a> {
     /// A request to execute.
     ForwardedRequest(ForwardedRequest<'a>),
     /// The reply to a request.
-    Answer {
+    Reply {
         /// Ticket of the request.
         ticket: Ticket,
         /// Map index of the request.
@@ -129,36 +129,36 @@ pub enum Frame<'a> {
 }
 
 const DONE: u8 = 0;
-const ELSEWHERE: u8 = 1;
-const LENT: u8 = 2;
-const LATER: u8 = 3;
+const NOT_PRIMARY: u8 = 1;
+const LEASED: u8 = 2;
+const RETRY_LATER: u8 = 3;
 
 impl<'a> Frame<'a> {
     /// Encodes the frame.
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         let (Self::ForwardedRequest(ForwardedRequest { bytes, .. })
-        | Self::Answer { outcome: Outcome::Done(bytes) | Outcome::Lent(_, bytes), .. }) = self
+        | Self::Reply { outcome: Outcome::Done(bytes) | Outcome::Leased(_, bytes), .. }) = self
         else {
-            return self.with_room(HEAD_LEN_MAX);
+            return self.encode_with_capacity(HEADER_LEN_MAX);
         };
-        self.with_room(HEAD_LEN_MAX + bytes.len())
+        self.encode_with_capacity(HEADER_LEN_MAX + bytes.len())
     }
 
     /// Encodes the frame into a buffer preallocated with `capacity` bytes.
-    fn with_room(self, capacity: usize) -> Vec<u8> {
+    fn encode_with_capacity(self, capacity: usize) -> Vec<u8> {
         let mut out = Vec::with_capacity(capacity);
         match self {
-            Self::ForwardedRequest(ask) => {
-                out.push(if ask.wants_loan { ASK_LOAN } else { ASK });
-                out.extend_from_slice(&ask.ticket.0.to_le_bytes());
-                out.extend_from_slice(&ask.map.0.to_le_bytes());
-                ask.namespace.encode(&mut out);
-                ask.language.encode(&mut out);
-                encode_bytes(ask.bytes, &mut out);
+            Self::ForwardedRequest(request) => {
+                out.push(if request.wants_lease { REQUEST_WITH_LEASE } else { REQUEST });
+                out.extend_from_slice(&request.ticket.0.to_le_bytes());
+                out.extend_from_slice(&request.map.0.to_le_bytes());
+                request.namespace.encode(&mut out);
+                request.protocol.encode(&mut out);
+                encode_bytes(request.bytes, &mut out);
             }
-            Self::Answer { ticket, map, outcome } => {
-                out.push(ANSWER);
+            Self::Reply { ticket, map, outcome } => {
+                out.push(REPLY);
                 out.extend_from_slice(&ticket.0.to_le_bytes());
                 out.extend_from_slice(&map.0.to_le_bytes());
                 match outcome {
@@ -166,16 +166,16 @@ impl<'a> Frame<'a> {
                         out.push(DONE);
                         encode_bytes(bytes, &mut out);
                     }
-                    Outcome::Lent(micros, bytes) => {
-                        out.push(LENT);
+                    Outcome::Leased(micros, bytes) => {
+                        out.push(LEASED);
                         micros.encode(&mut out);
                         encode_bytes(bytes, &mut out);
                     }
-                    Outcome::Elsewhere(idx) => {
-                        out.push(ELSEWHERE);
+                    Outcome::NotPrimary(idx) => {
+                        out.push(NOT_PRIMARY);
                         idx.encode(&mut out);
                     }
-                    Outcome::Later => out.push(LATER),
+                    Outcome::RetryLater => out.push(RETRY_LATER),
                 }
             }
         }
@@ -193,28 +193,28 @@ impl<'a> Frame<'a> {
         let ticket = Ticket(u64::from_le_bytes(reader.array()?));
         let map = MapIdx(u64::from_le_bytes(reader.array()?));
         let frame = match tag {
-            ASK | ASK_LOAN => {
+            REQUEST | REQUEST_WITH_LEASE => {
                 let namespace = NamespaceId::decode(&mut reader)?;
-                let language = Language::decode(&mut reader)?;
-                let (wants_loan, bytes) = (tag == ASK_LOAN, reader.bytes()?);
+                let protocol = ClientProtocol::decode(&mut reader)?;
+                let (wants_lease, bytes) = (tag == REQUEST_WITH_LEASE, reader.bytes()?);
                 Self::ForwardedRequest(ForwardedRequest {
                     ticket,
                     map,
                     namespace,
-                    language,
-                    wants_loan,
+                    protocol,
+                    wants_lease,
                     bytes,
                 })
             }
-            ANSWER => {
+            REPLY => {
                 let outcome = match u8::decode(&mut reader)? {
                     DONE => Outcome::Done(reader.bytes()?),
-                    LENT => Outcome::Lent(u32::decode(&mut reader)?, reader.bytes()?),
-                    ELSEWHERE => Outcome::Elsewhere(MapIdx::decode(&mut reader)?),
-                    LATER => Outcome::Later,
+                    LEASED => Outcome::Leased(u32::decode(&mut reader)?, reader.bytes()?),
+                    NOT_PRIMARY => Outcome::NotPrimary(MapIdx::decode(&mut reader)?),
+                    RETRY_LATER => Outcome::RetryLater,
                     tag => return Err(Malformed::Unknown { what: "outcome", tag }),
                 };
-                Self::Answer { ticket, map, outcome }
+                Self::Reply { ticket, map, outcome }
             }
             tag => return Err(Malformed::Unknown { what: "request", tag }),
         };
@@ -244,20 +244,20 @@ pub(crate) fn set_map(frame: &mut [u8], map: MapIdx) {
 pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     let (&tag, rest) = frame.split_first()?;
     let ticket = Ticket(u64::from_le_bytes(*rest.first_chunk()?));
-    matches!(tag, ASK | ASK_LOAN).then_some(ticket)
+    matches!(tag, REQUEST | REQUEST_WITH_LEASE).then_some(ticket)
 }
 
 /// Size class of a reply longer than [`SHORT_LEN_MAX`]. Each class has its own memory budget, so
 /// neither can block the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Length {
+pub enum SizeClass {
     /// Up to [`FREE_LEN_MAX`] bytes.
     Medium,
     /// More than [`FREE_LEN_MAX`] bytes.
     Large,
 }
 
-impl Length {
+impl SizeClass {
     /// Returns the class of a reply of `len` bytes.
     #[must_use]
     pub fn of(len: usize) -> Self {
@@ -271,12 +271,13 @@ impl Length {
 }
 
 /// Returns the payload length of a reply frame, or 0 if the frame is a short reply or not a reply.
-/// The sender used the same length to choose the [`Length`].
+/// The sender used the same length to choose the [`SizeClass`].
 #[must_use]
-pub fn long_answer_len(frame: &[u8]) -> usize {
+pub fn long_reply_len(frame: &[u8]) -> usize {
     match (frame.len() > SHORT_LEN_MAX).then(|| Frame::from_bytes(frame)) {
-        Some(Ok(Frame::Answer {
-            outcome: Outcome::Done(bytes) | Outcome::Lent(_, bytes), ..
+        Some(Ok(Frame::Reply {
+            outcome: Outcome::Done(bytes) | Outcome::Leased(_, bytes),
+            ..
         })) if bytes.len() > SHORT_LEN_MAX => bytes.len(),
         _ => 0,
     }
@@ -291,10 +292,10 @@ pub fn long_answer_len(frame: &[u8]) -> usize {
 #[must_use]
 pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
     let (&tag, rest) = frame.split_first()?;
-    let asker = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
+    let requester = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
     match tag {
-        ASK | ASK_LOAN => (asker + from.node.0 as usize).checked_rem(workers),
-        ANSWER => (asker <= workers).then_some(asker),
+        REQUEST | REQUEST_WITH_LEASE => (requester + from.node.0 as usize).checked_rem(workers),
+        REPLY => (requester <= workers).then_some(requester),
         _ => None,
     }
 }
@@ -304,34 +305,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_is_what_was_sent() {
-        let ask = ForwardedRequest {
+    fn frames_round_trip() {
+        let request = ForwardedRequest {
             ticket: ticket(3, 9, 77),
             map: MapIdx(4),
             namespace: NamespaceId(2),
-            language: Language::Resp3,
-            wants_loan: false,
+            protocol: ClientProtocol::Resp3,
+            wants_lease: false,
             bytes: b"*1\r\n$4\r\nPING\r\n",
         };
         for frame in [
-            Frame::ForwardedRequest(ask),
-            Frame::ForwardedRequest(ForwardedRequest { wants_loan: true, ..ask }),
-            Frame::Answer {
-                ticket: ask.ticket,
+            Frame::ForwardedRequest(request),
+            Frame::ForwardedRequest(ForwardedRequest { wants_lease: true, ..request }),
+            Frame::Reply {
+                ticket: request.ticket,
                 map: MapIdx(0),
-                outcome: Outcome::Lent(5000, b"+"),
+                outcome: Outcome::Leased(5000, b"+"),
             },
-            Frame::Answer {
-                ticket: ask.ticket,
+            Frame::Reply {
+                ticket: request.ticket,
                 map: MapIdx(4),
                 outcome: Outcome::Done(b"+PONG\r\n"),
             },
-            Frame::Answer {
-                ticket: ask.ticket,
+            Frame::Reply {
+                ticket: request.ticket,
                 map: MapIdx(0),
-                outcome: Outcome::Elsewhere(MapIdx(9)),
+                outcome: Outcome::NotPrimary(MapIdx(9)),
             },
-            Frame::Answer { ticket: ask.ticket, map: MapIdx(0), outcome: Outcome::Later },
+            Frame::Reply { ticket: request.ticket, map: MapIdx(0), outcome: Outcome::RetryLater },
         ] {
             let bytes = frame.to_bytes();
             assert_eq!(Frame::from_bytes(&bytes), Ok(frame));
@@ -345,33 +346,36 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_as_long_in_its_frame_as_before() {
+    fn long_reply_len_excludes_the_header() {
         for len in [SHORT_LEN_MAX, SHORT_LEN_MAX + 1, FREE_LEN_MAX, FREE_LEN_MAX + 1] {
             let (bytes, long) = (vec![0; len], if len > SHORT_LEN_MAX { len } else { 0 });
-            for outcome in [Outcome::Done(&bytes), Outcome::Lent(5000, &bytes)] {
-                let frame = Frame::Answer { ticket: ticket(0, 0, 0), map: MapIdx(0), outcome };
-                assert_eq!(long_answer_len(&frame.to_bytes()), long);
+            for outcome in [Outcome::Done(&bytes), Outcome::Leased(5000, &bytes)] {
+                let frame = Frame::Reply { ticket: ticket(0, 0, 0), map: MapIdx(0), outcome };
+                assert_eq!(long_reply_len(&frame.to_bytes()), long);
             }
         }
     }
 
     #[test]
-    fn an_answer_goes_to_the_worker_that_asked() {
+    fn reply_is_routed_to_the_requesting_worker() {
         let from = Member::default();
-        let answer =
-            Frame::Answer { ticket: ticket(1, 2, 5), map: MapIdx(0), outcome: Outcome::Done(b"") };
-        assert_eq!(worker_for(from, &answer.to_bytes(), 2), Some(1));
+        let reply =
+            Frame::Reply { ticket: ticket(1, 2, 5), map: MapIdx(0), outcome: Outcome::Done(b"") };
+        assert_eq!(worker_for(from, &reply.to_bytes(), 2), Some(1));
         assert_eq!(
-            worker_for(from, &answer.to_bytes(), 1),
+            worker_for(from, &reply.to_bytes(), 1),
             Some(1),
             "the reply is for the control plane"
         );
-        assert_eq!(worker_for(from, &answer.to_bytes(), 0), None, "no such worker exists");
+        assert_eq!(worker_for(from, &reply.to_bytes(), 0), None, "no such worker exists");
         for (worker, connection, number) in
-            [(0, 0, 0), (1023, GUEST_FIRST * 2 - 1, u32::MAX), (7, 5, 3)]
+            [(0, 0, 0), (1023, PEER_SESSION_FIRST * 2 - 1, u32::MAX), (7, 5, 3)]
         {
             let ticket = ticket(worker, connection, number);
-            assert_eq!((worker_of(ticket), place_of(ticket)), (worker, (connection, number)));
+            assert_eq!(
+                (worker_of(ticket), connection_and_number_of(ticket)),
+                (worker, (connection, number))
+            );
         }
     }
 }

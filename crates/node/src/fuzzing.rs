@@ -7,7 +7,7 @@ use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{Announcement, NodeName};
-use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Map, Settings};
+use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::message::{Body, Message};
 use ringhold_store::entry::{Change, ChangeValue};
@@ -16,9 +16,9 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
 
 use crate::forward_frame::{self, Frame};
-use crate::membership::controller::To;
-use crate::membership::peers::{Frames, PeerOut, Peers};
-use crate::shard::content_types::{ContentTypes, OwnContentType};
+use crate::membership::controller::Destination;
+use crate::membership::peers::{Frames, PeerOutput, Peers};
+use crate::shard::content_types::{ContentTypes, OwnedContentType};
 use crate::shard::effect::{self, Effect, Writer};
 use crate::shard::invalidation::Invalidations;
 
@@ -47,9 +47,12 @@ pub fn forwarded(bytes: &[u8]) -> bool {
 /// If a property is violated.
 #[must_use]
 pub fn changes(bytes: &[u8]) -> bool {
-    let Ok(news) = Invalidations::from_bytes(bytes) else { return false };
-    assert!(news.changed.len() <= bytes.len(), "the decoded size is bounded by the input size");
-    assert_eq!(Invalidations::from_bytes(&news.to_bytes()), Ok(news));
+    let Ok(invalidations) = Invalidations::from_bytes(bytes) else { return false };
+    assert!(
+        invalidations.changed.len() <= bytes.len(),
+        "the decoded size is bounded by the input size"
+    );
+    assert_eq!(Invalidations::from_bytes(&invalidations.to_bytes()), Ok(invalidations));
     true
 }
 
@@ -64,7 +67,7 @@ pub fn effects(bytes: &[u8]) -> bool {
     let types = ContentTypes::default();
     let mut writer = Writer::new(clock);
     for effect in &effects {
-        let own_type: OwnContentType;
+        let own_type: OwnedContentType;
         match *effect {
             Effect::Reserve { namespace, entries } => writer.reserve(namespace, entries),
             Effect::Put {
@@ -77,7 +80,7 @@ pub fn effects(bytes: &[u8]) -> bool {
                 content_type,
                 value,
             } => {
-                own_type = types.keep_text(content_type);
+                own_type = types.intern_text(content_type);
                 let (value, content_type) = (ChangeValue::Bytes(value), own_type.borrow());
                 let put = Change::Put { key, value, kind, deadlines, client_flags, content_type };
                 writer.change(namespace, &put, version, &types);
@@ -113,13 +116,13 @@ pub fn effects(bytes: &[u8]) -> bool {
 #[must_use]
 pub fn greeting(bytes: &[u8]) -> bool {
     let (map, other) = cluster();
-    let mut peers = of(FOUNDER, 1, &map);
-    let is_taken = hears(&mut peers, bytes);
-    if is_taken {
+    let mut peers = peers_of(FIRST_MEMBER, 1, &map);
+    let is_accepted = deliver(&mut peers, bytes);
+    if is_accepted {
         // The peer has already identified itself, so this frame is not parsed as a hello.
-        let _is_taken = hears(&mut peers, &greeting_of(other, 0, &map));
+        let _is_taken = deliver(&mut peers, &hello_of(other, 0, &map));
     }
-    is_taken
+    is_accepted
 }
 
 /// Delivers frames on a connection from another member and returns how many are accepted.
@@ -132,65 +135,66 @@ pub fn greeting(bytes: &[u8]) -> bool {
 #[must_use]
 pub fn frames(bytes: &[u8]) -> usize {
     let (map, other) = cluster();
-    let mut peers = of(FOUNDER, 1, &map);
+    let mut peers = peers_of(FIRST_MEMBER, 1, &map);
     let Some((&lane, mut rest)) = bytes.split_first() else { return 0 };
-    assert!(hears(&mut peers, &greeting_of(other, lane, &map)), "a member's hello is accepted");
-    let mut taken = 0;
+    assert!(deliver(&mut peers, &hello_of(other, lane, &map)), "a member's hello is accepted");
+    let mut accepted_count = 0;
     while let Some((len, after)) = rest.split_first_chunk() {
         let len = usize::from(u16::from_le_bytes(*len)).min(after.len());
         let (frame, next) = after.split_at(len);
-        if !hears(&mut peers, frame) {
+        if !deliver(&mut peers, frame) {
             break;
         }
-        (taken, rest) = (taken + 1, next);
+        (accepted_count, rest) = (accepted_count + 1, next);
     }
-    taken
+    accepted_count
 }
 
 /// Id of the inbound connection.
 const CONNECTION: u64 = 1;
 /// A member whose frames may arrive through a relay.
-const APART: Member = Member { node: NodeId(9), incarnation: Incarnation(1) };
+const RELAYED_MEMBER: Member = Member { node: NodeId(9), incarnation: Incarnation(1) };
 
 /// Delivers a frame and returns whether the connection stays open.
-fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
+fn deliver(peers: &mut Peers, frame: &[u8]) -> bool {
     let mut out = Vec::new();
     peers.received(Instant(1), CONNECTION, frame, &mut out);
     let mut is_open = true;
     for output in out {
         match output {
-            PeerOut::Control { control, .. } => {
+            PeerOutput::Control { control, .. } => {
                 assert_eq!(Control::from_bytes(&control.to_bytes()), Ok(control));
             }
-            PeerOut::Data { messages, .. } => {
+            PeerOutput::Data { messages, .. } => {
                 for message in messages {
                     assert_eq!(Message::from_bytes(&message.to_bytes()), Ok(message));
                 }
             }
-            PeerOut::Request { frame: request, .. } | PeerOut::PassOn { frame: request, .. } => {
+            PeerOutput::Request { frame: request, .. }
+            | PeerOutput::Relay { frame: request, .. } => {
                 assert!(frame.ends_with(&request), "the payload is passed on unchanged");
             }
-            PeerOut::Close { connection } => {
+            PeerOutput::Close { connection } => {
                 assert_eq!(connection, CONNECTION);
                 is_open = false;
             }
-            PeerOut::Send { connection, .. }
-            | PeerOut::SlotsOpen { connection, .. }
-            | PeerOut::RequestsOpen { connection, .. }
-            | PeerOut::Called { connection, .. }
-            | PeerOut::OtherVersion { connection, .. } => {
+            PeerOutput::Send { connection, .. }
+            | PeerOutput::ReplicationOpen { connection, .. }
+            | PeerOutput::RequestsOpen { connection, .. }
+            | PeerOutput::Recalled { connection, .. }
+            | PeerOutput::VersionMismatch { connection, .. } => {
                 assert_eq!(connection, CONNECTION);
             }
-            PeerOut::Lost { to } | PeerOut::Reopened { member: to } => {
-                assert_eq!(to, APART, "only the relayed member can be affected");
+            PeerOutput::Lost { to } | PeerOutput::Reopened { member: to } => {
+                assert_eq!(to, RELAYED_MEMBER, "only the relayed member can be affected");
             }
-            PeerOut::Connect { .. }
-            | PeerOut::Unsent { .. }
-            | PeerOut::ChannelOpen { .. }
-            | PeerOut::Refused { .. }
-            | PeerOut::SentAway { .. }
-            | PeerOut::Followed { .. }
-            | PeerOut::Dialled { .. } => panic!("no outbound connection exists"),
+            PeerOutput::Connect { .. }
+            | PeerOutput::Unsent { .. }
+            | PeerOutput::ChannelOpen { .. }
+            | PeerOutput::Refused { .. }
+            | PeerOutput::Rejected { .. }
+            | PeerOutput::RecallAccepted { .. }
+            | PeerOutput::Probed { .. } => panic!("no outbound connection exists"),
         }
     }
     is_open
@@ -199,9 +203,9 @@ fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
 /// Returns the map of a two-node cluster and its second member.
 fn cluster() -> (Map, Member) {
     let name = |text| NodeName::new(text).expect("the name is valid");
-    let settings = Settings::STANDARD;
-    let founding = Founding { cluster: ClusterId(7), hash_seed: 1, settings, slots: SLOTS };
-    let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
+    let settings = Settings::DEFAULT;
+    let bootstrap = BootstrapParams { cluster: ClusterId(7), hash_seed: 1, settings, slots: SLOTS };
+    let mut map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a:1"));
     let announced = Box::new(Announcement::of(2, 2, "b:1"));
     let register = Command::Register { name: name("b"), after: Incarnation(0), announced };
     map.apply(MapIdx(2), 1, &[register]);
@@ -210,41 +214,41 @@ fn cluster() -> (Map, Member) {
 }
 
 /// Returns the peer state of `member`, with one accepted inbound connection.
-fn of(member: Member, number: u8, map: &Map) -> Peers {
+fn peers_of(member: Member, number: u8, map: &Map) -> Peers {
     let identity = (u128::from(number), RaftId(u64::from(number)));
     let mut peers = Peers::new(identity, Vec::new(), 1 << 32);
     peers.set_map(Some(member), map, &mut Vec::new());
-    peers.set_contacts(Instant(1), (&BTreeSet::from([APART]), map), &mut Vec::new());
+    peers.set_contacts(Instant(1), (&BTreeSet::from([RELAYED_MEMBER]), map), &mut Vec::new());
     peers.accepted(CONNECTION);
     peers
 }
 
 /// Returns the hello that `other` sends to the first member on the lane selected by `lane`.
-fn greeting_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
-    let (mut peers, mut out, now) = (of(other, 2, map), Vec::new(), Instant(1));
+fn hello_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
+    let (mut peers, mut out, now) = (peers_of(other, 2, map), Vec::new(), Instant(1));
     match lane % 5 {
         0 => {
-            let what = (To::Member(FOUNDER), &Control::WhoLeads);
+            let what = (Destination::Member(FIRST_MEMBER), &Control::LeaderQuery);
             peers.send_control(now, what, map, &mut out);
         }
         1 => {
             let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
             let mut messages = Frames::default();
-            messages.push(FOUNDER, &message);
+            messages.push(FIRST_MEMBER, &message);
             peers.send_data(now, messages, map, &mut out);
         }
-        2 => peers.send_request(now, (FOUNDER, Vec::new()), map, &mut out),
-        3 => peers.pass_on(now, (FOUNDER, Vec::new()), map, &mut out),
+        2 => peers.send_request(now, (FIRST_MEMBER, Vec::new()), map, &mut out),
+        3 => peers.relay(now, (FIRST_MEMBER, Vec::new()), map, &mut out),
         _ => {
-            let what = (To::Voter(RaftId(1)), &Control::WhoLeads);
+            let what = (Destination::Voter(RaftId(1)), &Control::LeaderQuery);
             peers.send_control(now, what, map, &mut out);
         }
     }
-    let Some(PeerOut::Connect { connection, .. }) = out.pop() else {
+    let Some(PeerOutput::Connect { connection, .. }) = out.pop() else {
         panic!("expected a connection attempt")
     };
     peers.opened(now, connection, &mut out);
-    let Some(PeerOut::Send { frame, .. }) = out.into_iter().next() else {
+    let Some(PeerOutput::Send { frame, .. }) = out.into_iter().next() else {
         panic!("expected a hello")
     };
     frame
@@ -259,11 +263,11 @@ mod tests {
     use ringhold_types::time::UnixTime;
 
     use super::*;
-    use crate::forward_frame::{ForwardedRequest, Language, Outcome, ticket};
+    use crate::forward_frame::{ClientProtocol, ForwardedRequest, Outcome, ticket};
 
     /// Calls `read` with `seed` and with random mutations of it: bit flips, truncations and
     /// insertions.
-    fn each_way(seed: &[u8], read: impl Fn(&[u8])) {
+    fn for_each_mutation(seed: &[u8], read: impl Fn(&[u8])) {
         read(seed);
         let mut prng = Prng::new(3);
         let mut any = |below: usize| {
@@ -284,31 +288,31 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_other_nodes_are_read_or_refused() {
-        let ask = ForwardedRequest {
-            wants_loan: false,
+    fn mutated_peer_input_is_decoded_or_rejected() {
+        let request = ForwardedRequest {
+            wants_lease: false,
             ticket: ticket(1, 2, 3),
             map: MapIdx(4),
             namespace: NamespaceId(0),
-            language: Language::Http,
+            protocol: ClientProtocol::Http,
             bytes: b"GET /v1/keys/k HTTP/1.1\r\n\r\n",
         };
-        let outcome = Outcome::Elsewhere(MapIdx(9));
-        let answer = Frame::Answer { ticket: ask.ticket, map: MapIdx(0), outcome };
-        for frame in [Frame::ForwardedRequest(ask), answer] {
+        let outcome = Outcome::NotPrimary(MapIdx(9));
+        let reply = Frame::Reply { ticket: request.ticket, map: MapIdx(0), outcome };
+        for frame in [Frame::ForwardedRequest(request), reply] {
             assert!(forwarded(&frame.to_bytes()));
-            each_way(&frame.to_bytes(), |bytes| {
-                let _is_one = forwarded(bytes);
+            for_each_mutation(&frame.to_bytes(), |bytes| {
+                let _is_valid = forwarded(bytes);
             });
         }
-        let news = Invalidations {
+        let invalidations = Invalidations {
             served: (100..900).filter_map(Slot::new).collect(),
             changed: vec![(Slot::MIN, 3), (Slot::of_key(b"k"), u8::MAX)],
             ..Invalidations::default()
         };
-        assert!(changes(&news.to_bytes()));
-        each_way(&news.to_bytes(), |bytes| {
-            let _is_one = changes(bytes);
+        assert!(changes(&invalidations.to_bytes()));
+        for_each_mutation(&invalidations.to_bytes(), |bytes| {
+            let _is_valid = changes(bytes);
         });
         let mut writer = Writer::new(UnixTime(1_800_000_000_000));
         let types = ContentTypes::default();
@@ -318,26 +322,27 @@ mod tests {
         let operation = writer.finish();
         assert!(effects(&operation));
         let (map, other) = cluster();
-        assert!(greeting(&greeting_of(other, 0, &map)));
-        let mut taken = 0;
+        assert!(greeting(&hello_of(other, 0, &map)));
+        let mut accepted_count = 0;
         let mut check = |seed: &[u8], read: &dyn Fn(&[u8]) -> usize| {
-            each_way(seed, |bytes| assert!(read(bytes) <= bytes.len()));
-            taken += read(seed);
+            for_each_mutation(seed, |bytes| assert!(read(bytes) <= bytes.len()));
+            accepted_count += read(seed);
         };
         check(&operation, &|bytes| usize::from(effects(bytes)));
-        check(&greeting_of(other, 1, &map), &|bytes| usize::from(greeting(bytes)));
+        check(&hello_of(other, 1, &map), &|bytes| usize::from(greeting(bytes)));
         let framed = |lane: u8, frame: Vec<u8>| {
             let len = u16::try_from(frame.len()).expect("the frame is short").to_le_bytes();
             [&[lane], &len[..], &frame].concat()
         };
-        check(&framed(0, Control::MapWhole { map: Arc::new(map) }.to_bytes()), &frames);
+        check(&framed(0, Control::MapSnapshot { map: Arc::new(map) }.to_bytes()), &frames);
         let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
         check(&framed(1, message.to_bytes()), &frames);
-        check(&framed(2, Frame::ForwardedRequest(ask).to_bytes()), &frames);
+        check(&framed(2, Frame::ForwardedRequest(request).to_bytes()), &frames);
         // Relay header: source, destination, lane, how the source receives from the destination,
         // acknowledgment, sequence number and previous sequence number.
-        let head = [&APART.to_bytes()[..], &FOUNDER.to_bytes(), &[4, 2, 0, 1, 0]].concat();
-        check(&framed(3, [head, Frame::ForwardedRequest(ask).to_bytes()].concat()), &frames);
-        assert_eq!(taken, 6, "all valid inputs are accepted");
+        let head =
+            [&RELAYED_MEMBER.to_bytes()[..], &FIRST_MEMBER.to_bytes(), &[4, 2, 0, 1, 0]].concat();
+        check(&framed(3, [head, Frame::ForwardedRequest(request).to_bytes()].concat()), &frames);
+        assert_eq!(accepted_count, 6, "all valid inputs are accepted");
     }
 }

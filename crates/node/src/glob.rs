@@ -61,7 +61,7 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
             // even less text.
             None => return false,
             Some(&byte) => {
-                if let Some(next) = one(pattern, p, byte) {
+                if let Some(next) = match_element(pattern, p, byte) {
                     (p, t) = (next, t + 1);
                     continue;
                 }
@@ -75,10 +75,10 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Matches `byte` against the non-star element at `p`. On a match, returns the position of the next
 /// element.
-fn one(pattern: &[u8], p: usize, byte: u8) -> Option<usize> {
+fn match_element(pattern: &[u8], p: usize, byte: u8) -> Option<usize> {
     match *pattern.get(p)? {
         b'?' => Some(p + 1),
-        b'[' => set(pattern, p + 1, byte),
+        b'[' => match_set(pattern, p + 1, byte),
         b'\\' if p + 1 < pattern.len() => (pattern[p + 1] == byte).then_some(p + 2),
         plain => (plain == byte).then_some(p + 1),
     }
@@ -86,7 +86,7 @@ fn one(pattern: &[u8], p: usize, byte: u8) -> Option<usize> {
 
 /// Matches `byte` against the set whose first member is at `p`. An unclosed set extends to the end
 /// of the pattern.
-fn set(pattern: &[u8], mut p: usize, byte: u8) -> Option<usize> {
+fn match_set(pattern: &[u8], mut p: usize, byte: u8) -> Option<usize> {
     let is_negated = pattern.get(p) == Some(&b'^');
     p += usize::from(is_negated);
     let mut is_member = false;
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_is_bounded() {
+    fn overlong_pattern_is_rejected() {
         assert!(Pattern::new(&[b'['; PATTERN_LEN_MAX]).is_ok());
         let refused = Pattern::new(&[b'['; PATTERN_LEN_MAX + 1]).err();
         assert_eq!(refused, Some(PatternTooLong { len: 4097, max: 4096 }));

@@ -19,7 +19,7 @@ use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
-use ringhold_cluster::map::{ClusterId, Founding};
+use ringhold_cluster::map::{BootstrapParams, ClusterId};
 use ringhold_cluster::meta::disk::{self, Header, Recovered};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::meta::output::Persist;
@@ -33,20 +33,20 @@ use ringhold_types::time::{Duration, Instant, Now};
 use crate::membership::controller::{
     Controller, Identity, Input as CoreInput, Output as CoreOutput, Sender,
 };
-use crate::membership::peers::{Call, FOLLOWS, Frames, Lane, PeerOut, Peers};
+use crate::membership::peers::{Frames, Lane, PeerOutput, Peers, RECALL_ACCEPTED, Recall};
 use crate::shard::ShardState;
 
 /// Maximum capacity of an output list that is kept for reuse. A map change can produce messages for
 /// thousands of slots.
 const SPARE_MAX: usize = 64;
 /// Interval at which synced replicas are added to their slots while any slot is under-replicated.
-const ADD_EVERY_DEGRADED: Duration = Duration::from_millis(100);
+const ADD_INTERVAL_DEGRADED: Duration = Duration::from_millis(100);
 /// Interval at which synced replicas are added while slots are only migrating. It is longer because
 /// all nodes process a new map at once, which clients notice.
-const ADD_EVERY: Duration = Duration::from_secs(1);
+const ADD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Access to a node's shards, one at a time.
-pub trait Steps {
+pub trait ShardAccess {
     /// Returns the number of replicated shards: a power of two, or 0 while the node is standalone.
     fn count(&self) -> usize;
 
@@ -58,8 +58,8 @@ pub trait Steps {
     fn search(&self, messages: &[Message]) -> Vec<Probe>;
 }
 
-/// Extends [`Steps`] with the operations that membership needs.
-pub trait Shards: Steps {
+/// Extends [`ShardAccess`] with the operations that membership needs.
+pub trait Shards: ShardAccess {
     /// Applies `view` to every shard. When this returns, no shard uses an older view.
     fn publish(&mut self, now: Now, view: &Arc<View>);
 }
@@ -68,7 +68,7 @@ pub trait Shards: Steps {
 #[derive(Debug)]
 pub enum Origin<'a> {
     /// Bootstraps a new single-node cluster.
-    Found(Founding),
+    Bootstrap(BootstrapParams),
     /// Restarts from its persisted metadata log, without its cached data.
     Recover(&'a Recovered),
     /// Joins an existing cluster through its seeds.
@@ -101,10 +101,10 @@ pub enum Input<'a> {
     /// A frame was received.
     Received { connection: u64, frame: &'a [u8] },
     /// A frame from [`Output::Send`] was rejected because the connection's send queue is full.
-    NotTaken { connection: u64, frame: Vec<u8> },
+    SendQueueFull { connection: u64, frame: Vec<u8> },
     /// The host's clocks have diverged since the last input.
     ClockJumped,
-    /// A member sent replication messages on a connection read elsewhere ([`Output::SlotsOpen`]).
+    /// A member sent replication messages on a connection read elsewhere ([`Output::ReplicationOpen`]).
     /// Report this once with the next tick, regardless of the number of messages.
     Heard { from: Member },
     /// A member sent frames on an [`Output::RequestsOpen`] connection. This shows that the link is
@@ -120,7 +120,7 @@ pub enum Input<'a> {
     /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
     /// The load of this node's slots, to be reported every
-    /// [`ringhold_cluster::balancer::REPORT_EVERY`].
+    /// [`ringhold_cluster::balancer::REPORT_INTERVAL`].
     Load {
         /// See [`crate::commands::load_report`].
         report: Box<LoadReport>,
@@ -148,7 +148,7 @@ pub enum Output {
     /// The owner of the shards may read it directly ([`crate::membership::peers::messages_in`],
     /// [`receive`]) and report [`Input::Heard`] instead of [`Input::Received`]. The end of the
     /// connection must still be reported.
-    SlotsOpen { connection: u64, from: Member },
+    ReplicationOpen { connection: u64, from: Member },
     /// From now on, this inbound connection carries only [`crate::forward_frame`] frames.
     ///
     /// Once all earlier outputs are performed, any thread may read it directly and report
@@ -169,20 +169,20 @@ pub enum Output {
     /// Another cluster recalls this process by name, and the process may join because it is the
     /// only member of the cluster that it bootstrapped. Repeated on every tick while the recall is
     /// pending.
-    Called {
-        /// The connection on which to reply with [`crate::membership::peers::FOLLOWS`].
+    Recalled {
+        /// The connection on which to reply with [`crate::membership::peers::RECALL_ACCEPTED`].
         connection: u64,
-        call: Call,
+        recall: Recall,
     },
     /// The peer uses a protocol version other than [`crate::membership::peers::PEER_VERSION`].
-    OtherVersion {
+    VersionMismatch {
         /// The connection, which is about to be closed.
         connection: u64,
         /// The peer's version.
         version: u8,
     },
     /// A peer violated the protocol.
-    Misbehaved { from: Sender },
+    ProtocolViolation { from: Sender },
     /// Another live process has this node's name, so this process must exit. The machine ignores
     /// further inputs.
     NameTaken,
@@ -203,13 +203,13 @@ pub enum Write {
 /// The state machine of a node that is a cluster member or is joining a cluster.
 #[derive(Debug)]
 pub struct MemberMachine {
-    core: Controller,
+    controller: Controller,
     peers: Peers,
     /// Header of the log file, which identifies its owner.
     header: Header,
-    is_over: bool,
+    is_stopped: bool,
     /// Controller outputs produced before [`Input::Start`].
-    first: Vec<CoreOutput>,
+    initial_outputs: Vec<CoreOutput>,
     /// The next shard to send transfer data, in round-robin order.
     transfer_shard: usize,
     is_transferring: bool,
@@ -217,60 +217,60 @@ pub struct MemberMachine {
     added_at: Instant,
     /// The cached interval between replica additions, and the index of the map that it was computed
     /// from.
-    add_every: (MapIdx, Duration),
-    overdrawn: usize,
+    add_interval: (MapIdx, Duration),
+    overshoot_len: usize,
     clock_offset: Duration,
     /// The pending recall from another cluster, with the connection that it arrived on.
-    called: Option<(u64, Call)>,
+    pending_recall: Option<(u64, Recall)>,
     /// An empty list for the outputs of [`Peers`], kept to reuse its allocation.
-    spare: Vec<PeerOut>,
+    spare: Vec<PeerOutput>,
 }
 
 impl MemberMachine {
     /// Creates the machine for a process that enters its cluster as `origin` specifies, using
-    /// `seeds` if needed. Outbound connections get ids from `dialled_from` upward, so the ids of
+    /// `seeds` if needed. Outbound connections get ids from `outbound_id_first` upward, so the ids of
     /// accepted connections must be lower.
     #[must_use]
     pub fn new(
         now: Now,
         identity: Identity,
         origin: &Origin<'_>,
-        (seeds, dialled_from): (Vec<Arc<str>>, u64),
+        (seeds, outbound_id_first): (Vec<Arc<str>>, u64),
     ) -> Self {
         let (nonce, raft_id) = (identity.announced.nonce, RaftId(identity.announced.raft_id));
-        let mut first = Vec::new();
+        let mut initial_outputs = Vec::new();
         let mut cluster = ClusterId(0);
-        let core = match origin {
-            Origin::Found(founding) => {
-                Controller::found(now.instant, identity, *founding, &mut first)
+        let controller = match origin {
+            Origin::Bootstrap(bootstrap) => {
+                Controller::bootstrap(now.instant, identity, *bootstrap, &mut initial_outputs)
             }
             Origin::Recover(recovered) => {
                 cluster = recovered.header.cluster;
-                Controller::recover(now.instant, identity, recovered, &mut first)
+                Controller::recover(now.instant, identity, recovered, &mut initial_outputs)
             }
             Origin::Join => Controller::join(now.instant, identity),
         };
         Self {
-            core,
-            peers: Peers::new((nonce, raft_id), seeds, dialled_from),
+            controller,
+            peers: Peers::new((nonce, raft_id), seeds, outbound_id_first),
             header: Header { raft_id, cluster, nonce },
-            is_over: false,
-            first,
+            is_stopped: false,
+            initial_outputs,
             transfer_shard: 0,
             is_transferring: false,
             added_at: Instant(0),
-            add_every: (MapIdx(0), ADD_EVERY),
-            overdrawn: 0,
+            add_interval: (MapIdx(0), ADD_INTERVAL),
+            overshoot_len: 0,
             clock_offset: Duration::ZERO,
-            called: None,
+            pending_recall: None,
             spare: Vec::new(),
         }
     }
 
     /// Returns the controller.
     #[must_use]
-    pub fn core(&self) -> &Controller {
-        &self.core
+    pub fn controller(&self) -> &Controller {
+        &self.controller
     }
 
     /// Returns whether this node is syncing replicas on other nodes, that is, whether
@@ -283,8 +283,8 @@ impl MemberMachine {
     /// Returns the number of bytes by which the last [`Input::Transfer`] exceeded its budget in
     /// order to complete an entry.
     #[must_use]
-    pub fn overdrawn(&self) -> usize {
-        self.overdrawn
+    pub fn overshoot_len(&self) -> usize {
+        self.overshoot_len
     }
 
     /// Returns the largest amount by which the clock of a slot that this node took over was ahead
@@ -296,14 +296,14 @@ impl MemberMachine {
 
     /// Returns whether the direct links to all heartbeat peers work in both directions.
     #[must_use]
-    pub fn hears_all(&self) -> bool {
-        self.peers.are_all_heard()
+    pub fn are_all_links_direct(&self) -> bool {
+        self.peers.are_all_links_direct()
     }
 
     /// Returns the number of members that are reachable only through a relay.
     #[must_use]
     pub fn cut_links(&self) -> usize {
-        self.peers.around().count()
+        self.peers.relayed_members().count()
     }
 
     /// Applies one input.
@@ -314,75 +314,75 @@ impl MemberMachine {
         shards: &mut impl Shards,
         out: &mut Vec<Output>,
     ) {
-        if self.is_over {
+        if self.is_stopped {
             return;
         }
         let mut peer = std::mem::take(&mut self.spare);
         match input {
             Input::Start => {
-                let first = std::mem::take(&mut self.first);
-                self.carry_out(now, first, shards, out);
+                let initial_outputs = std::mem::take(&mut self.initial_outputs);
+                self.handle_controller_outputs(now, initial_outputs, shards, out);
             }
             Input::Tick => self.tick(now, shards, out),
-            Input::ClockJumped => self.with_core(now, CoreInput::ClockJumped, shards, out),
+            Input::ClockJumped => self.step_controller(now, CoreInput::ClockJumped, shards, out),
             Input::Transfer { len } => self.transfer(now, len, shards),
             Input::Opened { connection } => self.peers.opened(now.instant, connection, &mut peer),
             Input::Refused { connection } => self.peers.refused(now.instant, connection, &mut peer),
             Input::Accepted { connection } => self.peers.accepted(connection),
             Input::Closed { connection } => {
-                self.called.take_if(|(on, _)| *on == connection);
-                self.peers.closed(now.instant, connection, self.core.map(), &mut peer);
+                self.pending_recall.take_if(|(on, _)| *on == connection);
+                self.peers.closed(now.instant, connection, self.controller.map(), &mut peer);
             }
             Input::Received { connection, frame } => {
                 self.peers.received(now.instant, connection, frame, &mut peer);
             }
-            Input::NotTaken { connection, frame } => {
-                self.peers.not_taken(connection, frame, &mut peer);
+            Input::SendQueueFull { connection, frame } => {
+                self.peers.on_send_queue_full(connection, frame, &mut peer);
             }
             Input::Heard { from } => {
                 self.peers.heard(now.instant, from);
-                self.with_core(now, CoreInput::Heard { from }, shards, out);
+                self.step_controller(now, CoreInput::Heard { from }, shards, out);
             }
             Input::HeardRequests { from } => self.peers.heard(now.instant, from),
-            Input::Persisted => self.with_core(now, CoreInput::Persisted, shards, out),
+            Input::Persisted => self.step_controller(now, CoreInput::Persisted, shards, out),
             Input::Operate { command } => {
-                self.with_core(now, CoreInput::Operate { command }, shards, out);
+                self.step_controller(now, CoreInput::Operate { command }, shards, out);
             }
-            Input::TakeOver => self.with_core(now, CoreInput::TakeOver, shards, out),
+            Input::TakeOver => self.step_controller(now, CoreInput::TakeOver, shards, out),
             Input::Load { report } => {
-                self.with_core(now, CoreInput::Load { report }, shards, out);
+                self.step_controller(now, CoreInput::Load { report }, shards, out);
             }
             Input::Messages { messages } => {
-                self.peers.send_data(now.instant, messages, self.core.map(), &mut peer);
+                self.peers.send_data(now.instant, messages, self.controller.map(), &mut peer);
             }
             Input::Request { to, frame } => {
-                self.peers.send_request(now.instant, (to, frame), self.core.map(), &mut peer);
+                self.peers.send_request(now.instant, (to, frame), self.controller.map(), &mut peer);
             }
         }
-        self.on_peers(now, peer, shards, out);
+        self.handle_peer_outputs(now, peer, shards, out);
     }
 
     /// Steps the controller and handles all resulting outputs.
-    fn with_core(
+    fn step_controller(
         &mut self,
         now: Now,
         input: CoreInput,
         shards: &mut impl Shards,
         out: &mut Vec<Output>,
     ) {
-        let mut wanted = Vec::new();
-        self.core.step(now.instant, input, &mut wanted);
-        self.carry_out(now, wanted, shards, out);
+        let mut outputs = Vec::new();
+        self.controller.step(now.instant, input, &mut outputs);
+        self.handle_controller_outputs(now, outputs, shards, out);
     }
 
-    fn carry_out(
+    fn handle_controller_outputs(
         &mut self,
         now: Now,
-        wanted: Vec<CoreOutput>,
+        outputs: Vec<CoreOutput>,
         shards: &mut impl Shards,
         out: &mut Vec<Output>,
     ) {
-        let mut queue = VecDeque::from(wanted);
+        let mut queue = VecDeque::from(outputs);
         while let Some(output) = queue.pop_front() {
             let mut peer = std::mem::take(&mut self.spare);
             match output {
@@ -390,57 +390,57 @@ impl MemberMachine {
                     self.peers.send_control(
                         now.instant,
                         (to, &control),
-                        self.core.map(),
+                        self.controller.map(),
                         &mut peer,
                     );
                 }
                 CoreOutput::Publish { view } => {
                     self.peers.set_map(Some(view.me), &view.map, &mut peer);
-                    let contacts = (&self.core.peers(), &*view.map);
+                    let contacts = (&self.controller.peers(), &*view.map);
                     self.peers.set_contacts(now.instant, contacts, &mut peer);
                     shards.publish(now, &view);
                     let mut more = Vec::new();
                     let applied = CoreInput::Applied { idx: view.map.idx };
-                    self.core.step(now.instant, applied, &mut more);
+                    self.controller.step(now.instant, applied, &mut more);
                     queue.extend(more);
                 }
-                CoreOutput::Wish { wish } => {
-                    for slot in wish.batch.slots.iter() {
+                CoreOutput::Migrate { order } => {
+                    for slot in order.batch.slots.iter() {
                         let Some(idx) = shard_of(slot, shards.count()) else { break };
-                        shards.step(now, idx, |cell| {
-                            let view = cell.replicas().map(|replicas| Arc::clone(replicas.view()));
+                        shards.step(now, idx, |shard| {
+                            let view = shard.replicas().map(|replicas| Arc::clone(replicas.view()));
                             let ver = view.map_or(MapIdx(0), |view| view.map.slot(slot).ver);
-                            if ver <= wish.batch.as_of {
-                                cell.want(slot, ver, wish.want);
+                            if ver <= order.batch.as_of {
+                                shard.want(slot, ver, order.action);
                             }
                         });
                     }
                 }
-                CoreOutput::Dial { member } => {
-                    self.peers.probe(now.instant, member, self.core.map(), &mut peer);
+                CoreOutput::Probe { member } => {
+                    self.peers.probe(now.instant, member, self.controller.map(), &mut peer);
                 }
-                CoreOutput::Call { node } => {
-                    self.peers.call(now.instant, node, self.core.map(), &mut peer);
+                CoreOutput::Recall { node } => {
+                    self.peers.recall(now.instant, node, self.controller.map(), &mut peer);
                 }
                 CoreOutput::Persist { persist } => out.push(self.write(&persist)),
                 CoreOutput::Superseded => return self.end(Output::Superseded, out),
                 CoreOutput::NameTaken => return self.end(Output::NameTaken, out),
-                CoreOutput::Misbehaved { from } => {
-                    self.peers.send_away(from, &mut peer);
-                    out.push(Output::Misbehaved { from });
+                CoreOutput::ProtocolViolation { from } => {
+                    self.peers.disconnect(from, &mut peer);
+                    out.push(Output::ProtocolViolation { from });
                 }
             }
-            self.on_peers(now, peer, shards, out);
+            self.handle_peer_outputs(now, peer, shards, out);
         }
     }
 
     fn end(&mut self, output: Output, out: &mut Vec<Output>) {
-        self.is_over = true;
+        self.is_stopped = true;
         out.push(output);
     }
 
     fn write(&mut self, persist: &Persist) -> Output {
-        let map = self.core.map();
+        let map = self.controller.map();
         if map.idx > MapIdx(0) {
             self.header.cluster = map.cluster;
         }
@@ -455,154 +455,159 @@ impl MemberMachine {
         Output::Write { write }
     }
 
-    fn on_peers(
+    fn handle_peer_outputs(
         &mut self,
         now: Now,
-        mut all: Vec<PeerOut>,
+        mut all: Vec<PeerOutput>,
         shards: &mut impl Shards,
         out: &mut Vec<Output>,
     ) {
-        let mut wanted = all.drain(..);
-        for output in wanted.by_ref() {
-            if self.is_over {
+        let mut outputs = all.drain(..);
+        for output in outputs.by_ref() {
+            if self.is_stopped {
                 return;
             }
             match output {
-                PeerOut::Connect { connection, address } => {
+                PeerOutput::Connect { connection, address } => {
                     out.push(Output::Connect { connection, address });
                 }
-                PeerOut::Send { connection, frame } => out.push(Output::Send { connection, frame }),
-                PeerOut::Close { connection } => out.push(Output::Close { connection }),
-                PeerOut::Control { from, control } => {
-                    self.with_core(now, CoreInput::Received { from, control }, shards, out);
+                PeerOutput::Send { connection, frame } => {
+                    out.push(Output::Send { connection, frame })
                 }
-                PeerOut::Data { from, messages } => {
-                    self.with_core(now, CoreInput::Heard { from }, shards, out);
+                PeerOutput::Close { connection } => out.push(Output::Close { connection }),
+                PeerOutput::Control { from, control } => {
+                    self.step_controller(now, CoreInput::Received { from, control }, shards, out);
+                }
+                PeerOutput::Data { from, messages } => {
+                    self.step_controller(now, CoreInput::Heard { from }, shards, out);
                     receive(now, from, &messages, shards);
                 }
-                PeerOut::PassOn { to, frame } => {
+                PeerOutput::Relay { to, frame } => {
                     let mut more = Vec::new();
-                    self.peers.pass_on(now.instant, (to, frame), self.core.map(), &mut more);
-                    self.on_peers(now, more, shards, out);
+                    self.peers.relay(now.instant, (to, frame), self.controller.map(), &mut more);
+                    self.handle_peer_outputs(now, more, shards, out);
                 }
-                PeerOut::Request { from, frame } => out.push(Output::Request { from, frame }),
-                PeerOut::Unsent { to, frames } => out.push(Output::Unsent { to, frames }),
-                PeerOut::Lost { to } => out.push(Output::Lost { to }),
-                PeerOut::ChannelOpen { to, lane, connection } => {
+                PeerOutput::Request { from, frame } => out.push(Output::Request { from, frame }),
+                PeerOutput::Unsent { to, frames } => out.push(Output::Unsent { to, frames }),
+                PeerOutput::Lost { to } => out.push(Output::Lost { to }),
+                PeerOutput::ChannelOpen { to, lane, connection } => {
                     out.push(Output::ChannelOpen { to, lane, connection });
                 }
-                PeerOut::SlotsOpen { connection, from } => {
-                    out.push(Output::SlotsOpen { connection, from });
+                PeerOutput::ReplicationOpen { connection, from } => {
+                    out.push(Output::ReplicationOpen { connection, from });
                 }
-                PeerOut::RequestsOpen { connection, from } => {
+                PeerOutput::RequestsOpen { connection, from } => {
                     out.push(Output::RequestsOpen { connection, from });
                 }
-                PeerOut::Refused { member } => {
-                    self.with_core(now, CoreInput::Refused { member }, shards, out);
+                PeerOutput::Refused { member } => {
+                    self.step_controller(now, CoreInput::Refused { member }, shards, out);
                 }
-                PeerOut::SentAway { member } => {
-                    self.with_core(now, CoreInput::SentAway { member }, shards, out);
+                PeerOutput::Rejected { member } => {
+                    self.step_controller(now, CoreInput::Rejected { member }, shards, out);
                 }
-                PeerOut::Reopened { member } => {
+                PeerOutput::Reopened { member } => {
                     for idx in 0..shards.count() {
-                        shards.step(now, idx, |cell| cell.reconnected(now, member));
+                        shards.step(now, idx, |shard| shard.reconnected(now, member));
                     }
                 }
-                PeerOut::OtherVersion { connection, version } => {
-                    out.push(Output::OtherVersion { connection, version });
+                PeerOutput::VersionMismatch { connection, version } => {
+                    out.push(Output::VersionMismatch { connection, version });
                 }
-                PeerOut::Followed { node } => {
-                    self.with_core(now, CoreInput::Followed { node }, shards, out);
+                PeerOutput::RecallAccepted { node } => {
+                    self.step_controller(now, CoreInput::RecallAccepted { node }, shards, out);
                 }
-                PeerOut::Called { connection, call } if self.core.is_coming(&call) => {
-                    out.push(Output::Send { connection, frame: FOLLOWS.to_vec() });
+                PeerOutput::Recalled { connection, recall }
+                    if self.controller.is_already_joining(&recall) =>
+                {
+                    out.push(Output::Send { connection, frame: RECALL_ACCEPTED.to_vec() });
                 }
-                PeerOut::Called { connection, call } => {
-                    self.called = Some((connection, call));
-                    self.repeat_call(out);
+                PeerOutput::Recalled { connection, recall } => {
+                    self.pending_recall = Some((connection, recall));
+                    self.emit_pending_recall(out);
                 }
-                PeerOut::Dialled { member, outcome } => {
-                    self.with_core(now, CoreInput::Dialled { member, outcome }, shards, out);
+                PeerOutput::Probed { member, outcome } => {
+                    self.step_controller(now, CoreInput::Probed { member, outcome }, shards, out);
                 }
             }
         }
-        drop(wanted);
+        drop(outputs);
         if all.capacity() <= SPARE_MAX {
             self.spare = all;
         }
     }
 
     /// Emits the pending recall, if this process may accept it.
-    fn repeat_call(&self, out: &mut Vec<Output>) {
-        if let Some((connection, call)) = &self.called
-            && self.core.may_follow(call)
+    fn emit_pending_recall(&self, out: &mut Vec<Output>) {
+        if let Some((connection, recall)) = &self.pending_recall
+            && self.controller.may_accept_recall(recall)
         {
-            out.push(Output::Called { connection: *connection, call: call.clone() });
+            out.push(Output::Recalled { connection: *connection, recall: recall.clone() });
         }
     }
 
     fn tick(&mut self, now: Now, shards: &mut impl Shards, out: &mut Vec<Output>) {
-        let mut is_short = false;
+        let mut is_low_on_memory = false;
         if shards.count() > 0 {
-            shards.step(now, 0, |cell| is_short = cell.shard().is_short_for_copies());
+            shards.step(now, 0, |shard| is_low_on_memory = shard.store().is_backup_reserve_low());
         }
-        self.with_core(now, CoreInput::Tick { is_short }, shards, out);
-        self.repeat_call(out);
-        let as_of = self.core.view().map.idx;
+        self.step_controller(now, CoreInput::Tick { is_low_on_memory }, shards, out);
+        self.emit_pending_recall(out);
+        let as_of = self.controller.view().map.idx;
         let mut proposals = Proposals::new();
-        let additions = if self.may_gather(now.instant) {
-            Additions::Gathered
+        let additions = if self.should_batch_additions(now.instant) {
+            Additions::Deferred
         } else {
             self.added_at = now.instant;
             Additions::Proposed
         };
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {
-            shards.step(now, idx, |cell| {
-                self.clock_offset = self.clock_offset.max(cell.tick_copies(now));
-                cell.propose(now, additions, &mut proposals);
-                self.is_transferring |= cell.is_transferring();
+            shards.step(now, idx, |shard| {
+                self.clock_offset = self.clock_offset.max(shard.tick_replication(now));
+                shard.propose(now, additions, &mut proposals);
+                self.is_transferring |= shard.is_transferring();
             });
         }
         if !proposals.is_empty() {
-            self.with_core(now, CoreInput::Propose { proposals, as_of }, shards, out);
+            self.step_controller(now, CoreInput::Propose { proposals, as_of }, shards, out);
         }
         let mut peer = std::mem::take(&mut self.spare);
-        self.peers.tick(now.instant, self.core.map(), &mut peer);
-        self.core.set_around(self.peers.around().collect());
-        self.on_peers(now, peer, shards, out);
+        self.peers.tick(now.instant, self.controller.map(), &mut peer);
+        self.controller.set_relayed(self.peers.relayed_members().collect());
+        self.handle_peer_outputs(now, peer, shards, out);
     }
 
     /// Returns whether to delay adding synced replicas. Every addition sends a new map to all
     /// nodes, so additions are batched while more transfers are in progress.
-    fn may_gather(&mut self, now: Instant) -> bool {
+    fn should_batch_additions(&mut self, now: Instant) -> bool {
         if !self.is_transferring {
             return false;
         }
-        let map = &self.core.view().map;
-        if self.add_every.0 != map.idx {
+        let map = &self.controller.view().map;
+        if self.add_interval.0 != map.idx {
             let is_degraded = SlotCounts::of(map).degraded > 0;
-            self.add_every = (map.idx, if is_degraded { ADD_EVERY_DEGRADED } else { ADD_EVERY });
+            self.add_interval =
+                (map.idx, if is_degraded { ADD_INTERVAL_DEGRADED } else { ADD_INTERVAL });
         }
-        now.since(self.added_at) < self.add_every.1
+        now.since(self.added_at) < self.add_interval.1
     }
 
     /// Lets the shards send transfer data in round-robin order until `len` bytes are sent or no
     /// data is left.
     fn transfer(&mut self, now: Now, len: usize, shards: &mut impl Shards) {
         let (count, mut left) = (shards.count(), isize::try_from(len).unwrap_or(isize::MAX));
-        (self.is_transferring, self.overdrawn) = (false, 0);
+        (self.is_transferring, self.overshoot_len) = (false, 0);
         for _ in 0..count {
             let idx = self.transfer_shard & (count - 1);
-            shards.step(now, idx, |cell| {
-                if cell.is_transferring() {
-                    cell.transfer(now, &mut left);
+            shards.step(now, idx, |shard| {
+                if shard.is_transferring() {
+                    shard.transfer(now, &mut left);
                 }
-                self.is_transferring |= cell.is_transferring();
+                self.is_transferring |= shard.is_transferring();
             });
             self.transfer_shard = (idx + 1) & (count - 1);
             if left <= 0 {
-                self.overdrawn = left.unsigned_abs();
+                self.overshoot_len = left.unsigned_abs();
                 // The remaining shards may also have data to send.
                 self.is_transferring = true;
                 return;
@@ -618,7 +623,7 @@ fn shard_of(slot: Slot, shards: usize) -> Option<usize> {
 }
 
 /// Delivers a member's replication messages to the shards, locking each shard once.
-pub fn receive(now: Now, from: Member, messages: &[Message], shards: &mut impl Steps) {
+pub fn receive(now: Now, from: Member, messages: &[Message], shards: &mut impl ShardAccess) {
     let count = shards.count();
     if count == 0 {
         return;
@@ -643,7 +648,7 @@ pub fn receive(now: Now, from: Member, messages: &[Message], shards: &mut impl S
     for (idx, &end) in ends.iter().enumerate() {
         if start < end {
             let own = order[start..end].iter().map(|&number| (&messages[number], &probes[number]));
-            shards.step(now, idx, |cell| cell.receive(now, from, own));
+            shards.step(now, idx, |shard| shard.receive(now, from, own));
         }
         start = end;
     }

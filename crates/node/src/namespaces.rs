@@ -14,14 +14,14 @@ use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::database;
 
-use crate::shard::access::{ShardLocks, with_room};
+use crate::shard::access::{ShardLocks, with_eviction};
 
 /// Maximum length of a namespace name, in bytes.
 pub const NAME_LEN_MAX: usize = 64;
 
 /// The configurable policy of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct NamespacePolicy {
     /// Memory limit for the namespace's entries on this node, in bytes. `None` means no separate
     /// limit.
     pub quota: Option<u64>,
@@ -33,7 +33,7 @@ pub struct Terms {
     pub ack: AckMode,
 }
 
-impl Default for Terms {
+impl Default for NamespacePolicy {
     fn default() -> Self {
         Self { quota: None, default_ttl: None, is_evicted: true, ack: AckMode::Strict }
     }
@@ -45,12 +45,12 @@ pub struct Namespace {
     pub id: NamespaceId,
     /// 1 to [`NAME_LEN_MAX`] lowercase letters, digits, `-`, `_` and `.`.
     pub name: String,
-    pub terms: Terms,
+    pub policy: NamespacePolicy,
 }
 
-impl Terms {
+impl NamespacePolicy {
     fn of(record: &NamespaceRecord) -> Self {
-        let NamespaceRecord { default_ttl_ms, quota, is_evicted, ack, .. } = *record;
+        let NamespaceRecord { default_ttl_ms, quota, is_evictable: is_evicted, ack, .. } = *record;
         Self { quota, default_ttl: default_ttl_ms.map(Duration::from_millis), is_evicted, ack }
     }
 }
@@ -63,7 +63,7 @@ pub enum NamespaceError {
     /// [`NAMESPACES_MAX`] namespaces already exist.
     TooMany,
     /// All ids are used up: 65,520 namespaces have been created since the cluster was bootstrapped.
-    NoNumber,
+    IdsExhausted,
     /// No namespace has this name.
     Missing,
     /// Built-in databases cannot be deleted.
@@ -73,19 +73,19 @@ pub enum NamespaceError {
 /// A node's namespace table.
 #[derive(Debug)]
 pub struct Namespaces {
-    rows: RwLock<Rows>,
+    table: RwLock<NamespaceTable>,
     /// Lock-free copy of each database's default time to live in milliseconds, or 0 for none.
     database_ttl_ms: [AtomicU64; DATABASES as usize],
     /// Whether any namespace was ever deleted, in which case shards may hold leftover entries.
-    has_gone: AtomicBool,
+    has_deleted: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Rows {
+struct NamespaceTable {
     /// All namespaces in id order, so the databases come first.
     all: Vec<Namespace>,
     /// The namespace records of the last applied map.
-    followed: Vec<(NamespaceId, NamespaceRecord)>,
+    applied_records: Vec<(NamespaceId, NamespaceRecord)>,
     /// Acknowledgment mode for databases that have no record in the map.
     ack: AckMode,
     /// Id of the next namespace to be created.
@@ -95,61 +95,61 @@ struct Rows {
 impl Default for Namespaces {
     fn default() -> Self {
         let name = |number| if number == 0 { "default".to_owned() } else { format!("db{number}") };
-        let row = |number| Namespace {
+        let namespace = |number| Namespace {
             id: NamespaceId(number),
             name: name(number),
-            terms: Terms::default(),
+            policy: NamespacePolicy::default(),
         };
-        let all = (0..DATABASES).map(row).collect();
+        let all = (0..DATABASES).map(namespace).collect();
         Self {
-            rows: RwLock::new(Rows {
+            table: RwLock::new(NamespaceTable {
                 all,
-                followed: Vec::new(),
+                applied_records: Vec::new(),
                 ack: AckMode::Strict,
                 next: NamespaceId(DATABASES),
             }),
             database_ttl_ms: [const { AtomicU64::new(0) }; DATABASES as usize],
-            has_gone: AtomicBool::new(false),
+            has_deleted: AtomicBool::new(false),
         }
     }
 }
 
 impl Namespaces {
-    fn rows(&self) -> RwLockReadGuard<'_, Rows> {
-        self.rows.read().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> RwLockReadGuard<'_, NamespaceTable> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the id of the namespace called `name`.
     #[must_use]
     pub fn id_of(&self, name: &str) -> Option<NamespaceId> {
-        database(name).or_else(|| self.get(name).map(|row| row.id))
+        database(name).or_else(|| self.get(name).map(|namespace| namespace.id))
     }
 
     /// Returns the namespace called `name`.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<Namespace> {
-        self.rows().all.iter().find(|row| row.name == name).cloned()
+        self.table().all.iter().find(|namespace| namespace.name == name).cloned()
     }
 
     /// Returns all namespaces, starting with the databases.
     #[must_use]
     pub fn all(&self) -> Vec<Namespace> {
-        self.rows().all.clone()
+        self.table().all.clone()
     }
 
     /// Returns whether the namespace with this id has been deleted. An id that this node does not
     /// know yet counts as not deleted, since other nodes may have a newer map.
     #[must_use]
-    pub fn is_gone(&self, id: NamespaceId) -> bool {
-        let rows = self.rows();
-        id < rows.next && !rows.all.iter().any(|row| row.id == id)
+    pub fn is_deleted(&self, id: NamespaceId) -> bool {
+        let table = self.table();
+        id < table.next && !table.all.iter().any(|namespace| namespace.id == id)
     }
 
     /// Returns whether any namespace was ever deleted.
     #[inline]
     #[must_use]
-    pub fn has_gone(&self) -> bool {
-        self.has_gone.load(Ordering::Relaxed)
+    pub fn has_deleted(&self) -> bool {
+        self.has_deleted.load(Ordering::Relaxed)
     }
 
     /// Returns the time to live for writes to this namespace that do not specify one.
@@ -160,58 +160,65 @@ impl Namespaces {
             let millis = millis.load(Ordering::Relaxed);
             return (millis > 0).then(|| Duration::from_millis(millis));
         }
-        self.rows().all.iter().find(|row| row.id == id).and_then(|row| row.terms.default_ttl)
+        self.table()
+            .all
+            .iter()
+            .find(|namespace| namespace.id == id)
+            .and_then(|namespace| namespace.policy.default_ttl)
     }
 
     /// Updates the table from a newer map. The caller must apply the changes to the shards with
     /// [`configure`] and [`drop_from`].
-    pub fn follow(&self, map: &Map) {
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
-        let Rows { all, followed, ack, next } = &mut *rows;
-        if map.namespaces().eq(followed.iter().map(|(id, record)| (*id, record)))
+    pub fn apply_map(&self, map: &Map) {
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let NamespaceTable { all, applied_records, ack, next } = &mut *table;
+        if map.namespaces().eq(applied_records.iter().map(|(id, record)| (*id, record)))
             && map.namespace_next() == *next
             && map.ack == *ack
         {
             return;
         }
         for (id, record) in map.namespaces() {
-            if followed.iter().any(|(known, as_before)| *known == id && as_before == record) {
+            if applied_records.iter().any(|(known, as_before)| *known == id && as_before == record)
+            {
                 continue;
             }
-            let terms = Terms::of(record);
-            match all.iter_mut().find(|row| row.id == id) {
-                Some(row) => row.terms = terms,
-                None => all.push(Namespace { id, name: record.name.to_string(), terms }),
+            let policy = NamespacePolicy::of(record);
+            match all.iter_mut().find(|namespace| namespace.id == id) {
+                Some(namespace) => namespace.policy = policy,
+                None => all.push(Namespace { id, name: record.name.to_string(), policy }),
             }
             if let Some(millis) = self.database_ttl_ms.get(usize::from(id.0)) {
                 millis.store(record.default_ttl_ms.unwrap_or(0), Ordering::Relaxed);
             }
         }
         for (id, ack) in map.acks() {
-            if let Some(row) = all.iter_mut().find(|row| row.id == id) {
-                row.terms.ack = ack;
+            if let Some(namespace) = all.iter_mut().find(|namespace| namespace.id == id) {
+                namespace.policy.ack = ack;
             }
         }
-        all.retain(|row| row.id.0 < DATABASES || map.namespaces().any(|(id, _)| id == row.id));
-        *followed = map.namespaces().map(|(id, record)| (id, record.clone())).collect();
+        all.retain(|namespace| {
+            namespace.id.0 < DATABASES || map.namespaces().any(|(id, _)| id == namespace.id)
+        });
+        *applied_records = map.namespaces().map(|(id, record)| (id, record.clone())).collect();
         (*next, *ack) = (map.namespace_next(), map.ack);
-        self.has_gone.store(all.len() < usize::from(next.0), Ordering::Relaxed);
+        self.has_deleted.store(all.len() < usize::from(next.0), Ordering::Relaxed);
     }
 
     /// Checks that a namespace called `name` exists or can be created.
     ///
     /// # Errors
     ///
-    /// [`NamespaceError::BadName`], [`NamespaceError::TooMany`], [`NamespaceError::NoNumber`]
-    pub fn check_new(&self, name: &str) -> Result<(), NamespaceError> {
-        let rows = self.rows();
-        if rows.all.iter().any(|row| row.name == name) {
+    /// [`NamespaceError::BadName`], [`NamespaceError::TooMany`], [`NamespaceError::IdsExhausted`]
+    pub fn check_create(&self, name: &str) -> Result<(), NamespaceError> {
+        let table = self.table();
+        if table.all.iter().any(|namespace| namespace.name == name) {
             return Ok(());
         }
         match () {
-            () if !is_name(name) => Err(NamespaceError::BadName),
-            () if rows.all.len() >= NAMESPACES_MAX => Err(NamespaceError::TooMany),
-            () if rows.next.0 == u16::MAX => Err(NamespaceError::NoNumber),
+            () if !is_valid_name(name) => Err(NamespaceError::BadName),
+            () if table.all.len() >= NAMESPACES_MAX => Err(NamespaceError::TooMany),
+            () if table.next.0 == u16::MAX => Err(NamespaceError::IdsExhausted),
             () => Ok(()),
         }
     }
@@ -221,7 +228,7 @@ impl Namespaces {
     /// # Errors
     ///
     /// [`NamespaceError::Database`], [`NamespaceError::Missing`]
-    pub fn check_old(&self, name: &str) -> Result<NamespaceId, NamespaceError> {
+    pub fn check_delete(&self, name: &str) -> Result<NamespaceId, NamespaceError> {
         let id = self.get(name).ok_or(NamespaceError::Missing)?.id;
         if id.0 < DATABASES { Err(NamespaceError::Database) } else { Ok(id) }
     }
@@ -229,15 +236,17 @@ impl Namespaces {
     /// Enables or disables eviction for a namespace without changing the rest of its policy.
     /// Returns the updated namespace, or `None` if it does not exist or already had this setting.
     pub fn set_evicted(&self, id: NamespaceId, is_evicted: bool) -> Option<Namespace> {
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
-        let row =
-            rows.all.iter_mut().find(|row| row.id == id && row.terms.is_evicted != is_evicted)?;
-        row.terms.is_evicted = is_evicted;
-        Some(row.clone())
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let namespace = table
+            .all
+            .iter_mut()
+            .find(|namespace| namespace.id == id && namespace.policy.is_evicted != is_evicted)?;
+        namespace.policy.is_evicted = is_evicted;
+        Some(namespace.clone())
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let is_good =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     (1..=NAME_LEN_MAX).contains(&name.len())
@@ -253,26 +262,26 @@ fn is_name(name: &str) -> bool {
 /// [`UpdateError`] if there is no memory for the namespace's metadata. Some shards may already have
 /// been updated.
 pub fn configure<C: ShardLocks>(
-    cells: &C,
+    shards: &C,
     namespace: &Namespace,
     now: Now,
 ) -> Result<bool, UpdateError> {
-    let shards = u64::try_from(cells.count()).unwrap_or(u64::MAX);
-    let quota = namespace.terms.quota.map(|quota| quota / shards);
+    let shard_count = u64::try_from(shards.count()).unwrap_or(u64::MAX);
+    let quota = namespace.policy.quota.map(|quota| quota / shard_count);
     let mut is_within = true;
-    for idx in 0..cells.count() {
-        let mut cell = cells.write(idx);
-        is_within &= with_room(cells, &mut cell, now, |cell| {
-            cell.configure(namespace.id, quota, namespace.terms.is_evicted, now)
+    for idx in 0..shards.count() {
+        let mut shard = shards.write(idx);
+        is_within &= with_eviction(shards, &mut shard, now, |shard| {
+            shard.configure(namespace.id, quota, namespace.policy.is_evicted, now)
         })?;
     }
     Ok(is_within)
 }
 
 /// Removes all data of a deleted namespace from every shard.
-pub fn drop_from<C: ShardLocks>(cells: &C, id: NamespaceId) {
-    for idx in 0..cells.count() {
-        cells.write(idx).drop_namespace(id);
+pub fn drop_from<C: ShardLocks>(shards: &C, id: NamespaceId) {
+    for idx in 0..shards.count() {
+        shards.write(idx).drop_namespace(id);
     }
 }
 
@@ -280,7 +289,7 @@ pub fn drop_from<C: ShardLocks>(cells: &C, id: NamespaceId) {
 mod tests {
     use ringhold_cluster::map::command::Command;
     use ringhold_cluster::map::node::{Announcement, NodeName};
-    use ringhold_cluster::map::{ClusterId, Founding, Settings};
+    use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings};
     use ringhold_types::id::MapIdx;
     use ringhold_types::slot::SLOTS;
 
@@ -292,79 +301,82 @@ mod tests {
     }
 
     impl World {
-        fn decide(&mut self, command: &Command) {
+        fn commit(&mut self, command: &Command) {
             let idx = self.map.idx;
             self.map.apply(MapIdx(idx.0 + 1), 1, std::slice::from_ref(command));
-            self.all.follow(&self.map);
+            self.all.apply_map(&self.map);
         }
 
         fn put(&mut self, name: &str, default_ttl_ms: Option<u64>) {
             let name = name.into();
             let ack = AckMode::Strict;
             let record =
-                NamespaceRecord { name, ack, default_ttl_ms, quota: None, is_evicted: true };
-            self.decide(&Command::PutNamespace { record });
+                NamespaceRecord { name, ack, default_ttl_ms, quota: None, is_evictable: true };
+            self.commit(&Command::PutNamespace { record });
         }
     }
 
     fn world() -> World {
-        let founding = Founding {
+        let bootstrap = BootstrapParams {
             cluster: ClusterId(1),
             hash_seed: 1,
-            settings: Settings::STANDARD,
+            settings: Settings::DEFAULT,
             slots: SLOTS,
         };
         let name = NodeName::new("a").expect("the name is valid");
-        let map = Map::founded(founding, name, Announcement::of(1, 1, "127.0.0.1:1"));
+        let map = Map::bootstrap(bootstrap, name, Announcement::of(1, 1, "127.0.0.1:1"));
         let all = Namespaces::default();
-        all.follow(&map);
+        all.apply_map(&map);
         World { map, all }
     }
 
     #[test]
-    fn namespaces_follow_the_map_and_numbers_are_given_once() {
+    fn namespaces_mirror_the_map_and_ids_are_not_reused() {
         let mut world = world();
         assert_eq!(world.all.id_of("default"), Some(NamespaceId(0)));
         let databases = (world.all.id_of("db15"), world.all.id_of("db16"));
         assert_eq!(databases, (Some(NamespaceId(15)), None));
         let ttl = Some(Duration::from_secs(5));
         world.put("tenant", Some(5000));
-        let made = world.all.id_of("tenant").expect("the namespace was created");
-        assert!(made == NamespaceId(16) && world.all.default_ttl(made) == ttl);
+        let created = world.all.id_of("tenant").expect("the namespace was created");
+        assert!(created == NamespaceId(16) && world.all.default_ttl(created) == ttl);
         world.put("tenant", None);
-        assert!(world.all.id_of("tenant") == Some(made) && world.all.default_ttl(made).is_none());
+        assert!(
+            world.all.id_of("tenant") == Some(created) && world.all.default_ttl(created).is_none()
+        );
         world.put("db3", Some(5000));
         assert_eq!(world.all.default_ttl(NamespaceId(3)), ttl);
         let changed = world.all.set_evicted(NamespaceId(3), false).expect("eviction was enabled");
-        let terms = Terms { default_ttl: ttl, is_evicted: false, ..Terms::default() };
-        assert_eq!(changed.terms, terms, "other settings are unchanged");
+        let policy =
+            NamespacePolicy { default_ttl: ttl, is_evicted: false, ..NamespacePolicy::default() };
+        assert_eq!(changed.policy, policy, "other settings are unchanged");
         assert_eq!(world.all.set_evicted(NamespaceId(3), false), None);
-        assert!(!world.all.has_gone() && !world.all.is_gone(NamespaceId(17)));
-        world.decide(&Command::DropNamespace { namespace: made });
+        assert!(!world.all.has_deleted() && !world.all.is_deleted(NamespaceId(17)));
+        world.commit(&Command::DropNamespace { namespace: created });
         assert_eq!(
-            world.all.get("db3").map(|row| row.terms),
-            Some(terms),
+            world.all.get("db3").map(|namespace| namespace.policy),
+            Some(policy),
             "other namespaces are unchanged"
         );
-        assert!(world.all.is_gone(made) && world.all.has_gone());
+        assert!(world.all.is_deleted(created) && world.all.has_deleted());
         world.put("tenant", None);
         assert_eq!(world.all.id_of("tenant"), Some(NamespaceId(17)));
     }
 
     #[test]
-    fn what_cannot_be_made_or_deleted_is_told_before() {
+    fn invalid_create_and_delete_are_rejected() {
         let mut world = world();
         for name in ["", "Tenant", "a/b", "..", &"x".repeat(65)] {
-            assert_eq!(world.all.check_new(name), Err(NamespaceError::BadName), "{name}");
+            assert_eq!(world.all.check_create(name), Err(NamespaceError::BadName), "{name}");
         }
-        assert_eq!(world.all.check_old("db3"), Err(NamespaceError::Database));
-        assert_eq!(world.all.check_old("tenant"), Err(NamespaceError::Missing));
+        assert_eq!(world.all.check_delete("db3"), Err(NamespaceError::Database));
+        assert_eq!(world.all.check_delete("tenant"), Err(NamespaceError::Missing));
         let refused = (0..100).find_map(|number| {
             let name = format!("n{number}");
             world.put(&name, None);
-            world.all.id_of(&name).is_none().then(|| world.all.check_new(&name))
+            world.all.id_of(&name).is_none().then(|| world.all.check_create(&name))
         });
         assert_eq!(refused, Some(Err(NamespaceError::TooMany)));
-        assert_eq!(world.all.check_new("n0"), Ok(()), "an existing name is accepted");
+        assert_eq!(world.all.check_create("n0"), Ok(()), "an existing name is accepted");
     }
 }

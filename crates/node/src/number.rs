@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_are_read_as_redis_reads_them() {
+    fn integer_parsing_matches_redis() {
         for (text, number) in [
             ("0", Some(0)),
             ("-1", Some(-1)),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_are_written_without_exponent_or_noise() {
+    fn floats_are_formatted_without_exponent_or_trailing_zeros() {
         for (number, text) in
             [(10.6, "10.6"), (5000.0, "5000"), (0.1 + 0.2, "0.30000000000000004"), (-0.0, "0")]
         {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn hexadecimal_floats_are_read_as_c_reads_them() {
+    fn hexadecimal_float_parsing_matches_c() {
         for (text, number) in [
             ("0x10", Some(16.0)),
             ("-0X1.8p-1", Some(-0.75)),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_with_spaces_or_nan_are_refused() {
+    fn floats_with_spaces_or_nan_are_rejected() {
         assert_eq!(parse_f64(b"3.0e3"), Some(3000.0));
         for text in ["", " 1", "1 ", "nan", "x"] {
             assert_eq!(parse_f64(text.as_bytes()), None, "{text}");

@@ -8,7 +8,7 @@ use ringhold_store::large::Large;
 use ringhold_types::time::{Duration, Now};
 
 /// Maximum capacity in bytes that a cleared buffer retains.
-const KEPT_LEN_MAX: usize = 4 * 1024 * 1024;
+const RETAINED_CAPACITY_MAX: usize = 4 * 1024 * 1024;
 
 /// The replies of one batch, in order. Large values are not copied: an [`Insert`] marks the
 /// position of each.
@@ -81,7 +81,7 @@ impl Output {
     /// Empties the buffer, retaining up to the capacity that a typical batch needs.
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.bytes.shrink_to(KEPT_LEN_MAX);
+        self.bytes.shrink_to(RETAINED_CAPACITY_MAX);
         self.inserts.clear();
     }
 
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_dated_by_the_second() {
+    fn date_header_is_updated_every_second() {
         let at = |unix_micros| Now { instant: Instant(0), unix_micros };
         let mut output = Output::at(at(784_111_777_999_999));
         assert_eq!(output.date.line(), b"date: Sun, 06 Nov 1994 08:49:37 GMT\r\n");

@@ -18,13 +18,13 @@ use ringhold_wire::resp::decode::Decoder as RespDecoder;
 
 use crate::buffer_budget::{BufferBudget, FREE_LEN_MAX, Waiting};
 use crate::client_registry::{ClientRecord, Input};
-use crate::commands::{crowded, forget_watched, http as execute_http, too_slow};
+use crate::commands::{http as execute_http, unwatch_all, write_overloaded, write_too_slow};
 use crate::output::Output;
 use crate::session::http::HttpSession;
-use crate::session::large_value::{Body, Incoming};
+use crate::session::large_value::{Body, StreamedValue};
 pub use crate::session::reply_queue::Progress;
 use crate::session::reply_queue::ReplyQueue;
-use crate::session::resp::{Replies, RespSession};
+use crate::session::resp::{ReplyMode, RespSession};
 use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
@@ -43,39 +43,39 @@ pub enum Disposition {
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags of a connection")]
 pub struct Session {
-    pub(crate) speaks: ProtocolState,
+    pub(crate) protocol: ProtocolState,
     /// Input that was received but not executed.
     pub(crate) leftover: Vec<u8>,
     /// Bytes currently charged to the node's buffer budget for this connection.
-    pub(crate) held: usize,
+    pub(crate) buffered_len: usize,
     /// Whether the connection has priority, which lets it exceed the buffer budget.
-    pub(crate) is_first: bool,
+    pub(crate) has_priority: bool,
     /// Whether a request has been executed since the connection got priority.
     pub(crate) is_served: bool,
     /// Whether the next request was deferred because the buffer budget is full.
-    pub(crate) is_put_off: bool,
+    pub(crate) is_deferred: bool,
     /// Set while the connection waits for the buffer budget.
-    pub(crate) awaits_room: Option<Waiting>,
-    pub(crate) fate: Disposition,
+    pub(crate) budget_wait: Option<Waiting>,
+    pub(crate) disposition: Disposition,
     /// Whether `leftover` may hold a complete request, for example because execution stopped at the
     /// output limit.
     pub(crate) has_work: bool,
     /// Whether execution is suspended, for example by `CLIENT PAUSE` or by a request on hold.
     pub(crate) is_paused: bool,
     /// Wrapping count of the batches that contained a complete request of this connection.
-    pub(crate) turns_served: u32,
+    pub(crate) batches_served: u32,
     /// Number of bytes that must arrive before `leftover` is worth decoding again.
-    pub(crate) missing: usize,
+    pub(crate) missing_len: usize,
     /// A large value that is being received.
-    pub(crate) incoming: Option<Box<Incoming>>,
+    pub(crate) incoming: Option<Box<StreamedValue>>,
     /// Replies that cannot be sent yet.
-    pub(crate) backlog: Option<Box<ReplyQueue>>,
+    pub(crate) reply_queue: Option<Box<ReplyQueue>>,
     /// Time since which the next request has been on hold because no member can execute it.
     pub(crate) held_since: Option<Instant>,
     /// Time at which the session must be polled, even if no event arrives.
-    pub(crate) care: Option<Instant>,
+    pub(crate) poll_at: Option<Instant>,
     /// Set if the session runs a request that another member forwarded.
-    pub(crate) guest: Option<ForwardedOrigin>,
+    pub(crate) forwarded: Option<ForwardedOrigin>,
 }
 
 /// The origin and status of a forwarded request.
@@ -87,14 +87,14 @@ pub(crate) struct ForwardedOrigin {
     /// that is routed by its keys.
     pub(crate) map: MapIdx,
     /// Set if another member must execute the request, according to the map with this index.
-    pub(crate) elsewhere: Option<MapIdx>,
-    pub(crate) loan: Loan,
-    pub(crate) answering: Answering,
+    pub(crate) redirect_map: Option<MapIdx>,
+    pub(crate) lease: HotKeyLease,
+    pub(crate) reply_state: PeerReplyState,
 }
 
 /// Backpressure state of the reply to a forwarded request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Answering {
+pub(crate) enum PeerReplyState {
     /// The request has changed nothing, so the reply can be discarded.
     #[default]
     Repeatable,
@@ -103,19 +103,19 @@ pub(crate) enum Answering {
     /// The reply is long and has been counted as undelivered.
     Counted,
     /// The request was deferred for lack of reply memory, and has changed nothing.
-    PutOff,
+    Deferred,
 }
 
 /// State of the hot-key lease for a forwarded request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Loan {
+pub(crate) enum HotKeyLease {
     /// No lease was requested.
     #[default]
     No,
     /// The peer has requested a lease.
-    Wanted,
+    Requested,
     /// A lease was granted for this many microseconds.
-    Given(u32),
+    Granted(u32),
 }
 
 /// The protocol-specific state of a connection.
@@ -148,44 +148,44 @@ impl Session {
 
     /// Creates an HTTP session for requests from this process, which need no password.
     #[must_use]
-    pub fn http_of_node() -> Self {
+    pub fn http_internal() -> Self {
         Self::new(ProtocolState::Http(HttpSession { is_trusted: true, ..HttpSession::default() }))
     }
 
     /// Creates an HTTP session for one request whose body has already been received. The input must
     /// be only the request head, including the body length.
     #[must_use]
-    pub fn http_with(body: Body) -> Self {
-        let incoming = Some(Box::new(body.into_incoming()));
+    pub fn http_with_body(body: Body) -> Self {
+        let incoming = Some(Box::new(body.into_streamed_value()));
         Self { incoming, ..Self::http() }
     }
 
-    fn new(speaks: ProtocolState) -> Self {
+    fn new(protocol: ProtocolState) -> Self {
         Self {
-            speaks,
+            protocol,
             leftover: Vec::new(),
-            held: 0,
-            is_first: false,
+            buffered_len: 0,
+            has_priority: false,
             is_served: false,
-            is_put_off: false,
-            awaits_room: None,
-            fate: Disposition::Open,
+            is_deferred: false,
+            budget_wait: None,
+            disposition: Disposition::Open,
             has_work: false,
             is_paused: false,
-            turns_served: 0,
-            missing: 0,
+            batches_served: 0,
+            missing_len: 0,
             incoming: None,
-            backlog: None,
+            reply_queue: None,
             held_since: None,
-            care: None,
-            guest: None,
+            poll_at: None,
+            forwarded: None,
         }
     }
 
     /// Resets the decoder, so that it restarts at the first unexecuted byte.
-    pub(crate) fn forget_progress(&mut self) {
-        self.missing = 0;
-        match &mut self.speaks {
+    pub(crate) fn reset_decoder(&mut self) {
+        self.missing_len = 0;
+        match &mut self.protocol {
             ProtocolState::Resp(resp) => resp.decoder = RespDecoder::new(),
             ProtocolState::Http(http) => http.decoder = HttpDecoder::new(),
         }
@@ -194,13 +194,13 @@ impl Session {
     /// Returns whether a large value is being received and is still incomplete.
     #[inline]
     pub(crate) fn awaits_value(&self) -> bool {
-        self.incoming.as_ref().is_some_and(|incoming| !incoming.is_whole())
+        self.incoming.as_ref().is_some_and(|incoming| !incoming.is_complete())
     }
 
     /// Returns what happens to the connection after its replies have been sent.
     #[must_use]
-    pub fn fate(&self) -> Disposition {
-        self.fate
+    pub fn disposition(&self) -> Disposition {
+        self.disposition
     }
 
     /// Returns whether there may be received requests that are ready to execute.
@@ -211,11 +211,11 @@ impl Session {
 
     /// Returns how many bytes may be read from the connection now. 0 means that it must wait for
     /// the buffer budget.
-    pub fn room(&mut self, node: &NodeState) -> usize {
+    pub fn read_allowance(&mut self, node: &NodeState) -> usize {
         // A streamed value is charged to the store instead. A connection with queued replies must
         // stay readable, because it gets the replies from other members only when it is read.
-        let is_free = self.awaits_value() || self.backlog.is_some();
-        if is_free || !node.held.is_full() || self.may_exceed(node) {
+        let is_free = self.awaits_value() || self.reply_queue.is_some();
+        if is_free || !node.buffer_budget.is_full() || self.may_exceed(node) {
             return usize::MAX;
         }
         FREE_LEN_MAX.saturating_sub(self.leftover.len())
@@ -224,39 +224,39 @@ impl Session {
     /// Returns whether the connection may exceed the buffer budget. Takes priority if the
     /// connection needs it and no other connection has it.
     pub(crate) fn may_exceed(&mut self, node: &NodeState) -> bool {
-        let is_needed = self.is_put_off || self.leftover.len() >= FREE_LEN_MAX;
-        self.is_first || is_needed && self.go_first(&node.held)
+        let is_needed = self.is_deferred || self.leftover.len() >= FREE_LEN_MAX;
+        self.has_priority || is_needed && self.try_take_priority(&node.buffer_budget)
     }
 
     /// Takes priority unless another connection has it. Returns whether this connection has
     /// priority.
-    fn go_first(&mut self, account: &BufferBudget) -> bool {
-        if !self.is_first && account.go_first() {
-            (self.is_first, self.is_served) = (true, false);
+    fn try_take_priority(&mut self, budget: &BufferBudget) -> bool {
+        if !self.has_priority && budget.try_take_priority() {
+            (self.has_priority, self.is_served) = (true, false);
         }
-        self.is_first
+        self.has_priority
     }
 
     /// Releases priority once the request that needed it has been executed and the client has read
     /// most of the reply. `unsent_len` is the number of reply bytes not yet sent.
     #[inline]
-    pub fn let_others(&mut self, account: &BufferBudget, unsent_len: usize) {
-        if self.is_first && self.is_served && unsent_len <= FREE_LEN_MAX {
-            self.is_first = false;
-            account.let_others();
+    pub fn release_priority(&mut self, budget: &BufferBudget, unsent_len: usize) {
+        if self.has_priority && self.is_served && unsent_len <= FREE_LEN_MAX {
+            self.has_priority = false;
+            budget.release_priority();
         }
     }
 
     /// Records that the connection is waiting for the buffer budget. Returns whether the wait has
     /// timed out, in which case the caller must abort the request.
-    pub fn waits_in_vain(&mut self, node: &NodeState, now: Now) -> bool {
-        node.held.is_in_vain(&mut self.awaits_room, now.instant)
+    pub fn has_budget_wait_timed_out(&mut self, node: &NodeState, now: Now) -> bool {
+        node.buffer_budget.has_timed_out(&mut self.budget_wait, now.instant)
     }
 
     /// Returns whether the connection is waiting for the buffer budget.
     #[must_use]
-    pub fn awaits_room(&self) -> bool {
-        self.awaits_room.is_some()
+    pub fn awaits_budget(&self) -> bool {
+        self.budget_wait.is_some()
     }
 
     /// Returns whether execution is suspended, for example by `CLIENT PAUSE`. The caller must add
@@ -270,7 +270,8 @@ impl Session {
     /// until it ends.
     #[must_use]
     pub fn is_waiting(&self, node: &NodeState, now: Now) -> bool {
-        let ProtocolState::Resp(RespSession { wait: Some(wait), record, .. }) = &self.speaks else {
+        let ProtocolState::Resp(RespSession { wait: Some(wait), record, .. }) = &self.protocol
+        else {
             return false;
         };
         !record.is_unblocked()
@@ -280,8 +281,8 @@ impl Session {
 
     /// Returns the deadline of the blocked command, if it has one.
     #[must_use]
-    pub fn wait_end(&self) -> Option<Instant> {
-        match &self.speaks {
+    pub fn wait_deadline(&self) -> Option<Instant> {
+        match &self.protocol {
             ProtocolState::Resp(resp) => resp.wait.and_then(|wait| wait.until),
             ProtocolState::Http(_) => None,
         }
@@ -290,20 +291,20 @@ impl Session {
     /// Returns whether there is a blocked command, even one whose wait is over.
     #[must_use]
     pub fn has_wait(&self) -> bool {
-        matches!(&self.speaks, ProtocolState::Resp(resp) if resp.wait.is_some())
+        matches!(&self.protocol, ProtocolState::Resp(resp) if resp.wait.is_some())
     }
 
     /// Returns whether the session has no pending work and no bytes of its next request.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.fate == Disposition::Open
+        self.disposition == Disposition::Open
             && self.leftover.is_empty()
             && self.incoming.is_none()
-            && self.backlog.is_none()
+            && self.reply_queue.is_none()
             && !self.has_work
             && !self.is_paused
             && !self.has_wait()
-            && !self.awaits_room()
+            && !self.awaits_budget()
     }
 
     /// Returns whether no bytes of a request are buffered.
@@ -315,8 +316,8 @@ impl Session {
     /// Returns a wrapping count of the batches that contained a complete request of this
     /// connection.
     #[must_use]
-    pub fn turns_served(&self) -> u32 {
-        self.turns_served
+    pub fn batches_served(&self) -> u32 {
+        self.batches_served
     }
 
     /// Returns the number of bytes received for the incomplete request.
@@ -334,39 +335,42 @@ impl Session {
 
     /// Counts a batch that contained a complete request, and publishes the session's state to the
     /// client registry.
-    pub(crate) fn note_turn(&mut self, now: Now) {
-        self.turns_served = self.turns_served.wrapping_add(1);
-        if let ProtocolState::Resp(resp) = &self.speaks {
+    pub(crate) fn record_batch(&mut self, now: Now) {
+        self.batches_served = self.batches_served.wrapping_add(1);
+        if let ProtocolState::Resp(resp) = &self.protocol {
             resp.record.update(resp.state(now));
         }
     }
 
     /// Publishes the session's input buffer usage to the client registry.
-    pub(crate) fn tell_held(&self, node: &NodeState) {
-        let ProtocolState::Resp(resp) = &self.speaks else { return };
-        let (len, room) = (self.leftover.len(), self.leftover.capacity());
-        resp.record.hold_input(Input {
+    pub(crate) fn publish_buffer_usage(&self, node: &NodeState) {
+        let ProtocolState::Resp(resp) = &self.protocol else { return };
+        let (len, capacity) = (self.leftover.len(), self.leftover.capacity());
+        resp.record.set_input(Input {
             len,
-            free: room - len,
-            args: resp.decoder.held_len(),
-            queue: resp.queue.as_ref().map_or(0, |queue| queue.held_len()),
+            free: capacity - len,
+            args: resp.decoder.allocated_len(),
+            queue: resp.queue.as_ref().map_or(0, |queue| queue.buffered_len()),
         });
-        node.clients.note_buffers(len, 0);
+        node.clients.record_buffer_sizes(len, 0);
     }
 
     /// Aborts a request that arrives too slowly or has timed out waiting for the buffer budget.
     /// Marks the connection for closing and appends an error, unless replies are turned off.
-    pub fn give_up(&mut self, node: &NodeState, out: &mut Output) {
-        self.fate = Disposition::Close;
-        let is_crowded = self.awaits_room();
-        match &self.speaks {
-            ProtocolState::Resp(resp) if resp.replies != Replies::On => {}
-            ProtocolState::Resp(_) if is_crowded => crowded(out),
-            ProtocolState::Resp(_) => too_slow(out),
+    pub fn abort_request(&mut self, node: &NodeState, out: &mut Output) {
+        self.disposition = Disposition::Close;
+        let is_over_budget = self.awaits_budget();
+        match &self.protocol {
+            ProtocolState::Resp(resp) if resp.reply_mode != ReplyMode::On => {}
+            ProtocolState::Resp(_) if is_over_budget => write_overloaded(out),
+            ProtocolState::Resp(_) => write_too_slow(out),
             ProtocolState::Http(_) => {
-                let why =
-                    if is_crowded { execute_http::crowded() } else { execute_http::too_slow() };
-                execute_http::refused(&why, node, out);
+                let refusal = if is_over_budget {
+                    execute_http::overloaded()
+                } else {
+                    execute_http::too_slow()
+                };
+                execute_http::write_refusal(&refusal, node, out);
             }
         }
     }
@@ -374,7 +378,7 @@ impl Session {
     /// Returns the client record, or `None` for an HTTP session.
     #[must_use]
     pub fn record(&self) -> Option<&Arc<ClientRecord>> {
-        match &self.speaks {
+        match &self.protocol {
             ProtocolState::Resp(resp) => Some(&resp.record),
             ProtocolState::Http(_) => None,
         }
@@ -382,14 +386,14 @@ impl Session {
 
     /// Releases the session's watches and its share of the buffer budget. Call it exactly once,
     /// before dropping the session.
-    pub fn end<C: ShardLocks>(&mut self, cells: &C, node: &NodeState) {
-        node.held.change(std::mem::take(&mut self.held), 0);
+    pub fn end<C: ShardLocks>(&mut self, shards: &C, node: &NodeState) {
+        node.buffer_budget.change(std::mem::take(&mut self.buffered_len), 0);
         self.is_served = true;
-        self.let_others(&node.held, 0);
+        self.release_priority(&node.buffer_budget, 0);
         self.incoming = None;
-        self.backlog = None;
-        if let ProtocolState::Resp(resp) = &mut self.speaks {
-            forget_watched(resp, &mut Access::each(cells));
+        self.reply_queue = None;
+        if let ProtocolState::Resp(resp) = &mut self.protocol {
+            unwatch_all(resp, &mut Access::each(shards));
         }
     }
 }

@@ -26,18 +26,18 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::entry::{Change, Decision, EntryRef, Log, Lookup, Outcome, UpdateError};
 use ringhold_store::hash::{HashSeed, KeyHash};
-use ringhold_store::large::{Coming, LargeWriter};
-use ringhold_store::shard::{Probe, Shard, Tick};
-use ringhold_store::ttl_stats::Expiring;
+use ringhold_store::large::{Arrival, LargeWriter};
+use ringhold_store::shard::{Probe, Shard, TickOutcome};
+use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Now, UnixTime};
 
 use crate::shard::fill_leases::{Claim, Grant, LeaseLost, Leases};
-use crate::shard::invalidation::Marks;
+use crate::shard::invalidation::ChangeMarks;
 use crate::shard::watch::Watches;
-use replicated::Copied;
+use replicated::Replication;
 
 /// A key with its slot and hash, which are computed once per request.
 #[derive(Clone, Copy, Debug)]
@@ -54,14 +54,14 @@ pub struct Key<'a> {
 #[derive(Debug)]
 pub struct ShardState {
     idx: usize,
-    shard: Shard,
-    log: CellLog,
+    store: Shard,
+    log: ShardLog,
 }
 
 /// Assigns versions to the changes in one shard, and passes the changes to replication and
 /// observers.
 #[derive(Debug)]
-struct CellLog {
+struct ShardLog {
     /// Wall clock time of the current call, in Unix microseconds.
     micros: u64,
     /// The latest version of each slot in this shard, indexed by slot number divided by the shard
@@ -74,20 +74,20 @@ struct CellLog {
     watches: Watches,
     leases: Leases,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
-    marks: Option<Box<Marks>>,
-    order: Order,
+    marks: Option<Box<ChangeMarks>>,
+    mode: OrderingMode,
 }
 
 /// Determines where the version of a change comes from.
 #[derive(Debug)]
-enum Order {
+enum OrderingMode {
     /// A standalone node assigns versions locally and replicates nothing.
-    Alone,
+    Standalone,
     /// This member assigns versions for the slots of which it is the primary, and replicates the
     /// changes to their backups.
-    Copied(Box<Copied>),
+    Replicated(Box<Replication>),
     /// An operation from another member is being applied with this version.
-    Applied(Version),
+    Applying(Version),
 }
 
 /// Counts of entries that a shard removed without a client request.
@@ -99,16 +99,16 @@ pub struct Removed {
     pub evicted: u64,
 }
 
-impl CellLog {
+impl ShardLog {
     /// Reports a change to near caches, `WATCH` and fill leases. Most shards have none of them, so
     /// the write path pays one branch for all observers.
     #[inline(never)]
     fn notify_observers(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         if let Some(marks) = &mut self.marks {
-            marks.note(slot, change);
+            marks.mark_change(slot, change);
         }
         if !self.watches.is_empty() {
-            self.tell_watches(namespace, slot, change);
+            self.notify_watches(namespace, slot, change);
         }
         if !self.leases.is_empty() {
             self.end_leases(namespace, slot, change);
@@ -116,18 +116,18 @@ impl CellLog {
     }
 }
 
-impl Log for CellLog {
+impl Log for ShardLog {
     #[inline]
     fn append(&mut self, namespace: NamespaceId, slot: Slot, change: Change<'_>) -> Version {
-        let micros = match &self.order {
-            Order::Alone => self.micros,
-            Order::Copied(copied) => copied.clock_of(slot, self.micros),
-            Order::Applied(version) => {
+        let micros = match &self.mode {
+            OrderingMode::Standalone => self.micros,
+            OrderingMode::Replicated(replication) => replication.clock_of(slot, self.micros),
+            OrderingMode::Applying(version) => {
                 let version = *version;
                 // A change from another primary also invalidates local watches. Fill leases are
                 // ended by the replicated operation itself.
                 if !self.watches.is_empty() {
-                    self.tell_watches(namespace, slot, &change);
+                    self.notify_watches(namespace, slot, &change);
                 }
                 return version;
             }
@@ -137,9 +137,9 @@ impl Log for CellLog {
             *last = last.next(if without(Rule::VersionClock) { 0 } else { micros });
         }
         let version = *last;
-        if let Order::Copied(copied) = &mut self.order {
+        if let OrderingMode::Replicated(replication) = &mut self.mode {
             let stamp = Stamp { clock_us: micros, version: version.0 };
-            copied.append((namespace, slot), &change, (version, stamp), self.seed);
+            replication.append((namespace, slot), &change, (version, stamp), self.seed);
         }
         match &change {
             Change::Expire { .. } => self.removed.expired += 1,
@@ -154,63 +154,65 @@ impl Log for CellLog {
 
     #[inline]
     fn may_remove(&self, slot: Slot) -> bool {
-        match &self.order {
+        match &self.mode {
             // A standalone node is the serving primary of every slot and has no backups to wait
             // for.
-            Order::Alone => true,
-            Order::Copied(copied) => copied.may_remove(slot),
-            Order::Applied(_) => false,
+            OrderingMode::Standalone => true,
+            OrderingMode::Replicated(replication) => replication.may_remove(slot),
+            OrderingMode::Applying(_) => false,
         }
     }
 
     #[inline]
     fn may_evict(&self, slot: Slot) -> bool {
-        match &self.order {
-            Order::Copied(copied) => copied.may_evict(slot),
-            Order::Alone | Order::Applied(_) => self.may_remove(slot),
+        match &self.mode {
+            OrderingMode::Replicated(replication) => replication.may_evict(slot),
+            OrderingMode::Standalone | OrderingMode::Applying(_) => self.may_remove(slot),
         }
     }
 }
 
-impl CellLog {
+impl ShardLog {
     /// Records the time of the current call.
     #[inline]
     fn begin(&mut self, now: Now) {
         self.micros = now.unix_micros;
-        if let Order::Copied(copied) = &mut self.order {
-            copied.begin(now.instant);
+        if let OrderingMode::Replicated(replication) = &mut self.mode {
+            replication.begin(now.instant);
         }
     }
 
     /// Returns the time on the clock of `slot` at `now`.
     #[inline]
     fn clock(&self, slot: Slot, now: Now) -> UnixTime {
-        match &self.order {
-            Order::Copied(copied) => UnixTime(copied.clock_of(slot, now.unix_micros) / 1000),
-            Order::Alone | Order::Applied(_) => now.unix(),
+        match &self.mode {
+            OrderingMode::Replicated(replication) => {
+                UnixTime(replication.clock_of(slot, now.unix_micros) / 1000)
+            }
+            OrderingMode::Standalone | OrderingMode::Applying(_) => now.unix(),
         }
     }
 
     /// Returns `now` with its wall clock time replaced by that of `slot`.
     #[inline]
     fn now_of(&self, slot: Slot, now: Now) -> Now {
-        match &self.order {
-            Order::Copied(copied) => {
-                Now { unix_micros: copied.clock_of(slot, now.unix_micros), ..now }
+        match &self.mode {
+            OrderingMode::Replicated(replication) => {
+                Now { unix_micros: replication.clock_of(slot, now.unix_micros), ..now }
             }
-            Order::Alone | Order::Applied(_) => now,
+            OrderingMode::Standalone | OrderingMode::Applying(_) => now,
         }
     }
 
     /// Reports a change to the watches of the affected keys.
     #[cold]
-    fn tell_watches(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
+    fn notify_watches(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         match change {
             Change::Put { key, .. } | Change::Touch { key, .. } => {
-                self.watches.note(namespace, self.seed.key(key).hash, true);
+                self.watches.note_change(namespace, self.seed.key(key).hash, true);
             }
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
-                self.watches.note(namespace, self.seed.key(key).hash, false);
+                self.watches.note_change(namespace, self.seed.key(key).hash, false);
             }
             Change::Clear => self.watches.note_clear(namespace, slot),
         }
@@ -236,8 +238,8 @@ impl ShardState {
         let slots = usize::from(SLOTS) / geometry.shards;
         Self {
             idx,
-            shard: Shard::new(idx, *geometry, seed, Arc::clone(budget)),
-            log: CellLog {
+            store: Shard::new(idx, *geometry, seed, Arc::clone(budget)),
+            log: ShardLog {
                 micros: 0,
                 versions: vec![Version::default(); slots].into_boxed_slice(),
                 shards_log2: geometry.shards.trailing_zeros(),
@@ -246,7 +248,7 @@ impl ShardState {
                 watches: Watches::default(),
                 leases: Leases::new(Arc::clone(budget)),
                 marks: None,
-                order: Order::Alone,
+                mode: OrderingMode::Standalone,
             },
         }
     }
@@ -254,19 +256,19 @@ impl ShardState {
     /// Returns whether the shard is standalone, that is, not replicated.
     #[inline]
     #[must_use]
-    pub fn is_alone(&self) -> bool {
-        matches!(self.log.order, Order::Alone)
+    pub fn is_standalone(&self) -> bool {
+        matches!(self.log.mode, OrderingMode::Standalone)
     }
 
     /// Returns whether this member is the primary of `slot`. The shard may also hold backups of
     /// other members' slots.
     #[inline]
     #[must_use]
-    pub fn is_ours(&self, slot: Slot) -> bool {
-        match &self.log.order {
-            Order::Alone => true,
-            Order::Copied(copied) => copied.is_primary(slot),
-            Order::Applied(_) => false,
+    pub fn is_primary(&self, slot: Slot) -> bool {
+        match &self.log.mode {
+            OrderingMode::Standalone => true,
+            OrderingMode::Replicated(replication) => replication.is_primary(slot),
+            OrderingMode::Applying(_) => false,
         }
     }
 
@@ -274,22 +276,22 @@ impl ShardState {
     /// primary. The count includes expired entries that have not been reclaimed.
     #[must_use]
     pub fn entries(&self, namespace: NamespaceId) -> u64 {
-        if self.is_alone() {
-            return self.shard.space_stats(namespace).entries;
+        if self.is_standalone() {
+            return self.store.namespace_stats(namespace).entries;
         }
-        let ours = self.slots().filter(|&slot| self.is_ours(slot));
-        ours.map(|slot| self.shard.slot_stats(namespace, slot).entries).sum()
+        let primary_slots = self.slots().filter(|&slot| self.is_primary(slot));
+        primary_slots.map(|slot| self.store.slot_stats(namespace, slot).entries).sum()
     }
 
     /// Returns expiry statistics for the entries that [`Self::entries`] counts. They are an
     /// estimate if the shard also holds backups.
     #[must_use]
-    pub fn expiring(&self, namespace: NamespaceId) -> Expiring {
-        let all = self.shard.expiring(namespace);
-        if self.is_alone() {
+    pub fn expiring(&self, namespace: NamespaceId) -> TtlStats {
+        let all = self.store.ttl_stats(namespace);
+        if self.is_standalone() {
             return all;
         }
-        all.part(self.entries(namespace), self.shard.space_stats(namespace).entries)
+        all.scaled(self.entries(namespace), self.store.namespace_stats(namespace).entries)
     }
 
     /// Returns the slots of this shard in ascending order.
@@ -304,14 +306,14 @@ impl ShardState {
     /// Returns the underlying store, for lookups, scans and statistics.
     #[inline]
     #[must_use]
-    pub fn shard(&self) -> &Shard {
-        &self.shard
+    pub fn store(&self) -> &Shard {
+        &self.store
     }
 
     /// Returns the underlying store, for settings that are not ordered operations (quotas and
     /// limits).
-    pub fn shard_mut(&mut self) -> &mut Shard {
-        &mut self.shard
+    pub fn store_mut(&mut self) -> &mut Shard {
+        &mut self.store
     }
 
     /// Returns the counts of expired and evicted entries since startup.
@@ -332,7 +334,7 @@ impl ShardState {
     /// there is no `ttl`.
     #[inline]
     #[must_use]
-    pub fn end_after(&self, ttl: Option<Duration>, slot: Slot, now: Now) -> Option<UnixTime> {
+    pub fn deadline_after(&self, ttl: Option<Duration>, slot: Slot, now: Now) -> Option<UnixTime> {
         ttl.map(|ttl| self.clock(slot, now).after(ttl))
     }
 
@@ -340,14 +342,14 @@ impl ShardState {
     #[inline]
     #[must_use]
     pub fn lookup(&self, key: Key<'_>, now: Now) -> Lookup<'_> {
-        self.shard.lookup(key.namespace, key.bytes, key.at, self.log.clock(key.at.slot, now))
+        self.store.lookup(key.namespace, key.bytes, key.at, self.log.clock(key.at.slot, now))
     }
 
     /// Looks up `key` without counting a hit.
     #[inline]
     #[must_use]
     pub fn peek(&self, key: Key<'_>, now: Now) -> Lookup<'_> {
-        self.shard.peek(key.namespace, key.bytes, key.at, self.log.clock(key.at.slot, now))
+        self.store.peek(key.namespace, key.bytes, key.at, self.log.clock(key.at.slot, now))
     }
 
     /// Reads and updates `key` atomically. See [`Shard::update`].
@@ -363,27 +365,27 @@ impl ShardState {
         decide: impl FnOnce(Option<EntryRef<'_>>) -> Decision<'v>,
     ) -> Result<Outcome, UpdateError> {
         self.log.begin(now);
-        let (mut is_delete, mut is_refused) = (false, false);
+        let (mut is_delete, mut is_rejected) = (false, false);
         // An entry that cannot be evicted must also fit on the backups, so reject it while one of
         // them is short of memory.
-        let is_short = matches!(&self.log.order, Order::Copied(copied)
-            if !self.shard.evicts(key.namespace) && copied.is_short_of_room(key.at.slot));
+        let is_backup_full = matches!(&self.log.mode, OrderingMode::Replicated(replication)
+            if !self.store.evicts(key.namespace) && replication.is_replica_low_on_memory(key.at.slot));
         let decide = |old: Option<EntryRef<'_>>| {
             let decision = decide(old);
             is_delete = matches!(decision, Decision::Delete);
-            is_refused = is_short && matches!(decision, Decision::Put(_));
-            if is_refused { Decision::Keep } else { decision }
+            is_rejected = is_backup_full && matches!(decision, Decision::Put(_));
+            if is_rejected { Decision::Keep } else { decision }
         };
         let clock = self.log.clock(key.at.slot, now);
         let (bytes, at, log) = (key.bytes, key.at, &mut self.log);
-        let outcome = self.shard.update(key.namespace, bytes, at, clock, log, decide);
-        if is_refused {
+        let outcome = self.store.update(key.namespace, bytes, at, clock, log, decide);
+        if is_rejected {
             return Err(UpdateError::Full { retry: false });
         }
         if outcome.is_err()
-            && let Order::Copied(copied) = &mut self.log.order
+            && let OrderingMode::Replicated(replication) = &mut self.log.mode
         {
-            copied.note_crowded();
+            replication.note_memory_pressure();
         }
         // Deleting a missing key must also end its fill lease, on every replica. The lease holder
         // has loaded data that is now stale and may complete the fill on another node.
@@ -397,18 +399,20 @@ impl ShardState {
     /// [`ShardState::finish`].
     #[inline]
     #[must_use]
-    pub fn tell(&self, key: Key<'_>, now: Now) -> Option<Lookup<'_>> {
-        let is_plain = match &self.log.order {
-            Order::Alone => true,
-            Order::Copied(copied) => copied.is_all_strict() && copied.tells_at_once(key.at, now),
-            Order::Applied(_) => false,
+    pub fn try_lookup(&self, key: Key<'_>, now: Now) -> Option<Lookup<'_>> {
+        let is_plain = match &self.log.mode {
+            OrderingMode::Standalone => true,
+            OrderingMode::Replicated(replication) => {
+                replication.is_all_strict() && replication.may_reply_immediately(key.at, now)
+            }
+            OrderingMode::Applying(_) => false,
         };
         if is_plain {
             return Some(self.lookup(key, now));
         }
-        let (mut probe, search) = self.shard.search(key.namespace, key.at);
+        let (mut probe, search) = self.store.search(key.namespace, key.at);
         if let Some(mut search) = search {
-            search.find_words();
+            search.locate_run();
             search.find(&mut probe);
         }
         self.finish(&probe, key.bytes, now)
@@ -419,7 +423,7 @@ impl ShardState {
     #[inline]
     #[must_use]
     pub fn finish(&self, probe: &Probe, key: &[u8], now: Now) -> Option<Lookup<'_>> {
-        Some(self.shard.finish(probe, key, self.read_clock(probe, now)?))
+        Some(self.store.finish(probe, key, self.read_clock(probe, now)?))
     }
 
     /// Fast path of [`ShardState::finish`]: returns the value and counts a hit if the read can be
@@ -427,21 +431,22 @@ impl ShardState {
     #[inline(always)]
     #[must_use]
     pub fn finish_plain(&self, probe: &Probe, key: &[u8], now: Now) -> Option<&[u8]> {
-        self.shard.finish_plain(probe, key, self.read_clock(probe, now)?)
+        self.store.finish_plain(probe, key, self.read_clock(probe, now)?)
     }
 
     /// Returns the time at which to evaluate a read of the probed key, or `None` if the read cannot
     /// be served immediately.
     #[inline(always)]
     fn read_clock(&self, probe: &Probe, now: Now) -> Option<UnixTime> {
-        match &self.log.order {
-            Order::Alone => Some(now.unix()),
-            Order::Copied(copied)
-                if copied.tells_at_once(probe.at(), now) && !self.must_confirm(copied, probe) =>
+        match &self.log.mode {
+            OrderingMode::Standalone => Some(now.unix()),
+            OrderingMode::Replicated(replication)
+                if replication.may_reply_immediately(probe.key_hash(), now)
+                    && !self.must_confirm(replication, probe) =>
             {
-                Some(self.log.clock(probe.at().slot, now))
+                Some(self.log.clock(probe.key_hash().slot, now))
             }
-            Order::Copied(_) | Order::Applied(_) => None,
+            OrderingMode::Replicated(_) | OrderingMode::Applying(_) => None,
         }
     }
 
@@ -455,7 +460,7 @@ impl ShardState {
         value: &[u8],
     ) -> Option<Version> {
         self.log.begin(now);
-        self.shard.replace(probe, (key.namespace, key.bytes), value, &mut self.log)
+        self.store.replace(probe, (key.namespace, key.bytes), value, &mut self.log)
     }
 
     /// Grants the fill lease for `key` to the caller for the duration `within`, unless another
@@ -471,29 +476,29 @@ impl ShardState {
         let now = self.log.now_of(key.at.slot, now);
         let claim = self.log.leases.claim((key.namespace, key.at), now, within, ttl);
         if let Claim::Granted(grant) = claim {
-            self.order_lease(key, grant, now);
+            self.replicate_lease(key, grant, now);
         }
         claim
     }
 
     /// Releases fill lease `number` for `key`, if it exists, because its holder will not fill the
     /// key.
-    pub fn give_back_lease(&mut self, key: Key<'_>, number: u64, now: Now) {
+    pub fn release_lease(&mut self, key: Key<'_>, number: u64, now: Now) {
         self.log.begin(now);
         let now = self.log.now_of(key.at.slot, now);
         let place = (key.namespace, key.at);
-        let Ok(ttl) = self.log.leases.terms(place, number, now) else { return };
+        let Ok(ttl) = self.log.leases.fill_ttl(place, number, now) else { return };
         self.log.leases.end(key.namespace, key.at.hash);
         // Replicate the release as a lease that has already expired.
-        self.order_lease(key, Grant { number, end: UnixTime(0), ttl }, now);
+        self.replicate_lease(key, Grant { number, end: UnixTime(0), ttl }, now);
     }
 
     /// Appends a fill lease to its slot's replication log.
-    fn order_lease(&mut self, key: Key<'_>, grant: Grant, now: Now) {
+    fn replicate_lease(&mut self, key: Key<'_>, grant: Grant, now: Now) {
         let version = self.log.versions[key.at.slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: now.unix_micros, version };
-        if let Order::Copied(copied) = &mut self.log.order {
-            copied.append_lease((key.namespace, key.at), grant, stamp);
+        if let OrderingMode::Replicated(replication) = &mut self.log.mode {
+            replication.append_lease((key.namespace, key.at), grant, stamp);
         }
     }
 
@@ -502,14 +507,14 @@ impl ShardState {
     /// # Errors
     ///
     /// [`LeaseLost`] if the lease has ended.
-    pub fn lease_terms(
+    pub fn lease_ttl(
         &self,
         key: Key<'_>,
         number: u64,
         now: Now,
     ) -> Result<Option<Duration>, LeaseLost> {
         let now = self.log.now_of(key.at.slot, now);
-        self.log.leases.terms((key.namespace, key.at), number, now)
+        self.log.leases.fill_ttl((key.namespace, key.at), number, now)
     }
 
     /// Registers `waker` to be woken if the fill lease for `key` ends before it expires. Returns
@@ -533,21 +538,21 @@ impl ShardState {
         now: Now,
     ) -> Result<bool, UpdateError> {
         self.log.begin(now);
-        self.shard.configure(namespace, quota, is_evicted, now.unix(), &mut self.log)
+        self.store.configure(namespace, quota, is_evicted, now.unix(), &mut self.log)
     }
 
     /// Removes all entries and fill leases of a namespace from this shard.
     pub fn drop_namespace(&mut self, namespace: NamespaceId) {
         self.log.leases.end_namespace(namespace);
         if let Some(marks) = &mut self.log.marks {
-            marks.note_all();
+            marks.mark_all();
         }
-        self.shard.drop_space(namespace);
+        self.store.drop_namespace(namespace);
     }
 
     /// Drops every namespace for which `has` returns false.
-    pub fn drop_unknown(&mut self, has: impl Fn(NamespaceId) -> bool) {
-        let unknown: Vec<_> = self.shard.namespaces().filter(|&id| !has(id)).collect();
+    pub fn drop_unknown_namespaces(&mut self, has: impl Fn(NamespaceId) -> bool) {
+        let unknown: Vec<_> = self.store.namespaces().filter(|&id| !has(id)).collect();
         unknown.into_iter().for_each(|id| self.drop_namespace(id));
     }
 
@@ -559,11 +564,11 @@ impl ShardState {
     pub fn begin_large(
         &mut self,
         namespace: NamespaceId,
-        (len, coming): (usize, Coming),
+        (len, coming): (usize, Arrival),
         now: Now,
     ) -> Result<LargeWriter, UpdateError> {
         self.log.begin(now);
-        self.shard.begin_large(namespace, (len, coming), now.unix(), &mut self.log)
+        self.store.begin_large(namespace, (len, coming), now.unix(), &mut self.log)
     }
 
     /// Grows the allocation of a large value to at least `len` bytes. See [`Shard::grow_large`].
@@ -576,63 +581,63 @@ impl ShardState {
         &mut self,
         namespace: NamespaceId,
         writer: &mut LargeWriter,
-        (len, coming): (usize, Coming),
+        (len, coming): (usize, Arrival),
         now: Now,
     ) -> Result<(), UpdateError> {
         self.log.begin(now);
-        self.shard.grow_large(namespace, writer, (len, coming), now.unix(), &mut self.log)
+        self.store.grow_large(namespace, writer, (len, coming), now.unix(), &mut self.log)
     }
 
     /// Atomically removes all entries of `namespace` in `slot`.
     pub fn clear(&mut self, namespace: NamespaceId, slot: Slot, now: Now) {
         self.log.begin(now);
-        self.shard.clear(namespace, slot, &mut self.log);
+        self.store.clear(namespace, slot, &mut self.log);
     }
 
     /// Returns whether `slot` has entries or fill leases in `namespace`, so that clearing it would
     /// have an effect.
     #[must_use]
     pub fn is_used(&self, namespace: NamespaceId, slot: Slot) -> bool {
-        self.shard.slot_stats(namespace, slot).entries > 0
+        self.store.slot_stats(namespace, slot).entries > 0
             || !self.log.leases.is_empty()
                 && self.log.leases.of_slot(slot).any(|(of, ..)| of == namespace)
     }
 
     /// Returns whether any key in `namespace` has a fill lease.
     #[must_use]
-    pub fn is_filled(&self, namespace: NamespaceId) -> bool {
+    pub fn has_fill_leases(&self, namespace: NamespaceId) -> bool {
         self.log.leases.has(namespace)
     }
 
     /// Removes `key` if it has expired, so that the expiry is an ordered operation of the slot
     /// before any client observes it.
-    pub fn reap(&mut self, key: Key<'_>, now: Now) {
+    pub fn remove_if_expired(&mut self, key: Key<'_>, now: Now) {
         let kept = self.update(key, now, |_| Decision::Keep);
         assert!(kept.is_ok(), "keeping an entry needs no memory");
     }
 
     /// Evicts one of this shard's segments to free memory for its own next write. Returns false if
     /// nothing could be evicted.
-    pub fn make_room(&mut self, now: Now) -> bool {
+    pub fn free_memory(&mut self, now: Now) -> bool {
         self.log.begin(now);
-        self.shard.make_room(now.unix(), &mut self.log)
+        self.store.free_memory(now.unix(), &mut self.log)
     }
 
     /// Evicts one of this shard's segments to free memory for other shards. Returns false if
     /// nothing could be evicted.
     pub fn evict_one(&mut self, now: Now) -> bool {
         self.log.begin(now);
-        self.shard.evict_one(now.unix(), &mut self.log)
+        self.store.evict_one(now.unix(), &mut self.log)
     }
 
     /// Reclaims up to `items_max` expired or detached items. Call it every 100 ms, and again
     /// immediately while the result reports remaining work.
-    pub fn tick(&mut self, now: Now, items_max: u64) -> Tick {
+    pub fn tick(&mut self, now: Now, items_max: u64) -> TickOutcome {
         self.log.begin(now);
         self.log.leases.tick(now);
         self.log.watches.tick(now.instant);
-        self.log.marks.take_if(|marks| marks.is_over(now.instant));
-        self.shard.tick(now.unix(), &mut self.log, items_max)
+        self.log.marks.take_if(|marks| marks.is_idle(now.instant));
+        self.store.tick(now.unix(), &mut self.log, items_max)
     }
 
     /// Checks the shard's invariants.
@@ -641,6 +646,6 @@ impl ShardState {
     ///
     /// If an invariant is violated.
     pub fn check_invariants(&self) {
-        self.shard.check_invariants();
+        self.store.check_invariants();
     }
 }

@@ -46,7 +46,7 @@ pub struct NodeState {
     /// `localhost`.
     pub server_names: Vec<String>,
     /// RESP commands that are rejected as unknown.
-    pub disabled_commands: Disabled,
+    pub disabled_commands: DisabledCommands,
     /// The namespaces.
     pub namespaces: Namespaces,
     /// The content types of values.
@@ -56,7 +56,7 @@ pub struct NodeState {
     /// The RESP clients.
     pub clients: Clients,
     /// Limit on the memory that connections use for buffering.
-    pub held: BufferBudget,
+    pub buffer_budget: BufferBudget,
     /// Statistics counters.
     pub stats: Stats,
     /// The cost of requests, per slot.
@@ -66,18 +66,18 @@ pub struct NodeState {
     /// Process statistics, which the I/O layer measures.
     pub process: Process,
     /// This node's latest view of the cluster.
-    pub newest: Newest,
+    pub latest_view: LatestView,
 }
 
 /// The latest view of the cluster, for reporting. Whether a request is served depends on each
 /// shard's own view.
 #[derive(Debug, Default)]
-pub struct Newest {
+pub struct LatestView {
     view: RwLock<Option<Arc<View>>>,
     idx: AtomicU64,
 }
 
-impl Newest {
+impl LatestView {
     /// Returns the view, or `None` while the node is not a member.
     #[must_use]
     pub fn get(&self) -> Option<Arc<View>> {
@@ -97,8 +97,8 @@ impl Newest {
     pub fn backups(&self) -> i64 {
         let view = self.get();
         let configs = view.iter().flat_map(|view| view.map.configs());
-        let copies = configs.map(|(config, _)| config.isr.len()).min().unwrap_or(0);
-        i64::try_from(copies).unwrap_or(i64::MAX).saturating_sub(1).max(0)
+        let replicas = configs.map(|(config, _)| config.isr.len()).min().unwrap_or(0);
+        i64::try_from(replicas).unwrap_or(i64::MAX).saturating_sub(1).max(0)
     }
 
     /// Replaces the view with a newer one.
@@ -110,11 +110,11 @@ impl Newest {
 
 /// Access to the I/O layer's long-running operations, for `CLUSTER OPERATIONS`.
 #[derive(Default)]
-pub struct Operations(OnceLock<Teller>);
+pub struct Operations(OnceLock<OperationsCallback>);
 
 /// Callback that cancels the operation with the given id, unless the id is empty, and then returns
 /// every operation as JSON.
-type Teller = Box<dyn Fn(&str, Now) -> Vec<String> + Send + Sync>;
+type OperationsCallback = Box<dyn Fn(&str, Now) -> Vec<String> + Send + Sync>;
 
 impl std::fmt::Debug for Operations {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -124,14 +124,17 @@ impl std::fmt::Debug for Operations {
 
 impl Operations {
     /// Sets the callback that cancels and lists operations. Only the first call has an effect.
-    pub fn told_by(&self, teller: impl Fn(&str, Now) -> Vec<String> + Send + Sync + 'static) {
-        drop(self.0.set(Box::new(teller)));
+    pub fn set_callback(
+        &self,
+        callback: impl Fn(&str, Now) -> Vec<String> + Send + Sync + 'static,
+    ) {
+        drop(self.0.set(Box::new(callback)));
     }
 
-    /// Cancels the operation with id `cancelled`, unless it is empty, and returns every operation
+    /// Cancels the operation with id `cancel_id`, unless it is empty, and returns every operation
     /// as JSON.
-    pub(crate) fn tell(&self, cancelled: &str, now: Now) -> Vec<String> {
-        self.0.get().map_or_else(Vec::new, |teller| teller(cancelled, now))
+    pub(crate) fn cancel_and_list(&self, cancel_id: &str, now: Now) -> Vec<String> {
+        self.0.get().map_or_else(Vec::new, |callback| callback(cancel_id, now))
     }
 }
 
@@ -189,9 +192,9 @@ pub struct Process {
 
 /// A set of disabled commands.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Disabled([u64; COMMANDS.len().div_ceil(64)]);
+pub struct DisabledCommands([u64; COMMANDS.len().div_ceil(64)]);
 
-impl Disabled {
+impl DisabledCommands {
     /// Builds the set from case-insensitive command names.
     ///
     /// # Errors

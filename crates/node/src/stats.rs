@@ -34,11 +34,11 @@ pub enum Counter {
     /// Bytes sent to clients.
     BytesOut,
     /// Reads of other nodes' hot keys that were served locally under a hot-key lease.
-    Borrowed,
+    LeasedReads,
 }
 
 /// The number of counters.
-const COUNTERS: usize = Counter::Borrowed as usize + 1;
+const COUNTERS: usize = Counter::LeasedReads as usize + 1;
 /// The number of commands.
 const COMMANDS_COUNT: usize = COMMANDS.len();
 /// Number of per-command counters: all commands, followed by all subcommands.
@@ -94,15 +94,15 @@ impl CallId {
         Self(command as usize)
     }
 
-    /// Returns the id of the subcommand named `word`, or of `command` itself if it has no such
+    /// Returns the id of the subcommand named `arg`, or of `command` itself if it has no such
     /// subcommand.
     #[must_use]
-    pub fn of(command: CommandId, word: &[u8]) -> Self {
+    pub fn of(command: CommandId, arg: &[u8]) -> Self {
         let row = command.command();
         if row.subcommands.is_empty() {
             return Self::plain(command);
         }
-        match row.subcommand_idx(word) {
+        match row.subcommand_idx(arg) {
             u8::MAX => Self::plain(command),
             sub => Self(SUBCOMMANDS[command as usize] + usize::from(sub)),
         }
@@ -121,17 +121,17 @@ pub struct Counts {
     counters: [u64; COUNTERS],
     calls: [u64; CALLS],
     /// Counts of rejected and failed calls. They are skipped when flushing a batch that had none.
-    refusals: Refusals<u64>,
-    has_refusals: bool,
+    error_counts: ErrorCounts<u64>,
+    has_errors: bool,
 }
 
 /// A snapshot of the counters during a batch.
 #[derive(Debug)]
-pub(crate) struct Mark([u64; COUNTERS]);
+pub(crate) struct CountsSnapshot([u64; COUNTERS]);
 
 /// Per-command counts of calls that were rejected before execution and of calls that failed.
 #[derive(Clone, Debug)]
-struct Refusals<N> {
+struct ErrorCounts<N> {
     rejected: [N; CALLS],
     failed: [N; CALLS],
     /// Error counts by error code.
@@ -140,9 +140,12 @@ struct Refusals<N> {
 
 impl Default for Counts {
     fn default() -> Self {
-        let refusals =
-            Refusals { rejected: [0; CALLS], failed: [0; CALLS], errors: [0; ERROR_CODES.len()] };
-        Self { counters: [0; COUNTERS], calls: [0; CALLS], refusals, has_refusals: false }
+        let error_counts = ErrorCounts {
+            rejected: [0; CALLS],
+            failed: [0; CALLS],
+            errors: [0; ERROR_CODES.len()],
+        };
+        Self { counters: [0; COUNTERS], calls: [0; CALLS], error_counts, has_errors: false }
     }
 }
 
@@ -167,13 +170,17 @@ impl Counts {
 
     /// Returns a snapshot to roll back to. It does not cover the per-command and per-error counts.
     #[must_use]
-    pub(crate) fn mark(&self) -> Mark {
-        Mark(self.counters)
+    pub(crate) fn snapshot(&self) -> CountsSnapshot {
+        CountsSnapshot(self.counters)
     }
 
     /// Restores the counters from a snapshot and, if `call` is given, uncounts one call of that
     /// command.
-    pub(crate) fn go_back(&mut self, Mark(counters): Mark, call: Option<CallId>) {
+    pub(crate) fn roll_back(
+        &mut self,
+        CountsSnapshot(counters): CountsSnapshot,
+        call: Option<CallId>,
+    ) {
         self.counters = counters;
         if let Some(CallId(idx)) = call {
             self.calls[idx] -= 1;
@@ -183,29 +190,29 @@ impl Counts {
     /// Counts an error reply with this text.
     pub fn error(&mut self, text: &str) {
         self.add(Counter::Errors, 1);
-        self.has_refusals = true;
+        self.has_errors = true;
         let code = text.split(' ').next().unwrap_or_default();
         let idx = ERROR_CODES.iter().position(|known| *known == code);
-        self.refusals.errors[idx.unwrap_or(ERROR_CODES.len() - 1)] += 1;
+        self.error_counts.errors[idx.unwrap_or(ERROR_CODES.len() - 1)] += 1;
     }
 
     /// Counts a command that was rejected before execution, for example for missing arguments or
     /// authentication.
     pub fn rejected(&mut self, CallId(idx): CallId) {
-        self.has_refusals = true;
-        self.refusals.rejected[idx] += 1;
+        self.has_errors = true;
+        self.error_counts.rejected[idx] += 1;
     }
 
     /// Counts a call that returned an error.
     pub fn failed(&mut self, CallId(idx): CallId) {
-        self.has_refusals = true;
-        self.refusals.failed[idx] += 1;
+        self.has_errors = true;
+        self.error_counts.failed[idx] += 1;
     }
 }
 
 /// Call statistics of one command or subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Calls {
+pub struct CallStats {
     /// The command name. A subcommand includes its parent, as in `client|list`.
     pub name: &'static str,
     /// Number of executions, including failed ones.
@@ -219,18 +226,18 @@ pub struct Calls {
 /// One worker's counters, aligned to their own cache lines.
 #[repr(align(128))]
 #[derive(Debug)]
-struct Row {
+struct WorkerCounters {
     counters: [AtomicU64; COUNTERS],
     calls: [AtomicU64; CALLS],
-    refusals: Refusals<AtomicU64>,
+    error_counts: ErrorCounts<AtomicU64>,
 }
 
 /// The counters of a node.
 #[derive(Debug)]
 pub struct Stats {
-    rows: Box<[Row]>,
+    rows: Box<[WorkerCounters]>,
     /// The totals at the last reset, which are subtracted from all readings.
-    base: Row,
+    base: WorkerCounters,
     commands: Rate,
     bytes_in: Rate,
     bytes_out: Rate,
@@ -249,12 +256,12 @@ struct Rate {
 }
 
 impl Rate {
-    /// Takes a sample. `count` is the current total and `past` is the time since the previous
+    /// Takes a sample. `count` is the current total and `elapsed` is the time since the previous
     /// sample.
-    fn sample(&self, count: u64, past: Duration) {
+    fn sample(&self, count: u64, elapsed: Duration) {
         let more = count.saturating_sub(self.last_count.swap(count, Ordering::Relaxed));
-        let micros = u64::try_from(past.as_micros()).unwrap_or(u64::MAX).max(1);
-        if past < Duration::from_secs(10) {
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX).max(1);
+        if elapsed < Duration::from_secs(10) {
             let next = self.next.fetch_add(1, Ordering::Relaxed);
             let sample = &self.samples[usize::try_from(next).unwrap_or(0) % SAMPLES];
             sample.store(more.saturating_mul(1_000_000) / micros, Ordering::Relaxed);
@@ -269,15 +276,15 @@ impl Rate {
 }
 
 /// Accessors for the executed, rejected and failed call counters.
-const BY_COMMAND: [fn(&Row) -> &[AtomicU64; CALLS]; 3] =
-    [|row| &row.calls, |row| &row.refusals.rejected, |row| &row.refusals.failed];
+const BY_COMMAND: [fn(&WorkerCounters) -> &[AtomicU64; CALLS]; 3] =
+    [|row| &row.calls, |row| &row.error_counts.rejected, |row| &row.error_counts.failed];
 
-impl Row {
+impl WorkerCounters {
     fn zero() -> Self {
         Self {
             counters: std::array::from_fn(|_| AtomicU64::new(0)),
             calls: std::array::from_fn(|_| AtomicU64::new(0)),
-            refusals: Refusals {
+            error_counts: ErrorCounts {
                 rejected: std::array::from_fn(|_| AtomicU64::new(0)),
                 failed: std::array::from_fn(|_| AtomicU64::new(0)),
                 errors: std::array::from_fn(|_| AtomicU64::new(0)),
@@ -291,8 +298,8 @@ impl Stats {
     #[must_use]
     pub fn new(workers: usize) -> Self {
         Self {
-            rows: (0..workers).map(|_| Row::zero()).collect(),
-            base: Row::zero(),
+            rows: (0..workers).map(|_| WorkerCounters::zero()).collect(),
+            base: WorkerCounters::zero(),
             commands: Rate::default(),
             bytes_in: Rate::default(),
             bytes_out: Rate::default(),
@@ -303,13 +310,13 @@ impl Stats {
     /// Adds `counts` to the row of worker `idx` and resets them to zero.
     pub fn take(&self, idx: usize, counts: &mut Counts) {
         let row = &self.rows[idx % self.rows.len()];
-        hand_over(&mut counts.counters, &row.counters);
-        hand_over(&mut counts.calls, &row.calls);
-        if std::mem::take(&mut counts.has_refusals) {
-            let (total, count) = (&row.refusals, &mut counts.refusals);
-            hand_over(&mut count.rejected, &total.rejected);
-            hand_over(&mut count.failed, &total.failed);
-            hand_over(&mut count.errors, &total.errors);
+        flush_counts(&mut counts.counters, &row.counters);
+        flush_counts(&mut counts.calls, &row.calls);
+        if std::mem::take(&mut counts.has_errors) {
+            let (total, count) = (&row.error_counts, &mut counts.error_counts);
+            flush_counts(&mut count.rejected, &total.rejected);
+            flush_counts(&mut count.failed, &total.failed);
+            flush_counts(&mut count.errors, &total.errors);
         }
     }
 
@@ -329,22 +336,22 @@ impl Stats {
 
     /// Returns the statistics of every command that was called or rejected since the start or the
     /// last reset.
-    pub fn calls(&self) -> impl Iterator<Item = Calls> {
+    pub fn calls(&self) -> impl Iterator<Item = CallStats> {
         CallId::all().filter_map(|(idx, name)| {
-            let since = |of: fn(&Row) -> &[AtomicU64; CALLS]| {
+            let since = |of: fn(&WorkerCounters) -> &[AtomicU64; CALLS]| {
                 let base = of(&self.base)[idx].load(Ordering::Relaxed);
                 self.sum_by_command(of, idx).saturating_sub(base)
             };
             let [calls, rejected, failed] = BY_COMMAND.map(since);
             let is_used = calls > 0 || rejected > 0 || failed > 0;
-            is_used.then_some(Calls { name, calls, rejected, failed })
+            is_used.then_some(CallStats { name, calls, rejected, failed })
         })
     }
 
     /// Returns each error code seen since the start or the last reset, with its count.
     pub fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
         ERROR_CODES.iter().enumerate().filter_map(|(idx, code)| {
-            let base = self.base.refusals.errors[idx].load(Ordering::Relaxed);
+            let base = self.base.error_counts.errors[idx].load(Ordering::Relaxed);
             let count = self.sum_errors(idx).saturating_sub(base);
             (count > 0).then_some((*code, count))
         })
@@ -361,17 +368,17 @@ impl Stats {
                 base.store(self.sum_by_command(of, idx), Ordering::Relaxed);
             }
         }
-        for (idx, base) in self.base.refusals.errors.iter().enumerate() {
+        for (idx, base) in self.base.error_counts.errors.iter().enumerate() {
             base.store(self.sum_errors(idx), Ordering::Relaxed);
         }
     }
 
     /// Samples the per-second rates. One worker must call this every 100 ms.
     pub fn sample(&self, now: Instant) {
-        let past = now.since(Instant(self.sampled_at.swap(now.0, Ordering::Relaxed)));
-        self.commands.sample(self.sum(Counter::Commands) + self.sum(Counter::Requests), past);
-        self.bytes_in.sample(self.sum(Counter::BytesIn), past);
-        self.bytes_out.sample(self.sum(Counter::BytesOut), past);
+        let elapsed = now.since(Instant(self.sampled_at.swap(now.0, Ordering::Relaxed)));
+        self.commands.sample(self.sum(Counter::Commands) + self.sum(Counter::Requests), elapsed);
+        self.bytes_in.sample(self.sum(Counter::BytesIn), elapsed);
+        self.bytes_out.sample(self.sum(Counter::BytesOut), elapsed);
     }
 
     /// Returns the recent rate of RESP commands and HTTP requests per second.
@@ -397,20 +404,20 @@ impl Stats {
     }
 
     fn sum_errors(&self, idx: usize) -> u64 {
-        let of_row = |row: &Row| row.refusals.errors[idx].load(Ordering::Relaxed);
+        let of_row = |row: &WorkerCounters| row.error_counts.errors[idx].load(Ordering::Relaxed);
         self.rows.iter().map(of_row).sum()
     }
 
-    fn sum_by_command(&self, of: fn(&Row) -> &[AtomicU64; CALLS], idx: usize) -> u64 {
+    fn sum_by_command(&self, of: fn(&WorkerCounters) -> &[AtomicU64; CALLS], idx: usize) -> u64 {
         self.rows.iter().map(|row| of(row)[idx].load(Ordering::Relaxed)).sum()
     }
 }
 
 /// Adds `counts` to `totals` and resets them. Chunks of zeros are skipped, since a batch uses only
 /// a few commands.
-fn hand_over(counts: &mut [u64], totals: &[AtomicU64]) {
-    const TOGETHER: usize = 16;
-    for (counts, totals) in counts.chunks_mut(TOGETHER).zip(totals.chunks(TOGETHER)) {
+fn flush_counts(counts: &mut [u64], totals: &[AtomicU64]) {
+    const CHUNK_LEN: usize = 16;
+    for (counts, totals) in counts.chunks_mut(CHUNK_LEN).zip(totals.chunks(CHUNK_LEN)) {
         if counts.iter().fold(0, |any, count| any | count) == 0 {
             continue;
         }
@@ -443,7 +450,7 @@ mod tests {
             stats.take(worker, &mut counts);
         }
         assert_eq!(stats.total(Counter::Hits), 6);
-        let row = |name, calls, rejected, failed| Calls { name, calls, rejected, failed };
+        let row = |name, calls, rejected, failed| CallStats { name, calls, rejected, failed };
         let mut seen: Vec<_> = stats.calls().collect();
         seen.sort_unstable_by_key(|calls| calls.name);
         let expected = [

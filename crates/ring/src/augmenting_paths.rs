@@ -22,7 +22,7 @@ pub(crate) trait Exchange {
     /// Returns the amount by which `node` exceeds its target.
     fn surplus(&self, node: NodeIdx) -> u64;
     /// Returns the amount by which `node` falls short of its target.
-    fn lack(&self, node: NodeIdx) -> u64;
+    fn deficit(&self, node: NodeIdx) -> u64;
     /// Returns whether `from` may pass `slot` to `to`.
     fn may_pass(&self, slot: usize, from: NodeIdx, to: NodeIdx) -> bool;
     /// Returns whether the move is free, because it undoes a move or redirects a slot that moves
@@ -33,7 +33,7 @@ pub(crate) trait Exchange {
     /// Appends to `found` the nodes that satisfy `is_wanted` and could receive one of the given
     /// node's slots at `cost`. The result may contain duplicates, and the search may stop after
     /// `limit` nodes.
-    fn takers(
+    fn recipients(
         &self,
         cost: Cost,
         from_slots: (NodeIdx, &[usize]),
@@ -61,7 +61,7 @@ pub(crate) enum Cost {
 pub(crate) fn even_out(exchange: &mut impl Exchange, nodes: usize, cost: Cost) {
     for _ in 0..ROUNDS_MAX {
         let sources = exchange.sources(nodes);
-        if sources.is_empty() || (0..nodes).all(|node| exchange.lack(NodeIdx::at(node)) == 0) {
+        if sources.is_empty() || (0..nodes).all(|node| exchange.deficit(NodeIdx::at(node)) == 0) {
             return;
         }
         let slots = exchange.slots_by_node();
@@ -72,7 +72,7 @@ pub(crate) fn even_out(exchange: &mut impl Exchange, nodes: usize, cost: Cost) {
                 && let Some(chain) = search.chain(exchange, source)
             {
                 let count = search.use_chain(exchange, &chain);
-                search.is_dead[source.index()] |= count == 0;
+                search.is_dead_end[source.index()] |= count == 0;
                 passed += count;
             }
         }
@@ -93,7 +93,7 @@ struct Search<'a> {
     /// Level of the nearest nodes with a deficit.
     last: usize,
     /// Nodes from which no path continues.
-    is_dead: Vec<bool>,
+    is_dead_end: Vec<bool>,
 }
 
 impl<'a> Search<'a> {
@@ -107,17 +107,17 @@ impl<'a> Search<'a> {
         let mut levels = alloc::vec![None; slots.len()];
         sources.iter().for_each(|source| levels[source.index()] = Some(0));
         let (mut level, mut last, mut found) = (sources.to_vec(), 0, Vec::new());
-        while !level.iter().any(|&node| exchange.lack(node) > 0) {
+        while !level.iter().any(|&node| exchange.deficit(node) > 0) {
             last += 1;
             let mut next = Vec::new();
             for &node in &level {
                 found.clear();
-                let is_new = |taker: NodeIdx| levels[taker.index()].is_none();
+                let is_new = |recipient: NodeIdx| levels[recipient.index()].is_none();
                 let own = (node, slots[node.index()].as_slice());
-                exchange.takers(cost, own, &is_new, usize::MAX, &mut found);
-                for &taker in &found {
-                    if levels[taker.index()].replace(last).is_none() {
-                        next.push(taker);
+                exchange.recipients(cost, own, &is_new, usize::MAX, &mut found);
+                for &recipient in &found {
+                    if levels[recipient.index()].replace(last).is_none() {
+                        next.push(recipient);
                     }
                 }
             }
@@ -126,7 +126,7 @@ impl<'a> Search<'a> {
             }
             level = next;
         }
-        Some(Self { cost, slots, levels, last, is_dead: alloc::vec![false; slots.len()] })
+        Some(Self { cost, slots, levels, last, is_dead_end: alloc::vec![false; slots.len()] })
     }
 
     /// Finds a path from `source` to a node with a deficit, including both ends.
@@ -136,20 +136,20 @@ impl<'a> Search<'a> {
         while chain.len() <= self.last {
             let &node = chain.last()?;
             let level = chain.len();
-            let is_wanted = |taker: NodeIdx| {
-                self.levels[taker.index()] == Some(level)
-                    && !self.is_dead[taker.index()]
-                    && (level < self.last || exchange.lack(taker) > 0)
+            let is_wanted = |recipient: NodeIdx| {
+                self.levels[recipient.index()] == Some(level)
+                    && !self.is_dead_end[recipient.index()]
+                    && (level < self.last || exchange.deficit(recipient) > 0)
             };
             found.clear();
-            if !self.is_dead[node.index()] {
+            if !self.is_dead_end[node.index()] {
                 let own = (node, self.slots[node.index()].as_slice());
-                exchange.takers(self.cost, own, &is_wanted, 1, &mut found);
+                exchange.recipients(self.cost, own, &is_wanted, 1, &mut found);
             }
-            if let Some(&taker) = found.first() {
-                chain.push(taker);
+            if let Some(&recipient) = found.first() {
+                chain.push(recipient);
             } else {
-                self.is_dead[node.index()] = true;
+                self.is_dead_end[node.index()] = true;
                 chain.pop();
             }
         }
@@ -160,7 +160,7 @@ impl<'a> Search<'a> {
     /// node.
     fn use_chain(&self, exchange: &mut impl Exchange, chain: &[NodeIdx]) -> u64 {
         let (Some(&source), Some(&sink)) = (chain.first(), chain.last()) else { return 0 };
-        let mut count = exchange.surplus(source).min(exchange.lack(sink));
+        let mut count = exchange.surplus(source).min(exchange.deficit(sink));
         // Work backward from the end, so that each node passes on only slots that it already has.
         let links = || chain.windows(2).rev().map(|link| (link[0], link[1]));
         for (from, to) in links() {

@@ -24,7 +24,7 @@ pub trait Hash {
     /// to convert a key to a number.
     fn node_of(&self, key: u64) -> usize;
     /// Returns the index of the node to remove when a set of `nodes` nodes shrinks by one.
-    fn leaver(_nodes: usize) -> usize {
+    fn node_to_remove(_nodes: usize) -> usize {
         0
     }
 }
@@ -78,7 +78,7 @@ impl Hash for Jump {
         usize::try_from(node).unwrap_or(0)
     }
 
-    fn leaver(nodes: usize) -> usize {
+    fn node_to_remove(nodes: usize) -> usize {
         nodes.saturating_sub(1)
     }
 }

@@ -121,14 +121,15 @@ impl<'a> Candidates<'a> {
     }
 
     /// Returns the number of `owners` in `zone`.
-    pub(crate) fn copies_in(&self, owners: &[NodeIdx], zone: usize) -> usize {
+    pub(crate) fn replicas_in(&self, owners: &[NodeIdx], zone: usize) -> usize {
         owners.iter().filter(|owner| self.zones[owner.index()] == zone).count()
     }
 
     /// Returns whether `node` may own a slot together with `others`: it is not one of them, and its
     /// zone is below the per-zone limit.
     pub(crate) fn may_join(&self, node: NodeIdx, others: &Owners) -> bool {
-        !others.contains(&node) && self.copies_in(others, self.zones[node.index()]) < self.per_zone
+        !others.contains(&node)
+            && self.replicas_in(others, self.zones[node.index()]) < self.per_zone
     }
 
     /// Converts the caller's indices to ranks, dropping ineligible nodes.

@@ -72,7 +72,7 @@ impl Owners {
     }
 
     /// Returns the list with `node`, which must be in it, moved to the front.
-    pub(crate) fn led_by(&self, node: NodeIdx) -> Self {
+    pub(crate) fn with_primary(&self, node: NodeIdx) -> Self {
         let others = self.iter().copied().filter(|&one| one != node);
         core::iter::once(node).chain(others).collect()
     }

@@ -11,7 +11,7 @@
 //!   are proportional to weight, after any part that the node and zone limits exclude has been
 //!   redistributed;
 //! - within these constraints, as few replicas as possible move, and then few primaries change
-//!   ([`Count`] reports both with a lower bound, and docs/design/placement.md shows how close they
+//!   ([`ChangeCount`] reports both with a lower bound, and docs/design/placement.md shows how close they
 //!   come);
 //! - the result depends on names, weights, zones, current owners and overrides, but not on the
 //!   order of the nodes.
@@ -42,7 +42,7 @@ use crate::owners::{NodeIdx, Owners};
 use crate::points::{Points, position, run_len};
 use crate::quota::{self, Rounding, Share};
 
-use copies::Copies;
+use copies::ReplicaAssignment;
 use primaries::Primaries;
 
 /// Owners for one slot that the balancer or an operator chose.
@@ -78,16 +78,16 @@ pub struct Request<'a> {
 
 /// The number of changes in a placement, and a lower bound on that number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Count {
+pub struct ChangeCount {
     /// Number of changes made.
     pub made: u64,
     /// Number of unavoidable changes. See [`Placement`].
     pub min: u64,
 }
 
-impl Count {
+impl ChangeCount {
     /// Returns whether the number of changes is within 5% of the lower bound.
-    const fn is_little(self) -> bool {
+    const fn is_near_minimum(self) -> bool {
         self.made * 100 <= self.min * 105
     }
 }
@@ -104,19 +104,19 @@ pub struct Placement {
     /// rounded-down shares; and their total surplus above their rounded-up shares. With equal nodes
     /// the bound is reached. Zones or very unequal weights can force chains of moves that exceed
     /// it.
-    pub copies: Count,
+    pub copies: ChangeCount,
     /// Slots whose existing primary is replaced.
     ///
     /// The lower bound is the larger of two numbers: the slots with an ineligible primary plus the
     /// nodes' surplus above their rounded-up shares of primaries; and the nodes' deficit below
     /// their rounded-down shares minus the slots that had no primary. More changes may be needed,
     /// because only an owner can become primary.
-    pub primaries: Count,
+    pub primaries: ChangeCount,
 }
 
 impl Placement {
-    fn moves_little(&self) -> bool {
-        self.copies.is_little() && self.primaries.is_little()
+    fn is_near_minimal(&self) -> bool {
+        self.copies.is_near_minimum() && self.primaries.is_near_minimum()
     }
 }
 
@@ -135,7 +135,7 @@ pub fn place(request: &Request<'_>) -> Result<Placement, RingError> {
     if request.present.len() != usize::from(SLOTS) {
         return Err(RingError::SlotCount { len: request.present.len() });
     }
-    place_some(request)
+    place_first_slots(request)
 }
 
 /// Like [`place`], but places only the first `request.present.len()` slots.
@@ -143,7 +143,7 @@ pub fn place(request: &Request<'_>) -> Result<Placement, RingError> {
 /// # Errors
 ///
 /// The same as [`place`], except that any number of slots is accepted.
-pub fn place_some(request: &Request<'_>) -> Result<Placement, RingError> {
+pub fn place_first_slots(request: &Request<'_>) -> Result<Placement, RingError> {
     node::check_replicas(request.replicas)?;
     node::check(request.nodes)?;
     let nodes = request.nodes.len();
@@ -159,10 +159,10 @@ pub fn place_some(request: &Request<'_>) -> Result<Placement, RingError> {
     let shorter = |len: &usize| Some(len / RUN_LEN_STEP).filter(|&len| len >= RUN_LEN_STEP);
     let lens = core::iter::successors(Some(longest).filter(|&len| len >= RUN_LEN_MIN), shorter);
     let mut best: Option<Placement> = None;
-    let tries = if longest >= RUN_LEN_ENOUGH { 1 } else { usize::MAX };
+    let tries = if longest >= RUN_LEN_SINGLE_ATTEMPT { 1 } else { usize::MAX };
     for (seed, run_len) in (0..).zip(lens.chain([1; ORDERS])).take(tries) {
         let placed = Task::new(&candidates, &points, request, (run_len, seed)).run(request.present);
-        if placed.moves_little() {
+        if placed.is_near_minimal() {
             return Ok(placed);
         }
         let count = |it: &Placement| (it.copies.made, it.primaries.made);
@@ -180,7 +180,7 @@ const RUN_LEN_MIN: usize = 16;
 /// Run length from which only one attempt is made. Such runs mean a few nodes with thousands of
 /// slots each, where other orders give the same counts. Extra attempts would delay the metadata
 /// leader, which plans on the thread that maintains its leadership.
-const RUN_LEN_ENOUGH: usize = 128;
+const RUN_LEN_SINGLE_ATTEMPT: usize = 128;
 /// Number of slot-by-slot orders to try when no run length works. The best result is used.
 const ORDERS: usize = 3;
 
@@ -196,7 +196,7 @@ struct Task<'a> {
     /// The eligible current owners of each slot.
     before: Vec<Owners>,
     /// The current primary of each slot, if it is eligible.
-    leaders: Vec<Option<NodeIdx>>,
+    current_primaries: Vec<Option<NodeIdx>>,
     /// The eligible override owners of each slot.
     pins: Vec<Owners>,
 }
@@ -226,7 +226,7 @@ impl<'a> Task<'a> {
                 *pins = ranks.iter().copied().take(candidates.replicas).collect();
             }
         }
-        let leader = |owners: &Owners| {
+        let current_primary = |owners: &Owners| {
             candidates.to_ranks(&owners.primary().into_iter().collect()).primary()
         };
         Self {
@@ -234,7 +234,7 @@ impl<'a> Task<'a> {
             points,
             order: runs.into_iter().flat_map(slots_of).collect(),
             before: present.iter().map(|owners| candidates.to_ranks(owners)).collect(),
-            leaders: present.iter().map(leader).collect(),
+            current_primaries: present.iter().map(current_primary).collect(),
             pins,
         }
     }
@@ -255,25 +255,26 @@ impl<'a> Task<'a> {
         copies.place(&mut primaries);
         primaries.place(self, &copies.owners);
         let made = copies.owners.iter().zip(&self.before).map(missing).sum();
-        let led = |(owners, &primary): (&Owners, &Option<NodeIdx>)| {
-            let ordered = primary.map_or(*owners, |primary| owners.led_by(primary));
+        let with_primary_first = |(owners, &primary): (&Owners, &Option<NodeIdx>)| {
+            let ordered = primary.map_or(*owners, |primary| owners.with_primary(primary));
             self.candidates.to_nodes(&ordered)
         };
-        let owners: Vec<Owners> = copies.owners.iter().zip(&primaries.of).map(led).collect();
+        let owners: Vec<Owners> =
+            copies.owners.iter().zip(&primaries.by_slot).map(with_primary_first).collect();
         let has_changed = |(before, after): &(&Owners, &Owners)| {
             !before.is_empty() && before.primary() != after.primary()
         };
         let changed = present.iter().zip(&owners).filter(has_changed).count() as u64;
         Placement {
             owners,
-            copies: Count { made, min: copies_min },
-            primaries: Count { made: changed, min: primaries_min },
+            copies: ChangeCount { made, min: copies_min },
+            primaries: ChangeCount { made: changed, min: primaries_min },
         }
     }
 
     /// Returns the replicas that stay in place, and the minimum number of new replicas that the
     /// shares require.
-    fn copies(&self) -> (Copies<'_>, u64) {
+    fn copies(&self) -> (ReplicaAssignment<'_>, u64) {
         let (candidates, slots) = (self.candidates, self.slots());
         let mut held = alloc::vec![0; candidates.len()];
         let mut zone_max = alloc::vec![slots * candidates.per_zone as u64; candidates.zone_count];
@@ -281,9 +282,9 @@ impl<'a> Task<'a> {
         for (before, pins) in self.before.iter().zip(&self.pins) {
             // In a slot with pinned owners, only the first unpinned ones stay. In other slots, the
             // nodes' loads decide later which owners are dropped.
-            let room =
+            let unpinned_max =
                 if pins.is_empty() { before.len() } else { candidates.replicas - pins.len() };
-            for owner in before.iter().filter(|owner| !pins.contains(owner)).take(room) {
+            for owner in before.iter().filter(|owner| !pins.contains(owner)).take(unpinned_max) {
                 held[owner.index()] += 1;
             }
             for pin in pins.iter() {
@@ -294,7 +295,7 @@ impl<'a> Task<'a> {
             pinned += pins.len() as u64;
         }
         let total = slots * candidates.replicas as u64 - pinned;
-        let (shares, is_full) = quota::of_copies(candidates, slots);
+        let (shares, is_full) = quota::replica_shares(candidates, slots);
         let least = |(&max, &is_full)| if is_full && pinned == 0 { max } else { 0 };
         let zone_min: Vec<u64> = zone_max.iter().zip(&is_full).map(least).collect();
         let rounding = Rounding {
@@ -308,22 +309,22 @@ impl<'a> Task<'a> {
         };
         let target = rounding.targets();
         let min = arriving + rounding.arrivals_min();
-        (Copies::kept(self, target), min)
+        (ReplicaAssignment::kept(self, target), min)
     }
 
     /// Returns the current primaries and the minimum number that must change.
     fn primaries(&self, present: &[Owners]) -> (Primaries, u64) {
         let (candidates, slots) = (self.candidates, self.slots());
-        let shares = quota::of_primaries(candidates, slots);
+        let shares = quota::primary_shares(candidates, slots);
         let mut held = alloc::vec![0; candidates.len()];
         let (mut pinned, mut lost, mut new) = (0, 0, 0);
         for (slot, pins) in self.pins.iter().enumerate() {
-            let leader = self.leaders[slot];
+            let current_primary = self.current_primaries[slot];
             if let Some(pin) = pins.primary() {
                 pinned += 1;
-                lost += u64::from(leader != Some(pin) && !present[slot].is_empty());
-            } else if let Some(leader) = leader {
-                held[leader.index()] += 1;
+                lost += u64::from(current_primary != Some(pin) && !present[slot].is_empty());
+            } else if let Some(current_primary) = current_primary {
+                held[current_primary.index()] += 1;
             } else if present[slot].is_empty() {
                 new += 1;
             } else {

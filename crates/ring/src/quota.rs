@@ -33,7 +33,7 @@ impl Share {
 }
 
 /// Returns each node's share of the replicas of `slots` slots, and whether each zone is at its cap.
-pub(crate) fn of_copies(candidates: &Candidates<'_>, slots: u64) -> (Vec<Share>, Vec<bool>) {
+pub(crate) fn replica_shares(candidates: &Candidates<'_>, slots: u64) -> (Vec<Share>, Vec<bool>) {
     let zone_max = slots * candidates.per_zone as u64;
     let count = candidates.len();
     let mut is_full_zone = alloc::vec![false; candidates.zone_count];
@@ -69,7 +69,7 @@ fn shares(candidates: &Candidates<'_>, is_full: &[bool], open: Level, slots: u64
 }
 
 /// Returns each node's share of the primaries of `slots` slots.
-pub(crate) fn of_primaries(candidates: &Candidates<'_>, slots: u64) -> Vec<Share> {
+pub(crate) fn primary_shares(candidates: &Candidates<'_>, slots: u64) -> Vec<Share> {
     let total = candidates.weights.iter().sum::<u64>().max(1);
     candidates.weights.iter().map(|weight| Share::of(slots * weight, total)).collect()
 }
@@ -182,9 +182,9 @@ impl Rounding<'_> {
     /// that current holdings cannot cover within the rounded-up shares.
     pub(crate) fn arrivals_min(&self) -> u64 {
         let pairs = || self.shares.iter().zip(self.held);
-        let lack: u64 = pairs().map(|(share, &held)| share.floor.saturating_sub(held)).sum();
-        let of_use: u64 = pairs().map(|(share, &held)| held.min(share.ceil)).sum();
-        lack.saturating_sub(self.pinned).max(self.total.saturating_sub(of_use))
+        let deficit: u64 = pairs().map(|(share, &held)| share.floor.saturating_sub(held)).sum();
+        let usable: u64 = pairs().map(|(share, &held)| held.min(share.ceil)).sum();
+        deficit.saturating_sub(self.pinned).max(self.total.saturating_sub(usable))
     }
 
     /// Rounds targets down in zones that would exceed their maximum.
@@ -225,15 +225,21 @@ impl Rounding<'_> {
         }
     }
 
-    /// Raises the targets by up to `lack` in total, in zones that are below `zone_max`.
-    fn raise(&self, targets: &mut [u64], zone_sums: &mut [u64], mut lack: u64, zone_max: &[u64]) {
+    /// Raises the targets by up to `deficit` in total, in zones that are below `zone_max`.
+    fn raise(
+        &self,
+        targets: &mut [u64],
+        zone_sums: &mut [u64],
+        mut deficit: u64,
+        zone_max: &[u64],
+    ) {
         for (rank, target) in targets.iter_mut().enumerate() {
             let zone = self.zones[rank];
-            let room = zone_max[zone].saturating_sub(zone_sums[zone]);
-            let part = self.shares[rank].ceil.saturating_sub(*target).min(lack).min(room);
+            let headroom = zone_max[zone].saturating_sub(zone_sums[zone]);
+            let part = self.shares[rank].ceil.saturating_sub(*target).min(deficit).min(headroom);
             *target += part;
             zone_sums[zone] += part;
-            lack -= part;
+            deficit -= part;
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringhold_node::shard::access::{Access, with_room};
+use ringhold_node::shard::access::{Access, with_eviction};
 use ringhold_node::shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
 use ringhold_store::entry::{
@@ -95,9 +95,9 @@ impl Cache {
         // A random seed prevents untrusted keys from being chosen to collide.
         let seed = HashSeed::new(random_u64().unwrap_or_default());
         let budget = Budget::new(&geometry);
-        let cells = (0..geometry.shards).map(|idx| ShardState::new(idx, &geometry, seed, &budget));
+        let shards = (0..geometry.shards).map(|idx| ShardState::new(idx, &geometry, seed, &budget));
         let unix_start = micros(ClockId::Realtime).saturating_sub(micros(ClockId::Monotonic));
-        Ok(Self { shards: Shards::new(cells.collect()), seed, unix_start, budget })
+        Ok(Self { shards: Shards::new(shards.collect()), seed, unix_start, budget })
     }
 
     /// Returns a copy of the value of `key`, or `None` if the key is missing.
@@ -113,8 +113,8 @@ impl Cache {
     /// `read` must not use this cache.
     pub fn read<R>(&self, key: impl AsRef<[u8]>, read: impl FnOnce(&[u8]) -> R) -> Option<R> {
         let (key, now) = (self.key(key.as_ref()), self.now());
-        Access::each(&self.shards).read(key.at.slot, |cell| {
-            let Lookup::Hit(entry) = cell.lookup(key, now) else { return None };
+        Access::each(&self.shards).read(key.at.slot, |shard| {
+            let Lookup::Hit(entry) = shard.lookup(key, now) else { return None };
             Some(match entry.value() {
                 ValueRef::Bytes(bytes) => read(bytes),
                 ValueRef::Large(large) => read(&large.chunks().collect::<Vec<_>>().concat()),
@@ -169,13 +169,13 @@ impl Cache {
         decide: impl Fn(Option<UnixTime>) -> Decision<'v>,
     ) -> Result<Outcome, UpdateError> {
         let (key, now) = (self.key(key), self.now());
-        Access::each(&self.shards).write(key.at.slot, |cell, cells| {
+        Access::each(&self.shards).write(key.at.slot, |shard, shards| {
             // Sample writes by the clock, which avoids keeping a counter.
             if (now.unix_micros / 8).is_multiple_of(WRITES_PER_TICK) {
-                cell.tick(now, TICK_ITEMS);
+                shard.tick(now, TICK_ITEMS);
             }
-            let end = cell.end_after(ttl, key.at.slot, now);
-            with_room(cells, cell, now, |cell| cell.update(key, now, |_| decide(end)))
+            let deadline = shard.deadline_after(ttl, key.at.slot, now);
+            with_eviction(shards, shard, now, |shard| shard.update(key, now, |_| decide(deadline)))
         })
     }
 
@@ -183,7 +183,7 @@ impl Cache {
     pub fn clear(&self) {
         let now = self.now();
         Access::each(&self.shards)
-            .change_each(|cell, slot| cell.clear(NamespaceId::DEFAULT, slot, now));
+            .change_each(|shard, slot| shard.clear(NamespaceId::DEFAULT, slot, now));
     }
 
     /// Returns the number of entries, including expired ones that have not been removed yet. Visits
@@ -191,7 +191,7 @@ impl Cache {
     #[must_use]
     pub fn len(&self) -> u64 {
         let mut entries = 0;
-        Access::each(&self.shards).read_each(|cell| entries += cell.shard().stats().entries);
+        Access::each(&self.shards).read_each(|shard| entries += shard.store().stats().entries);
         entries
     }
 
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_live_until_they_are_removed_expire_or_have_to_make_room() {
+    fn entries_remain_until_removed_expired_or_evicted() {
         let cache = Cache::new(16 << 20).expect("the limit is valid");
         assert!(cache.is_empty() && !cache.remove("k") && cache.get("k").is_none());
         cache.set("k", "one").expect("the entry fits");
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn many_threads_use_it_at_once() {
+    fn cache_supports_concurrent_threads() {
         let cache = Cache::new(16 << 20).expect("the limit is valid");
         std::thread::scope(|scope| {
             for thread in 0..4u32 {

@@ -39,7 +39,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use ringhold_node::client_policy::{Budget, Call, Effect, Heard, Next, Spread, Table, Writing};
+use ringhold_node::client_policy::{
+    AttemptOutcome, Call, Effect, HotKeySet, RetryBudget, RetryDecision, RoutingTable, WriteGuard,
+};
 use ringhold_ring::owners::NodeIdx;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
@@ -58,30 +60,30 @@ pub use near::NearStats;
 pub use servers::{HashFunc, Servers};
 pub use set::{Always, Conditional, Set};
 
-use crate::clock::{Moment, boot_time};
-use crate::http::Local;
+use crate::clock::{CoarseInstant, boot_time};
+use crate::http::LocalDispatcher;
 use crate::random::random_u64;
-use connection::Broken;
-use endpoint::Link;
-use get_or_load::Flights;
-use limiter::Turns;
-use near::Near;
+use connection::TransportError;
+use endpoint::Endpoint;
+use get_or_load::PendingLoads;
+use limiter::Limiter;
+use near::NearCache;
 use oneshot::Event;
 use pool::Sent;
-use request::{Ask, Request};
-use response::Answer;
+use request::{Op, Request};
+use response::Response;
 
 /// Path prefix of the keys in the default namespace.
 const KEYS: &str = "/v1/keys/";
 
 /// Over HTTP, one read in this many also checks whether its key is hot.
-const HEAT_EVERY: u64 = 32;
+const HOT_KEY_CHECK_INTERVAL: u64 = 32;
 /// The same interval over RESP. It is longer because RESP cannot report hot keys, so each check is
 /// a separate HTTP request with its own system calls.
-const HEAT_EVERY_RESP: u64 = 256;
+const HOT_KEY_CHECK_INTERVAL_RESP: u64 = 256;
 
 /// Minimum timeout for requests that a node may hold open for several seconds.
-const HELD_WITHIN: Duration = Duration::from_secs(10);
+const LONG_POLL_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// A client for a Ringhold cluster.
 ///
@@ -135,24 +137,24 @@ impl fmt::Debug for Client {
 struct Inner {
     routes: RwLock<Arc<Routes>>,
     /// The nodes given at connection time. They may be the only ones that this client can reach.
-    seeds: Vec<Arc<Link>>,
+    seeds: Vec<Arc<Endpoint>>,
     /// The in-process node, if this client belongs to one.
-    local: Option<Arc<Local>>,
+    local: Option<Arc<LocalDispatcher>>,
     settings: ClientBuilder,
-    budget: Budget,
-    turns: Turns,
+    budget: RetryBudget,
+    limiter: Limiter,
     /// Notified when a request to a node fails or is slow, which suggests that the map has changed.
-    trouble: Arc<Notify>,
-    flights: Flights,
-    near: Option<Near>,
+    map_refresh: Arc<Notify>,
+    pending_loads: PendingLoads,
+    near: Option<NearCache>,
     /// Hot keys, whose reads may go to any node.
-    spread: Spread,
+    hot_keys: HotKeySet,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
         // Wake the background tasks, so that they notice that the client is gone and exit.
-        self.trouble.notify_one();
+        self.map_refresh.notify_one();
         if let Some(near) = &self.near {
             near.woken.notify_waiters();
         }
@@ -164,9 +166,9 @@ struct Routes {
     /// The cluster id and the map index.
     cluster: String,
     idx: u64,
-    table: Table,
+    table: RoutingTable,
     /// The endpoints, indexed like the nodes in `table`.
-    links: Vec<Arc<Link>>,
+    endpoints: Vec<Arc<Endpoint>>,
 }
 
 impl Routes {
@@ -175,39 +177,39 @@ impl Routes {
     fn unreachable(
         &self,
         request: &Request<'_>,
-        otherwise: impl Fn(&Arc<Link>) -> Option<Arc<str>>,
+        otherwise: impl Fn(&Arc<Endpoint>) -> Option<Arc<str>>,
     ) -> ClientError {
-        let tried = self.links.iter().filter_map(|link| {
-            let why = link.why_down(request).or_else(|| otherwise(link))?;
-            Some(Tried { node: link.authority.to_string(), why: why.to_string() })
+        let tried = self.endpoints.iter().filter_map(|endpoint| {
+            let why = endpoint.why_down(request).or_else(|| otherwise(endpoint))?;
+            Some(Tried { node: endpoint.authority.to_string(), why: why.to_string() })
         });
         ClientError::Unreachable { tried: tried.collect() }
     }
 }
 
 /// One attempt at a request, which was either sent or failed before sending.
-struct Started {
+struct Attempt {
     routes: Arc<Routes>,
     node: NodeIdx,
     sent: Sent,
 }
 
 /// The result of one attempt.
-struct Outcome {
+struct AttemptResult {
     node: NodeIdx,
-    heard: Heard,
-    answer: Option<Answer>,
+    heard: AttemptOutcome,
+    response: Option<Response>,
     why: Option<Arc<str>>,
 }
 
-impl Outcome {
-    fn of(node: NodeIdx, result: Result<Answer, Broken>) -> Self {
-        let (heard, answer, why) = match result {
-            Ok(answer) => (Heard::Status(answer.status), Some(answer), None),
-            Err(Broken::NotAsked(why)) => (Heard::NotAsked, None, Some(why)),
-            Err(Broken::Silence(why)) => (Heard::Silence, None, Some(why)),
+impl AttemptResult {
+    fn of(node: NodeIdx, result: Result<Response, TransportError>) -> Self {
+        let (heard, response, why) = match result {
+            Ok(response) => (AttemptOutcome::Status(response.status), Some(response), None),
+            Err(TransportError::NotProcessed(why)) => (AttemptOutcome::NotSent, None, Some(why)),
+            Err(TransportError::NoResponse(why)) => (AttemptOutcome::NoResponse, None, Some(why)),
         };
-        Self { node, heard, answer, why }
+        Self { node, heard, response, why }
     }
 }
 
@@ -248,7 +250,7 @@ impl Client {
     /// Returns the near cache's statistics. See [`ClientBuilder::near`].
     #[must_use]
     pub fn near_stats(&self) -> NearStats {
-        self.inner.near.as_ref().map(Near::stats).unwrap_or_default()
+        self.inner.near.as_ref().map(NearCache::stats).unwrap_or_default()
     }
 
     /// Returns the HTTP addresses of the nodes that hold `key`, primary first, according to this
@@ -261,7 +263,7 @@ impl Client {
         }
         let routes = self.inner.routes();
         let owners = routes.table.owners(slot);
-        owners.iter().map(|node| routes.links[node.index()].authority.to_string()).collect()
+        owners.iter().map(|node| routes.endpoints[node.index()].authority.to_string()).collect()
     }
 }
 
@@ -271,66 +273,67 @@ impl Inner {
     }
 
     /// Executes a request, retrying on other nodes as needed.
-    async fn exchange(&self, request: &Request<'_>) -> Result<Answer, ClientError> {
-        let (begun, within) = (Moment::now(), self.within(request));
-        let turn = self.turns.next(within).await;
-        let turn = turn.ok_or(ClientError::TimedOut { after: within })?;
+    async fn exchange(&self, request: &Request<'_>) -> Result<Response, ClientError> {
+        let (start_time, within) = (CoarseInstant::now(), self.timeout_of(request));
+        let permit = self.limiter.acquire(within).await;
+        let permit = permit.ok_or(ClientError::TimedOut { after: within })?;
         let left =
-            if turn.was_waited_for() { within.saturating_sub(begun.elapsed()) } else { within };
+            if permit.was_queued() { within.saturating_sub(start_time.elapsed()) } else { within };
         let _writing = self.writing(request);
         let mut call = self.call(request);
-        let started = self.start(&mut call, request, left);
-        self.finish(&mut call, request, started, begun).await
+        let attempt = self.start(&mut call, request, left);
+        self.finish(&mut call, request, attempt, start_time).await
     }
 
     /// Returns the operation for a plain read. A random sample of reads also checks whether the key
     /// is hot.
-    fn ask_value(&self) -> Ask<'static> {
-        let every = match self.settings.access.transport {
-            Transport::Http => HEAT_EVERY,
-            Transport::Resp => HEAT_EVERY_RESP,
+    fn read_op(&self) -> Op<'static> {
+        let every = match self.settings.options.transport {
+            Transport::Http => HOT_KEY_CHECK_INTERVAL,
+            Transport::Resp => HOT_KEY_CHECK_INTERVAL_RESP,
         };
-        if any_number().is_multiple_of(every) { Ask::ValueAndHeat } else { Ask::Value }
+        if random_number().is_multiple_of(every) { Op::ValueAndHotFlag } else { Op::Value }
     }
 
     /// Creates the routing and retry state for a request.
     fn call(&self, request: &Request<'_>) -> Call {
-        let call = Call::new(request.effect, self.within(request));
-        let key = request.key.filter(|_| matches!(request.ask, Ask::Value | Ask::ValueAndHeat));
-        if !key.is_some_and(|key| self.spread.has(key, boot_time)) {
+        let call = Call::new(request.effect, self.timeout_of(request));
+        let key = request.key.filter(|_| matches!(request.op, Op::Value | Op::ValueAndHotFlag));
+        if !key.is_some_and(|key| self.hot_keys.contains(key, boot_time)) {
             return call;
         }
-        call.anywhere(usize::try_from(any_number()).unwrap_or(0))
+        call.via_any_node(usize::try_from(random_number()).unwrap_or(0))
     }
 
     /// For a write, returns a guard that invalidates near cache values read before the write ends.
-    fn writing(&self, request: &Request<'_>) -> Option<Writing<'_>> {
+    fn writing(&self, request: &Request<'_>) -> Option<WriteGuard<'_>> {
         let near = self.near.as_ref().filter(|_| request.effect == Effect::Write)?;
         Some(near.write(request.key?))
     }
 
     /// Returns the timeout for a request, over all attempts.
-    fn within(&self, request: &Request<'_>) -> Duration {
+    fn timeout_of(&self, request: &Request<'_>) -> Duration {
         let within = self.settings.timeout;
-        if request.is_held { within.max(HELD_WITHIN) } else { within }
+        if request.is_long_poll { within.max(LONG_POLL_TIMEOUT_MIN) } else { within }
     }
 
     /// Sends the next attempt, which must finish within `left`. Returns `None` if there is no node
     /// to try.
-    fn start(&self, call: &mut Call, request: &Request<'_>, left: Duration) -> Option<Started> {
+    fn start(&self, call: &mut Call, request: &Request<'_>, left: Duration) -> Option<Attempt> {
         let routes = self.routes();
-        let slot = request.slot().unwrap_or_else(any_slot);
+        let slot = request.slot().unwrap_or_else(random_slot);
         let node = call.target(&routes.table, slot, |node| {
-            let link = &routes.links[node.index()];
-            link.is_up(request) && !request.avoid.iter().any(|address| **address == *link.authority)
+            let endpoint = &routes.endpoints[node.index()];
+            endpoint.is_up(request)
+                && !request.avoid.iter().any(|address| **address == *endpoint.authority)
         })?;
-        let patience = match request.effect {
-            Effect::Read if !request.is_held => left.min(self.settings.hedge_after),
+        let late_after = match request.effect {
+            Effect::Read if !request.is_long_poll => left.min(self.settings.hedge_after),
             Effect::Read | Effect::Write => left,
         };
-        let sent = routes.links[node.index()].ask(request, slot, patience);
-        let sent = sent.unwrap_or_else(Sent::not_asked);
-        Some(Started { routes, node, sent })
+        let sent = routes.endpoints[node.index()].send(request, slot, late_after);
+        let sent = sent.unwrap_or_else(Sent::not_sent);
+        Some(Attempt { routes, node, sent })
     }
 
     /// Waits for the response and retries where the policy allows.
@@ -338,131 +341,138 @@ impl Inner {
         &self,
         call: &mut Call,
         request: &Request<'_>,
-        started: Option<Started>,
-        begun: Moment,
-    ) -> Result<Answer, ClientError> {
-        let Some(mut started) = started else {
+        attempt: Option<Attempt>,
+        start_time: CoarseInstant,
+    ) -> Result<Response, ClientError> {
+        let Some(mut attempt) = attempt else {
             return Err(ClientError::Unreachable { tried: Vec::new() });
         };
-        match (&mut started.sent.reply).await {
-            Event::Over(Ok(answer)) if Call::takes(answer.status, &self.budget) => {
-                started.routes.links[started.node.index()].give_back(started.sent.pipe);
-                self.note_heat(request, &answer);
-                Ok(answer)
+        match (&mut attempt.sent.reply).await {
+            Event::Done(Ok(response)) if Call::accept_if_final(response.status, &self.budget) => {
+                attempt.routes.endpoints[attempt.node.index()].release(attempt.sent.connection);
+                self.record_hot_key(request, &response);
+                Ok(response)
             }
             // Box the slow path, to keep the future of the common case small.
-            event @ (Event::Over(_) | Event::Late) => {
-                Box::pin(self.go_on(call, request, (started, event), begun)).await
+            event @ (Event::Done(_) | Event::Late) => {
+                Box::pin(self.retry_loop(call, request, (attempt, event), start_time)).await
             }
         }
     }
 
     /// Records the key as hot if the response marks it so.
-    fn note_heat(&self, request: &Request<'_>, answer: &Answer) {
-        if let Some(key) = request.key.filter(|_| answer.is_hot) {
-            self.spread.note(key, boot_time());
+    fn record_hot_key(&self, request: &Request<'_>, response: &Response) {
+        if let Some(key) = request.key.filter(|_| response.is_hot) {
+            self.hot_keys.insert(key, boot_time());
         }
     }
 
     /// Continues a request whose first attempt failed or is late: hedges, retries or returns the
     /// error.
-    async fn go_on(
+    async fn retry_loop(
         &self,
         call: &mut Call,
         request: &Request<'_>,
-        (mut started, mut event): (Started, Event),
-        begun: Moment,
-    ) -> Result<Answer, ClientError> {
+        (mut attempt, mut event): (Attempt, Event),
+        start_time: CoarseInstant,
+    ) -> Result<Response, ClientError> {
         loop {
-            let Started { routes, node, sent } = started;
+            let Attempt { routes, node, sent } = attempt;
             let outcome = match event {
-                Event::Over(result) => {
-                    routes.links[node.index()].give_back(sent.pipe);
-                    Outcome::of(node, result)
+                Event::Done(result) => {
+                    routes.endpoints[node.index()].release(sent.connection);
+                    AttemptResult::of(node, result)
                 }
-                Event::Late => self.wait(call, request, (&routes, node, sent), begun).await,
+                Event::Late => {
+                    self.wait_and_hedge(call, request, (&routes, node, sent), start_time).await
+                }
             };
-            let Outcome { node, heard, answer, why } = outcome;
-            if heard == Heard::NotAsked && self.local.as_deref().is_some_and(local::is_stopped) {
+            let AttemptResult { node, heard, response, why } = outcome;
+            if heard == AttemptOutcome::NotSent
+                && self.local.as_deref().is_some_and(local::is_stopped)
+            {
                 // A stopped in-process node never returns, so do not retry.
-                let when = (heard, begun.elapsed());
-                return Err(not_done(request, (&routes, node), (answer, why), when));
+                let when = (heard, start_time.elapsed());
+                return Err(not_done(request, (&routes, node), (response, why), when));
             }
-            let when = || (begun.elapsed(), any_number());
-            let after = match call.judge(heard, (node, &routes.table), when, &self.budget) {
-                Next::Take if let Some(answer) = answer => {
-                    self.note_heat(request, &answer);
-                    return Ok(answer);
+            let when = || (start_time.elapsed(), random_number());
+            let after = match call.decide(heard, (node, &routes.table), when, &self.budget) {
+                RetryDecision::Accept if let Some(response) = response => {
+                    self.record_hot_key(request, &response);
+                    return Ok(response);
                 }
-                Next::Again { after } => after,
-                Next::Unknown => return Err(unknown(&routes, node, (answer, why))),
-                Next::Take | Next::NotDone => {
-                    let when = (heard, begun.elapsed());
-                    return Err(not_done(request, (&routes, node), (answer, why), when));
+                RetryDecision::Retry { after } => after,
+                RetryDecision::Unknown => return Err(unknown(&routes, node, (response, why))),
+                RetryDecision::Accept | RetryDecision::NotExecuted => {
+                    let when = (heard, start_time.elapsed());
+                    return Err(not_done(request, (&routes, node), (response, why), when));
                 }
             };
-            self.trouble.notify_one();
+            self.map_refresh.notify_one();
             if after > Duration::ZERO {
                 sleep(after).await;
             }
             if !Arc::ptr_eq(&self.routes(), &routes) {
                 // The new map may index the nodes differently.
-                call.forget();
+                call.clear_failed_nodes();
             }
-            let left = self.within(request).saturating_sub(begun.elapsed());
+            let left = self.timeout_of(request).saturating_sub(start_time.elapsed());
             let none = || ClientError::Unreachable { tried: Vec::new() };
-            started = self.start(call, request, left).ok_or_else(none)?;
-            event = (&mut started.sent.reply).await;
+            attempt = self.start(call, request, left).ok_or_else(none)?;
+            event = (&mut attempt.sent.reply).await;
         }
     }
 
     /// Waits for a late response. Hedges a read by also sending it to another node.
-    async fn wait(
+    async fn wait_and_hedge(
         &self,
         call: &mut Call,
         request: &Request<'_>,
         (routes, node, sent): (&Routes, NodeIdx, Sent),
-        begun: Moment,
-    ) -> Outcome {
-        let Sent { reply, pipe: _pipe } = sent;
-        self.trouble.notify_one();
-        let left = self.within(request).saturating_sub(begun.elapsed());
-        let slot = request.slot().unwrap_or_else(any_slot);
-        let is_other = |it: NodeIdx| it != node && routes.links[it.index()].is_up(request);
+        start_time: CoarseInstant,
+    ) -> AttemptResult {
+        let Sent { reply, connection: _pipe } = sent;
+        self.map_refresh.notify_one();
+        let left = self.timeout_of(request).saturating_sub(start_time.elapsed());
+        let slot = request.slot().unwrap_or_else(random_slot);
+        let is_other = |it: NodeIdx| it != node && routes.endpoints[it.index()].is_up(request);
         let other = call.target(&routes.table, slot, is_other).filter(|it| *it != node);
-        let second = other.filter(|_| request.effect == Effect::Read && !request.is_held);
+        let second = other.filter(|_| request.effect == Effect::Read && !request.is_long_poll);
         let second = second.and_then(|other| {
-            let sent = routes.links[other.index()].ask(request, slot, Duration::MAX).ok()?;
+            let sent = routes.endpoints[other.index()].send(request, slot, Duration::MAX).ok()?;
             Some((other, sent.reply))
         });
         let mut both = [Some((node, reply)), second];
-        let mut without = None;
+        let mut failure = None;
         let first = poll_fn(|context| {
-            for asked in &mut both {
-                while let Some((node, reply)) = asked {
+            for pending in &mut both {
+                while let Some((node, reply)) = pending {
                     let mut reply = &mut *reply;
                     let Poll::Ready(event) = Pin::new(&mut reply).poll(context) else { break };
-                    let Event::Over(result) = event else { continue };
-                    let outcome = Outcome::of(*node, result);
-                    *asked = None;
-                    if outcome.answer.is_some() {
+                    let Event::Done(result) = event else { continue };
+                    let outcome = AttemptResult::of(*node, result);
+                    *pending = None;
+                    if outcome.response.is_some() {
                         return Poll::Ready(outcome);
                     }
-                    without = Some(outcome);
+                    failure = Some(outcome);
                 }
             }
             // A failed attempt ends the wait only if no other attempt is pending.
             let is_over = both.iter().all(Option::is_none);
-            without.take_if(|_| is_over).map_or(Poll::Pending, Poll::Ready)
+            failure.take_if(|_| is_over).map_or(Poll::Pending, Poll::Ready)
         });
         timeout(left, first).await.unwrap_or_else(|_| {
-            Outcome::of(node, Err(Broken::Silence("timed out waiting for a response".into())))
+            AttemptResult::of(
+                node,
+                Err(TransportError::NoResponse("timed out waiting for a response".into())),
+            )
         })
     }
 }
 
 /// Returns a random number from a thread-local generator.
-fn any_number() -> u64 {
+fn random_number() -> u64 {
     thread_local! {
         static NUMBERS: RefCell<Prng> = RefCell::new(Prng::new(random_u64().unwrap_or_default()));
     }
@@ -470,8 +480,8 @@ fn any_number() -> u64 {
 }
 
 /// Returns a random slot, so that a request without a key starts at a random node.
-fn any_slot() -> Slot {
-    u16::try_from(any_number() % u64::from(SLOTS)).ok().and_then(Slot::new).unwrap_or(Slot::MIN)
+fn random_slot() -> Slot {
+    u16::try_from(random_number() % u64::from(SLOTS)).ok().and_then(Slot::new).unwrap_or(Slot::MIN)
 }
 
 /// Returns the path prefix of a namespace's keys.
@@ -488,11 +498,11 @@ fn path_of(namespace: &str) -> String {
 fn unknown(
     routes: &Routes,
     node: NodeIdx,
-    (answer, why): (Option<Answer>, Option<Arc<str>>),
+    (response, why): (Option<Response>, Option<Arc<str>>),
 ) -> ClientError {
-    let node = routes.links[node.index()].authority.to_string();
-    let told = answer.map(|answer| answer.problem().detail);
-    let why = told.or_else(|| why.map(|why| why.to_string())).unwrap_or_default();
+    let node = routes.endpoints[node.index()].authority.to_string();
+    let detail = response.map(|response| response.problem().detail);
+    let why = detail.or_else(|| why.map(|why| why.to_string())).unwrap_or_default();
     ClientError::Unknown { node, why }
 }
 
@@ -500,21 +510,21 @@ fn unknown(
 fn not_done(
     request: &Request<'_>,
     (routes, node): (&Routes, NodeIdx),
-    (answer, why): (Option<Answer>, Option<Arc<str>>),
-    (heard, past): (Heard, Duration),
+    (response, why): (Option<Response>, Option<Arc<str>>),
+    (heard, past): (AttemptOutcome, Duration),
 ) -> ClientError {
-    if let Some(answer) = answer {
-        return refused(&answer);
+    if let Some(response) = response {
+        return refused(&response);
     }
-    if heard == Heard::Silence {
+    if heard == AttemptOutcome::NoResponse {
         return ClientError::TimedOut { after: past };
     }
-    routes.unreachable(request, |link| {
-        why.clone().filter(|_| Arc::ptr_eq(link, &routes.links[node.index()]))
+    routes.unreachable(request, |endpoint| {
+        why.clone().filter(|_| Arc::ptr_eq(endpoint, &routes.endpoints[node.index()]))
     })
 }
 
 /// Converts an error response into a [`ClientError`].
-fn refused(answer: &Answer) -> ClientError {
-    ClientError::Refused(answer.problem())
+fn refused(response: &Response) -> ClientError {
+    ClientError::Refused(response.problem())
 }

@@ -13,7 +13,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// Upper bound on the lag of the coarse system clock, in nanoseconds: one timer interrupt period.
 const COARSE_NANOS: u64 = 10_000_000;
 /// How long a [`SharedClock`] reuses one full reading, in nanoseconds.
-const SHARED_NANOS: u64 = 1_000_000;
+const CACHE_NANOS: u64 = 1_000_000;
 
 /// A clock for one thread. Each worker owns one, and they agree within the error of the system
 /// clocks.
@@ -21,14 +21,17 @@ const SHARED_NANOS: u64 = 1_000_000;
 pub(crate) struct Clock {
     node: NodeClock,
     /// Wall time minus boot time at the last check, in nanoseconds.
-    ahead: u64,
+    wall_offset: u64,
 }
 
 impl Clock {
     /// Creates a clock that starts at the system's current wall time.
     #[must_use]
     pub(crate) fn start() -> Self {
-        Self { node: NodeClock::new(boot_nanos(), wall_nanos()), ahead: wall_ahead() }
+        Self {
+            node: NodeClock::new(boot_nanos(), wall_nanos()),
+            wall_offset: measure_wall_offset(),
+        }
     }
 
     /// Reads the boot time and the wall time. Takes about 60 ns.
@@ -43,8 +46,8 @@ impl Clock {
             return false;
         }
         // Measure again to rule out that this thread was preempted between the two readings.
-        let before = std::mem::replace(&mut self.ahead, wall_ahead());
-        self.ahead.abs_diff(before) > JUMP_NANOS
+        let before = std::mem::replace(&mut self.wall_offset, measure_wall_offset());
+        self.wall_offset.abs_diff(before) > JUMP_NANOS
     }
 }
 
@@ -53,9 +56,9 @@ impl Clock {
 pub(crate) struct SharedClock {
     clock: Mutex<Clock>,
     /// The node's wall time minus boot time at the last reading of `clock`, in nanoseconds.
-    node_ahead: AtomicU64,
+    node_offset: AtomicU64,
     /// The system's wall time minus boot time at the last check for a jump, in nanoseconds.
-    checked_ahead: AtomicU64,
+    checked_offset: AtomicU64,
     /// The boot time until which the cached offsets are valid.
     until: AtomicU64,
 }
@@ -63,9 +66,9 @@ pub(crate) struct SharedClock {
 impl SharedClock {
     /// Creates a clock that starts at the system's current wall time, like [`Clock::start`].
     pub(crate) fn start() -> Self {
-        let (clock, [node_ahead, checked_ahead, until]) =
+        let (clock, [node_offset, checked_offset, until]) =
             (Mutex::new(Clock::start()), Default::default());
-        Self { clock, node_ahead, checked_ahead, until }
+        Self { clock, node_offset, checked_offset, until }
     }
 
     /// Returns the time, calling `check` first if the wall clock may have jumped since the last
@@ -74,29 +77,29 @@ impl SharedClock {
     pub(crate) fn now(&self, check: impl FnOnce(&mut Clock)) -> Now {
         let boot = boot_nanos();
         // The coarse clock jumps together with the precise one and is five times faster to read.
-        let ahead = nanos(ClockId::RealtimeCoarse).wrapping_sub(boot);
+        let wall_offset = nanos(ClockId::RealtimeCoarse).wrapping_sub(boot);
         // Acquire: a thread that sees this offset also sees the effects of the check that preceded
         // it.
-        let parted = ahead.abs_diff(self.checked_ahead.load(Ordering::Acquire));
-        let has_parted = parted > JUMP_NANOS - COARSE_NANOS;
-        self.kept(boot).filter(|_| !has_parted).unwrap_or_else(|| self.read(check))
+        let drift = wall_offset.abs_diff(self.checked_offset.load(Ordering::Acquire));
+        let may_have_jumped = drift > JUMP_NANOS - COARSE_NANOS;
+        self.cached(boot).filter(|_| !may_have_jumped).unwrap_or_else(|| self.read(check))
     }
 
     /// Like [`SharedClock::now`], for callers that rely on no lease. Reads only the boot time, and
-    /// calls `check` only about once per [`SHARED_NANOS`].
+    /// calls `check` only about once per [`CACHE_NANOS`].
     #[inline]
     pub(crate) fn now_unchecked(&self, check: impl FnOnce(&mut Clock)) -> Now {
-        self.kept(boot_nanos()).unwrap_or_else(|| self.read(check))
+        self.cached(boot_nanos()).unwrap_or_else(|| self.read(check))
     }
 
     /// Converts `boot` to a time using the cached offset, or returns `None` if the cache has
     /// expired.
     #[inline]
-    fn kept(&self, boot: u64) -> Option<Now> {
+    fn cached(&self, boot: u64) -> Option<Now> {
         if boot >= self.until.load(Ordering::Acquire) {
             return None;
         }
-        let unix = boot.wrapping_add(self.node_ahead.load(Ordering::Relaxed));
+        let unix = boot.wrapping_add(self.node_offset.load(Ordering::Relaxed));
         Some(Now { instant: Instant(boot), unix_micros: unix / 1000 })
     }
 
@@ -106,13 +109,13 @@ impl SharedClock {
         let mut clock = self.clock.lock();
         // Take the offset before the checked reading, so that the next caller notices a jump in
         // between.
-        let ahead = wall_nanos().wrapping_sub(boot_nanos());
+        let wall_offset = wall_nanos().wrapping_sub(boot_nanos());
         let now = clock.now();
         check(&mut clock);
-        let node_ahead = (now.unix_micros * 1000).wrapping_sub(now.instant.0);
-        self.node_ahead.store(node_ahead, Ordering::Relaxed);
-        self.checked_ahead.store(ahead, Ordering::Release);
-        self.until.store(now.instant.0 + SHARED_NANOS, Ordering::Release);
+        let node_offset = (now.unix_micros * 1000).wrapping_sub(now.instant.0);
+        self.node_offset.store(node_offset, Ordering::Relaxed);
+        self.checked_offset.store(wall_offset, Ordering::Release);
+        self.until.store(now.instant.0 + CACHE_NANOS, Ordering::Release);
         now
     }
 }
@@ -120,9 +123,9 @@ impl SharedClock {
 /// A timestamp with a resolution of a few milliseconds. That is enough for request timeouts, and it
 /// is five times faster to read than a precise one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment(u64);
+pub(crate) struct CoarseInstant(u64);
 
-impl Moment {
+impl CoarseInstant {
     pub(crate) fn now() -> Self {
         Self(nanos(ClockId::MonotonicCoarse))
     }
@@ -145,16 +148,16 @@ pub(crate) fn boot_time() -> Instant {
 
 /// Returns wall time minus boot time in nanoseconds. Retries up to 100 times to get readings less
 /// than a millisecond apart.
-fn wall_ahead() -> u64 {
-    let mut ahead = 0;
+fn measure_wall_offset() -> u64 {
+    let mut wall_offset = 0;
     for _ in 0..100 {
         let (before, wall, after) = (boot_nanos(), wall_nanos(), boot_nanos());
-        ahead = wall.saturating_sub(before);
+        wall_offset = wall.saturating_sub(before);
         if after - before < 1_000_000 {
             break;
         }
     }
-    ahead
+    wall_offset
 }
 
 fn boot_nanos() -> u64 {
@@ -177,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_shares_a_clock_reads_the_same_time_and_hears_of_a_jump_first() {
+    fn shared_clock_matches_a_private_one_and_checks_after_a_jump() {
         let (shared, mut own) = (SharedClock::start(), Clock::start());
         let mut last = shared.now(|_| ());
         for _ in 0..100_000 {
@@ -188,7 +191,7 @@ mod tests {
         }
         // Simulate a jump of the wall clock since the last reading.
         shared.until.store(u64::MAX, Ordering::Relaxed);
-        shared.checked_ahead.fetch_sub(2 * JUMP_NANOS, Ordering::Relaxed);
+        shared.checked_offset.fetch_sub(2 * JUMP_NANOS, Ordering::Relaxed);
         let checks = std::cell::Cell::new(0);
         let check = |_: &mut Clock| checks.set(checks.get() + 1);
         shared.now_unchecked(check);
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn time_passes_and_the_wall_time_is_the_machines() {
+    fn clock_is_monotonic_and_follows_the_system_wall_time() {
         let mut clock = Clock::start();
         let (first, second) = (clock.now(), clock.now());
         assert!(first.instant <= second.instant && first.unix_micros <= second.unix_micros);

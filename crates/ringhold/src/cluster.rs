@@ -32,42 +32,44 @@ use std::time::Duration;
 
 use mio::Waker;
 use ringhold_cluster::map::node::{Addresses, Announcement, NodeName, NodeRecord};
-use ringhold_cluster::map::{ClusterId, Founding, Settings as ClusterSettings};
+use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings as ClusterSettings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_node::membership::controller::Identity;
-use ringhold_node::membership::handshake::{Secret, TooShort};
+use ringhold_node::membership::handshake::{Secret, SecretTooShort};
 use ringhold_node::membership::{MemberMachine, Origin};
 use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;
 
-pub(crate) use crate::peer::replication_reader::{Flow, ReadBuffer, ReplicationReader, Watched};
-pub(crate) use crate::peer::request_reader::RequestInlet;
+pub(crate) use crate::peer::replication_reader::{Flow, PeerReader, ReadBuffer, ReplicationReader};
+pub(crate) use crate::peer::request_reader::RequestReader;
 pub(crate) use crate::peer::writer::PeerWriter;
 pub use bootstrap::join::Unreachable;
-pub(crate) use decisions::{amount, decision_json, number as level_number, words};
+pub(crate) use decisions::{
+    decision_json, describe_decision, describe_level, number as level_number,
+};
 pub use describe::{ClusterSnapshot, NodeSnapshot};
-pub(crate) use describe::{SlotsOf, settings_json, state_name};
+pub(crate) use describe::{MemberSlotCounts, settings_json, state_name};
 pub use disk::DataDirError;
-pub(crate) use events::{Piece, map_event};
+pub(crate) use events::{EventChunk, map_event};
 pub(crate) use leave::{announce_departure, hand_over};
 pub use notice::Notice;
 pub(crate) use shards::{MemberShards, Stepper};
-pub(crate) use status::{Keepers, MemberStatus};
+pub(crate) use status::{MemberStatus, VoterStatus};
 pub use status::{Membership, MembershipEnd, OtherVersion};
 
 use crate::clock::Clock;
 use crate::node::ListenAddresses;
-use crate::peer::connections::DIALLED_FROM;
+use crate::peer::connections::DIALED_FROM;
 use crate::random::{random_u64, random_u128};
 use crate::settings::{BrokenLog, Duty, ListenAddress, Settings};
 use crate::shared::Shared;
-use bootstrap::join::Found;
-use bootstrap::listener::Doorkeeper;
-use bootstrap::{Here, Way, is_known_place};
+use bootstrap::join::FoundCluster;
+use bootstrap::listener::StartupResponder;
+use bootstrap::{Discovered, Discovery, has_fixed_peer_port};
 use disk::{DataDir, Log};
-use member_loop::{Begin, MemberLoop};
+use member_loop::{MemberLoop, MemberLoopInit};
 
 /// Maximum time from startup until the node is a member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -89,7 +91,7 @@ pub enum ClusterError {
         /// The path of the secret file.
         path: PathBuf,
         /// The reason why the contents were rejected.
-        source: TooShort,
+        source: SecretTooShort,
     },
     /// No member of a cluster could be reached.
     Unreachable(Unreachable),
@@ -210,7 +212,7 @@ impl fmt::Display for ClusterError {
 impl std::error::Error for ClusterError {}
 
 /// Checks that the node's configured settings do not conflict with the cluster's.
-fn check_told(settings: &Settings, has: ClusterSettings) -> Result<(), ClusterError> {
+fn check_settings_match(settings: &Settings, has: ClusterSettings) -> Result<(), ClusterError> {
     for (setting, told, has) in [
         ("replicas", settings.replicas, has.replicas),
         ("min-insync", settings.insync_min, has.insync_min),
@@ -224,23 +226,23 @@ fn check_told(settings: &Settings, has: ClusterSettings) -> Result<(), ClusterEr
 
 /// The result of cluster discovery, which runs before the rest of the node is created.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct Startup {
     listener: TcpListener,
     secret: Secret,
     /// The bound address of the peer listener.
     pub(crate) peer: SocketAddr,
     data: Option<DataDir>,
     recovered: Option<Recovered>,
-    found: Option<Found>,
+    found: Option<FoundCluster>,
     /// The seed of the cluster's key hash tables.
     pub(crate) hash_seed: u64,
     deadline: Instant,
-    doorkeeper: Option<Doorkeeper>,
+    responder: Option<StartupResponder>,
     /// Whether the node may still obey a recall after it has bootstrapped its own cluster.
-    may_follow: bool,
+    may_be_recalled: bool,
 }
 
-impl Entry {
+impl Startup {
     /// Opens the data directory and looks for an existing cluster.
     ///
     /// # Errors
@@ -255,22 +257,23 @@ impl Entry {
         let secret = read_secret(settings.secret_file.as_deref())?;
         let opened = settings.data_dir.as_deref().map(DataDir::open).transpose();
         let (data, log) = opened.map_err(ClusterError::DataDir)?.unzip();
-        let (sets_aside, mut is_new) = (settings.broken_log == BrokenLog::SetAside, false);
+        let (discards_log, mut is_new) = (settings.broken_log == BrokenLog::SetAside, false);
         let mut recovered = match log {
             None | Some(Log::None) => None,
-            Some(Log::Broken(why)) if !sets_aside => return Err(ClusterError::DataDir(why)),
-            Some(Log::Sound(recovered)) if !sets_aside || recovered.map.is_some() => {
+            Some(Log::Broken(why)) if !discards_log => return Err(ClusterError::DataDir(why)),
+            Some(Log::Intact(recovered)) if !discards_log || recovered.map.is_some() => {
                 Some(*recovered)
             }
-            Some(Log::Broken(_) | Log::Sound(_)) => {
+            Some(Log::Broken(_) | Log::Intact(_)) => {
                 is_new = true;
                 None
             }
         };
-        let here = Here { listener: &listener, peer, secret: &secret, deadline };
-        let Way { found, doorkeeper, is_called } = here.look(settings, recovered.as_ref())?;
+        let discovery = Discovery { listener: &listener, peer, secret: &secret, deadline };
+        let Discovered { found, responder, is_recalled: is_called } =
+            discovery.discover(settings, recovered.as_ref())?;
         if let Some(name) = recovered.as_ref().and_then(|it| other_owner(it, &settings.node)) {
-            if !sets_aside {
+            if !discards_log {
                 return Err(ClusterError::OtherNode { name });
             }
             is_new = true;
@@ -278,7 +281,7 @@ impl Entry {
         let own = recovered.as_ref().and_then(|recovered| recovered.map.as_ref());
         if let Some((found, own)) = found.as_ref().map(|found| &found.map).zip(own) {
             let is_other = found.cluster != own.cluster;
-            if is_other && !sets_aside {
+            if is_other && !discards_log {
                 return Err(ClusterError::OtherCluster);
             }
             // A higher cluster incarnation means that another node has started a new log, which
@@ -297,7 +300,7 @@ impl Entry {
         // A recalled node's settings were those used to bootstrap the cluster, and may have been
         // changed since.
         if let Some(map) = map.filter(|_| !is_called) {
-            check_told(settings, map.settings)?;
+            check_settings_match(settings, map.settings)?;
         }
         let hash_seed = match (map, &recovered) {
             (Some(map), _) => map.hash_seed,
@@ -305,8 +308,8 @@ impl Entry {
             (None, None) => random_u64().map_err(ClusterError::System)?,
         };
         // With a log on disk, a bootstrapping node is committed to its own cluster as a voter.
-        let may_follow = map.is_none() && data.is_none() && is_known_place(settings);
-        let entry = Self {
+        let may_be_recalled = map.is_none() && data.is_none() && has_fixed_peer_port(settings);
+        let startup = Self {
             listener,
             secret,
             peer,
@@ -315,17 +318,17 @@ impl Entry {
             found,
             hash_seed,
             deadline,
-            doorkeeper,
-            may_follow,
+            responder,
+            may_be_recalled,
         };
-        Ok(entry)
+        Ok(startup)
     }
 
     /// Builds the identity that this process announces to its peers.
     fn identity(
         &self,
         settings: &Settings,
-        doors: &ListenAddresses,
+        listen_addresses: &ListenAddresses,
     ) -> Result<Identity, ClusterError> {
         let random = || random_u64().map_err(ClusterError::System);
         let nonce = random_u128().map_err(ClusterError::System)?;
@@ -359,14 +362,16 @@ impl Entry {
             None => reachable(self.peer)?,
         };
         let announced = Announcement {
-            http: all(&doors.http)?,
-            resp: all(&doors.resp)?,
-            resp_cluster: all(&doors.resp_cluster)?,
+            http: all(&listen_addresses.http)?,
+            resp: all(&listen_addresses.resp)?,
+            resp_cluster: all(&listen_addresses.resp_cluster)?,
             weight: Weight::from_f64(settings.weight).unwrap_or_default(),
             zone: Arc::from(settings.zone.as_str()),
             memory: settings.memory,
             // A bootstrapping node is the cluster's only member, so it cannot be a standby.
-            is_standby: settings.is_standby && !settings.join.is_empty() && !self.is_founding(),
+            is_standby: settings.is_standby
+                && !settings.join.is_empty()
+                && !self.is_bootstrapping(),
             is_witness: settings.duty == Duty::Witness,
             ..Announcement::of(nonce, raft_id, &peer)
         };
@@ -376,15 +381,15 @@ impl Entry {
     }
 
     /// Returns whether this node bootstraps a new cluster.
-    fn is_founding(&self) -> bool {
+    fn is_bootstrapping(&self) -> bool {
         self.recovered.is_none() && self.found.is_none()
     }
 
     /// Creates the shard adapter for the cluster thread. Call this before serving clients: a
     /// joining node must not answer for slots that it has not been assigned.
     pub(crate) fn shards(&self, shared: &Arc<Shared>) -> MemberShards {
-        if self.is_founding() {
-            return MemberShards::alone(Arc::clone(shared));
+        if self.is_bootstrapping() {
+            return MemberShards::standalone(Arc::clone(shared));
         }
         MemberShards::joining(Arc::clone(shared))
     }
@@ -398,45 +403,45 @@ impl Entry {
     pub(crate) fn enter(
         self,
         settings: &Settings,
-        doors: &ListenAddresses,
+        listen_addresses: &ListenAddresses,
         (shared, shards): (&Arc<Shared>, MemberShards),
     ) -> Result<Cluster, ClusterError> {
-        let identity = self.identity(settings, doors)?;
-        let replicas = settings.replicas.unwrap_or(ClusterSettings::STANDARD.replicas);
-        let insync_min = settings.insync_min.unwrap_or(ClusterSettings::STANDARD.insync_min);
-        let founding = Founding {
+        let identity = self.identity(settings, listen_addresses)?;
+        let replicas = settings.replicas.unwrap_or(ClusterSettings::DEFAULT.replicas);
+        let insync_min = settings.insync_min.unwrap_or(ClusterSettings::DEFAULT.insync_min);
+        let bootstrap = BootstrapParams {
             cluster: ClusterId(identity.announced.nonce),
             hash_seed: self.hash_seed,
-            settings: ClusterSettings { replicas, insync_min, ..ClusterSettings::STANDARD },
+            settings: ClusterSettings { replicas, insync_min, ..ClusterSettings::DEFAULT },
             slots: SLOTS,
         };
         let origin = match (&self.recovered, &self.found) {
             (Some(recovered), _) => Origin::Recover(recovered),
             (None, Some(_)) => Origin::Join,
-            (None, None) => Origin::Found(founding),
+            (None, None) => Origin::Bootstrap(bootstrap),
         };
         let seeds = self.found.iter().flat_map(|found| &found.seeds);
         let seeds = seeds.map(|seed| Arc::from(seed.to_string())).collect();
         let now = Clock::start().now();
-        let participant = MemberMachine::new(now, identity, &origin, (seeds, DIALLED_FROM));
+        let machine = MemberMachine::new(now, identity, &origin, (seeds, DIALED_FROM));
         let is_ended = Arc::new(AtomicBool::new(false));
-        let begin = Begin {
+        let begin = MemberLoopInit {
             shared: Arc::clone(shared),
-            participant,
+            machine,
             shards,
             listener: self.listener,
             secret: self.secret,
             data: self.data,
-            may_follow: self.may_follow,
+            may_accept_recall: self.may_be_recalled,
             is_ended: Arc::clone(&is_ended),
         };
         // From now on, incoming connections wait for the cluster thread.
-        drop(self.doorkeeper);
-        let (member, bell) = MemberLoop::new(begin).map_err(ClusterError::System)?;
+        drop(self.responder);
+        let (member, waker) = MemberLoop::new(begin).map_err(ClusterError::System)?;
         let thread = std::thread::Builder::new().name("cluster".to_owned());
         let thread = thread.spawn(move || member.run()).map_err(ClusterError::System)?;
-        let cluster = Cluster { thread: Some(thread), bell, is_ended };
-        match shared.board.await_member(self.deadline.since(now.instant)) {
+        let cluster = Cluster { thread: Some(thread), waker, is_ended };
+        match shared.status.await_member(self.deadline.since(now.instant)) {
             Ok(true) => Ok(cluster),
             Ok(false) => Err(ClusterError::NotAdmitted { within: JOIN_TIMEOUT }),
             Err(why) => Err(ClusterError::Ended(why)),
@@ -467,7 +472,7 @@ fn read_secret(path: Option<&Path>) -> Result<Secret, ClusterError> {
 #[derive(Debug)]
 pub(crate) struct Cluster {
     thread: Option<JoinHandle<()>>,
-    bell: Arc<Waker>,
+    waker: Arc<Waker>,
     is_ended: Arc<AtomicBool>,
 }
 
@@ -475,10 +480,10 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.is_ended.store(true, Ordering::Release);
         // If the wake fails, the thread still stops on its next tick.
-        drop(self.bell.wake());
+        drop(self.waker.wake());
         if let Some(thread) = self.thread.take() {
-            let is_sound = thread.join().is_ok();
-            assert!(is_sound || std::thread::panicking(), "the cluster thread panicked");
+            let is_clean_exit = thread.join().is_ok();
+            assert!(is_clean_exit || std::thread::panicking(), "the cluster thread panicked");
         }
     }
 }

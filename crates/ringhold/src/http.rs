@@ -38,7 +38,7 @@ use hyper_util::server::graceful::GracefulShutdown;
 use tokio::sync::mpsc;
 
 pub(crate) use json::bytes_of;
-pub(crate) use local_dispatch::{Answered, Local};
+pub(crate) use local_dispatch::{LocalDispatcher, RequestOutput};
 
 pub(crate) use api::namespaces::Ack;
 pub(crate) use server::handover::HandedOver;
@@ -62,13 +62,13 @@ const HEADER_LIST_LEN_MAX: u32 = 3 * 65_535 + 17 * 1024;
 
 /// Handle to the control thread. Workers use it to hand over connections.
 #[derive(Clone, Debug)]
-pub(crate) struct Control {
+pub(crate) struct ControlPlane {
     sender: mpsc::Sender<HandedOver>,
     mailbox: Arc<Mailbox>,
-    local: Arc<Local>,
+    local: Arc<LocalDispatcher>,
 }
 
-impl Control {
+impl ControlPlane {
     /// Starts the control thread. The thread exits once every clone of the handle is dropped and
     /// its connections are closed.
     pub(crate) fn start(shared: Arc<Shared>) -> io::Result<(Self, JoinHandle<()>)> {
@@ -76,15 +76,16 @@ impl Control {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("control".to_owned());
         let mailbox = Arc::new(Mailbox::of_control());
-        let local = Arc::new(Local::new(shared));
-        let (letters, state) =
+        let local = Arc::new(LocalDispatcher::new(shared));
+        let (thread_mailbox, state) =
             (Arc::clone(&mailbox), State::new(Arc::clone(&local), BODIES_LEN_MAX));
-        let thread = thread.spawn(move || runtime.block_on(serve(state, (receiver, letters))))?;
+        let thread =
+            thread.spawn(move || runtime.block_on(serve(state, (receiver, thread_mailbox))))?;
         Ok((Self { sender, mailbox, local }, thread))
     }
 
     /// Returns the dispatcher for in-process requests.
-    pub(crate) fn local(&self) -> Arc<Local> {
+    pub(crate) fn local(&self) -> Arc<LocalDispatcher> {
         Arc::clone(&self.local)
     }
 
@@ -95,9 +96,9 @@ impl Control {
     }
 
     /// Hands a connection to the control thread, or closes it if the queue is full.
-    pub(crate) fn take(&self, connection: HandedOver, shared: &Shared) {
+    pub(crate) fn hand_over(&self, connection: HandedOver, shared: &Shared) {
         if self.sender.try_send(connection).is_err() {
-            shared.left();
+            shared.connection_closed();
         }
     }
 }
@@ -108,8 +109,8 @@ async fn serve(state: State, (mut receiver, mailbox): (mpsc::Receiver<HandedOver
     let reader = Arc::clone(&state);
     drop(tokio::spawn(async move {
         loop {
-            mailbox.rung().await;
-            reader.local.take_mail(&mailbox);
+            mailbox.notified().await;
+            reader.local.process_messages(&mailbox);
         }
     }));
     drop(tokio::spawn(Arc::clone(&state).follow_namespaces()));
@@ -132,7 +133,7 @@ async fn serve(state: State, (mut receiver, mailbox): (mpsc::Receiver<HandedOver
         let activity = Arc::new(Activity::new(&connection.bytes));
         let Ok(stream) = connection.into_stream(Arc::clone(&activity), Arc::clone(&state.shared))
         else {
-            state.left();
+            state.connection_closed();
             continue;
         };
         let service = service_fn({
@@ -141,14 +142,14 @@ async fn serve(state: State, (mut receiver, mailbox): (mpsc::Receiver<HandedOver
                 if let Some(target) = activity.take_target() {
                     request.extensions_mut().insert(target);
                 }
-                let (state, answering) = (Arc::clone(&state), activity.begin());
+                let (state, in_flight) = (Arc::clone(&state), activity.begin());
                 async move {
-                    let is_one_of_many = request.version() >= Version::HTTP_2;
-                    let mut reply = state.answer(request).await?;
-                    if !is_one_of_many && state.shared.node.process.is_leaving.load(Relaxed) {
+                    let is_multiplexed = request.version() >= Version::HTTP_2;
+                    let mut reply = state.handle(request).await?;
+                    if !is_multiplexed && state.shared.node.process.is_leaving.load(Relaxed) {
                         reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                     }
-                    reply.body_mut().hold(answering.send());
+                    reply.body_mut().set_guard(in_flight.send());
                     Ok::<_, Infallible>(reply)
                 }
             }
@@ -157,19 +158,20 @@ async fn serve(state: State, (mut receiver, mailbox): (mpsc::Receiver<HandedOver
         let served = graceful.watch(served);
         let state = Arc::clone(&state);
         drop(tokio::spawn(async move {
-            let (mut served, mut silence) = (pin!(served), pin!(activity.is_over(&state.shared)));
+            let (mut served, mut timed_out) =
+                (pin!(served), pin!(activity.timed_out(&state.shared)));
             poll_fn(|context| {
                 // Errors are ignored: the client violated the protocol or disconnected.
                 let has_ended = served.as_mut().poll(context).is_ready()
-                    || silence.as_mut().poll(context).is_ready();
+                    || timed_out.as_mut().poll(context).is_ready();
                 if has_ended { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
-            state.left();
+            state.connection_closed();
         }));
     }
     // All workers have exited. Finish running requests and close idle connections. In-process
     // requests have no connection, so wait for them separately.
-    let finished = async { (graceful.shutdown().await, state.local.answered().await) };
+    let finished = async { (graceful.shutdown().await, state.local.await_idle().await) };
     drop(tokio::time::timeout(drain_timeout, finished).await);
 }

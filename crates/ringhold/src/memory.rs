@@ -30,7 +30,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use prefault::Ahead;
+use prefault::PrefaultedChunks;
 
 /// Granularity of block sizes, in bytes, equal to the page size of most machines. With larger pages
 /// a block could not be released without its neighbors, so the system allocator handles everything.
@@ -53,13 +53,13 @@ const WARM_MAX: usize = 4 << 20;
 /// Number of bytes of warm blocks that is always allowed.
 const WARM_MIN: usize = 256 << 10;
 /// Between those two bounds, warm blocks may make up one part in this many of all chunk memory.
-const WARM_PART: usize = 256;
+const WARM_DIVISOR: usize = 256;
 /// Maximum number of idle warm blocks that one call to [`cool`] releases.
 const COOLED_MAX: usize = 64;
 /// Maximum number of chunks per size class that are searched for a warm block.
-const LOOKED_AT: usize = 64;
-/// Maximum number of chunks that one call to [`Blocks::mend`] examines.
-const MENDED_MAX: usize = 16;
+const SCANNED_CHUNKS_MAX: usize = 64;
+/// Maximum number of chunks that one call to [`Blocks::restore_huge_pages`] examines.
+const RESTORED_CHUNKS_MAX: usize = 16;
 /// Maximum number of spare chunks that stay resident.
 const SPARE_WARM_MAX: usize = 1;
 
@@ -75,8 +75,8 @@ enum Pages {
     /// Small pages, until the chunk is full. With a huge page, the next access would make released
     /// blocks resident again.
     Small,
-    /// Small pages, and the chunk has released memory since [`Blocks::mend`] last examined it.
-    Losing,
+    /// Small pages, and the chunk has released memory since [`Blocks::restore_huge_pages`] last examined it.
+    Shrinking,
 }
 
 /// The metadata of one chunk.
@@ -116,9 +116,9 @@ struct Blocks {
     /// be reserved.
     base: usize,
     /// Whether reserving the address space has been attempted.
-    is_asked: bool,
+    is_reserve_attempted: bool,
     /// Number of chunks that fit the reserved range, and the number used so far.
-    room: usize,
+    capacity: usize,
     used: usize,
     /// Head of each size class's list, as chunk number plus one.
     heads: [usize; CLASSES],
@@ -130,9 +130,9 @@ struct Blocks {
     /// Bytes of warm blocks: currently, and the minimum since the last call to [`cool`].
     warm: usize,
     warm_least: usize,
-    /// The chunk that [`Blocks::mend`] examined last.
-    mended_last: usize,
-    ahead: Ahead,
+    /// The chunk that [`Blocks::restore_huge_pages`] examined last.
+    restore_cursor: usize,
+    prefaulted: PrefaultedChunks,
     chunks: [Chunk; CHUNKS_MAX],
 }
 
@@ -181,8 +181,8 @@ fn is_huge(size: usize) -> bool {
 impl Blocks {
     const NONE: Self = Self {
         base: 0,
-        is_asked: false,
-        room: 0,
+        is_reserve_attempted: false,
+        capacity: 0,
         used: 0,
         heads: [0; CLASSES],
         counts: [0; CLASSES],
@@ -190,17 +190,17 @@ impl Blocks {
         spare_warm: 0,
         warm: 0,
         warm_least: 0,
-        mended_last: 0,
-        ahead: Ahead::NONE,
+        restore_cursor: 0,
+        prefaulted: PrefaultedChunks::NONE,
         chunks: [Chunk::EMPTY; CHUNKS_MAX],
     };
 
     /// Allocates a block of `class` and returns its address, or `None` if the reserved range is
     /// exhausted.
     fn take(&mut self, class: usize) -> Option<usize> {
-        if !self.is_asked {
-            self.is_asked = true;
-            (self.base, self.room) = system::room(system::page_len()).unwrap_or((0, 0));
+        if !self.is_reserve_attempted {
+            self.is_reserve_attempted = true;
+            (self.base, self.capacity) = system::reserve(system::page_len()).unwrap_or((0, 0));
         }
         if self.heads[class] == 0 {
             self.start_chunk(class)?;
@@ -213,19 +213,23 @@ impl Blocks {
     ///
     /// This costs no extra memory, and `khugepaged` merges the pages in the background. Without it,
     /// a node that once migrated entries away would keep small pages forever.
-    fn mend(&mut self) {
+    fn restore_huge_pages(&mut self) {
         // `madvise` would block behind the prefault thread.
-        if self.ahead.is_growing() {
+        if self.prefaulted.is_growing() {
             return;
         }
-        for _ in 0..self.used.min(MENDED_MAX) {
-            self.mended_last = (self.mended_last + 1) % self.used;
-            let chunk = &mut self.chunks[self.mended_last];
+        for _ in 0..self.used.min(RESTORED_CHUNKS_MAX) {
+            self.restore_cursor = (self.restore_cursor + 1) % self.used;
+            let chunk = &mut self.chunks[self.restore_cursor];
             match chunk.pages {
-                Pages::Losing => chunk.pages = Pages::Small,
+                Pages::Shrinking => chunk.pages = Pages::Small,
                 Pages::Small if chunk.free_count == 0 && is_huge(size_of_class(chunk.class)) => {
                     chunk.pages = Pages::Huge;
-                    system::prefer_huge(self.base + self.mended_last * CHUNK_LEN, CHUNK_LEN, true);
+                    system::prefer_huge(
+                        self.base + self.restore_cursor * CHUNK_LEN,
+                        CHUNK_LEN,
+                        true,
+                    );
                 }
                 Pages::Small | Pages::Huge => {}
             }
@@ -239,7 +243,7 @@ impl Blocks {
         let size = size_of_class(chunk.class);
         let warm = (0..WORDS).find(|&word| chunk.free[word] & !chunk.cold[word] != 0);
         let word = warm.or_else(|| (0..WORDS).find(|&word| chunk.free[word] != 0));
-        let Some(word) = word else { broken("a listed chunk has a free block") };
+        let Some(word) = word else { abort_on_violation("a listed chunk has a free block") };
         let among =
             if warm.is_some() { chunk.free[word] & !chunk.cold[word] } else { chunk.free[word] };
         let bit = among.trailing_zeros() as usize;
@@ -267,7 +271,7 @@ impl Blocks {
         let first = |head: &usize| head.checked_sub(1);
         let chunks = |head| {
             let after = |number: &usize| self.chunks[*number].after.checked_sub(1);
-            std::iter::successors(first(head), after).take(LOOKED_AT)
+            std::iter::successors(first(head), after).take(SCANNED_CHUNKS_MAX)
         };
         self.heads.iter().flat_map(chunks).find(is_warm)
     }
@@ -279,14 +283,14 @@ impl Blocks {
 
     /// Returns the size of the block at `address`, and whether keeping it warm would exceed the
     /// limit.
-    fn is_beyond(&self, address: usize) -> (usize, bool) {
+    fn exceeds_warm_limit(&self, address: usize) -> (usize, bool) {
         let size = size_of_class(self.chunks[self.number(address)].class);
         (size, self.warm + size > self.warm_max())
     }
 
     /// Returns the current limit on warm blocks, in bytes.
     fn warm_max(&self) -> usize {
-        (self.used * CHUNK_LEN / WARM_PART).clamp(WARM_MIN, WARM_MAX)
+        (self.used * CHUNK_LEN / WARM_DIVISOR).clamp(WARM_MIN, WARM_MAX)
     }
 
     fn number(&self, address: usize) -> usize {
@@ -297,7 +301,7 @@ impl Blocks {
     /// huge page until now.
     fn split_chunk(&mut self, number: usize) -> bool {
         let chunk = &mut self.chunks[number];
-        let before = std::mem::replace(&mut chunk.pages, Pages::Losing);
+        let before = std::mem::replace(&mut chunk.pages, Pages::Shrinking);
         is_huge(size_of_class(chunk.class)) && before == Pages::Huge
     }
 
@@ -305,14 +309,14 @@ impl Blocks {
     ///
     /// If the chunk is now entirely free and must be released, returns its number. The chunk is
     /// then in no list, and the caller must call [`Blocks::add_spare`].
-    fn give(&mut self, address: usize, is_cold: bool) -> Option<usize> {
+    fn free_block(&mut self, address: usize, is_cold: bool) -> Option<usize> {
         let number = self.number(address);
         let chunk = &mut self.chunks[number];
         let size = size_of_class(chunk.class);
         let block = (address - self.base) % CHUNK_LEN / size;
         let (word, bit) = (block / 64, 1u64 << (block % 64));
         if chunk.free[word] & bit != 0 {
-            broken("double free");
+            abort_on_violation("double free");
         }
         chunk.free[word] |= bit;
         chunk.free_count += 1;
@@ -338,7 +342,8 @@ impl Blocks {
             self.spare_warm -= usize::from(is_warm);
             return Some((number, is_warm));
         }
-        if self.used == self.room || !system::open(self.base + self.used * CHUNK_LEN, CHUNK_LEN) {
+        if self.used == self.capacity || !system::open(self.base + self.used * CHUNK_LEN, CHUNK_LEN)
+        {
             return None;
         }
         self.used += 1;
@@ -351,7 +356,7 @@ impl Blocks {
         // Use small pages for a size's first chunk. It may only ever hold a few buffers, and a huge
         // page is resident as a whole.
         let is_first = self.counts[class] == 0;
-        let ready = if is_huge(size) && !is_first { self.ahead.take() } else { None };
+        let ready = if is_huge(size) && !is_first { self.prefaulted.take() } else { None };
         let (number, mut is_warm) = match ready {
             Some(number) => (number, false),
             None => self.free_chunk()?,
@@ -365,7 +370,7 @@ impl Blocks {
         let start = self.base + number * CHUNK_LEN;
         if is_warm && self.warm + count * size > self.warm_max() {
             is_warm = false;
-            system::forget(start, CHUNK_LEN);
+            system::release(start, CHUNK_LEN);
         }
         self.warm += if is_warm { count * size } else { 0 };
         let cold = if is_warm { [0; WORDS] } else { all };
@@ -429,7 +434,7 @@ impl Blocks {
 }
 
 /// Aborts the process, because an allocator must not unwind.
-fn broken(_invariant: &str) -> ! {
+fn abort_on_violation(_invariant: &str) -> ! {
     std::process::abort()
 }
 
@@ -458,19 +463,19 @@ fn take_block(size: usize, align: usize) -> Option<*mut u8> {
 ///
 /// System calls run without the lock. Meanwhile the block or chunk is in no free list, so no other
 /// thread can take it.
-fn give_back(address: usize) -> bool {
+fn free(address: usize) -> bool {
     let all = blocks();
     if !all.has(address) {
         return false;
     }
-    let (size, is_cold) = all.is_beyond(address);
-    let all = if is_cold { forget(all, address, size) } else { all };
+    let (size, is_cold) = all.exceeds_warm_limit(address);
+    let all = if is_cold { release(all, address, size) } else { all };
     put_back(all, address, is_cold);
     true
 }
 
 /// Releases a block's memory to the system, dropping the lock during the system calls.
-fn forget<'a>(
+fn release<'a>(
     mut all: MutexGuard<'a, Blocks>,
     address: usize,
     size: usize,
@@ -482,15 +487,15 @@ fn forget<'a>(
     if is_split_now {
         system::prefer_huge(start, CHUNK_LEN, false);
     }
-    system::forget(address, size);
+    system::release(address, size);
     blocks()
 }
 
 fn put_back(mut all: MutexGuard<'_, Blocks>, address: usize, is_cold: bool) {
-    if let Some(number) = all.give(address, is_cold) {
+    if let Some(number) = all.free_block(address, is_cold) {
         let start = all.base + number * CHUNK_LEN;
         drop(all);
-        system::forget(start, CHUNK_LEN);
+        system::release(start, CHUNK_LEN);
         blocks().add_spare(number, false);
     }
 }
@@ -500,7 +505,7 @@ fn put_back(mut all: MutexGuard<'_, Blocks>, address: usize, is_cold: bool) {
 pub(crate) fn cool() {
     prefault::cool(&BLOCKS);
     let mut all = blocks();
-    all.mend();
+    all.restore_huge_pages();
     let mut idle = all.warm_least;
     all.warm_least = all.warm;
     for _ in 0..COOLED_MAX {
@@ -511,7 +516,7 @@ pub(crate) fn cool() {
         }
         idle -= size;
         let address = all.take_of(number);
-        put_back(forget(all, address, size), address, true);
+        put_back(release(all, address, size), address, true);
         all = blocks();
     }
 }
@@ -559,7 +564,7 @@ unsafe impl GlobalAlloc for BlockAllocator {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        if class_of_layout(layout.size(), layout.align()).is_some() && give_back(block.addr()) {
+        if class_of_layout(layout.size(), layout.align()).is_some() && free(block.addr()) {
             return;
         }
         // SAFETY: memory that is not one of these blocks came from the system allocator with this
@@ -578,7 +583,7 @@ mod system {
         super::STEP
     }
 
-    pub(super) fn room(_page_len: usize) -> Option<(usize, usize)> {
+    pub(super) fn reserve(_page_len: usize) -> Option<(usize, usize)> {
         None
     }
 
@@ -590,5 +595,5 @@ mod system {
 
     pub(super) fn populate(_address: usize, _len: usize) {}
 
-    pub(super) fn forget(_address: usize, _len: usize) {}
+    pub(super) fn release(_address: usize, _len: usize) {}
 }

@@ -20,7 +20,9 @@ use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::Clients;
 use ringhold_node::load::Load;
 use ringhold_node::shard::ShardState;
-use ringhold_node::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
+use ringhold_node::state::{
+    DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
+};
 use ringhold_node::stats::Stats;
 use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
@@ -28,15 +30,15 @@ use ringhold_store::hash::HashSeed;
 use crate::client::Client;
 use crate::clock::{Clock, thread_cpu_nanos};
 use crate::cluster::{
-    self, Cluster, ClusterError, ClusterSnapshot, Entry, MemberStatus, Membership,
+    self, Cluster, ClusterError, ClusterSnapshot, MemberStatus, Membership, Startup,
 };
-use crate::http::{Control, Local};
+use crate::http::{ControlPlane, LocalDispatcher};
 use crate::process;
 use crate::random::random_u64;
 use crate::settings::{ListenAddress, MemoryBy, Settings, SettingsError};
 use crate::shards::Shards;
 use crate::shared::Shared;
-use crate::watchdog::Pulses;
+use crate::watchdog::Watchdog;
 use crate::worker::event_loop::{ListenerProtocol, Worker};
 use crate::worker::listen::{Bound, ListenError, Listener, bind, bind_peer};
 use crate::worker::mailbox::{Mail, Mailbox};
@@ -45,9 +47,9 @@ use crate::worker::mailbox::{Mail, Mailbox};
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a departing node closes HTTP connections with their next response, before it closes the
 /// remaining ones.
-const PARTING_TIME: Duration = Duration::from_secs(1);
+const DISCONNECT_GRACE: Duration = Duration::from_secs(1);
 /// Interval between checks for remaining connections.
-const PARTING_STEP: Duration = Duration::from_millis(10);
+const DISCONNECT_POLL_PERIOD: Duration = Duration::from_millis(10);
 
 /// The bound client addresses, with port 0 resolved to the actual port.
 #[derive(Debug, Default)]
@@ -70,7 +72,7 @@ pub(crate) struct ListenAddresses {
 /// [`Node::builder`] and [`Node::leave`].
 #[derive(Debug)]
 pub struct Node {
-    doors: ListenAddresses,
+    addresses: ListenAddresses,
     mailboxes: Vec<Arc<Mailbox>>,
     workers: Vec<JoinHandle<()>>,
     control: Option<JoinHandle<()>>,
@@ -78,7 +80,7 @@ pub struct Node {
     /// `None` only during startup and shutdown.
     cluster: Option<Cluster>,
     shared: Arc<Shared>,
-    local: Arc<Local>,
+    local: Arc<LocalDispatcher>,
 }
 
 /// An error from starting a node. No part of the node is left running.
@@ -167,7 +169,7 @@ impl Node {
         let resp = bind_all(&settings.resp, settings.threads)?;
         let resp_cluster = bind_all(&settings.resp_cluster, settings.threads)?;
         let peer = bind_peer(&settings.peer).map_err(StartError::Peer)?;
-        let entry = Entry::prepare(settings, peer).map_err(StartError::Cluster)?;
+        let entry = Startup::prepare(settings, peer).map_err(StartError::Cluster)?;
         let state = state(settings, (passwords, geometry), (port_of(&resp), entry.hash_seed));
         let mut shared = shared(settings, state.map_err(StartError::System)?);
         shared.unix_listeners = [&http, &resp, &resp_cluster].map(|bound| unix_of(bound));
@@ -179,7 +181,7 @@ impl Node {
             (ListenerProtocol::RespCluster, resp_cluster),
         ];
         let mut node = Self::run(bound, (entry.peer, &shared)).map_err(StartError::System)?;
-        match entry.enter(settings, &node.doors, (&shared, shards)) {
+        match entry.enter(settings, &node.addresses, (&shared, shards)) {
             Ok(cluster) => {
                 node.cluster = Some(cluster);
                 Ok(node)
@@ -195,9 +197,9 @@ impl Node {
         bound: [(ListenerProtocol, Vec<Bound>); 3],
         (peer, shared): (SocketAddr, &Arc<Shared>),
     ) -> io::Result<Self> {
-        let (control, thread) = Control::start(Arc::clone(shared))?;
+        let (control, thread) = ControlPlane::start(Arc::clone(shared))?;
         let mut node = Self {
-            doors: ListenAddresses::default(),
+            addresses: ListenAddresses::default(),
             mailboxes: Vec::new(),
             workers: Vec::new(),
             control: None,
@@ -209,16 +211,16 @@ impl Node {
         node.control = Some(thread);
         let mut listeners: Vec<Vec<(Listener, ListenerProtocol)>> =
             (0..shared.workers).map(|_| Vec::new()).collect();
-        for (speaks, all) in bound {
+        for (protocol, all) in bound {
             let addresses = all.iter().map(|bound| bound.address.clone()).collect();
-            match speaks {
-                ListenerProtocol::Http => node.doors.http = addresses,
-                ListenerProtocol::Resp => node.doors.resp = addresses,
-                ListenerProtocol::RespCluster => node.doors.resp_cluster = addresses,
+            match protocol {
+                ListenerProtocol::Http => node.addresses.http = addresses,
+                ListenerProtocol::Resp => node.addresses.resp = addresses,
+                ListenerProtocol::RespCluster => node.addresses.resp_cluster = addresses,
             }
             for bound in all {
                 for (idx, socket) in bound.sockets.into_iter().enumerate() {
-                    listeners[idx].push((socket, speaks));
+                    listeners[idx].push((socket, protocol));
                 }
             }
         }
@@ -232,7 +234,7 @@ impl Node {
             node.mailboxes.push(mailbox);
         }
         let mailboxes = node.mailboxes.iter().cloned().chain([control.mailbox()]);
-        shared.shards.post.connect_workers(mailboxes.collect());
+        shared.shards.outbox.connect_workers(mailboxes.collect());
         Ok(node)
     }
 
@@ -265,14 +267,14 @@ impl Node {
         Client::builder().of(self)
     }
 
-    pub(crate) fn local(&self) -> Arc<Local> {
+    pub(crate) fn local(&self) -> Arc<LocalDispatcher> {
         Arc::clone(&self.local)
     }
 
     /// Returns this node's current view of its cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterSnapshot {
-        let view = self.shared.board.view().expect("a started node is a cluster member");
+        let view = self.shared.status.view().expect("a started node is a cluster member");
         ClusterSnapshot::of(&view.map, view.me)
     }
 
@@ -291,19 +293,19 @@ impl Node {
     /// Returns the bound HTTP addresses, with the actual ports.
     #[must_use]
     pub fn http(&self) -> &[ListenAddress] {
-        &self.doors.http
+        &self.addresses.http
     }
 
     /// Returns the bound RESP addresses, with the actual ports.
     #[must_use]
     pub fn resp(&self) -> &[ListenAddress] {
-        &self.doors.resp
+        &self.addresses.resp
     }
 
     /// Returns the bound addresses for Redis Cluster clients, with the actual ports.
     #[must_use]
     pub fn resp_cluster(&self) -> &[ListenAddress] {
-        &self.doors.resp_cluster
+        &self.addresses.resp_cluster
     }
 
     /// Moves this node's data to the other nodes while it keeps serving. Call [`Node::stop`]
@@ -319,24 +321,24 @@ impl Node {
     pub fn hand_over(&self, within: Duration) -> bool {
         let is_done = cluster::hand_over(&self.shared, within);
         if self.cluster().nodes.iter().any(|node| node.is_alive && !node.is_self) {
-            self.part_with_clients();
+            self.disconnect_clients();
         }
         is_done
     }
 
-    /// Moves clients to other nodes. A client that sends nothing within [`PARTING_TIME`] has no
+    /// Moves clients to other nodes. A client that sends nothing within [`DISCONNECT_GRACE`] has no
     /// request in flight when its connection closes.
     ///
     /// The listeners close first. Otherwise the newest client could be disconnected before its
     /// request arrives.
-    fn part_with_clients(&self) {
+    fn disconnect_clients(&self) {
         self.shared.node.process.is_leaving.store(true, Ordering::Relaxed);
         for mailbox in &self.mailboxes {
             mailbox.put(Mail::CloseListeners);
         }
-        for _ in 0..PARTING_TIME.as_millis() / PARTING_STEP.as_millis() {
+        for _ in 0..DISCONNECT_GRACE.as_millis() / DISCONNECT_POLL_PERIOD.as_millis() {
             // Sleep before checking, since the newest connection may not have been accepted yet.
-            std::thread::park_timeout(PARTING_STEP);
+            std::thread::park_timeout(DISCONNECT_POLL_PERIOD);
             if self.shared.node.connections() == 0 {
                 break;
             }
@@ -400,7 +402,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.drain();
-        let ListenAddresses { http, resp, resp_cluster } = &self.doors;
+        let ListenAddresses { http, resp, resp_cluster } = &self.addresses;
         for address in [http, resp, resp_cluster].into_iter().flatten() {
             if let ListenAddress::Unix(path) = address {
                 drop(std::fs::remove_file(path));
@@ -433,36 +435,36 @@ fn state(
         geometry,
         passwords,
         server_names: settings.server_names.clone(),
-        disabled_commands: Disabled::of(&settings.disabled_commands).unwrap_or_default(),
+        disabled_commands: DisabledCommands::of(&settings.disabled_commands).unwrap_or_default(),
         namespaces: ringhold_node::namespaces::Namespaces::default(),
         content_types: Arc::default(),
         tunables: Tunables::new(idle_ms, settings.connections_max),
         clients: Clients::default(),
-        held: BufferBudget::new(settings.in_flight_len_max),
+        buffer_budget: BufferBudget::new(settings.in_flight_len_max),
         stats: Stats::new(settings.threads),
         load: Load::new(started.instant, thread_cpu_nanos),
         operations: Default::default(),
         process,
-        newest: Newest::default(),
+        latest_view: LatestView::default(),
     })
 }
 
 /// Builds the state shared by the workers, with empty shards.
 fn shared(settings: &Settings, node: NodeState) -> Shared {
     let (geometry, seed, budget) = (&node.geometry, node.hash_seed, &node.budget);
-    let cells =
+    let shard_states =
         (0..geometry.shards).map(|idx| ShardState::new(idx, geometry, seed, budget)).collect();
     Shared {
-        shards: Shards::new(cells),
+        shards: Shards::new(shard_states),
         node,
-        board: MemberStatus::default(),
+        status: MemberStatus::default(),
         memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),
         stall_timeout: STALL_TIMEOUT,
         drain_timeout: settings.drain_timeout,
         drain: settings.drain,
         io_uring: settings.io_uring,
         workers: settings.threads,
-        pulses: Pulses::new(settings.threads),
+        watchdog: Watchdog::new(settings.threads),
         unix_listeners: Default::default(),
         client_id_next: AtomicU64::new(1),
         standalone_closed_count: AtomicU64::new(0),

@@ -15,10 +15,10 @@ pub(crate) fn measure_capacity(process: &Process, workers: usize) {
 /// Updates the CPU time and memory figures. Those that the system does not report keep their
 /// values.
 pub(crate) fn measure(process: &Process) {
-    let usage = rustix::param::clock_ticks_per_second().max(1);
+    let ticks_per_second = rustix::param::clock_ticks_per_second().max(1);
     if let Some((user, system)) = cpu_ticks() {
-        process.cpu_user_us.store(user.saturating_mul(1_000_000) / usage, Relaxed);
-        process.cpu_system_us.store(system.saturating_mul(1_000_000) / usage, Relaxed);
+        process.cpu_user_us.store(user.saturating_mul(1_000_000) / ticks_per_second, Relaxed);
+        process.cpu_system_us.store(system.saturating_mul(1_000_000) / ticks_per_second, Relaxed);
     }
     if let Ok(status) = fs::read_to_string("/proc/self/status") {
         for (field, gauge) in [("VmRSS:", &process.rss_bytes), ("VmHWM:", &process.rss_peak_bytes)]
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_has_memory_and_has_used_the_processor() {
+    fn memory_and_cpu_capacity_are_measured() {
         let process = Process::default();
         measure(&process);
         measure_capacity(&process, 2);

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use ringhold_cluster::map::Settings as Cluster;
 use ringhold_cluster::map::node::{ADDRESS_LEN_MAX, NodeName};
-use ringhold_node::buffer_budget::HELD_LEN_MAX;
-use ringhold_node::state::Disabled;
+use ringhold_node::buffer_budget::BUFFER_LEN_MAX_DEFAULT;
+use ringhold_node::state::DisabledCommands;
 use ringhold_types::limits::{REPLICAS_MAX, VALUE_LEN_CEILING, VALUE_LEN_DEFAULT, ZONE_LEN_MAX};
 use ringhold_types::node::Weight;
 use ringhold_types::size::ByteSize;
@@ -207,7 +207,7 @@ impl Settings {
             disabled_commands: Vec::new(),
             server_names: Vec::new(),
             connections_max: 10_000 + 1_000,
-            in_flight_len_max: HELD_LEN_MAX,
+            in_flight_len_max: BUFFER_LEN_MAX_DEFAULT,
             idle_timeout: Duration::ZERO,
             drain_timeout: Duration::from_secs(30),
             drain: Drain::Copies,
@@ -265,7 +265,7 @@ impl Settings {
                 format!("must be at least 1 MiB, got {}", ByteSize::from(self.in_flight_len_max)),
             ));
         }
-        if let Err(name) = Disabled::of(&self.disabled_commands) {
+        if let Err(name) = DisabledCommands::of(&self.disabled_commands) {
             return Err(SettingsError::new(
                 "disable-command",
                 format!(
@@ -333,7 +333,7 @@ impl Settings {
         if self.broken_log == BrokenLog::SetAside && self.data_dir.is_none() {
             return error("rejoin-empty", "requires --data-dir".to_owned());
         }
-        let replicas = self.replicas.unwrap_or(Cluster::STANDARD.replicas);
+        let replicas = self.replicas.unwrap_or(Cluster::DEFAULT.replicas);
         if !(1..=REPLICAS_MAX).contains(&replicas) {
             return error(
                 "replicas",
@@ -383,9 +383,9 @@ impl Settings {
         if self.password_file.is_some() {
             return Ok(());
         }
-        let doors =
+        let listeners =
             [("http", &self.http), ("resp", &self.resp), ("resp-cluster", &self.resp_cluster)];
-        for (setting, addresses) in doors {
+        for (setting, addresses) in listeners {
             if let Some(exposed) = addresses.iter().find(|address| !address.is_local()) {
                 return Err(SettingsError::new(
                     setting,

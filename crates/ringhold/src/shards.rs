@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold_cluster::map::view::View;
-use ringhold_node::forward_frame::Length;
+use ringhold_node::forward_frame::SizeClass;
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
@@ -27,13 +27,13 @@ struct Padded(RwLock<ShardState>);
 /// All shards of this node.
 #[derive(Debug)]
 pub(crate) struct Shards {
-    cells: Box<[Padded]>,
+    shards: Box<[Padded]>,
     /// The view by which requests are routed. A thread holds the read lock for a whole batch.
     routes: RwLock<Option<Arc<View>>>,
     /// Whether `routes` is set.
     is_routed: AtomicBool,
     /// The outputs of the shards that await delivery.
-    pub(crate) post: SharedOutbox,
+    pub(crate) outbox: SharedOutbox,
 }
 
 impl Shards {
@@ -43,13 +43,13 @@ impl Shards {
     ///
     /// Panics unless the number of shards is a power of two.
     #[must_use]
-    pub(crate) fn new(cells: Vec<ShardState>) -> Self {
-        assert!(cells.len().is_power_of_two(), "the shard count is a power of two");
+    pub(crate) fn new(shards: Vec<ShardState>) -> Self {
+        assert!(shards.len().is_power_of_two(), "the shard count is a power of two");
         Self {
-            cells: cells.into_iter().map(|cell| Padded(RwLock::new(cell))).collect(),
+            shards: shards.into_iter().map(|shard| Padded(RwLock::new(shard))).collect(),
             routes: RwLock::new(None),
             is_routed: AtomicBool::new(false),
-            post: SharedOutbox::default(),
+            outbox: SharedOutbox::default(),
         }
     }
 
@@ -104,42 +104,46 @@ impl ShardLocks for Shards {
         self.routes.read()
     }
 
-    fn settle(&self, cell: &mut ShardState, now: Now) {
-        cell.flush(now);
-        if let Some(outbox) = cell.outbox() {
-            self.post.take_from(outbox);
+    fn flush(&self, shard: &mut ShardState, now: Now) {
+        shard.flush(now);
+        if let Some(outbox) = shard.outbox() {
+            self.outbox.take_from(outbox);
         }
     }
 
     fn send_request(&self, to: Member, frame: Vec<u8>) {
-        self.post.send_request(to, frame);
+        self.outbox.send_request(to, frame);
     }
 
-    fn request_here(&self, me: Member, frame: Vec<u8>) {
-        self.post.request_came(me, frame);
+    fn send_to_self(&self, me: Member, frame: Vec<u8>) {
+        self.outbox.route_received(me, frame);
     }
 
-    fn undelivered_len(&self, to: Member, me: Member, length: Length) -> usize {
-        if to == me { self.post.unread_len(me, length) } else { self.post.unsent_len(to, length) }
+    fn undelivered_len(&self, to: Member, me: Member, length: SizeClass) -> usize {
+        if to == me {
+            self.outbox.unread_len(me, length)
+        } else {
+            self.outbox.unsent_len(to, length)
+        }
     }
 
     #[inline]
     fn count(&self) -> usize {
-        self.cells.len()
+        self.shards.len()
     }
 
     #[inline]
     fn read(&self, idx: usize) -> Self::Read<'_> {
-        self.cells[idx].0.read()
+        self.shards[idx].0.read()
     }
 
     #[inline]
     fn write(&self, idx: usize) -> Self::Write<'_> {
-        self.cells[idx].0.write()
+        self.shards[idx].0.write()
     }
 
     #[inline]
     fn try_write(&self, idx: usize) -> Option<Self::Write<'_>> {
-        self.cells[idx].0.try_write()
+        self.shards[idx].0.try_write()
     }
 }

@@ -9,7 +9,7 @@ use ringhold_node::stats::Counter;
 use crate::cluster::MemberStatus;
 use crate::settings::{Drain, IoUring};
 use crate::shards::Shards;
-use crate::watchdog::Pulses;
+use crate::watchdog::Watchdog;
 
 /// The state that every worker can access.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct Shared {
     pub(crate) node: NodeState,
     pub(crate) shards: Shards,
     /// The cluster state that the cluster thread publishes.
-    pub(crate) board: MemberStatus,
+    pub(crate) status: MemberStatus,
     /// The memory limit for entries in bytes while the cluster sets none. `None` if the cluster's
     /// setting does not apply to this node.
     pub(crate) memory: Option<u64>,
@@ -32,7 +32,7 @@ pub(crate) struct Shared {
     /// The number of workers.
     pub(crate) workers: usize,
     /// The start time of each worker's current batch, for detecting hung workers.
-    pub(crate) pulses: Pulses,
+    pub(crate) watchdog: Watchdog,
     /// The paths of the Unix socket listeners for HTTP, RESP and cluster RESP, in that order. They
     /// are not announced to other nodes.
     pub(crate) unix_listeners: [Vec<String>; 3],
@@ -47,7 +47,7 @@ impl Shared {
     pub(crate) fn admit(&self, worker: usize) -> Option<u64> {
         let most = self.node.tunables.connections_max.load(Ordering::Relaxed);
         if self.node.process.connections.fetch_add(1, Ordering::Relaxed) >= most {
-            self.left();
+            self.connection_closed();
             self.node.stats.add(worker, Counter::ConnectionsRejected, 1);
             return None;
         }
@@ -56,7 +56,7 @@ impl Shared {
     }
 
     /// Counts a closed connection.
-    pub(crate) fn left(&self) {
+    pub(crate) fn connection_closed(&self) {
         self.node.process.connections.fetch_sub(1, Ordering::Relaxed);
     }
 

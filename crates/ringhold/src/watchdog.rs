@@ -8,22 +8,22 @@ use ringhold_types::time::Instant;
 
 /// A worker whose batch takes longer than this is considered hung. The longest normal step takes
 /// milliseconds, and writes that wait for the worker are in doubt after five seconds.
-const TURN_MAX: Duration = Duration::from_secs(2);
+const BATCH_TIME_MAX: Duration = Duration::from_secs(2);
 /// The recorded start time of a worker that is waiting for events or has exited.
 const NEVER: Instant = Instant(u64::MAX);
 
 /// The start time of one worker's batch, on its own cache line.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Pulse(AtomicU64);
+struct BatchStart(AtomicU64);
 
 /// The batch start times of all workers.
 #[derive(Debug)]
-pub(crate) struct Pulses(Box<[Pulse]>);
+pub(crate) struct Watchdog(Box<[BatchStart]>);
 
-impl Pulses {
+impl Watchdog {
     pub(crate) fn new(workers: usize) -> Self {
-        Self((0..workers).map(|_| Pulse(AtomicU64::new(NEVER.0))).collect())
+        Self((0..workers).map(|_| BatchStart(AtomicU64::new(NEVER.0))).collect())
     }
 
     /// Records that `worker` has started a batch.
@@ -38,9 +38,9 @@ impl Pulses {
         self.begin(worker, NEVER);
     }
 
-    /// Returns a worker whose batch has been running for longer than [`TURN_MAX`], if any.
+    /// Returns a worker whose batch has been running for longer than [`BATCH_TIME_MAX`], if any.
     pub(crate) fn hung(&self, now: Instant) -> Option<usize> {
-        let began = |pulse: &Pulse| Instant(pulse.0.load(Ordering::Relaxed));
-        self.0.iter().position(|pulse| now.since(began(pulse)) > TURN_MAX)
+        let began = |start: &BatchStart| Instant(start.0.load(Ordering::Relaxed));
+        self.0.iter().position(|start| now.since(began(start)) > BATCH_TIME_MAX)
     }
 }

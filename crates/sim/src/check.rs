@@ -28,7 +28,7 @@ mod tests;
 
 use core::fmt::Write;
 
-use crate::check::per_key::{KeyHistory, Timed};
+use crate::check::per_key::{KeyHistory, TimedOp};
 use crate::check::search::Verdict;
 use crate::history::History;
 
@@ -55,12 +55,12 @@ const SHOWN_MAX: usize = 16;
 /// ([`atomic`]), `stale` ([`near_cache`]), or `undecided` if a search took more than [`STEPS_MAX`]
 /// steps.
 pub fn check(history: &History) -> Result<(), Anomaly> {
-    let excused = (!history.tenures.is_empty()).then(|| relaxed::excused(history));
-    let history = excused.as_ref().unwrap_or(history);
+    let filtered = (!history.tenures.is_empty()).then(|| relaxed::apply_exceptions(history));
+    let history = filtered.as_ref().unwrap_or(history);
     let keys = per_key::split(history);
-    for key in keys.iter().filter(|key| !history.forfeited.contains(&key.key)) {
-        for (generation, acts) in per_key::generations(key)? {
-            match search::linearizable(&acts, STEPS_MAX) {
+    for key in keys.iter().filter(|key| !history.unchecked_keys.contains(&key.key)) {
+        for (generation, ops) in per_key::generations(key)? {
+            match search::linearizable(&ops, STEPS_MAX) {
                 Verdict::Yes => {}
                 Verdict::Undecided => {
                     let text = format!(
@@ -70,7 +70,7 @@ pub fn check(history: &History) -> Result<(), Anomaly> {
                     return Err(Anomaly { kind: "undecided", text });
                 }
                 Verdict::No => {
-                    let text = explain(key, generation, &acts);
+                    let text = explain(key, generation, &ops);
                     return Err(Anomaly { kind: "not-linearizable", text });
                 }
             }
@@ -83,24 +83,24 @@ pub fn check(history: &History) -> Result<(), Anomaly> {
 
 /// Finds the shortest prefix of the history that is not linearizable and formats its last
 /// operations.
-fn explain(key: &KeyHistory, generation: u64, acts: &[Timed]) -> String {
+fn explain(key: &KeyHistory, generation: u64, ops: &[TimedOp]) -> String {
     let mut ends: Vec<u64> =
-        acts.iter().map(|act| act.returned.0).filter(|&at| at != u64::MAX).collect();
+        ops.iter().map(|op| op.returned.0).filter(|&at| at != u64::MAX).collect();
     ends.sort_unstable();
-    let is_possible = |end: u64| {
-        let known: Vec<Timed> = acts.iter().filter_map(|act| act.known_at(end)).collect();
+    let is_linearizable = |end: u64| {
+        let known: Vec<TimedOp> = ops.iter().filter_map(|op| op.known_at(end)).collect();
         search::linearizable(&known, STEPS_MAX) == Verdict::Yes
     };
-    let first = ends.partition_point(|&end| is_possible(end)).min(ends.len().saturating_sub(1));
+    let first = ends.partition_point(|&end| is_linearizable(end)).min(ends.len().saturating_sub(1));
     let end = ends.get(first).copied().unwrap_or(u64::MAX);
-    let mut shown: Vec<&Timed> = acts.iter().filter(|act| act.invoked.0 <= end).collect();
-    shown.sort_by_key(|act| (act.returned, act.invoked));
-    let is_late = |act: &&&Timed| act.returned.0 <= end;
-    let done = shown.iter().filter(is_late).count();
+    let mut shown: Vec<&TimedOp> = ops.iter().filter(|op| op.invoked.0 <= end).collect();
+    shown.sort_by_key(|op| (op.returned, op.invoked));
+    let has_returned = |op: &&&TimedOp| op.returned.0 <= end;
+    let done = shown.iter().filter(has_returned).count();
     let from = done.saturating_sub(SHOWN_MAX);
     let mut text = format!("key {} generation {generation}: no valid order for", key.key.0);
-    for act in &shown[from..] {
-        write!(text, "\n    {act}").expect("writing to a string cannot fail");
+    for op in &shown[from..] {
+        write!(text, "\n    {op}").expect("writing to a string cannot fail");
     }
     text
 }

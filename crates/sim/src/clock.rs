@@ -47,7 +47,7 @@ impl HostClock {
     /// Creates a clock with a random uptime of up to 30 days and a wall time within 100 ms of the
     /// start of 2026.
     #[must_use]
-    pub fn drawn(prng: &mut Prng) -> Self {
+    pub fn random(prng: &mut Prng) -> Self {
         let base_local = prng.below(30 * 86_400 * SECOND);
         let wall = 1_767_225_600_000_000 + prng.below(100_000);
         let wall_offset = wall - base_local / 1000;
@@ -111,19 +111,19 @@ impl HostClock {
 /// An entry with a TTL may expire early by this much, because a slot's clock continues on another
 /// node when its primary changes.
 #[derive(Clone, Debug, Default)]
-pub struct Spread {
+pub struct ClockSkew {
     /// Latest offset of each node's wall clock from true time, in microseconds, indexed by host.
     nodes: Vec<Option<i64>>,
     /// The minimum offset, recorded whenever it changes.
-    least: Vec<(Moment, i64)>,
+    minimum: Vec<(Moment, i64)>,
     /// The running maximum offset. It never decreases, because a slot keeps the latest time it has
     /// seen.
-    greatest: Vec<(Moment, i64)>,
+    maximum: Vec<(Moment, i64)>,
 }
 
-impl Spread {
+impl ClockSkew {
     /// Records a reading of a node's clock.
-    pub fn note(&mut self, node: HostId, at: Moment, now: Now) {
+    pub fn record(&mut self, node: HostId, at: Moment, now: Now) {
         let ahead = now.unix_micros.cast_signed() - (at.0 / 1000).cast_signed();
         if self.nodes.len() <= node.idx() {
             self.nodes.resize(node.idx() + 1, None);
@@ -131,12 +131,12 @@ impl Spread {
         if self.nodes[node.idx()].replace(ahead) == Some(ahead) {
             return;
         }
-        let least = self.nodes.iter().flatten().copied().min().unwrap_or(ahead);
-        if self.least.last().is_none_or(|last| last.1 != least) {
-            self.least.push((at, least));
+        let minimum = self.nodes.iter().flatten().copied().min().unwrap_or(ahead);
+        if self.minimum.last().is_none_or(|last| last.1 != minimum) {
+            self.minimum.push((at, minimum));
         }
-        if self.greatest.last().is_none_or(|last| last.1 < ahead) {
-            self.greatest.push((at, ahead));
+        if self.maximum.last().is_none_or(|last| last.1 < ahead) {
+            self.maximum.push((at, ahead));
         }
     }
 
@@ -144,11 +144,11 @@ impl Spread {
     #[must_use]
     pub fn between(&self, from: Moment, to: Moment) -> Duration {
         let until = |list: &[(Moment, i64)], at| list.partition_point(|known| known.0 <= at);
-        let greatest = self.greatest[..until(&self.greatest, to)].last();
-        let since = until(&self.least, from).saturating_sub(1);
-        let least =
-            self.least[since..until(&self.least, to).max(since)].iter().map(|it| it.1).min();
-        let (Some(greatest), Some(least)) = (greatest, least) else { return Duration::ZERO };
-        Duration::from_micros(u64::try_from(greatest.1 - least).unwrap_or(0))
+        let maximum = self.maximum[..until(&self.maximum, to)].last();
+        let since = until(&self.minimum, from).saturating_sub(1);
+        let minimum =
+            self.minimum[since..until(&self.minimum, to).max(since)].iter().map(|it| it.1).min();
+        let (Some(maximum), Some(minimum)) = (maximum, minimum) else { return Duration::ZERO };
+        Duration::from_micros(u64::try_from(maximum.1 - minimum).unwrap_or(0))
     }
 }

@@ -42,18 +42,18 @@ use crate::cluster::conditions::{Conditions, RATE};
 use crate::cluster::coverage::{
     MINIMUMS, MINIMUMS_LIBRARY, MINIMUMS_RELAXED, MINIMUMS_TAKEOVER, MINIMUMS_TIGHT,
 };
-use crate::cluster::faults::{Fault, Faults, Scene};
+use crate::cluster::faults::{Fault, FaultContext, Faults};
 use crate::cluster::invariants::Invariants;
-use crate::cluster::node::{Design, Node, Successor};
+use crate::cluster::node::{Node, NodeConfig, Successor};
 use crate::cluster::operator::Operator;
 use crate::coverage::Minimum;
 use crate::faults::{FaultKind, KindSet};
-use crate::host::Kind;
-use crate::machine::{Birth, HostId, Machine};
+use crate::host::HostKind;
+use crate::machine::{HostId, Machine, StartContext};
 use crate::swarm::{Mix, Mode, Profile};
-use crate::system::{Entry, System};
+use crate::system::{System, SystemEntry};
 use crate::time::{MILLISECOND, Moment, SECOND, nanos};
-use crate::workload::{GROUP_LEN, Source, Weights};
+use crate::workload::{GROUP_LEN, Weights, Workload};
 use crate::world::World;
 
 /// Number of slots that hold keys in a run. All other slots stay empty.
@@ -67,10 +67,10 @@ pub const SLOTS_FEW: u16 = 256;
 /// One seed in this many uses the full number of slots.
 const SEEDS_PER_FULL: u64 = 64;
 /// With one fault at a time, one seed in this many replaces each dead process with a new node.
-const SEEDS_PER_RENAMED: u64 = 4;
+const SEEDS_PER_REPLACEMENT: u64 = 4;
 /// Number of voters required before a fault in runs that replace nodes. Replacing a sole voter
 /// would lose the metadata log.
-const VOTERS_RENAMED_MIN: usize = 3;
+const REPLACEMENT_VOTERS_MIN: usize = 3;
 
 /// Returns the hash tag and slot of a key's group. Each group has its own slot among the first
 /// [`SLOTS_FEW`].
@@ -78,12 +78,12 @@ fn tag_of(key: u32) -> (u32, Slot) {
     static TAGS: LazyLock<Vec<(u32, Slot)>> = LazyLock::new(|| {
         let mut taken = SlotSet::default();
         let tags = (0..).map(|tag: u32| (tag, Slot::of_key(tag.to_string().as_bytes())));
-        let is_of_another = |&(_, slot): &(u32, Slot)| {
+        let has_unused_slot = |&(_, slot): &(u32, Slot)| {
             let is_new = slot.number() < SLOTS_FEW && !taken.contains(slot);
             taken.insert(slot);
             is_new
         };
-        tags.filter(is_of_another).take(GROUPS as usize).collect()
+        tags.filter(has_unused_slot).take(GROUPS as usize).collect()
     });
     TAGS[(key / GROUP_LEN % GROUPS) as usize]
 }
@@ -122,7 +122,7 @@ fn groups() -> impl Iterator<Item = (u32, Slot)> {
 
 /// The variant of the cluster simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Form {
+enum Variant {
     #[default]
     Common,
     /// Nodes have less memory than the clients write.
@@ -147,11 +147,11 @@ enum Form {
 #[derive(Debug, Default)]
 pub struct Cluster {
     mode: Option<Mode>,
-    form: Form,
+    variant: Variant,
     /// Time at which the cluster first became healthy.
-    begun_at: Cell<Option<Moment>>,
+    healthy_at: Cell<Option<Moment>>,
     /// Configuration shared by the nodes.
-    design: Option<Design>,
+    design: Option<NodeConfig>,
     faults: Faults,
     invariants: Invariants,
     /// Faults that this seed always injects, each with its earliest start time.
@@ -160,60 +160,60 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [Entry; 9] = [
-    Entry {
+pub const ENTRIES: [SystemEntry; 9] = [
+    SystemEntry {
         name: "cluster",
-        about: "the Ringhold cluster under all faults that it must tolerate",
-        is_right: true,
+        description: "the Ringhold cluster under all faults that it must tolerate",
+        is_correct: true,
         make: || Box::new(Cluster::default()),
     },
-    Entry {
+    SystemEntry {
         name: "cluster-tight",
-        about: "the cluster with less memory than the clients write",
-        is_right: true,
-        make: || Box::new(Cluster { form: Form::Tight, ..Cluster::default() }),
+        description: "the cluster with less memory than the clients write",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::Tight, ..Cluster::default() }),
     },
-    Entry {
+    SystemEntry {
         name: "cluster-pair",
-        about: "two nodes, one of which is the sole voter",
-        is_right: true,
-        make: || Box::new(Cluster { form: Form::Pair, ..Cluster::default() }),
+        description: "two nodes, one of which is the sole voter",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::Pair, ..Cluster::default() }),
     },
-    Entry {
+    SystemEntry {
         name: "cluster-witness",
-        about: "two nodes and a witness; either node may fail",
-        is_right: true,
-        make: || Box::new(Cluster { form: Form::Witness, ..Cluster::default() }),
+        description: "two nodes and a witness; either node may fail",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::Witness, ..Cluster::default() }),
     },
-    Entry {
+    SystemEntry {
         name: "cluster-one-link",
-        about: "three nodes with a cut link; no client may stall for long",
-        is_right: true,
-        make: || Box::new(Cluster { form: Form::OneLink, ..Cluster::default() }),
+        description: "three nodes with a cut link; no client may stall for long",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::OneLink, ..Cluster::default() }),
     },
-    Entry {
+    SystemEntry {
         name: "cluster-library",
-        about: "the cluster with clients that route and retry like the client library",
-        is_right: true,
-        make: || Box::new(Cluster { form: Form::Library, ..Cluster::default() }),
+        description: "the cluster with clients that route and retry like the client library",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::Library, ..Cluster::default() }),
     },
-    Entry {
+    SystemEntry {
         name: "cluster-relaxed",
-        about: "the cluster with its keys in a relaxed namespace",
-        is_right: true,
-        make: || Box::new(Cluster { form: Form::Relaxed, ..Cluster::default() }),
+        description: "the cluster with its keys in a relaxed namespace",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::Relaxed, ..Cluster::default() }),
     },
-    Entry {
+    SystemEntry {
         name: "cluster-takeover",
-        about: "a majority of the voters is lost and an operator forces a takeover",
-        is_right: true,
-        make: || Box::new(Cluster { form: Form::Takeover, ..Cluster::default() }),
+        description: "a majority of the voters is lost and an operator forces a takeover",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::Takeover, ..Cluster::default() }),
     },
-    Entry {
+    SystemEntry {
         name: "cluster-evicting",
-        about: "three nodes, one of which evicts while its messages are blocked",
-        is_right: true,
-        make: || Box::new(Cluster { form: Form::Evicting, ..Cluster::default() }),
+        description: "three nodes, one of which evicts while its messages are blocked",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::Evicting, ..Cluster::default() }),
     },
 ];
 
@@ -225,7 +225,7 @@ const WEIGHTS: Weights = Weights {
     delete: 7,
     cas: 10,
     set_many: 8,
-    apart_percent: 30,
+    cross_group_percent: 30,
     has_watches: true,
     has_leases: false,
     hot_percent: 0,
@@ -238,7 +238,7 @@ const HOT_PERCENT: u64 = 40;
 const PROBES: u32 = 18;
 /// Faults injected regardless of a seed's mix: the fault, the percentage of seeds, and the range of
 /// start times in ms.
-const PLANS: [(Fault, u64, Range<u64>); 4] = [
+const PLANNED_FAULTS: [(Fault, u64, Range<u64>); 4] = [
     // Injected late, because afterwards the checker must accept that any key was evicted.
     (Fault::Squeeze, 50, 27_000..29_000),
     (Fault::Garble, 25, 0..28_000),
@@ -251,7 +251,7 @@ const LATE_MAX: Duration = Duration::from_secs(10);
 /// Index of the witness host, in runs that have one.
 const WITNESS: u32 = 2;
 /// Minimum number of replicas for a single fault to lose no data.
-const COPIES_MIN: usize = 2;
+const REPLICAS_MIN: usize = 2;
 
 /// Maximum time that a client may be stalled while one link at a time is cut.
 const WAIT_MAX: Duration = Duration::from_millis(1200);
@@ -278,130 +278,140 @@ fn longest_wait(world: &World, begin: Moment) -> Option<(Duration, HostId, Momen
 }
 
 fn nodes(world: &World) -> impl Iterator<Item = &Node> {
-    world.of_kind(Kind::Node).filter_map(|host| world.host(host).machine::<Node>())
+    world.of_kind(HostKind::Node).filter_map(|host| world.host(host).machine::<Node>())
 }
 
 /// Returns the newest map held by a running node.
 fn newest_map(world: &World) -> Option<&Arc<Map>> {
-    nodes(world).map(|node| node.core().map()).max_by_key(|map| map.idx)
+    nodes(world).map(|node| node.controller().map()).max_by_key(|map| map.idx)
 }
 
 impl Cluster {
     fn add_clients(&self, world: &mut World, mix: &Mix, weights: Weights) {
         let Mix { nodes, keys, think, clients, .. } = *mix;
-        let is_library = self.form == Form::Library;
-        let probes = if self.form == Form::OneLink { 0 } else { PROBES };
+        let is_library = self.variant == Variant::Library;
+        let probes = if self.variant == Variant::OneLink { 0 } else { PROBES };
         for number in 0..clients + probes {
             let conditions = Rc::clone(&self.conditions);
             let is_probe = number >= clients;
-            let weights = if is_probe { weights.of_reads() } else { weights };
-            let factory = move |birth: &Birth<'_>| -> Box<dyn Machine> {
-                let source = Source::new(birth.seed, number, keys, weights);
+            let weights = if is_probe { weights.reads_only() } else { weights };
+            let factory = move |birth: &StartContext<'_>| -> Box<dyn Machine> {
+                let source = Workload::new(birth.seed, number, keys, weights);
                 let client =
                     Client::new(birth.seed, source, (number, nodes), think, Rc::clone(&conditions));
                 Box::new(match (is_probe, is_library) {
                     (true, _) => client.into_probe(),
-                    (false, true) => client.of_the_library(keys),
+                    (false, true) => client.with_library_policy(keys),
                     (false, false) => client,
                 })
             };
-            world.add_host(Kind::Client, Box::new(factory));
+            world.add_host(HostKind::Client, Box::new(factory));
         }
     }
 
     /// Randomly selects the planned faults of this seed.
     fn plan(&mut self, prng: &mut Prng) {
-        if self.form == Form::Takeover {
+        if self.variant == Variant::Takeover {
             self.planned.push((Moment(prng.below(nanos(LATE_MAX))), Fault::MajorityGone));
         }
-        if self.form == Form::Evicting {
+        if self.variant == Variant::Evicting {
             self.conditions.is_heavy.set(true);
             self.planned
                 .extend((3..36).step_by(6).map(|at| (Moment(at * SECOND), Fault::MuteSqueeze)));
         }
-        for (fault, percent, due_ms) in PLANS {
-            if self.form == Form::Common && prng.chance(percent, 100) {
+        for (fault, percent, due_ms) in PLANNED_FAULTS {
+            if self.variant == Variant::Common && prng.chance(percent, 100) {
                 let due_ms = due_ms.start + prng.below(due_ms.end - due_ms.start);
                 self.planned.push((Moment(due_ms * MILLISECOND), fault));
             }
         }
     }
 
-    fn scene(&self, world: &World) -> Option<Scene> {
-        let is_there = |host: &HostId| {
+    fn fault_context(&self, world: &World) -> Option<FaultContext> {
+        let is_running = |host: &HostId| {
             let node = world.host(*host).machine::<Node>();
-            node.is_some_and(|node| !node.is_to_come()) && !world.host(*host).is_paused()
+            node.is_some_and(|node| !node.is_start_delayed()) && !world.host(*host).is_paused()
         };
-        let nodes: Vec<HostId> = world.of_kind(Kind::Node).filter(is_there).collect();
-        let leader = self.favourite(world).filter(is_there);
+        let nodes: Vec<HostId> = world.of_kind(HostKind::Node).filter(is_running).collect();
+        let leader = self.preferred_victim(world).filter(is_running);
         let is_sole = |host: &HostId| {
-            let log = world.host(*host).machine::<Node>().and_then(|node| node.core().log());
+            let log = world.host(*host).machine::<Node>().and_then(|node| node.controller().log());
             log.is_some_and(|log| log.membership().voters.len() == 1)
         };
-        let decides_alone = leader.filter(is_sole);
+        let sole_voter = leader.filter(is_sole);
         let is_one_at_a_time = self.mode == Some(Mode::OneAtATime);
-        Some(Scene { nodes, leader, decides_alone, design: self.design.clone()?, is_one_at_a_time })
+        Some(FaultContext {
+            nodes,
+            leader,
+            sole_voter,
+            design: self.design.clone()?,
+            is_one_at_a_time,
+        })
     }
 
-    fn is_whole(&self, world: &World) -> bool {
-        let to_come = nodes(world).filter(|node| node.is_to_come()).count();
-        let hosts = world.of_kind(Kind::Node).count() - to_come;
-        let live: Vec<&Node> = nodes(world).filter(|node| !node.is_to_come()).collect();
-        let Some(newest) = live.iter().map(|node| node.core().map()).max_by_key(|map| map.idx)
+    fn is_healthy(&self, world: &World) -> bool {
+        let pending_count = nodes(world).filter(|node| node.is_start_delayed()).count();
+        let hosts = world.of_kind(HostKind::Node).count() - pending_count;
+        let live: Vec<&Node> = nodes(world).filter(|node| !node.is_start_delayed()).collect();
+        let Some(newest) =
+            live.iter().map(|node| node.controller().map()).max_by_key(|map| map.idx)
         else {
             return false;
         };
         let members = newest.members().count();
-        let is_living =
+        let is_alive =
             |id: &RaftId| newest.nodes().any(|(_, it)| it.is_alive && it.announced.raft_id == id.0);
-        let leads = |node: &&&Node| node.core().log().is_some_and(MetaLog::is_established);
-        let log = live.iter().find(leads).and_then(|node| node.core().log());
+        let leads = |node: &&&Node| node.controller().log().is_some_and(MetaLog::is_established);
+        let log = live.iter().find(leads).and_then(|node| node.controller().log());
         // When a new node replaces a voter, the cluster is one voter short until it promotes
         // another.
-        let is_renamed =
+        let replaces_nodes =
             self.design.as_ref().is_some_and(|design| design.successor == Successor::NewNode);
-        let voters_min = if is_renamed { VOTERS_RENAMED_MIN } else { 1 };
-        let is_decided_by_all = log.is_some_and(|log| {
+        let voters_min = if replaces_nodes { REPLACEMENT_VOTERS_MIN } else { 1 };
+        let are_voters_alive = log.is_some_and(|log| {
             let voters = &log.membership().voters;
-            voters.len() >= voters_min && voters.iter().all(is_living)
+            voters.len() >= voters_min && voters.iter().all(is_alive)
         });
         // With fewer data nodes, the operator has left each slot with one replica, which the next
         // fault would destroy.
-        let can_lose_one = self.mode != Some(Mode::OneAtATime) || newest.takers() >= COPIES_MIN;
+        let can_lose_one =
+            self.mode != Some(Mode::OneAtATime) || newest.data_node_count() >= REPLICAS_MIN;
         can_lose_one
-            && is_decided_by_all
+            && are_voters_alive
             && live.len() == hosts
             && members == hosts
             && live.iter().all(|node| {
-                node.core().map().idx == newest.idx
-                    && node.core().is_calm()
-                    && node.hears_all()
-                    && node.core().me().is_some_and(|me| newest.is_alive(me))
+                node.controller().map().idx == newest.idx
+                    && node.controller().is_quiescent()
+                    && node.has_all_direct_links()
+                    && node.controller().me().is_some_and(|me| newest.is_alive(me))
             })
             && newest.configs().filter(|(config, _)| config.generation.0 > 0).all(|(config, _)| {
-                config.filling.is_empty()
+                config.transfer_targets.is_empty()
                     && config.isr.len()
-                        == usize::from(newest.settings.replicas).min(newest.takers())
+                        == usize::from(newest.settings.replicas).min(newest.data_node_count())
                     && config.isr.iter().all(|&member| newest.is_alive(member))
             })
             && (0..GROUPS).map(|group| slot_of(group * GROUP_LEN)).all(|slot| {
                 let primary = newest.slot(slot).primary;
                 live.iter().any(|node| {
-                    node.core().me() == primary && node.role(slot) == Role::Primary(Phase::Serving)
+                    node.controller().me() == primary
+                        && node.role(slot) == Role::Primary(Phase::Serving)
                 })
             })
     }
 
     /// Checks that no replica was invalidated, unless it received a corrupted message or a forced
     /// takeover reverted to an older map.
-    fn check_voids(&self, world: &World) -> Result<(), Anomaly> {
+    fn check_invalid_replicas(&self, world: &World) -> Result<(), Anomaly> {
         for node in nodes(world) {
-            let me = node.core().me();
-            let is_excused = |slot| {
-                self.conditions.was_garbled(slot, me) || self.faults.takeover.doomed.contains(slot)
+            let me = node.controller().me();
+            let is_expected = |slot| {
+                self.conditions.was_corrupted(slot, me)
+                    || self.faults.takeover.resettable.contains(slot)
             };
-            let post = node.shards().post.borrow();
-            if let Some((slot, check)) = post.voided.iter().find(|it| !is_excused(it.0)) {
+            let outbox = node.shards().outbox.borrow();
+            if let Some((slot, check)) = outbox.invalidated.iter().find(|it| !is_expected(it.0)) {
                 return Err(Anomaly {
                     kind: "void",
                     text: format!("{me:?} {slot:?} failed check {check}"),
@@ -412,8 +422,8 @@ impl Cluster {
     }
 
     fn check_waits(&self, world: &World) -> Result<(), Anomaly> {
-        let is_bounded = self.form == Form::OneLink && self.mode == Some(Mode::OneAtATime);
-        let wait = self.begun_at.get().and_then(|begin| longest_wait(world, begin));
+        let is_bounded = self.variant == Variant::OneLink && self.mode == Some(Mode::OneAtATime);
+        let wait = self.healthy_at.get().and_then(|begin| longest_wait(world, begin));
         match wait.filter(|wait| is_bounded && wait.0 > WAIT_MAX) {
             Some((wait, client, since)) => {
                 let text = format!("{client} stalled for {wait:?} from {since}");
@@ -428,28 +438,30 @@ impl System for Cluster {
     fn profile(&self) -> Profile {
         let links = KindSet::of(&[FaultKind::CutOneWay, FaultKind::CutBothWays]);
         Profile {
-            nodes: match self.form {
-                Form::Common | Form::Tight | Form::Relaxed | Form::Takeover | Form::Library => {
-                    [3, 7]
-                }
-                Form::Pair => [2, 2],
-                Form::Witness | Form::Evicting | Form::OneLink => [3, 3],
+            nodes: match self.variant {
+                Variant::Common
+                | Variant::Tight
+                | Variant::Relaxed
+                | Variant::Takeover
+                | Variant::Library => [3, 7],
+                Variant::Pair => [2, 2],
+                Variant::Witness | Variant::Evicting | Variant::OneLink => [3, 3],
             },
-            mode: (self.form == Form::Takeover).then_some(Mode::OneAtATime),
+            mode: (self.variant == Variant::Takeover).then_some(Mode::OneAtATime),
             clients: [8, 24],
             // Use few keys, so that a slot gets several writes within the loss window.
-            keys: if self.form == Form::Relaxed { [32, 46] } else { [200, KEYS_MAX] },
+            keys: if self.variant == Variant::Relaxed { [32, 46] } else { [200, KEYS_MAX] },
             operations_per_second: RATE,
-            kinds: match self.form {
-                Form::OneLink => links,
-                Form::Evicting => KindSet::default(),
-                Form::Takeover => kinds().without(KindSet::of(&[FaultKind::Own])),
-                Form::Common
-                | Form::Tight
-                | Form::Pair
-                | Form::Witness
-                | Form::Library
-                | Form::Relaxed => kinds(),
+            kinds: match self.variant {
+                Variant::OneLink => links,
+                Variant::Evicting => KindSet::default(),
+                Variant::Takeover => kinds().without(KindSet::of(&[FaultKind::Own])),
+                Variant::Common
+                | Variant::Tight
+                | Variant::Pair
+                | Variant::Witness
+                | Variant::Library
+                | Variant::Relaxed => kinds(),
             },
             duration: Duration::from_secs(36),
             heal_max: Duration::from_secs(30),
@@ -461,25 +473,25 @@ impl System for Cluster {
         self.mode = Some(mix.mode);
         let hosts = mix.nodes;
         let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { SLOTS_FEW };
-        let has_own = mix.kinds.has(FaultKind::Own);
+        let has_specific_faults = mix.kinds.has(FaultKind::Own);
         // Only with one fault at a time: replacing a majority of the voters at once needs an
         // operator.
-        let is_renamed = self.form == Form::Common
+        let replaces_nodes = self.variant == Variant::Common
             && mix.mode == Mode::OneAtATime
-            && mix.seed % SEEDS_PER_RENAMED == 1;
-        if is_renamed {
+            && mix.seed % SEEDS_PER_REPLACEMENT == 1;
+        if replaces_nodes {
             world.cover("own.replaced");
         }
-        let design = Design {
+        let design = NodeConfig {
             hosts,
             slots,
             conditions: Rc::clone(&self.conditions),
-            successor: if is_renamed { Successor::NewNode } else { Successor::SameNode },
-            begins_after: Duration::ZERO,
+            successor: if replaces_nodes { Successor::NewNode } else { Successor::SameNode },
+            start_delay: Duration::ZERO,
             name_of: None,
-            ack: if self.form == Form::Relaxed { AckMode::Relaxed } else { AckMode::Strict },
-            is_staggered: has_own,
-            witness: (self.form == Form::Witness).then_some(WITNESS),
+            ack: if self.variant == Variant::Relaxed { AckMode::Relaxed } else { AckMode::Strict },
+            is_staggered: has_specific_faults,
+            witness: (self.variant == Variant::Witness).then_some(WITNESS),
         };
         self.design = Some(design.clone());
         let mut prng = Prng::new(mix.seed);
@@ -487,37 +499,49 @@ impl System for Cluster {
             let is_late = host >= LATE_FROM && prng.chance(1, 3);
             let late = if is_late { prng.below(nanos(LATE_MAX)) } else { 0 };
             let begins_after = Duration::from_nanos(late);
-            world.add_host(Kind::Node, Design { begins_after, ..design.clone() }.into_factory());
+            world.add_host(
+                HostKind::Node,
+                NodeConfig { start_delay: begins_after, ..design.clone() }.into_factory(),
+            );
         }
-        if prng.chance(1, 2) && !matches!(self.form, Form::OneLink | Form::Takeover) && !is_renamed
+        if prng.chance(1, 2)
+            && !matches!(self.variant, Variant::OneLink | Variant::Takeover)
+            && !replaces_nodes
         {
             let nodes = u8::try_from(hosts).expect("the node count fits in a u8");
-            let has_modes = has_own && self.form != Form::Relaxed;
-            let factory = move |birth: &Birth<'_>| -> Box<dyn Machine> {
+            let has_modes = has_specific_faults && self.variant != Variant::Relaxed;
+            let factory = move |birth: &StartContext<'_>| -> Box<dyn Machine> {
                 Box::new(Operator::new(birth.seed, nodes, has_modes))
             };
-            world.add_host(Kind::Client, Box::new(factory));
+            world.add_host(HostKind::Client, Box::new(factory));
         }
-        if self.form == Form::Evicting {
+        if self.variant == Variant::Evicting {
             faults::allow_eviction(world);
         }
-        if self.form == Form::Tight {
-            faults::tighten(world, &self.conditions);
+        if self.variant == Variant::Tight {
+            faults::limit_memory(world, &self.conditions);
         }
         let hot_percent = if prng.chance(1, 2) { HOT_PERCENT } else { 0 };
-        self.add_clients(world, mix, Weights { has_leases: has_own, hot_percent, ..WEIGHTS });
+        self.add_clients(
+            world,
+            mix,
+            Weights { has_leases: has_specific_faults, hot_percent, ..WEIGHTS },
+        );
         self.plan(&mut prng);
     }
 
     fn after_step(&mut self, world: &World, host: HostId) -> Result<(), Anomaly> {
-        world.host(host).machine::<Node>().inspect(|node| self.invariants.note(node.core().map()));
+        world
+            .host(host)
+            .machine::<Node>()
+            .inspect(|node| self.invariants.observe_map(node.controller().map()));
         Ok(())
     }
 
     fn sample(&mut self, world: &mut World, is_calm: bool) -> Result<(), Anomaly> {
         self.conditions.measure(world);
         self.faults.takeover.sample(world);
-        self.check_voids(world)?;
+        self.check_invalid_replicas(world)?;
         self.invariants.sample(world, is_calm)
     }
 
@@ -527,55 +551,55 @@ impl System for Cluster {
     ///
     /// Suspicions matter because a failure report that outlives its fault still removes a replica.
     fn is_healed(&self, world: &World) -> bool {
-        let is_healed = self.is_whole(world);
-        if is_healed && self.begun_at.get().is_none() {
-            self.begun_at.set(Some(world.now()));
+        let is_healed = self.is_healthy(world);
+        if is_healed && self.healthy_at.get().is_none() {
+            self.healthy_at.set(Some(world.now()));
         }
         is_healed
     }
 
-    fn favourite(&self, world: &World) -> Option<HostId> {
+    fn preferred_victim(&self, world: &World) -> Option<HostId> {
         let leads = |host: &HostId| {
             let node = world.host(*host).machine::<Node>();
-            node.is_some_and(|node| node.core().log().is_some_and(|log| log.is_established()))
+            node.is_some_and(|node| node.controller().log().is_some_and(|log| log.is_established()))
         };
-        world.of_kind(Kind::Node).find(leads)
+        world.of_kind(HostKind::Node).find(leads)
     }
 
-    fn own_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
-        let scene = self.scene(world)?;
-        self.faults.begin_any(world, &scene, prng)
+    fn start_specific_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
+        let fault_context = self.fault_context(world)?;
+        self.faults.begin_any(world, &fault_context, prng)
     }
 
     fn planned_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
-        let (scene, now) = (self.scene(world)?, world.now());
+        let (fault_context, now) = (self.fault_context(world)?, world.now());
         let mut due = self.planned.iter().enumerate().filter(|(_, planned)| planned.0 <= now);
         let (idx, number) = due.find_map(|(idx, planned)| {
-            Some((idx, self.faults.begin(world, &scene, planned.1, prng)?))
+            Some((idx, self.faults.begin(world, &fault_context, planned.1, prng)?))
         })?;
         self.planned.remove(idx);
         Some(number)
     }
 
-    fn own_length(&self, fault: u32) -> Option<Duration> {
+    fn specific_fault_length(&self, fault: u32) -> Option<Duration> {
         self.faults.first_length(fault)
     }
 
-    fn own_repair(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
-        self.faults.go_on(world, fault)
+    fn advance_specific_fault(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
+        self.faults.advance(world, fault)
     }
 
     /// Runs the final checks. With one fault at a time no data may be lost, so no slot may be
     /// reset.
     fn at_end(&mut self, world: &World) -> Result<(), Anomaly> {
         nodes(world).for_each(Node::check_invariants);
-        self.check_voids(world)?;
+        self.check_invalid_replicas(world)?;
         let Some(map) = newest_map(world) else {
             return Ok(());
         };
         copies::compare(&nodes(world).collect::<Vec<_>>(), map)?;
         balance::check(&map.balancing)?;
-        let doomed = &self.faults.takeover.doomed;
+        let doomed = &self.faults.takeover.resettable;
         let reset = Slot::all()
             .find(|&slot| map.slot(slot).generation.0 > 1 + u64::from(doomed.contains(slot)));
         match reset {
@@ -588,13 +612,13 @@ impl System for Cluster {
     }
 
     fn minimums(&self) -> &'static [Minimum] {
-        match self.form {
-            Form::Common => MINIMUMS,
-            Form::Library => &MINIMUMS_LIBRARY,
-            Form::Relaxed => MINIMUMS_RELAXED,
-            Form::Takeover => MINIMUMS_TAKEOVER,
-            Form::Tight => &MINIMUMS_TIGHT,
-            Form::Pair | Form::Witness | Form::Evicting | Form::OneLink => &[],
+        match self.variant {
+            Variant::Common => MINIMUMS,
+            Variant::Library => &MINIMUMS_LIBRARY,
+            Variant::Relaxed => MINIMUMS_RELAXED,
+            Variant::Takeover => MINIMUMS_TAKEOVER,
+            Variant::Tight => &MINIMUMS_TIGHT,
+            Variant::Pair | Variant::Witness | Variant::Evicting | Variant::OneLink => &[],
         }
     }
 }

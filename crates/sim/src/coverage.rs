@@ -33,7 +33,7 @@ impl Coverage {
 
 /// Coverage aggregated over many seeds.
 #[derive(Clone, Debug, Default)]
-pub struct Shares {
+pub struct CoverageSummary {
     seeds: u64,
     events: BTreeMap<&'static str, (u64, u64)>,
 }
@@ -62,7 +62,7 @@ pub const fn rare(event: &'static str, seeds_min: u64) -> Minimum {
     Minimum { event, percent: 0, seeds_min }
 }
 
-impl Shares {
+impl CoverageSummary {
     /// Adds the coverage of one seed.
     pub fn add(&mut self, coverage: &Coverage) {
         self.seeds += 1;
@@ -81,14 +81,14 @@ impl Shares {
     }
 
     /// Returns the requirements that were not met.
-    pub fn missed(&self, minimums: &[Minimum]) -> Vec<Minimum> {
-        let is_missed = |one: &Minimum| {
+    pub fn unmet(&self, minimums: &[Minimum]) -> Vec<Minimum> {
+        let is_unmet = |one: &Minimum| {
             self.percent(one.event) < one.percent || !self.events.contains_key(one.event)
         };
         minimums
             .iter()
             .copied()
-            .filter(|one| self.seeds >= one.seeds_min && is_missed(one))
+            .filter(|one| self.seeds >= one.seeds_min && is_unmet(one))
             .collect()
     }
 

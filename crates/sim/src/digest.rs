@@ -18,7 +18,7 @@ impl Digest {
 
     /// Hashes a number.
     pub fn add(&mut self, number: u64) {
-        self.0 = mixed(self.0 ^ number);
+        self.0 = mix_bits(self.0 ^ number);
     }
 
     /// Hashes a byte string and its length.
@@ -55,7 +55,7 @@ impl Default for Digest {
 }
 
 /// Mixes a number by folding the halves of a 128-bit product. Zero does not map to zero.
-pub(crate) fn mixed(number: u64) -> u64 {
+pub(crate) fn mix_bits(number: u64) -> u64 {
     let wide = u128::from(number ^ 0xD1B5_4A32_D192_ED03) * u128::from(FACTOR);
     let [low, high] = halves(wide);
     low ^ high ^ number.rotate_left(32)

@@ -87,7 +87,7 @@ impl Disk {
         }
         if self.faults.is_full {
             entry.is_broken = true;
-            let kept = below_or_at(prng, bytes.len().saturating_sub(1));
+            let kept = random_up_to(prng, bytes.len().saturating_sub(1));
             entry.bytes.extend_from_slice(&bytes[..kept]);
             return;
         }
@@ -136,7 +136,7 @@ impl Disk {
         for file in self.files.values_mut() {
             file.settle_replacement(prng);
             if prng.chance(1, 2) {
-                file.cut(prng);
+                file.drop_unsynced_tail(prng);
             }
         }
     }
@@ -146,8 +146,8 @@ impl Disk {
         for file in self.files.values_mut() {
             file.settle_replacement(prng);
             let written = file.bytes.len();
-            file.cut(prng);
-            let torn = below_or_at(prng, (written - file.bytes.len()).min(64));
+            file.drop_unsynced_tail(prng);
+            let torn = random_up_to(prng, (written - file.bytes.len()).min(64));
             if prng.chance(1, 3) {
                 for _ in 0..torn {
                     file.bytes.push(prng.next_u64().to_le_bytes()[0]);
@@ -177,13 +177,13 @@ impl File {
     }
 
     /// Truncates the file to its durable bytes plus a random prefix of the rest.
-    fn cut(&mut self, prng: &mut Prng) {
-        let kept = below_or_at(prng, self.bytes.len() - self.durable_len);
+    fn drop_unsynced_tail(&mut self, prng: &mut Prng) {
+        let kept = random_up_to(prng, self.bytes.len() - self.durable_len);
         self.bytes.truncate(self.durable_len + kept);
     }
 }
 
 /// Returns a random number in `0..=max`.
-fn below_or_at(prng: &mut Prng, max: usize) -> usize {
+fn random_up_to(prng: &mut Prng, max: usize) -> usize {
     usize::try_from(prng.below(max as u64 + 1)).unwrap_or(max)
 }

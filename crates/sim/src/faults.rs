@@ -9,7 +9,7 @@ use ringhold_types::time::Duration;
 
 use crate::clock::RATE_MAX_PPM;
 use crate::disk::DiskFaults;
-use crate::host::{Kind, PauseKind};
+use crate::host::{HostKind, PauseKind};
 use crate::machine::HostId;
 use crate::swarm::{CALM_START, Mix, Mode};
 use crate::system::System;
@@ -124,7 +124,7 @@ impl FaultKind {
 
     /// Looks up a kind by its command-line name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
@@ -172,8 +172,8 @@ impl KindSet {
 enum Repair {
     Start(HostId),
     Resume(HostId),
-    Mend(Vec<(HostId, HostId)>),
-    Quicken(HostId, HostId),
+    Heal(Vec<(HostId, HostId)>),
+    RestoreLatency(HostId, HostId),
     Datagrams,
     Ticks(HostId),
     Disk(HostId),
@@ -247,18 +247,18 @@ impl Injector {
             return Ok(());
         }
         match self.mode {
-            Mode::OneAtATime => self.act_alone(world, system, now)?,
+            Mode::OneAtATime => self.act_one_at_a_time(world, system, now)?,
             Mode::Chaos => {
                 if self.active.len() < ACTIVE_MAX {
                     self.inject(world, system);
                 }
-                self.next = now.after(self.drawn_gap());
+                self.next = now.after(self.random_gap());
             }
         }
         Ok(())
     }
 
-    fn act_alone(
+    fn act_one_at_a_time(
         &mut self,
         world: &mut World,
         system: &mut dyn System,
@@ -269,7 +269,7 @@ impl Injector {
         } else if let Some(since) = self.healing_since {
             if system.is_healed(world) {
                 self.healing_since = None;
-                self.next = now.after(self.drawn_gap());
+                self.next = now.after(self.random_gap());
             } else if now.since(since) > self.heal_max {
                 return Err(NotHealed);
             } else {
@@ -281,8 +281,8 @@ impl Injector {
             self.next = now.after(HEAL_POLL);
         } else {
             self.inject(world, system);
-            let is_struck = !self.active.is_empty();
-            self.next = if is_struck { self.due_repair() } else { now.after(self.drawn_gap()) };
+            let is_injected = !self.active.is_empty();
+            self.next = if is_injected { self.due_repair() } else { now.after(self.random_gap()) };
         }
         Ok(())
     }
@@ -303,7 +303,7 @@ impl Injector {
         due.unwrap_or(self.next)
     }
 
-    fn drawn_gap(&mut self) -> Duration {
+    fn random_gap(&mut self) -> Duration {
         Duration::from_nanos(1 + self.prng.below(1 + 2 * nanos(self.gap)))
     }
 
@@ -314,11 +314,11 @@ impl Injector {
             match repair {
                 Repair::Start(host) => world.start(host),
                 Repair::Resume(host) => world.resume(host),
-                Repair::Mend(links) => {
-                    links.into_iter().for_each(|(from, to)| world.mend(from, to));
+                Repair::Heal(links) => {
+                    links.into_iter().for_each(|(from, to)| world.heal(from, to));
                 }
-                Repair::Quicken(from, to) => world.slow(from, to, Duration::ZERO),
-                Repair::Datagrams => world.trouble_datagrams([0; 3]),
+                Repair::RestoreLatency(from, to) => world.slow(from, to, Duration::ZERO),
+                Repair::Datagrams => world.set_datagram_faults([0; 3]),
                 Repair::Ticks(host) => world.set_tick_lateness(host, None),
                 Repair::Disk(host) => world.set_disk_faults(host, DiskFaults::default()),
                 Repair::DiskAndStart(host) => {
@@ -326,7 +326,7 @@ impl Injector {
                     world.start(host);
                 }
                 Repair::Own(fault) => {
-                    if let Some(length) = system.own_repair(world, fault) {
+                    if let Some(length) = system.advance_specific_fault(world, fault) {
                         let until = world.now().after(length);
                         self.active.push(Active { until, kind, repair: Repair::Own(fault) });
                     }
@@ -350,18 +350,18 @@ impl Injector {
         }
         let at = self.prng.below(self.kinds.len() as u64);
         let kind = self.kinds[usize::try_from(at).unwrap_or(0)];
-        let nodes: Vec<HostId> = world.of_kind(Kind::Node).collect();
-        let mut victim = self.one_of(&nodes);
+        let nodes: Vec<HostId> = world.of_kind(HostKind::Node).collect();
+        let mut victim = self.random_host(&nodes);
         if self.prng.chance(1, 2) {
-            victim = system.favourite(world).unwrap_or(victim);
+            victim = system.preferred_victim(world).unwrap_or(victim);
         }
-        let other = self.one_of(&nodes);
+        let other = self.random_host(&nodes);
         world.note(|| format!("fault: {} ({victim}, {other})", kind.name()));
-        let is_idle = world.host(victim).has_process() && !world.host(victim).is_paused();
-        if !is_idle && kind.strikes_a_process() {
+        let is_running = world.host(victim).has_process() && !world.host(victim).is_paused();
+        if !is_running && kind.needs_running_process() {
             return;
         }
-        let Some(repair) = self.strike(world, system, kind, [victim, other]) else { return };
+        let Some(repair) = self.apply(world, system, kind, [victim, other]) else { return };
         world.cover(kind.event());
         self.begin(world, system, kind, repair);
     }
@@ -370,13 +370,17 @@ impl Injector {
     fn begin(&mut self, world: &World, system: &dyn System, kind: FaultKind, repair: Repair) {
         self.is_calm = false;
         let drawn = 10 * MILLISECOND + self.prng.below(nanos(self.length_max));
-        let fixed = if let Repair::Own(fault) = repair { system.own_length(fault) } else { None };
+        let fixed = if let Repair::Own(fault) = repair {
+            system.specific_fault_length(fault)
+        } else {
+            None
+        };
         let length = fixed.map_or(drawn, nanos);
         self.active.push(Active { until: Moment(world.now().0 + length), kind, repair });
         self.healing_since = Some(Moment(world.now().0 + length));
     }
 
-    fn strike(
+    fn apply(
         &mut self,
         world: &mut World,
         system: &mut dyn System,
@@ -385,7 +389,7 @@ impl Injector {
     ) -> Option<Repair> {
         let cut = |world: &mut World, links: Vec<(HostId, HostId)>| {
             links.iter().for_each(|&(from, to)| world.cut(from, to));
-            (!links.is_empty()).then_some(Repair::Mend(links))
+            (!links.is_empty()).then_some(Repair::Heal(links))
         };
         match kind {
             FaultKind::Kill => world.kill(victim),
@@ -402,10 +406,10 @@ impl Injector {
                 return cut(world, links);
             }
             FaultKind::Deaf => {
-                return cut(world, links_to(world, victim, |kind| kind == Kind::Node));
+                return cut(world, links_to(world, victim, |kind| kind == HostKind::Node));
             }
             FaultKind::Mute => {
-                let links = links_to(world, victim, |kind| kind == Kind::Node);
+                let links = links_to(world, victim, |kind| kind == HostKind::Node);
                 return cut(world, links.into_iter().map(|(a, b)| (b, a)).collect());
             }
             FaultKind::Reset => self.reset(world, victim, other),
@@ -414,7 +418,7 @@ impl Injector {
                 world.slow(victim, other, by);
             }
             FaultKind::Datagrams => {
-                world.trouble_datagrams([200, 100, 100].map(|most| self.prng.below(most)));
+                world.set_datagram_faults([200, 100, 100].map(|most| self.prng.below(most)));
             }
             FaultKind::ClockRate => {
                 let rate = 1_000_000 - u64::from(RATE_MAX_PPM)
@@ -444,7 +448,7 @@ impl Injector {
                 world.start(victim);
             }
             FaultKind::Own => {
-                return system.own_fault(world, &mut self.prng).map(Repair::Own);
+                return system.start_specific_fault(world, &mut self.prng).map(Repair::Own);
             }
         }
         Some(repair_of(kind, victim, other))
@@ -455,13 +459,13 @@ impl Injector {
             world.reset_between(victim, other);
             return;
         }
-        let clients: Vec<HostId> = world.of_kind(Kind::Client).collect();
+        let clients: Vec<HostId> = world.of_kind(HostKind::Client).collect();
         for client in clients {
             world.reset_between(victim, client);
         }
     }
 
-    fn one_of(&mut self, hosts: &[HostId]) -> HostId {
+    fn random_host(&mut self, hosts: &[HostId]) -> HostId {
         let at = self.prng.below(hosts.len() as u64);
         hosts[usize::try_from(at).unwrap_or(0)]
     }
@@ -469,7 +473,7 @@ impl Injector {
 
 impl FaultKind {
     /// Returns whether this kind of fault needs a running process.
-    fn strikes_a_process(self) -> bool {
+    fn needs_running_process(self) -> bool {
         match self {
             Self::Kill | Self::Vanish | Self::Pause | Self::PauseWithinStep => true,
             Self::DiskFull | Self::DiskSlow | Self::DiskUnreadable | Self::Own => true,
@@ -484,9 +488,10 @@ impl FaultKind {
 fn links_to(
     world: &World,
     victim: HostId,
-    is_meant: impl Fn(Kind) -> bool,
+    is_selected: impl Fn(HostKind) -> bool,
 ) -> Vec<(HostId, HostId)> {
-    let others = world.hosts().iter().filter(|host| host.id() != victim && is_meant(host.kind()));
+    let others =
+        world.hosts().iter().filter(|host| host.id() != victim && is_selected(host.kind()));
     others.map(|host| (host.id(), victim)).collect()
 }
 
@@ -495,7 +500,7 @@ fn repair_of(kind: FaultKind, victim: HostId, other: HostId) -> Repair {
     match kind {
         FaultKind::Kill | FaultKind::Vanish => Repair::Start(victim),
         FaultKind::Pause | FaultKind::PauseWithinStep => Repair::Resume(victim),
-        FaultKind::Slow => Repair::Quicken(victim, other),
+        FaultKind::Slow => Repair::RestoreLatency(victim, other),
         FaultKind::Datagrams => Repair::Datagrams,
         FaultKind::LateTicks => Repair::Ticks(victim),
         FaultKind::DiskFull | FaultKind::DiskSlow => Repair::Disk(victim),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringhold_types::time::Duration;
 
 use crate::check::relaxed::Tenures;
-use crate::clock::Spread;
+use crate::clock::ClockSkew;
 use crate::machine::HostId;
 use crate::time::Moment;
 
@@ -32,14 +32,14 @@ impl Value {
     pub const CLASSES: u64 = 4;
     const CLASS_SHIFT: u32 = 28;
 
-    /// Builds a unique value. `client` must be unique in the run, and `made` among that client's
+    /// Builds a unique value. `client` must be unique in the run, and `write_count` among that client's
     /// writes.
     #[must_use]
-    pub fn unique(client: u32, made: u32, class: u64) -> Self {
+    pub fn unique(client: u32, write_count: u32, class: u64) -> Self {
         Self(
             u64::from(client) << 32
                 | (class % Self::CLASSES) << Self::CLASS_SHIFT
-                | u64::from(made),
+                | u64::from(write_count),
         )
     }
 
@@ -144,7 +144,7 @@ pub struct Record {
 
 /// A near-cache hit: a client reused a value from an earlier read.
 #[derive(Clone, Copy, Debug)]
-pub struct Recalled {
+pub struct CacheHit {
     pub key: Key,
     pub value: Value,
     /// Time of the hit.
@@ -162,13 +162,13 @@ pub struct History {
     /// For each evictable key, the time from which it may be evicted.
     evictable: BTreeMap<Key, Moment>,
     /// Keys that have no guarantees and are not checked.
-    pub forfeited: BTreeSet<Key>,
+    pub unchecked_keys: BTreeSet<Key>,
     /// Start time of each generation of a key, for resets that replies do not report.
     resets: BTreeMap<(Key, u64), Moment>,
     /// The last hit on each cached value, indexed by the read that fetched it.
-    recalled: BTreeMap<(HostId, CallId), Recalled>,
+    cache_hits: BTreeMap<(HostId, CallId), CacheHit>,
     /// Skew between the node clocks.
-    pub clocks: Spread,
+    pub clocks: ClockSkew,
     /// The primaries that served the keys of a relaxed namespace, and when.
     pub tenures: Tenures,
 }
@@ -198,7 +198,7 @@ impl History {
     /// # Panics
     ///
     /// Panics if the call is not open.
-    pub fn saw(&mut self, client: HostId, call: CallId, values: Vec<Value>) {
+    pub fn record_values(&mut self, client: HostId, call: CallId, values: Vec<Value>) {
         self.records[self.open[&(client, call)]].values = values;
     }
 
@@ -217,13 +217,13 @@ impl History {
     }
 
     /// Records a near-cache hit on the value that `call` read.
-    pub fn recall(&mut self, client: HostId, call: CallId, recalled: Recalled) {
-        self.recalled.insert((client, call), recalled);
+    pub fn record_cache_hit(&mut self, client: HostId, call: CallId, hit: CacheHit) {
+        self.cache_hits.insert((client, call), hit);
     }
 
     /// Returns the last hit on each cached value.
-    pub fn recalled(&self) -> impl Iterator<Item = &Recalled> {
-        self.recalled.values()
+    pub fn cache_hits(&self) -> impl Iterator<Item = &CacheHit> {
+        self.cache_hits.values()
     }
 
     /// Allows `key` to be evicted at any time from `from` on. Only a write brings an evicted key
@@ -240,7 +240,7 @@ impl History {
     /// Returns the time of the first slot reset that can discard a write invoked at `at`, or
     /// [`Moment::NEVER`] if there is none.
     #[must_use]
-    pub fn given_up_from(&self, key: Key, at: Moment) -> Moment {
+    pub fn next_reset(&self, key: Key, at: Moment) -> Moment {
         self.resets(key).find(|&reset| reset >= at).unwrap_or(Moment::NEVER)
     }
 

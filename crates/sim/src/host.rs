@@ -20,18 +20,18 @@ use ringhold_types::time::{Duration, Instant};
 use crate::clock::HostClock;
 use crate::disk::Disk;
 use crate::machine::{ConnId, DiskId, Factory, Framing, HostId, Input, Machine, Output};
-use crate::network::{Line, Side};
+use crate::network::{ConnHandle, Side};
 use crate::time::Moment;
 
 /// The role of a host in the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum HostKind {
     /// Part of the system under test. All faults apply to it.
     Node,
     /// A client. Only link faults affect it.
     Client,
     /// Runs the node software, but the system does not depend on it. Only link faults affect it.
-    Guest,
+    Extra,
 }
 
 /// An owned [`Input`] that can be queued.
@@ -78,7 +78,7 @@ impl Delivery {
     }
 
     /// Returns two numbers for the digest: the kind of input and its connection or request ID.
-    pub(crate) fn words(&self) -> [u64; 2] {
+    pub(crate) fn digest_words(&self) -> [u64; 2] {
         match self {
             Self::Start => [1, 0],
             Self::Tick => [2, 0],
@@ -125,18 +125,18 @@ pub(crate) struct Pause {
 /// A simulated host.
 pub struct Host {
     pub(crate) id: HostId,
-    pub(crate) kind: Kind,
+    pub(crate) kind: HostKind,
     pub(crate) factory: Factory,
     pub(crate) machine: Option<Box<dyn Machine>>,
     /// Number of processes started so far.
     pub(crate) started: u32,
     /// Incremented on every process start and exit, so that events for an earlier process are
     /// ignored.
-    pub(crate) life: u32,
+    pub(crate) process_epoch: u32,
     pub(crate) is_up: bool,
     pub(crate) pause: Option<Pause>,
     /// Inputs that arrived while the process was paused.
-    pub(crate) backlog: VecDeque<Delivery>,
+    pub(crate) queued_inputs: VecDeque<Delivery>,
     pub(crate) clock: HostClock,
     pub(crate) disk: Disk,
     /// Time at which the last disk request completes. Requests complete in order.
@@ -146,7 +146,7 @@ pub struct Host {
     pub(crate) tick_late_max: Duration,
     pub(crate) wake_at: Option<Instant>,
     pub(crate) ports: Vec<(u16, Framing)>,
-    pub(crate) conns: BTreeMap<ConnId, (Line, Side)>,
+    pub(crate) conns: BTreeMap<ConnId, (ConnHandle, Side)>,
     pub(crate) accepted_next: u32,
     pub(crate) prng: Prng,
 }
@@ -169,7 +169,7 @@ impl Host {
 
     /// Returns the host's role.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> HostKind {
         self.kind
     }
 

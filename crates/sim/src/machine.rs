@@ -156,7 +156,7 @@ pub enum Output {
         operation: Operation,
     },
     /// Records in the history the values of a multi-key read. [`Output::Returned`] follows.
-    Saw {
+    ValuesRead {
         call: CallId,
         /// One value per key.
         values: Vec<Value>,
@@ -164,7 +164,7 @@ pub enum Output {
     /// Records in the history the outcome of an operation.
     Returned { call: CallId, outcome: Outcome },
     /// Records in the history that a client served a value from its near cache.
-    Recalled {
+    CacheHit {
         /// The call that originally read the value.
         call: CallId,
         key: Key,
@@ -246,7 +246,7 @@ impl Outputs {
         }
     }
 
-    pub(crate) fn give_back(&mut self, mut bytes: Vec<u8>) {
+    pub(crate) fn recycle(&mut self, mut bytes: Vec<u8>) {
         if self.spare.len() < SPARE_MAX && bytes.capacity() <= SPARE_LEN_MAX {
             bytes.clear();
             self.spare.push(bytes);
@@ -283,7 +283,7 @@ impl core::fmt::Debug for dyn Machine {
 
 /// The environment of a starting process.
 #[derive(Debug)]
-pub struct Birth<'a> {
+pub struct StartContext<'a> {
     pub host: HostId,
     /// Number of processes that ran on this host before.
     pub incarnation: u32,
@@ -294,4 +294,4 @@ pub struct Birth<'a> {
 }
 
 /// Creates a host's machine each time its process starts.
-pub type Factory = Box<dyn Fn(&Birth<'_>) -> Box<dyn Machine>>;
+pub type Factory = Box<dyn Fn(&StartContext<'_>) -> Box<dyn Machine>>;

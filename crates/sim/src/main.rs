@@ -16,12 +16,12 @@ use std::time::Instant;
 
 use anyhow::{Context, bail};
 use clap::Parser;
-use ringhold_sim::coverage::Shares;
+use ringhold_sim::coverage::CoverageSummary;
 use ringhold_sim::faults::KindSet;
 use ringhold_sim::minimize::{flags, minimize};
 use ringhold_sim::runner::{Report, run};
 use ringhold_sim::swarm::{Mode, Overrides};
-use ringhold_sim::system::Entry;
+use ringhold_sim::system::SystemEntry;
 use ringhold_sim::{cluster, seeds, selftest};
 
 /// Number of seeds between progress lines.
@@ -108,27 +108,27 @@ fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
     if args.list {
         for entry in entries() {
-            println!("{:<24} {}", entry.name, entry.about);
+            println!("{:<24} {}", entry.name, entry.description);
         }
         return Ok(ExitCode::SUCCESS);
     }
     if !args.mutants.is_empty() {
-        let is_good = run_mutants(&args)?;
-        return Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        let is_success = run_mutants(&args)?;
+        return Ok(if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
-    let is_good = match &args.kept {
-        Some(path) => run_kept(path, &args)?,
+    let is_success = match &args.kept {
+        Some(path) => run_regression_seeds(path, &args)?,
         None => run_range(&args)?,
     };
-    Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns all systems that `--system` can select.
-fn entries() -> impl Iterator<Item = Entry> {
+fn entries() -> impl Iterator<Item = SystemEntry> {
     cluster::ENTRIES.into_iter().chain(selftest::ENTRIES)
 }
 
-fn entry_of(name: &str) -> anyhow::Result<Entry> {
+fn entry_of(name: &str) -> anyhow::Result<SystemEntry> {
     let entry = entries().find(|entry| entry.name == name);
     entry.with_context(|| {
         format!("unknown system `{name}`: use --list to show the available systems")
@@ -137,19 +137,19 @@ fn entry_of(name: &str) -> anyhow::Result<Entry> {
 
 /// Runs the regression seeds. Returns whether all correct systems passed and all flawed ones were
 /// caught.
-fn run_kept(path: &PathBuf, args: &Args) -> anyhow::Result<bool> {
+fn run_regression_seeds(path: &PathBuf, args: &Args) -> anyhow::Result<bool> {
     let text = std::fs::read_to_string(path).with_context(|| format!("{}", path.display()))?;
     let kept = match seeds::parse(&text) {
         Ok(kept) => kept,
-        Err((line, why)) => bail!("{}:{line}: {why}", path.display()),
+        Err((line, reason)) => bail!("{}:{line}: {reason}", path.display()),
     };
-    let mut is_good = true;
+    let mut is_success = true;
     for one in &kept {
         let entry = entry_of(&one.system)?;
         let report = run(&entry, one.seed, &one.overrides, args.trace);
         report.trace.iter().for_each(|line| println!("{line}"));
-        if report.anomaly.is_none() != entry.is_right {
-            is_good = false;
+        if report.anomaly.is_none() != entry.is_correct {
+            is_success = false;
             println!("regression seed {} of {}: unexpected result", one.seed, one.system);
             print_anomaly(&entry, one.seed, &one.overrides, &report);
         }
@@ -157,9 +157,9 @@ fn run_kept(path: &PathBuf, args: &Args) -> anyhow::Result<bool> {
     println!(
         "{} regression seeds, {}",
         kept.len(),
-        if is_good { "all as expected" } else { "some with unexpected results" }
+        if is_success { "all as expected" } else { "some with unexpected results" }
     );
-    Ok(is_good)
+    Ok(is_success)
 }
 
 /// Aggregated results of a range of seeds.
@@ -178,9 +178,9 @@ struct Totals {
     frames: u64,
     events: u64,
     simulated_s: f64,
-    shares: Shares,
+    coverage: CoverageSummary,
     /// Number of seeds whose second run differed from the first.
-    unlike: u64,
+    nondeterministic: u64,
 }
 
 impl Totals {
@@ -204,7 +204,7 @@ impl Totals {
             self.counted_s += report.simulated.as_secs_f64();
         }
         if shortfall.is_none() || args.counted.is_none() {
-            self.shares.add(&report.coverage);
+            self.coverage.add(&report.coverage);
         }
         if let Some(anomaly) = &report.anomaly {
             self.anomalies += 1;
@@ -227,34 +227,34 @@ fn overrides_of(args: &Args) -> Overrides {
 #[cfg(ringhold_mutants)]
 fn run_mutants(args: &Args) -> anyhow::Result<bool> {
     use ringhold_cluster::testing::mutants::Rule;
-    use ringhold_sim::mutants::miss;
+    use ringhold_sim::mutants::detect;
 
     let (entry, overrides) = (entry_of(&args.system)?, overrides_of(args));
     // Panics are expected here and count as detections, so do not print them.
     std::panic::set_hook(Box::new(|_| {}));
-    let mut are_all_missed = true;
+    let mut are_all_detected = true;
     for &rule in Rule::ALL {
         let name = format!("{rule:?}");
         if !args.mutants.iter().any(|wanted| wanted == "all" || *wanted == name) {
             continue;
         }
         let seeds = args.seeds.0..args.seeds.1;
-        match miss((&entry, &overrides), rule, seeds) {
-            Some(missed) => println!(
+        match detect((&entry, &overrides), rule, seeds) {
+            Some(detection) => println!(
                 "| `{name}` | {} | `--system {}{}`: {} |\n{}",
-                missed.seeds,
+                detection.seeds,
                 entry.name,
                 flags(&overrides),
-                missed.anomaly.kind,
-                missed.anomaly.text
+                detection.anomaly.kind,
+                detection.anomaly.text
             ),
             None => {
-                are_all_missed = false;
+                are_all_detected = false;
                 println!("| `{name}` | | |");
             }
         }
     }
-    Ok(are_all_missed)
+    Ok(are_all_detected)
 }
 
 #[cfg(not(ringhold_mutants))]
@@ -270,7 +270,7 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     let entry = entry_of(&args.system)?;
     let seeds = args.seed.map_or(args.seeds.0..args.seeds.1, |seed| seed..seed + 1);
     let overrides = overrides_of(args);
-    announce_panics(&entry, &overrides);
+    install_panic_hook(&entry, &overrides);
     let begin = Instant::now();
     let (next, totals) = (AtomicU64::new(seeds.start), Mutex::new(Totals::default()));
     std::thread::scope(|scope| {
@@ -280,7 +280,7 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     });
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     print_totals(&entry, &totals, begin.elapsed().as_secs_f64());
-    let missed = totals.shares.missed((entry.make)().minimums());
+    let missed = totals.coverage.unmet((entry.make)().minimums());
     for one in missed.iter().filter(|_| args.coverage) {
         match one.percent {
             0 => println!("event {} never occurred", one.event),
@@ -289,17 +289,17 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
             }
         }
     }
-    let is_as_expected = (totals.anomalies == 0) == entry.is_right;
+    let is_as_expected = (totals.anomalies == 0) == entry.is_correct;
     let is_covered = missed.is_empty() || !args.coverage;
     let unmet = args.counted.filter(|&wanted| totals.counted() < wanted);
     unmet.inspect(|wanted| println!("fewer than {wanted} seeds counted"));
-    Ok(totals.unlike == 0 && is_as_expected && is_covered && unmet.is_none())
+    Ok(totals.nondeterministic == 0 && is_as_expected && is_covered && unmet.is_none())
 }
 
 /// Claims and runs seeds until `end` is reached, enough seeds have counted, or there are too many
 /// anomalies.
 fn run_next(
-    entry: &Entry,
+    entry: &SystemEntry,
     overrides: &Overrides,
     (next, end): (&AtomicU64, u64),
     totals: &Mutex<Totals>,
@@ -312,23 +312,26 @@ fn run_next(
         }
         CURRENT_SEED.set(seed);
         let report = run(entry, seed, overrides, args.trace);
-        let is_like = !args.twice || run(entry, seed, overrides, false).digest == report.digest;
-        let is_wrong = report.anomaly.is_some() && entry.is_right;
-        let small = (is_wrong && args.minimize).then(|| minimize(entry, seed, overrides));
+        let is_deterministic =
+            !args.twice || run(entry, seed, overrides, false).digest == report.digest;
+        let has_failed = report.anomaly.is_some() && entry.is_correct;
+        let minimized = (has_failed && args.minimize).then(|| minimize(entry, seed, overrides));
         // Print under the lock, so that the output of different seeds does not interleave.
         let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
         report.trace.iter().for_each(|line| println!("{line}"));
         if args.digests {
             println!("digest {} {seed} {:016x}", entry.name, report.digest.0);
         }
-        if !is_like {
-            totals.unlike += 1;
+        if !is_deterministic {
+            totals.nondeterministic += 1;
             println!("seed {seed}: the second run differed from the first");
         }
         totals.add(seed, &report, args);
-        if is_wrong {
+        if has_failed {
             print_anomaly(entry, seed, overrides, &report);
-            small.iter().for_each(|small| println!("minimized: {}", repeat(entry, seed, small)));
+            minimized.iter().for_each(|minimized| {
+                println!("minimized: {}", repro_command(entry, seed, minimized))
+            });
         }
         if totals.seeds.is_multiple_of(SEEDS_PER_PROGRESS) {
             println!(
@@ -346,14 +349,14 @@ fn run_next(
     }
 }
 
-fn print_anomaly(entry: &Entry, seed: u64, overrides: &Overrides, report: &Report) {
+fn print_anomaly(entry: &SystemEntry, seed: u64, overrides: &Overrides, report: &Report) {
     let Some(anomaly) = &report.anomaly else { return };
     println!("\nseed {seed}: {}: {}", anomaly.kind, anomaly.text);
     println!("mix:     {}", report.mix);
-    println!("repeat:  {}", repeat(entry, seed, overrides));
+    println!("repeat:  {}", repro_command(entry, seed, overrides));
 }
 
-fn repeat(entry: &Entry, seed: u64, overrides: &Overrides) -> String {
+fn repro_command(entry: &SystemEntry, seed: u64, overrides: &Overrides) -> String {
     let flags = flags(overrides);
     format!(
         "cargo run --profile sim -p ringhold-sim -- --system {} --seed {seed}{flags}",
@@ -361,13 +364,13 @@ fn repeat(entry: &Entry, seed: u64, overrides: &Overrides) -> String {
     )
 }
 
-fn print_totals(entry: &Entry, totals: &Totals, real_s: f64) {
-    for line in totals.shares.lines() {
+fn print_totals(entry: &SystemEntry, totals: &Totals, real_s: f64) {
+    for line in totals.coverage.lines() {
         println!("{line}");
     }
-    let [asked, done] = totals.operations;
+    let [invoked, done] = totals.operations;
     println!(
-        "{}: {} seeds, {:.0} s simulated in {real_s:.1} s ({:.0} x), {asked} operations ({done} \
+        "{}: {} seeds, {:.0} s simulated in {real_s:.1} s ({:.0} x), {invoked} operations ({done} \
          completed), {} frames, {} events",
         entry.name,
         totals.seeds,
@@ -398,12 +401,12 @@ thread_local! {
 
 /// Installs a panic hook that prints the command to reproduce the seed, because a panic aborts a
 /// release build.
-fn announce_panics(entry: &Entry, overrides: &Overrides) {
+fn install_panic_hook(entry: &SystemEntry, overrides: &Overrides) {
     let before = std::panic::take_hook();
     let (entry, overrides) = (*entry, overrides.clone());
     std::panic::set_hook(Box::new(move |panic| {
         before(panic);
         let seed = CURRENT_SEED.get();
-        println!("repeat:  {}", repeat(&entry, seed, &overrides));
+        println!("repeat:  {}", repro_command(&entry, seed, &overrides));
     }));
 }

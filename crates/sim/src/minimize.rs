@@ -10,7 +10,7 @@ use core::fmt::Write;
 use crate::faults::KindSet;
 use crate::runner;
 use crate::swarm::{Mix, Overrides};
-use crate::system::Entry;
+use crate::system::SystemEntry;
 
 /// Minimum run length to try, in milliseconds.
 const DURATION_MIN_MS: u64 = 500;
@@ -18,7 +18,7 @@ const DURATION_MIN_MS: u64 = 500;
 /// Returns reduced overrides with which the seed still produces the same kind of anomaly. Returns
 /// `overrides` unchanged if the seed does not fail.
 #[must_use]
-pub fn minimize(entry: &Entry, seed: u64, overrides: &Overrides) -> Overrides {
+pub fn minimize(entry: &SystemEntry, seed: u64, overrides: &Overrides) -> Overrides {
     let mut best = overrides.clone();
     let Some(anomaly) = runner::run(entry, seed, &best, false).anomaly else { return best };
     let fails = |tried: &Overrides| {

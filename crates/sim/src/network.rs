@@ -47,7 +47,7 @@ pub struct NetworkProfile {
     /// Share of datagrams that are lost, per mille.
     pub loss_per_mille: u64,
     /// Share of datagrams that are duplicated, per mille.
-    pub double_per_mille: u64,
+    pub duplicate_per_mille: u64,
     /// Share of datagrams that may be reordered, per mille.
     pub reorder_per_mille: u64,
 }
@@ -65,7 +65,7 @@ impl NetworkProfile {
             stall_max: Duration::from_millis(5000),
             split_per_mille: 100,
             loss_per_mille: 0,
-            double_per_mille: 0,
+            duplicate_per_mille: 0,
             reorder_per_mille: 0,
         }
     }
@@ -73,7 +73,7 @@ impl NetworkProfile {
 
 /// A handle to a connection in the table. It becomes stale when the connection is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Line {
+pub(crate) struct ConnHandle {
     pub(crate) idx: u32,
     serial: u32,
 }
@@ -81,15 +81,15 @@ pub(crate) struct Line {
 /// One of the two ends of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
-    Dialler,
+    Dialer,
     Acceptor,
 }
 
 impl Side {
     pub(crate) fn other(self) -> Self {
         match self {
-            Self::Dialler => Self::Acceptor,
-            Self::Acceptor => Self::Dialler,
+            Self::Dialer => Self::Acceptor,
+            Self::Acceptor => Self::Dialer,
         }
     }
 }
@@ -109,7 +109,7 @@ pub(crate) enum Item {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    Dialling,
+    Dialing,
     Open,
     Closed,
 }
@@ -128,10 +128,10 @@ pub(crate) struct Lane {
     /// Items that could not be delivered yet, in order.
     pub(crate) waiting: VecDeque<Item>,
     /// Time since which the sender has received no acknowledgment.
-    pub(crate) silent_since: Option<Moment>,
+    pub(crate) unacked_since: Option<Moment>,
     /// Whether the sender timed out and dropped data. Items still in flight lie behind that gap and
     /// are discarded.
-    pub(crate) has_hole: bool,
+    pub(crate) has_gap: bool,
 }
 
 #[derive(Debug)]
@@ -145,7 +145,7 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn end(&mut self, side: Side) -> &mut End {
         match side {
-            Side::Dialler => &mut self.ends[0],
+            Side::Dialer => &mut self.ends[0],
             Side::Acceptor => &mut self.ends[1],
         }
     }
@@ -153,15 +153,15 @@ impl Connection {
     /// Returns the lane on which `side` sends.
     pub(crate) fn lane_from(&mut self, side: Side) -> &mut Lane {
         match side {
-            Side::Dialler => &mut self.lanes[0],
+            Side::Dialer => &mut self.lanes[0],
             Side::Acceptor => &mut self.lanes[1],
         }
     }
 
     /// Returns the source and destination hosts of the lane on which `side` sends.
-    pub(crate) fn way_from(&self, side: Side) -> (HostId, HostId) {
+    pub(crate) fn hosts_from(&self, side: Side) -> (HostId, HostId) {
         match side {
-            Side::Dialler => (self.ends[0].host, self.ends[1].host),
+            Side::Dialer => (self.ends[0].host, self.ends[1].host),
             Side::Acceptor => (self.ends[1].host, self.ends[0].host),
         }
     }
@@ -224,7 +224,7 @@ impl Network {
         self.link(from, to).cuts += 1;
     }
 
-    pub(crate) fn mend(&mut self, from: HostId, to: HostId) {
+    pub(crate) fn heal(&mut self, from: HostId, to: HostId) {
         let link = self.link(from, to);
         link.cuts = link.cuts.checked_sub(1).expect("only a cut link can be healed");
     }
@@ -248,58 +248,57 @@ impl Network {
     }
 
     /// Adds a connection that has been initiated but not yet accepted.
-    pub(crate) fn dial(&mut self, from: HostId, conn: ConnId, to: HostId) -> Line {
-        let dialler = End { host: from, conn, phase: Phase::Dialling };
-        let acceptor =
-            End { host: to, conn: ConnId(ConnId::ACCEPTED_FROM), phase: Phase::Dialling };
-        let ends = [dialler, acceptor];
+    pub(crate) fn dial(&mut self, from: HostId, conn: ConnId, to: HostId) -> ConnHandle {
+        let dialer = End { host: from, conn, phase: Phase::Dialing };
+        let acceptor = End { host: to, conn: ConnId(ConnId::ACCEPTED_FROM), phase: Phase::Dialing };
+        let ends = [dialer, acceptor];
         if let Some(idx) = self.free.pop() {
             let connection = &mut self.connections[idx as usize];
             connection.ends = ends;
-            return Line { idx, serial: connection.serial };
+            return ConnHandle { idx, serial: connection.serial };
         }
         let idx =
             u32::try_from(self.connections.len()).expect("the connection count fits in a u32");
         let lanes = [Lane::default(), Lane::default()];
         self.connections.push(Connection { serial: 0, ends, lanes, framing: Framing::Frames });
-        Line { idx, serial: 0 }
+        ConnHandle { idx, serial: 0 }
     }
 
     /// Returns the connection, or `None` if the handle is stale.
-    pub(crate) fn get(&mut self, line: Line) -> Option<&mut Connection> {
-        let connection = &mut self.connections[line.idx as usize];
-        (connection.serial == line.serial).then_some(connection)
+    pub(crate) fn get(&mut self, handle: ConnHandle) -> Option<&mut Connection> {
+        let connection = &mut self.connections[handle.idx as usize];
+        (connection.serial == handle.serial).then_some(connection)
     }
 
     /// Closes one end. Once both ends are closed, removes the connection and its buffered data.
-    pub(crate) fn close(&mut self, line: Line, side: Side) {
-        let Some(connection) = self.get(line) else { return };
+    pub(crate) fn close(&mut self, handle: ConnHandle, side: Side) {
+        let Some(connection) = self.get(handle) else { return };
         connection.end(side).phase = Phase::Closed;
         if connection.ends.iter().all(|end| end.phase == Phase::Closed) {
             connection.serial = connection.serial.wrapping_add(1);
             connection.lanes = [Lane::default(), Lane::default()];
-            self.free.push(line.idx);
+            self.free.push(handle.idx);
         }
     }
 
     /// Returns the live connections between two hosts, in table order.
-    pub(crate) fn between(&self, one: HostId, other: HostId) -> Vec<Line> {
-        self.living(|ends| {
+    pub(crate) fn between(&self, one: HostId, other: HostId) -> Vec<ConnHandle> {
+        self.live_connections(|ends| {
             let hosts = (ends[0].host, ends[1].host);
             hosts == (one, other) || hosts == (other, one)
         })
     }
 
     /// Returns the live connections of a host.
-    pub(crate) fn of(&self, host: HostId) -> Vec<Line> {
-        self.living(|ends| ends.iter().any(|end| end.host == host))
+    pub(crate) fn of(&self, host: HostId) -> Vec<ConnHandle> {
+        self.live_connections(|ends| ends.iter().any(|end| end.host == host))
     }
 
-    fn living(&self, is_meant: impl Fn(&[End; 2]) -> bool) -> Vec<Line> {
-        let lines = self.connections.iter().zip(0..).filter(|(connection, _)| {
+    fn live_connections(&self, is_selected: impl Fn(&[End; 2]) -> bool) -> Vec<ConnHandle> {
+        let handles = self.connections.iter().zip(0..).filter(|(connection, _)| {
             connection.ends.iter().any(|end| end.phase != Phase::Closed)
-                && is_meant(&connection.ends)
+                && is_selected(&connection.ends)
         });
-        lines.map(|(connection, idx)| Line { idx, serial: connection.serial }).collect()
+        handles.map(|(connection, idx)| ConnHandle { idx, serial: connection.serial }).collect()
     }
 }

@@ -11,15 +11,15 @@ use crate::digest::halves;
 use crate::time::Moment;
 
 /// A heap key. From the most significant bits down: event time, sequence number and slab index.
-type Due = u128;
+type HeapKey = u128;
 
 /// Width of the slab index in bits, which limits the number of pending events.
-const PLACE_BITS: u32 = 24;
+const INDEX_BITS: u32 = 24;
 
 /// A priority queue of events ordered by time, with ties in the order of [`Queue::push`].
 #[derive(Debug)]
 pub struct Queue<E> {
-    heap: BinaryHeap<Reverse<Due>>,
+    heap: BinaryHeap<Reverse<HeapKey>>,
     slab: Vec<Option<E>>,
     free: Vec<usize>,
     pushed: u64,
@@ -34,30 +34,30 @@ impl<E> Queue<E> {
 
     /// Schedules an event at time `at`, in O(log n).
     pub fn push(&mut self, at: Moment, event: E) {
-        let place = self.free.pop().unwrap_or(self.slab.len());
-        if place == self.slab.len() {
+        let idx = self.free.pop().unwrap_or(self.slab.len());
+        if idx == self.slab.len() {
             self.slab.push(Some(event));
         } else {
-            self.slab[place] = Some(event);
+            self.slab[idx] = Some(event);
         }
-        assert!(place < 1 << PLACE_BITS, "too many pending events");
-        let order = u128::from(self.pushed) << PLACE_BITS | place as u128;
+        assert!(idx < 1 << INDEX_BITS, "too many pending events");
+        let order = u128::from(self.pushed) << INDEX_BITS | idx as u128;
         self.heap.push(Reverse(u128::from(at.0) << 64 | order));
         self.pushed += 1;
     }
 
     /// Removes and returns the next event if it is due at or before `end`, in O(log n).
     pub fn pop_until(&mut self, end: Moment) -> Option<(Moment, E)> {
-        let &Reverse(due) = self.heap.peek()?;
-        let [order, at] = halves(due);
+        let &Reverse(key) = self.heap.peek()?;
+        let [order, at] = halves(key);
         let at = Moment(at);
         if at > end {
             return None;
         }
         self.heap.pop();
-        let place = usize::try_from(order & ((1 << PLACE_BITS) - 1)).unwrap_or(usize::MAX);
-        self.free.push(place);
-        let event = self.slab[place].take().expect("every heap key has an event in the slab");
+        let idx = usize::try_from(order & ((1 << INDEX_BITS) - 1)).unwrap_or(usize::MAX);
+        self.free.push(idx);
+        let event = self.slab[idx].take().expect("every heap key has an event in the slab");
         Some((at, event))
     }
 

@@ -13,7 +13,7 @@ use crate::digest::Digest;
 use crate::faults::Injector;
 use crate::scale::Scale;
 use crate::swarm::{Mix, Mode, Overrides};
-use crate::system::{Entry, System};
+use crate::system::{System, SystemEntry};
 use crate::time::{MILLISECOND, Moment};
 use crate::world::{Counts, World};
 
@@ -55,21 +55,21 @@ pub struct Report {
 /// A panic in a machine is reported as an anomaly of kind `panic` if the build unwinds. A release
 /// build aborts instead.
 #[must_use]
-pub fn run(entry: &Entry, seed: u64, overrides: &Overrides, is_traced: bool) -> Report {
+pub fn run(entry: &SystemEntry, seed: u64, overrides: &Overrides, is_traced: bool) -> Report {
     let mut system = (entry.make)();
     let mix = Mix::draw(seed, &system.profile(), overrides);
     let mut prng = Prng::new(seed);
     let mut world = World::new(mix.world, prng.next_u64());
     if is_traced {
-        world.keep_trace();
+        world.enable_trace();
     }
     let mut injector = Injector::new(&mix, prng.next_u64());
     // Discard coverage left over from an earlier run on this thread.
     drop(coverage::take());
     let result = catch_unwind(AssertUnwindSafe(|| {
         system.build(&mut world, &mix);
-        if mix.has_bad_clocks {
-            draw_clocks(&mut world, &mut prng);
+        if mix.has_clock_drift {
+            randomize_clock_rates(&mut world, &mut prng);
         }
         drive(&mut world, system.as_mut(), &mut injector, &mix)?;
         check::check(world.history())
@@ -90,11 +90,11 @@ pub fn run(entry: &Entry, seed: u64, overrides: &Overrides, is_traced: bool) -> 
         scale: Scale::of(&world, &mix),
         mode: mix.mode,
         trace: world.trace().to_vec(),
-        mix: shown(&mix),
+        mix: describe_mix(&mix),
     }
 }
 
-fn draw_clocks(world: &mut World, prng: &mut Prng) {
+fn randomize_clock_rates(world: &mut World, prng: &mut Prng) {
     let hosts: Vec<_> = world.hosts().iter().map(crate::host::Host::id).collect();
     for host in hosts {
         let rate = 960_000 + prng.below(80_001);
@@ -146,7 +146,7 @@ fn advance(
     stepped.iter().try_for_each(|&host| system.after_step(world, host))?;
     loop {
         let sample_at = Moment((world.now().0 + 1).next_multiple_of(SAMPLE_NANOS));
-        while let Some(hosts) = world.turn(until.min(sample_at)) {
+        while let Some(hosts) = world.process_next(until.min(sample_at)) {
             stepped.clear();
             stepped.extend_from_slice(hosts);
             for &host in &stepped {
@@ -171,7 +171,7 @@ fn panic_text(panic: &(dyn core::any::Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
 
-fn shown(mix: &Mix) -> String {
+fn describe_mix(mix: &Mix) -> String {
     let kinds: Vec<&str> = mix.kinds.iter().map(crate::faults::FaultKind::name).collect();
     format!(
         "{:?}, {} nodes, {} clients, {} keys, {:?}; faults: {}",

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use ringhold_types::time::Duration;
 
 use crate::history::Key;
-use crate::host::Kind;
+use crate::host::HostKind;
 use crate::swarm::Mix;
 use crate::time::SECOND;
 use crate::workload::GROUP_LEN;
@@ -51,7 +51,7 @@ impl Scale {
         keys.extend(records.iter().flat_map(|it| it.operation.keys()));
         let groups: BTreeSet<u32> = keys.iter().map(|key| key.0 / GROUP_LEN).collect();
         Self {
-            nodes: world.of_kind(Kind::Node).count(),
+            nodes: world.of_kind(HostKind::Node).count(),
             rate: records.len() as u64 * SECOND / world.now().0.max(1),
             keys: keys.len(),
             slots: groups.len(),

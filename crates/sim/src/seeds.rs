@@ -15,7 +15,7 @@ use crate::swarm::{Mode, Overrides};
 
 /// One regression seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct RegressionSeed {
     /// Name of the system.
     pub system: String,
     pub seed: u64,
@@ -28,27 +28,27 @@ pub struct Kept {
 /// # Errors
 ///
 /// Returns the 1-based number of the first invalid line and the reason.
-pub fn parse(text: &str) -> Result<Vec<Kept>, (usize, String)> {
-    let mut kept = Vec::new();
+pub fn parse(text: &str) -> Result<Vec<RegressionSeed>, (usize, String)> {
+    let mut seeds = Vec::new();
     for (idx, line) in text.lines().enumerate() {
         let line = line.split('#').next().unwrap_or_default();
-        let mut words = line.split_whitespace();
-        let Some(system) = words.next() else { continue };
-        let fail = |why: &str| (idx + 1, why.to_owned());
-        let seed = words.next().and_then(|word| word.parse().ok());
+        let mut tokens = line.split_whitespace();
+        let Some(system) = tokens.next() else { continue };
+        let fail = |reason: &str| (idx + 1, reason.to_owned());
+        let seed = tokens.next().and_then(|token| token.parse().ok());
         let seed = seed.ok_or_else(|| fail("expected a seed number"))?;
         let mut overrides = Overrides::default();
-        while let Some(flag) = words.next() {
-            let value = words.next().ok_or_else(|| fail("missing value after a flag"))?;
-            let is_known = set(&mut overrides, flag, value);
+        while let Some(flag) = tokens.next() {
+            let value = tokens.next().ok_or_else(|| fail("missing value after a flag"))?;
+            let is_known = apply_flag(&mut overrides, flag, value);
             is_known.ok_or_else(|| fail(&format!("invalid flag or value: `{flag} {value}`")))?;
         }
-        kept.push(Kept { system: system.to_owned(), seed, overrides });
+        seeds.push(RegressionSeed { system: system.to_owned(), seed, overrides });
     }
-    Ok(kept)
+    Ok(seeds)
 }
 
-fn set(overrides: &mut Overrides, flag: &str, value: &str) -> Option<()> {
+fn apply_flag(overrides: &mut Overrides, flag: &str, value: &str) -> Option<()> {
     match flag {
         "--without" => overrides.without = kinds(value)?,
         "--duration-ms" => overrides.duration_ms = Some(value.parse().ok()?),
@@ -62,8 +62,9 @@ fn set(overrides: &mut Overrides, flag: &str, value: &str) -> Option<()> {
 /// Parses a comma-separated list of fault kinds.
 #[must_use]
 pub fn kinds(text: &str) -> Option<KindSet> {
-    text.split(',')
-        .try_fold(KindSet::default(), |set, name| Some(set.with(FaultKind::named(name)?)))
+    text.split(',').try_fold(KindSet::default(), |apply_flag, name| {
+        Some(apply_flag.with(FaultKind::from_name(name)?))
+    })
 }
 
 /// Parses a fault mode: `one` or `chaos`.

@@ -15,13 +15,13 @@ use ringhold_types::time::Duration;
 use crate::check::Anomaly;
 use crate::coverage::Minimum;
 use crate::faults::{FaultKind, KindSet};
-use crate::host::Kind;
+use crate::host::HostKind;
 use crate::machine::HostId;
 use crate::selftest::client::Client;
 use crate::selftest::node::{Node, Role};
 use crate::swarm::{Mix, Profile};
-use crate::system::{Entry, System};
-use crate::workload::{Source, Weights};
+use crate::system::{System, SystemEntry};
+use crate::workload::{Weights, Workload};
 use crate::world::World;
 
 /// A deliberate bug in the register protocol.
@@ -50,41 +50,41 @@ pub struct Register {
 }
 
 /// The register systems that `--system` can select.
-pub const ENTRIES: [Entry; 6] = [
-    Entry {
+pub const ENTRIES: [SystemEntry; 6] = [
+    SystemEntry {
         name: "register",
-        about: "correct: writes go to a majority and reads use a lease",
-        is_right: true,
+        description: "correct: writes go to a majority and reads use a lease",
+        is_correct: true,
         make: || Box::new(Register { flaw: Flaw::None }),
     },
-    Entry {
+    SystemEntry {
         name: "register-acks-early",
-        about: "flawed: acknowledges before replicating",
-        is_right: false,
+        description: "flawed: acknowledges before replicating",
+        is_correct: false,
         make: || Box::new(Register { flaw: Flaw::AcksBeforeReplicating }),
     },
-    Entry {
+    SystemEntry {
         name: "register-reads-anywhere",
-        about: "flawed: serves reads from any node",
-        is_right: false,
+        description: "flawed: serves reads from any node",
+        is_correct: false,
         make: || Box::new(Register { flaw: Flaw::ReadsAnywhere }),
     },
-    Entry {
+    SystemEntry {
         name: "register-forgets",
-        about: "flawed: acknowledges unsynced data",
-        is_right: false,
+        description: "flawed: acknowledges unsynced data",
+        is_correct: false,
         make: || Box::new(Register { flaw: Flaw::ForgetsUnsynced }),
     },
-    Entry {
+    SystemEntry {
         name: "register-split-brain",
-        about: "flawed: takes over without a majority",
-        is_right: false,
+        description: "flawed: takes over without a majority",
+        is_correct: false,
         make: || Box::new(Register { flaw: Flaw::SplitBrain }),
     },
-    Entry {
+    SystemEntry {
         name: "register-stale-lease",
-        about: "flawed: uses an expired lease after a pause",
-        is_right: false,
+        description: "flawed: uses an expired lease after a pause",
+        is_correct: false,
         make: || Box::new(Register { flaw: Flaw::StaleLease }),
     },
 ];
@@ -98,7 +98,7 @@ const WEIGHTS: Weights = Weights {
     delete: 7,
     cas: 10,
     set_many: 8,
-    apart_percent: 0,
+    cross_group_percent: 0,
     has_watches: false,
     has_leases: false,
     hot_percent: 0,
@@ -146,38 +146,39 @@ impl System for Register {
         let (flaw, nodes, keys, think) = (self.flaw, mix.nodes, mix.keys, mix.think);
         for _ in 0..nodes {
             let factory =
-                move |birth: &crate::machine::Birth<'_>| -> Box<dyn crate::machine::Machine> {
+                move |birth: &crate::machine::StartContext<'_>| -> Box<dyn crate::machine::Machine> {
                     Box::new(Node::new(birth, nodes, flaw))
                 };
-            world.add_host(Kind::Node, Box::new(factory));
+            world.add_host(HostKind::Node, Box::new(factory));
         }
         for number in 0..mix.clients {
             let factory =
-                move |birth: &crate::machine::Birth<'_>| -> Box<dyn crate::machine::Machine> {
-                    let source = Source::new(birth.seed, number, keys, WEIGHTS);
+                move |birth: &crate::machine::StartContext<'_>| -> Box<dyn crate::machine::Machine> {
+                    let source = Workload::new(birth.seed, number, keys, WEIGHTS);
                     Box::new(Client::new(birth.seed, source, nodes, think))
                 };
-            world.add_host(Kind::Client, Box::new(factory));
+            world.add_host(HostKind::Client, Box::new(factory));
         }
     }
 
     fn is_healed(&self, world: &World) -> bool {
-        let mut nodes = world.of_kind(Kind::Node).map(|host| world.host(host).machine::<Node>());
+        let mut nodes =
+            world.of_kind(HostKind::Node).map(|host| world.host(host).machine::<Node>());
         let mut leader = None;
-        let mut stamps = Vec::new();
-        let is_whole = nodes.all(|node| {
+        let mut terms = Vec::new();
+        let are_all_ready = nodes.all(|node| {
             let Some(node) = node else { return false };
             if node.role() == Role::Leader && node.is_serving() {
                 leader = leader.max(Some(node.term()));
             }
-            stamps.push(node.term());
+            terms.push(node.term());
             node.is_ready()
         });
-        is_whole && leader.is_some_and(|term| stamps.iter().all(|&own| own == term))
+        are_all_ready && leader.is_some_and(|term| terms.iter().all(|&own| own == term))
     }
 
-    fn favourite(&self, world: &World) -> Option<HostId> {
-        let nodes = world.of_kind(Kind::Node);
+    fn preferred_victim(&self, world: &World) -> Option<HostId> {
+        let nodes = world.of_kind(HostKind::Node);
         let terms = nodes.filter_map(|host| {
             let node = world.host(host).machine::<Node>()?;
             node.is_serving().then_some((node.term(), host))
@@ -191,7 +192,7 @@ impl System for Register {
         if !is_leader(node) || self.flaw != Flaw::None {
             return Ok(());
         }
-        let rivals = world.of_kind(Kind::Node).filter(|&other| other != host);
+        let rivals = world.of_kind(HostKind::Node).filter(|&other| other != host);
         for other in rivals {
             let rival = world.host(other).machine::<Node>();
             if rival.is_some_and(|rival| is_leader(rival) && rival.term() == node.term()) {

@@ -83,7 +83,7 @@ pub struct Mix {
     /// Mean time between two operations of one client.
     pub think: Duration,
     /// Whether host clocks start with a random drift of up to ±4% instead of none.
-    pub has_bad_clocks: bool,
+    pub has_clock_drift: bool,
     /// Behavior of the network, ticks and disks in the absence of faults.
     pub world: WorldProfile,
 }
@@ -117,8 +117,8 @@ impl Mix {
         let gap = 50 + prng.below(950);
         let length_max = nanos(profile.fault_length_max);
         let length_max = length_max / 10 + prng.below(length_max);
-        let has_bad_clocks = prng.chance(1, 2);
-        let world = drawn_world(&mut prng);
+        let has_clock_drift = prng.chance(1, 2);
+        let world = random_world_profile(&mut prng);
         let clients = overrides.clients.unwrap_or(clients);
         let think = Duration::from_secs(1) * clients / profile.operations_per_second.max(1);
         Self {
@@ -133,13 +133,13 @@ impl Mix {
             clients,
             keys,
             think,
-            has_bad_clocks,
+            has_clock_drift,
             world,
         }
     }
 }
 
-fn drawn_world(prng: &mut Prng) -> WorldProfile {
+fn random_world_profile(prng: &mut Prng) -> WorldProfile {
     let mut world = WorldProfile::calm();
     world.network.delay_max = Duration::from_micros(100 + prng.below(3000));
     world.network.spike_per_mille = if prng.chance(1, 2) { prng.below(20) } else { 0 };

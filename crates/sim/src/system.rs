@@ -26,7 +26,7 @@ pub trait System {
     fn is_healed(&self, world: &World) -> bool;
 
     /// Returns the node whose failure would matter most now. Half of all faults target it.
-    fn favourite(&self, world: &World) -> Option<HostId> {
+    fn preferred_victim(&self, world: &World) -> Option<HostId> {
         let _: &World = world;
         None
     }
@@ -66,7 +66,7 @@ pub trait System {
 
     /// Starts a system-specific fault ([`FaultKind::Own`](crate::faults::FaultKind::Own)). Returns
     /// its number, or `None` if it is not possible now.
-    fn own_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
+    fn start_specific_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
         let _: (&mut World, &mut Prng) = (world, prng);
         None
     }
@@ -80,14 +80,14 @@ pub trait System {
 
     /// Returns the duration of the first phase of a system-specific fault, or `None` for a random
     /// duration.
-    fn own_length(&self, fault: u32) -> Option<Duration> {
+    fn specific_fault_length(&self, fault: u32) -> Option<Duration> {
         let _: u32 = fault;
         None
     }
 
     /// Ends the current phase of a system-specific fault. Returns the duration of the next phase,
     /// or `None` if the fault is over.
-    fn own_repair(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
+    fn advance_specific_fault(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
         let _: (&mut World, u32) = (world, fault);
         None
     }
@@ -100,13 +100,13 @@ pub trait System {
 
 /// A system that can be selected by name.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry {
+pub struct SystemEntry {
     /// Name on the command line.
     pub name: &'static str,
     /// One-line description.
-    pub about: &'static str,
+    pub description: &'static str,
     /// Whether every seed must pass. A deliberately flawed system must fail some seeds.
-    pub is_right: bool,
+    pub is_correct: bool,
     /// Creates the system, once per seed.
     pub make: fn() -> Box<dyn System>,
 }

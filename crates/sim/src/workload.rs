@@ -34,7 +34,7 @@ pub struct Weights {
     /// Weight of `SetMany`.
     pub set_many: u32,
     /// Percentage of `SetMany` operations that span groups.
-    pub apart_percent: u64,
+    pub cross_group_percent: u64,
     /// Whether a `Cas` can compare the key's value when its version is unknown.
     pub has_watches: bool,
     /// Whether a `Cas` can use a fill lease when the key is absent.
@@ -45,18 +45,18 @@ pub struct Weights {
 
 /// Generates the operations of one client.
 #[derive(Debug)]
-pub struct Source {
+pub struct Workload {
     prng: Prng,
     client: u32,
     weights: Weights,
     keys: u32,
-    made: u32,
+    write_count: u32,
     long_per_mille: u64,
     /// The value and version that this client last saw, per key.
     seen: Vec<(Value, u64)>,
 }
 
-impl Source {
+impl Workload {
     /// Creates the generator for client number `client`, which must be unique in the run, over keys
     /// `0..keys`.
     ///
@@ -68,7 +68,15 @@ impl Source {
         assert!(keys > 0, "a workload needs at least one key");
         assert!(weights.sum() > 0, "a workload needs a nonzero weight");
         let seen = vec![(Value::ABSENT, 0); keys as usize];
-        Self { prng: Prng::new(seed), client, weights, keys, made: 0, long_per_mille: 0, seen }
+        Self {
+            prng: Prng::new(seed),
+            client,
+            weights,
+            keys,
+            write_count: 0,
+            long_per_mille: 0,
+            seen,
+        }
     }
 
     /// Sets the share of long values in future writes, per mille.
@@ -82,7 +90,7 @@ impl Source {
         if hot_percent > 0 && self.prng.chance(hot_percent, 100) {
             return (Operation::Get(HOT), 0);
         }
-        let key = self.drawn_key();
+        let key = self.random_key();
         let is_counter = key.0 % 4 == 3;
         let mut at = u32::try_from(self.prng.below(u64::from(self.weights.sum()))).unwrap_or(0);
         let weights = self.weights;
@@ -128,7 +136,7 @@ impl Source {
     }
 
     /// Records the value and version from a reply, for use in a later `Cas`.
-    pub fn answered(&mut self, operation: &Operation, reply: &Reply) {
+    pub fn record_reply(&mut self, operation: &Operation, reply: &Reply) {
         let (key, value) = match operation {
             Operation::Get(key) => (key, reply.value),
             Operation::Set(key, value) | Operation::SetFor(key, value, _) => (key, *value),
@@ -140,27 +148,27 @@ impl Source {
         self.seen[key.0 as usize] = (value, version);
     }
 
-    fn drawn_key(&mut self) -> Key {
+    fn random_key(&mut self) -> Key {
         // Half of the operations go to a tenth of the keys.
         let range = if self.prng.chance(1, 2) { self.keys.div_ceil(10) } else { self.keys };
         Key(u32::try_from(self.prng.below(u64::from(range))).unwrap_or(0))
     }
 
     fn new_value(&mut self) -> Value {
-        self.made += 1;
+        self.write_count += 1;
         let long_per_mille = self.long_per_mille;
         let is_long = long_per_mille > 0 && self.prng.chance(long_per_mille, 1000);
         let class = if is_long { 1 + self.prng.below(Value::CLASSES - 1) } else { 0 };
-        Value::unique(self.client + 1, self.made, class)
+        Value::unique(self.client + 1, self.write_count, class)
     }
 
     fn set_many(&mut self, key: Key) -> Operation {
         let first = key.0 / GROUP_LEN * GROUP_LEN;
         let mut group = first..self.keys.min(first + GROUP_LEN);
-        let apart_percent = self.weights.apart_percent;
-        let is_apart = apart_percent > 0 && self.prng.chance(apart_percent, 100);
+        let cross_group_percent = self.weights.cross_group_percent;
+        let is_cross_group = cross_group_percent > 0 && self.prng.chance(cross_group_percent, 100);
         let mut odds = (1, 3);
-        if is_apart {
+        if is_cross_group {
             (group, odds) = (0..self.keys, (6, u64::from(self.keys)));
         }
         let mut pairs = Vec::new();
@@ -176,7 +184,7 @@ impl Source {
 impl Weights {
     /// Returns these weights with all writes disabled.
     #[must_use]
-    pub fn of_reads(self) -> Self {
+    pub fn reads_only(self) -> Self {
         Self { set: 0, set_for: 0, delete: 0, cas: 0, set_many: 0, ..self }
     }
 

@@ -18,10 +18,10 @@ use crate::clock::HostClock;
 use crate::coverage::Coverage;
 use crate::digest::Digest;
 use crate::disk::{Disk, SyncMark};
-use crate::history::{History, Recalled};
-use crate::host::{Delivery, Host, Kind};
+use crate::history::{CacheHit, History};
+use crate::host::{Delivery, Host, HostKind};
 use crate::machine::{DiskId, Factory, HostId, Input, Machine, Output, Outputs};
-use crate::network::{Item, Line, Network, NetworkProfile, Side};
+use crate::network::{ConnHandle, Item, Network, NetworkProfile, Side};
 use crate::queue::Queue;
 use crate::time::{Moment, nanos};
 
@@ -59,54 +59,54 @@ impl WorldProfile {
 enum Event {
     Start {
         host: HostId,
-        life: u32,
+        process_epoch: u32,
     },
     Tick {
         host: HostId,
-        life: u32,
+        process_epoch: u32,
     },
     Wake {
         host: HostId,
-        life: u32,
+        process_epoch: u32,
     },
     /// A connection attempt reaches the target host.
-    Dialled {
-        line: Line,
+    DialArrives {
+        handle: ConnHandle,
         port: u16,
     },
     DialTimeout {
-        line: Line,
+        handle: ConnHandle,
     },
     /// An item reaches the end of its lane.
     Arrives {
-        line: Line,
+        handle: ConnHandle,
         to: Side,
         item: Item,
     },
     /// A datagram arrives out of lane order.
     Datagram {
-        line: Line,
+        handle: ConnHandle,
         to: Side,
         bytes: Vec<u8>,
     },
     /// A reset arrives at one end.
     Reset {
-        line: Line,
+        handle: ConnHandle,
         to: Side,
     },
     /// The items waiting in a lane are retransmitted.
-    SentAgain {
-        line: Line,
+    Retransmit {
+        handle: ConnHandle,
         from: Side,
     },
     /// Checks whether a sender has gone too long without an acknowledgment.
-    SilenceCheck {
-        line: Line,
+    AckTimeout {
+        handle: ConnHandle,
         from: Side,
     },
     Disk {
         host: HostId,
-        life: u32,
+        process_epoch: u32,
         work: DiskWork,
     },
 }
@@ -172,13 +172,13 @@ impl World {
     }
 
     /// Enables tracing, which records a line of text for every event.
-    pub fn keep_trace(&mut self) {
+    pub fn enable_trace(&mut self) {
         self.trace = Some(Vec::new());
         self.outputs.is_traced = true;
     }
 
     /// Adds a host with an empty disk and its own clock. Its process starts immediately.
-    pub fn add_host(&mut self, kind: Kind, factory: Factory) -> HostId {
+    pub fn add_host(&mut self, kind: HostKind, factory: Factory) -> HostId {
         let id = HostId(u32::try_from(self.hosts.len()).expect("the host count fits in a u32"));
         let mut prng = Prng::new(self.prng.next_u64());
         self.network.host_added();
@@ -188,11 +188,11 @@ impl World {
             factory,
             machine: None,
             started: 0,
-            life: 0,
+            process_epoch: 0,
             is_up: true,
             pause: None,
-            backlog: std::collections::VecDeque::new(),
-            clock: HostClock::drawn(&mut prng),
+            queued_inputs: std::collections::VecDeque::new(),
+            clock: HostClock::random(&mut prng),
             disk: Disk::default(),
             disk_free: Moment::ZERO,
             tick_next: ringhold_types::time::Instant::default(),
@@ -203,7 +203,7 @@ impl World {
             accepted_next: 0,
             prng,
         });
-        self.queue.push(self.now, Event::Start { host: id, life: 0 });
+        self.queue.push(self.now, Event::Start { host: id, process_epoch: 0 });
         id
     }
 
@@ -226,7 +226,7 @@ impl World {
     }
 
     /// Returns the IDs of all hosts of one kind, in order.
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = HostId> {
+    pub fn of_kind(&self, kind: HostKind) -> impl Iterator<Item = HostId> {
         self.hosts.iter().filter(move |host| host.kind == kind).map(|host| host.id)
     }
 
@@ -289,16 +289,16 @@ impl World {
         self.trace.as_deref().unwrap_or(&[])
     }
 
-    /// Adds a line to the trace. `line` is called only if tracing is enabled.
-    pub fn note(&mut self, line: impl FnOnce() -> String) {
+    /// Adds a line to the trace. `text` is called only if tracing is enabled.
+    pub fn note(&mut self, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
-            trace.push(format!("{} {}", self.now, line()));
+            trace.push(format!("{} {}", self.now, text()));
         }
     }
 
     /// Processes the next event that is due by `end` and returns the hosts it stepped. If there is
     /// none, advances time to `end` and returns `None`.
-    pub fn turn(&mut self, end: Moment) -> Option<&[HostId]> {
+    pub fn process_next(&mut self, end: Moment) -> Option<&[HostId]> {
         self.stepped.clear();
         let Some((at, event)) = self.queue.pop_until(end) else {
             self.now = end;
@@ -307,11 +307,11 @@ impl World {
         assert!(at >= self.now, "time must not go backward");
         self.now = at;
         self.counts.events += 1;
-        self.happen(event);
+        self.handle_event(event);
         Some(&self.stepped)
     }
 
-    /// Returns the hosts stepped since the last call of [`World::turn`] began.
+    /// Returns the hosts stepped since the last call of [`World::process_next`] began.
     #[must_use]
     pub fn stepped(&self) -> &[HostId] {
         &self.stepped
@@ -319,31 +319,31 @@ impl World {
 
     /// Processes all events up to `end`.
     pub fn run_until(&mut self, end: Moment) {
-        while self.turn(end).is_some() {}
+        while self.process_next(end).is_some() {}
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Start { host, life } => {
-                if self.host(host).life == life {
+            Event::Start { host, process_epoch } => {
+                if self.host(host).process_epoch == process_epoch {
                     self.start(host);
                 }
             }
-            Event::Tick { host, life } => self.tick_due(host, life),
-            Event::Wake { host, life } => self.wake_due(host, life),
-            Event::Dialled { line, port } => self.dial_arrives(line, port),
-            Event::DialTimeout { line } => self.dial_timed_out(line),
-            Event::Arrives { line, to, item } => self.arrive(line, to, item),
-            Event::Datagram { line, to, bytes } => self.datagram_arrives(line, to, bytes),
-            Event::Reset { line, to } => self.reset_arrives(line, to),
-            Event::SentAgain { line, from } => self.sent_again(line, from),
-            Event::SilenceCheck { line, from } => self.silence_check(line, from),
-            Event::Disk { host, life, work } => self.disk_done(host, life, &work),
+            Event::Tick { host, process_epoch } => self.tick_due(host, process_epoch),
+            Event::Wake { host, process_epoch } => self.wake_due(host, process_epoch),
+            Event::DialArrives { handle, port } => self.dial_arrives(handle, port),
+            Event::DialTimeout { handle } => self.dial_timed_out(handle),
+            Event::Arrives { handle, to, item } => self.arrive(handle, to, item),
+            Event::Datagram { handle, to, bytes } => self.datagram_arrives(handle, to, bytes),
+            Event::Reset { handle, to } => self.reset_arrives(handle, to),
+            Event::Retransmit { handle, from } => self.retransmit(handle, from),
+            Event::AckTimeout { handle, from } => self.check_ack_timeout(handle, from),
+            Event::Disk { host, process_epoch, work } => self.disk_done(host, process_epoch, &work),
         }
     }
 
-    fn tick_due(&mut self, host: HostId, life: u32) {
-        if self.host(host).life == life {
+    fn tick_due(&mut self, host: HostId, process_epoch: u32) {
+        if self.host(host).process_epoch == process_epoch {
             self.schedule_tick(host);
             self.deliver(host, Delivery::Tick);
         }
@@ -354,27 +354,27 @@ impl World {
         let stride = self.host(host).machine.as_ref().map_or(1, |machine| machine.tick_stride());
         let tick = self.profile.tick * stride;
         let now = self.now;
-        let one = &mut self.hosts[host.idx()];
-        let local = one.clock.local(now);
-        one.tick_next = one.tick_next.after(tick);
-        if one.tick_next <= local {
-            one.tick_next = local.after(tick);
+        let state = &mut self.hosts[host.idx()];
+        let local = state.clock.local(now);
+        state.tick_next = state.tick_next.after(tick);
+        if state.tick_next <= local {
+            state.tick_next = local.after(tick);
         }
-        let late = one.prng.below(1 + nanos(one.tick_late_max));
-        let at = Moment(one.clock.when(one.tick_next).0 + late);
-        let life = one.life;
-        self.queue.push(at, Event::Tick { host, life });
+        let late = state.prng.below(1 + nanos(state.tick_late_max));
+        let at = Moment(state.clock.when(state.tick_next).0 + late);
+        let process_epoch = state.process_epoch;
+        self.queue.push(at, Event::Tick { host, process_epoch });
     }
 
-    fn wake_due(&mut self, host: HostId, life: u32) {
+    fn wake_due(&mut self, host: HostId, process_epoch: u32) {
         let now = self.now;
-        let one = &mut self.hosts[host.idx()];
-        if one.life != life {
+        let state = &mut self.hosts[host.idx()];
+        if state.process_epoch != process_epoch {
             return;
         }
-        let Some(wake_at) = one.wake_at else { return };
-        if one.clock.local(now) >= wake_at {
-            one.wake_at = None;
+        let Some(wake_at) = state.wake_at else { return };
+        if state.clock.local(now) >= wake_at {
+            state.wake_at = None;
             self.deliver(host, Delivery::Tick);
         } else {
             self.schedule_wake(host); // the clock rate changed since this was scheduled
@@ -382,21 +382,21 @@ impl World {
     }
 
     fn schedule_wake(&mut self, host: HostId) {
-        let one = &mut self.hosts[host.idx()];
-        let Some(wake_at) = one.wake_at else { return };
-        let late = one.prng.below(1 + nanos(one.tick_late_max));
-        let at = Moment(one.clock.when(wake_at).0 + late).max(self.now);
-        let life = one.life;
-        self.queue.push(at, Event::Wake { host, life });
+        let state = &mut self.hosts[host.idx()];
+        let Some(wake_at) = state.wake_at else { return };
+        let late = state.prng.below(1 + nanos(state.tick_late_max));
+        let at = Moment(state.clock.when(wake_at).0 + late).max(self.now);
+        let process_epoch = state.process_epoch;
+        self.queue.push(at, Event::Wake { host, process_epoch });
     }
 
     /// Delivers an input to a process, or queues it while the process is paused.
     fn deliver(&mut self, host: HostId, delivery: Delivery) {
-        let one = &mut self.hosts[host.idx()];
-        if one.machine.is_none() {
+        let state = &mut self.hosts[host.idx()];
+        if state.machine.is_none() {
             return;
         }
-        let Some(pause) = &mut one.pause else {
+        let Some(pause) = &mut state.pause else {
             self.step(host, delivery);
             return;
         };
@@ -406,39 +406,39 @@ impl World {
         } else if matches!(delivery, Delivery::Tick) {
             pause.has_missed_tick = true;
         } else {
-            one.backlog.push_back(delivery);
+            state.queued_inputs.push_back(delivery);
         }
     }
 
     fn step(&mut self, host: HostId, delivery: Delivery) {
-        let one = &mut self.hosts[host.idx()];
-        let Some(mut machine) = one.machine.take() else { return };
-        let now = one.clock.read(self.now);
-        if one.kind() != Kind::Client {
-            self.history.clocks.note(host, self.now, now);
+        let state = &mut self.hosts[host.idx()];
+        let Some(mut machine) = state.machine.take() else { return };
+        let now = state.clock.read(self.now);
+        if state.kind() != HostKind::Client {
+            self.history.clocks.record(host, self.now, now);
         }
-        let [kind, whom] = delivery.words();
+        let [kind, id] = delivery.digest_words();
         self.digest.add(self.now.0);
-        self.digest.add(u64::from(host.0) << 40 | kind << 32 | whom);
+        self.digest.add(u64::from(host.0) << 40 | kind << 32 | id);
         if !delivery.bytes().is_empty() {
             self.digest.add_bytes(delivery.bytes());
         }
         if self.trace.is_some() && !matches!(delivery, Delivery::Tick) {
-            self.note(|| format!("{host} {}", shown(&delivery.input())));
+            self.note(|| format!("{host} {}", describe_input(&delivery.input())));
         }
         machine.step(now, delivery.input(), &mut self.outputs);
         self.hosts[host.idx()].machine = Some(machine);
         self.counts.steps += 1;
         self.stepped.push(host);
         if let Delivery::Received { bytes, .. } = delivery {
-            self.outputs.give_back(bytes);
+            self.outputs.recycle(bytes);
         }
         let mut list = core::mem::take(&mut self.outputs.list);
         if let Some(pause) = &mut self.hosts[host.idx()].pause {
             pause.held.append(&mut list);
         } else {
             for output in list.drain(..) {
-                self.carry_out(host, output);
+                self.execute(host, output);
             }
         }
         if self.outputs.list.is_empty() {
@@ -446,16 +446,16 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, host: HostId, output: Output) {
+    fn execute(&mut self, host: HostId, output: Output) {
         match output {
             Output::Listen { port, framing } => self.hosts[host.idx()].ports.push((port, framing)),
             Output::Connect { conn, address } => self.dial(host, conn, address),
             Output::Send { conn, bytes } => self.send(host, conn, bytes),
             Output::Close(conn) => self.close(host, conn),
             Output::WakeAt(at) => {
-                let one = &mut self.hosts[host.idx()];
-                if one.wake_at.is_none_or(|before| at < before) {
-                    one.wake_at = Some(at);
+                let state = &mut self.hosts[host.idx()];
+                if state.wake_at.is_none_or(|before| at < before) {
+                    state.wake_at = Some(at);
                     self.schedule_wake(host);
                 }
             }
@@ -468,18 +468,18 @@ impl World {
                 self.note(|| format!("{host} invokes {call:?} {operation:?}"));
                 self.history.invoked(host, call, operation, self.now);
             }
-            Output::Saw { call, values } => {
+            Output::ValuesRead { call, values } => {
                 self.note(|| format!("{host} read {values:?}"));
-                self.history.saw(host, call, values);
+                self.history.record_values(host, call, values);
             }
             Output::Returned { call, outcome } => {
                 self.note(|| format!("{host} completes {call:?} {outcome:?}"));
                 self.history.returned(host, call, outcome, self.now);
             }
-            Output::Recalled { call, key, value, within } => {
+            Output::CacheHit { call, key, value, within } => {
                 self.note(|| format!("{host} uses cached {value:?} of {key:?} from {call:?}"));
-                let recalled = Recalled { key, value, at: self.now, within };
-                self.history.recall(host, call, recalled);
+                let hit = CacheHit { key, value, at: self.now, within };
+                self.history.record_cache_hit(host, call, hit);
             }
             Output::Reset { key, generation } => self.history.reset(key, generation, self.now),
             Output::Serves { group, serving } => {
@@ -487,13 +487,13 @@ impl World {
                 self.history.tenures.note((host, group), serving, self.now);
             }
             Output::Cover(event) => self.coverage.count(event),
-            Output::Note(line) => self.note(|| format!("{host} {line}")),
+            Output::Note(text) => self.note(|| format!("{host} {text}")),
         }
     }
 }
 
 /// Formats an input for the trace, with the length of its payload instead of the contents.
-fn shown(input: &Input<'_>) -> String {
+fn describe_input(input: &Input<'_>) -> String {
     match input {
         Input::Received { conn, bytes } => format!("received {} bytes on {:?}", bytes.len(), conn),
         Input::Contents { id, bytes } => format!("read {} bytes for {id:?}", bytes.len()),

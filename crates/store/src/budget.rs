@@ -27,14 +27,14 @@ const SHARD_SEGMENTS_FLOOR: u64 = 40;
 /// Number of segments per shard in the smallest allowed namespace quota.
 const QUOTA_SEGMENTS_MIN: u64 = 8;
 /// The limit divided by this (4%) is reserved for entries of backup slots.
-const RESERVE_PART: u64 = 25;
+const RESERVE_DIVISOR: u64 = 25;
 /// The table directories of all namespaces may use at most the limit divided by this.
-const DIRECTORIES_PART: u64 = 2;
+const DIRECTORIES_DIVISOR: u64 = 2;
 /// Values that are still being received may use at most the limit divided by this.
-const WRITING_PART: u64 = 8;
+const WRITING_DIVISOR: u64 = 8;
 /// New large writes are rejected while removed values that readers still hold exceed the limit
 /// divided by this.
-const PINNED_PART: u64 = 4;
+const PINNED_DIVISOR: u64 = 4;
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 const GIB: u64 = 1024 * MIB;
@@ -138,8 +138,8 @@ impl Geometry {
         };
         let shards_max = u64::from(SHARDS_MAX);
         let cores = u64::try_from(config.cores).unwrap_or(u64::MAX).min(shards_max);
-        let most = (16 * cores).min(shards_max).min(limit / (SHARD_SEGMENTS_MIN * seg_len)).max(1);
-        let shards = 1 << most.ilog2();
+        let max = (16 * cores).min(shards_max).min(limit / (SHARD_SEGMENTS_MIN * seg_len)).max(1);
+        let shards = 1 << max.ilog2();
         let max = Self::limit_max(shards, seg_len);
         if limit > max {
             return Err(ConfigError::LimitTooHigh { limit, max });
@@ -175,7 +175,8 @@ impl Geometry {
     pub fn quota_min(&self) -> u64 {
         let seg_len = u64::try_from(self.seg_len).unwrap_or(u64::MAX);
         let shards = u64::try_from(self.shards).unwrap_or(u64::MAX);
-        shards * (crate::namespace::Space::fixed_charge(self) + QUOTA_SEGMENTS_MIN * seg_len)
+        shards
+            * (crate::namespace::NamespaceStore::fixed_charge(self) + QUOTA_SEGMENTS_MIN * seg_len)
     }
 
     fn limit_max(shards: u64, seg_len: u64) -> u64 {
@@ -187,7 +188,7 @@ impl Geometry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BudgetClass {
     /// Entries of primary slots and all other allocations. These may not use the backup reserve.
-    Common,
+    Normal,
     /// Entries applied to backup slots. These may use the whole limit.
     Backup,
 }
@@ -207,12 +208,12 @@ pub struct Budget {
     /// Bytes of the namespaces' table directories. Included in `used` and never evicted.
     directories: AtomicU64,
     /// Bytes charged to each shard. Excludes `writing` and `pinned`, which eviction cannot free.
-    held: Box<[AtomicU64]>,
+    shard_bytes: Box<[AtomicU64]>,
     /// Minimum and maximum limit that this geometry supports, in bytes.
     limits: (u64, u64),
     /// Fault injection: the nth charge from now fails even if memory is free. 0 disables it.
     #[cfg(test)]
-    pub(crate) refuse_in: AtomicU64,
+    pub(crate) fail_countdown: AtomicU64,
 }
 
 impl Budget {
@@ -229,10 +230,10 @@ impl Budget {
             pinned: AtomicU64::new(0),
             backups: AtomicU64::new(0),
             directories: AtomicU64::new(0),
-            held: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
+            shard_bytes: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
             limits: (min, Geometry::limit_max(shards, seg_len)),
             #[cfg(test)]
-            refuse_in: AtomicU64::new(0),
+            fail_countdown: AtomicU64::new(0),
         })
     }
 
@@ -241,11 +242,11 @@ impl Budget {
     /// Returns false and charges nothing if the limit would be exceeded.
     #[must_use]
     pub fn charge(&self, bytes: u64) -> bool {
-        self.raise(bytes, self.limit())
+        self.try_charge(bytes, self.limit())
     }
 
     /// Charges `bytes` that are already allocated, even if that exceeds the limit.
-    pub(crate) fn hold(&self, bytes: u64) {
+    pub(crate) fn charge_unchecked(&self, bytes: u64) {
         self.used.fetch_add(bytes, Relaxed);
     }
 
@@ -274,8 +275,8 @@ impl Budget {
     /// Returns the bytes charged to `shard`, excluding values that are still being received or are
     /// held only by readers.
     #[must_use]
-    pub fn held(&self, shard: usize) -> u64 {
-        self.held.get(shard).map_or(0, |held| held.load(Relaxed))
+    pub fn shard_bytes(&self, shard: usize) -> u64 {
+        self.shard_bytes.get(shard).map_or(0, |shard_bytes| shard_bytes.load(Relaxed))
     }
 
     /// Sets the memory limit, in bytes. If usage exceeds it, ticks and writes evict until it is
@@ -297,28 +298,30 @@ impl Budget {
         Ok(())
     }
 
-    pub(crate) fn take(&self, shard: usize, bytes: u64, purse: BudgetClass) -> bool {
-        let taken = self.raise(bytes, self.ceiling(purse));
-        if taken && let Some(held) = self.held.get(shard) {
-            held.fetch_add(bytes, Relaxed);
+    pub(crate) fn charge_shard(&self, shard: usize, bytes: u64, budget_class: BudgetClass) -> bool {
+        let is_charged = self.try_charge(bytes, self.ceiling(budget_class));
+        if is_charged && let Some(shard_bytes) = self.shard_bytes.get(shard) {
+            shard_bytes.fetch_add(bytes, Relaxed);
         }
-        taken
+        is_charged
     }
 
-    pub(crate) fn give(&self, shard: usize, bytes: u64) {
-        if let Some(held) = self.held.get(shard) {
-            let before = held.fetch_sub(bytes, Relaxed);
+    pub(crate) fn release_shard(&self, shard: usize, bytes: u64) {
+        if let Some(shard_bytes) = self.shard_bytes.get(shard) {
+            let before = shard_bytes.fetch_sub(bytes, Relaxed);
             assert!(before >= bytes, "a shard releases no more than it was charged");
         }
         self.release(bytes);
     }
 
     /// Returns the total usage, in bytes, up to which allocations of the given class succeed.
-    pub(crate) fn ceiling(&self, purse: BudgetClass) -> u64 {
+    pub(crate) fn ceiling(&self, budget_class: BudgetClass) -> u64 {
         let limit = self.limit();
-        match purse {
-            BudgetClass::Common if self.backups.load(Relaxed) > 0 => limit - limit / RESERVE_PART,
-            BudgetClass::Common | BudgetClass::Backup => limit,
+        match budget_class {
+            BudgetClass::Normal if self.backups.load(Relaxed) > 0 => {
+                limit - limit / RESERVE_DIVISOR
+            }
+            BudgetClass::Normal | BudgetClass::Backup => limit,
         }
     }
 
@@ -326,14 +329,14 @@ impl Budget {
     ///
     /// The fair share is the limit minus the in-flight bytes, divided by the number of shards.
     pub(crate) fn has_fair_share(&self, shard: usize, slack: u64) -> bool {
-        let shards = u64::try_from(self.held.len()).unwrap_or(u64::MAX).max(1);
+        let shards = u64::try_from(self.shard_bytes.len()).unwrap_or(u64::MAX).max(1);
         let shared = self.limit().saturating_sub(self.in_flight());
-        self.held(shard).saturating_add(slack) >= shared / shards
+        self.shard_bytes(shard).saturating_add(slack) >= shared / shards
     }
 
     /// Returns whether `bytes` more could currently be charged for entries of primary slots.
-    pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        self.used().saturating_add(bytes) <= self.ceiling(BudgetClass::Common)
+    pub(crate) fn has_capacity(&self, bytes: u64) -> bool {
+        self.used().saturating_add(bytes) <= self.ceiling(BudgetClass::Normal)
     }
 
     /// Returns the bytes of values that are being received or are held only by readers. These
@@ -344,19 +347,19 @@ impl Budget {
 
     /// Charges `bytes` for an incoming large value without attributing them to a shard. The caller
     /// has already registered them with [`Budget::begin_writing`].
-    pub(crate) fn take_pages(&self, bytes: u64, purse: BudgetClass) -> bool {
-        self.raise(bytes, self.ceiling(purse))
+    pub(crate) fn charge_pages(&self, bytes: u64, budget_class: BudgetClass) -> bool {
+        self.try_charge(bytes, self.ceiling(budget_class))
     }
 
     /// Returns whether another directory of `bytes` would leave half of the limit for entries.
-    pub(crate) fn has_room_for_directory(&self, bytes: u64) -> bool {
-        self.directories.load(Relaxed).saturating_add(bytes) <= self.limit() / DIRECTORIES_PART
+    pub(crate) fn can_add_directory(&self, bytes: u64) -> bool {
+        self.directories.load(Relaxed).saturating_add(bytes) <= self.limit() / DIRECTORIES_DIVISOR
     }
 
     /// Accounts for a new directory. Returns false if directories would exceed half of the limit.
     pub(crate) fn add_directory(&self, bytes: u64) -> bool {
-        let most = self.limit() / DIRECTORIES_PART;
-        let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= most);
+        let max = self.limit() / DIRECTORIES_DIVISOR;
+        let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= max);
         self.directories.fetch_update(Relaxed, Relaxed, raised).is_ok()
     }
 
@@ -373,23 +376,23 @@ impl Budget {
     }
 
     /// Registers `bytes` of an incoming value. Returns false if all incoming values together would
-    /// exceed `most`, or if readers pin too much memory.
-    pub(crate) fn begin_writing(&self, bytes: u64, most: u64) -> bool {
-        let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= most);
-        self.pinned.load(Relaxed) <= self.limit() / PINNED_PART
+    /// exceed `max`, or if readers pin too much memory.
+    pub(crate) fn begin_writing(&self, bytes: u64, max: u64) -> bool {
+        let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= max);
+        self.pinned.load(Relaxed) <= self.limit() / PINNED_DIVISOR
             && self.writing.fetch_update(Relaxed, Relaxed, raised).is_ok()
     }
 
     /// Registers `bytes` of a replicated value that has already arrived and only needs to be
     /// copied. The limit on incoming values does not apply.
-    pub(crate) fn copy_writing(&self, bytes: u64) {
+    pub(crate) fn begin_writing_unchecked(&self, bytes: u64) {
         self.writing.fetch_add(bytes, Relaxed);
     }
 
     /// Returns the limit on the total charge of incoming values, in bytes. One value of the maximum
     /// length fits, including its metadata.
     pub(crate) fn writing_max(&self) -> u64 {
-        charge_of(usize::try_from(self.limit() / WRITING_PART).unwrap_or(usize::MAX))
+        charge_of(usize::try_from(self.limit() / WRITING_DIVISOR).unwrap_or(usize::MAX))
     }
 
     pub(crate) fn end_writing(&self, bytes: u64) {
@@ -397,10 +400,10 @@ impl Budget {
     }
 
     /// Attributes the bytes of a completely received value to `shard`.
-    pub(crate) fn hold_pages(&self, shard: usize, bytes: u64) {
+    pub(crate) fn commit_pages(&self, shard: usize, bytes: u64) {
         self.end_writing(bytes);
-        if let Some(held) = self.held.get(shard) {
-            held.fetch_add(bytes, Relaxed);
+        if let Some(shard_bytes) = self.shard_bytes.get(shard) {
+            shard_bytes.fetch_add(bytes, Relaxed);
         }
     }
 
@@ -408,8 +411,8 @@ impl Budget {
     /// the last reader drops the value.
     pub(crate) fn pin(&self, shard: usize, bytes: u64) {
         self.pinned.fetch_add(bytes, Relaxed);
-        if let Some(held) = self.held.get(shard) {
-            let before = held.fetch_sub(bytes, Relaxed);
+        if let Some(shard_bytes) = self.shard_bytes.get(shard) {
+            let before = shard_bytes.fetch_sub(bytes, Relaxed);
             assert!(before >= bytes, "a shard pins no more than it was charged");
         }
     }
@@ -418,9 +421,9 @@ impl Budget {
         self.pinned.fetch_sub(bytes, Relaxed);
     }
 
-    fn raise(&self, bytes: u64, ceiling: u64) -> bool {
+    fn try_charge(&self, bytes: u64, ceiling: u64) -> bool {
         #[cfg(test)]
-        if self.refuse_in.fetch_update(Relaxed, Relaxed, |n| n.checked_sub(1)) == Ok(1) {
+        if self.fail_countdown.fetch_update(Relaxed, Relaxed, |n| n.checked_sub(1)) == Ok(1) {
             return false;
         }
         let raised = |used: u64| used.checked_add(bytes).filter(|&sum| sum <= ceiling);

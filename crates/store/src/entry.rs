@@ -31,7 +31,7 @@ pub enum Lookup<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRef<'a> {
     pub(crate) item: Item<'a>,
-    pub(crate) held: Option<&'a crate::handles::Held>,
+    pub(crate) large_entry: Option<&'a crate::handles::LargeEntry>,
     pub(crate) freq: u8,
     pub(crate) fragment: u32,
 }
@@ -67,16 +67,16 @@ impl<'a> EntryRef<'a> {
     #[inline]
     #[must_use]
     pub fn key(&self) -> &'a [u8] {
-        self.held.map_or_else(|| self.item.key(), |held| &held.key)
+        self.large_entry.map_or_else(|| self.item.key(), |large_entry| &large_entry.key)
     }
 
     /// Returns the entry's value.
     #[inline]
     #[must_use]
     pub fn value(&self) -> ValueRef<'a> {
-        match self.held {
+        match self.large_entry {
             None => ValueRef::Bytes(self.item.value()),
-            Some(held) => ValueRef::Large(&held.value),
+            Some(large_entry) => ValueRef::Large(&large_entry.value),
         }
     }
 
@@ -124,8 +124,10 @@ impl<'a> EntryRef<'a> {
     /// overhead.
     #[must_use]
     pub fn charge(&self) -> u64 {
-        let large = self.held.map(|held| &*held.value);
-        let key = self.held.map_or(0, |held| crate::handles::Held::key_charge(held.key.len()));
+        let large = self.large_entry.map(|large_entry| &*large_entry.value);
+        let key = self
+            .large_entry
+            .map_or(0, |large_entry| crate::handles::LargeEntry::key_charge(large_entry.key.len()));
         let weight = crate::item::weight(self.item.len(), large);
         weight.saturating_add(key).saturating_add(crate::evict::ENTRY_OVERHEAD)
     }
@@ -223,7 +225,7 @@ pub enum UpdateError {
     ///
     /// The caller evicts one segment from that shard and retries. After repeated failures it calls
     /// `make_room` on this shard instead. If no shard can evict, it fails with the error from
-    /// `Shard::full`.
+    /// `Shard::full_error`.
     NeedRoom {
         /// The index of the shard to evict from.
         shard: usize,

@@ -21,8 +21,8 @@ use crate::budget::BudgetClass;
 use crate::entry::{Change, Log, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
-use crate::namespace::{Common, RESERVE, SEG_CHARGE, SEGS_MAX, Space};
-use crate::segment::{Queue, Seg, State};
+use crate::namespace::{NamespaceStore, SEG_CHARGE, SEGS_MAX, SPARE_BUFFERS, ShardContext};
+use crate::segment::{Queue, Segment, SegmentState};
 use crate::table::{Location, TableEntry};
 
 /// Bytes added to an entry's size to account for its table entry and ghost.
@@ -31,13 +31,13 @@ pub(crate) const ENTRY_OVERHEAD: u64 = 12;
 /// Number of items whose table entries are prefetched together during an evacuation.
 const EVACUATION_BATCH: usize = 16;
 /// A namespace is compacted when its dead bytes exceed its segment bytes divided by this.
-pub(crate) const DEAD_PART: u64 = 8;
+pub(crate) const DEAD_DIVISOR: u64 = 8;
 /// Minimum expired share of a segment, in 256ths, at which copying its remaining entries is
 /// worthwhile when memory is needed.
 const EXPIRED_SHARE_MIN: u64 = 256 / 4;
 /// Number of segments examined per search for a segment to compact. This covers all of a small
 /// shard and samples a large one.
-const SEGS_LOOKED_AT: usize = 256;
+const SEGS_SAMPLED: usize = 256;
 
 /// Main adopts segments from Small while it holds less than this many tenths of both queues.
 /// Eviction from Main starts at nine tenths. In between, Main admits only entries that the policy
@@ -48,17 +48,17 @@ const MAIN_TENTHS_MIN: u64 = 8;
 const ADOPTED_MAX: usize = 4;
 /// A new entry receives the credit of a reused entry this many times its size, because it has had
 /// no hits yet.
-const NEW_PART: u64 = 4;
+const NEW_SIZE_FACTOR: u64 = 4;
 
 /// Determines which entries survive an evacuation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum EvacuationMode {
     /// Applies the eviction policy, based on frequency and credit.
-    Judge,
+    Policy,
     /// Drops every entry that may be evicted.
     Force,
     /// Keeps every unexpired entry.
-    Keep,
+    Compact,
 }
 
 /// The action taken for one entry during an evacuation.
@@ -76,53 +76,56 @@ pub(crate) fn credit(avg: u64, size: u64) -> u8 {
 
 /// Returns the credit of an entry that has no history of reuse.
 pub(crate) fn credit_new(avg: u64, size: u64) -> u8 {
-    credit(avg, size.saturating_mul(NEW_PART))
+    credit(avg, size.saturating_mul(NEW_SIZE_FACTOR))
 }
 
-impl Space {
+impl NamespaceStore {
     /// Returns an entry's size for the eviction policy, including any large value and overhead.
     fn size(&self, item: Item<'_>) -> u64 {
-        let held = if item.is_large() { self.handles.get(item.handle()) } else { None };
-        let len = item::weight(item.len(), held.map(|held| &*held.value));
+        let large_entry = if item.is_large() { self.handles.get(item.handle()) } else { None };
+        let len = item::weight(item.len(), large_entry.map(|large_entry| &*large_entry.value));
         len.saturating_add(ENTRY_OVERHEAD)
     }
 
     /// Updates the running mean entry size with a newly inserted entry.
-    pub(crate) fn note_size(&mut self, len: u64) {
+    pub(crate) fn record_size(&mut self, len: u64) {
         let size = len.saturating_add(ENTRY_OVERHEAD);
         let sixteenths = size.saturating_mul(16);
-        self.avg =
-            if self.avg == 0 { sixteenths } else { self.avg - self.avg / 512 + sixteenths / 512 };
+        self.size_mean = if self.size_mean == 0 {
+            sixteenths
+        } else {
+            self.size_mean - self.size_mean / 512 + sixteenths / 512
+        };
     }
 
     /// Tries to free one segment and returns whether it succeeded. `mode` applies to live entries
-    /// and is `Mode::Judge` or `Mode::Force`.
+    /// and is `EvacuationMode::Policy` or `EvacuationMode::Force`.
     pub(crate) fn evict_segment(
         &mut self,
-        common: &mut Common,
+        context: &mut ShardContext,
         log: &mut dyn Log,
         now: UnixTime,
-        mode: Mode,
+        mode: EvacuationMode,
     ) -> bool {
         // Compaction needs the spare buffers for its copies, and the call must not have reached its
         // copy limit.
-        let may_compact =
-            mode == Mode::Judge || (common.pool.len() >= RESERVE && common.may_judge());
+        let may_compact = mode == EvacuationMode::Policy
+            || (context.pool.len() >= SPARE_BUFFERS && context.may_apply_policy());
         if may_compact
-            && (mode == Mode::Judge || !self.evicts)
-            && let Some(id) = self.worst_segment(common, log, now)
+            && (mode == EvacuationMode::Policy || !self.evicts)
+            && let Some(id) = self.pick_segment_to_compact(context, log, now)
         {
-            return self.evacuate(common, log, now, id, Mode::Keep);
+            return self.evacuate(context, log, now, id, EvacuationMode::Compact);
         }
         if !self.evicts {
             return false;
         }
-        self.fill_main(common);
-        let [small, main] = self.primary_bytes(common);
-        let small_share = ((small + main) / 10).max(common.seg_bytes());
+        self.fill_main(context);
+        let [small, main] = self.primary_bytes(context);
+        let small_share = ((small + main) / 10).max(context.seg_bytes());
         // Forced eviction drops new entries rather than reused ones, as long as Small holds half of
         // its target share.
-        let spares_main = mode == Mode::Force && small > (small + main) / 20;
+        let spares_main = mode == EvacuationMode::Force && small > (small + main) / 20;
         let is_main_full = main > (small + main) / 10 * 9 && !spares_main;
         let order = if self.promoted > small_share {
             [Queue::Backup, Queue::Small, Queue::Main]
@@ -143,24 +146,24 @@ impl Space {
                 self.promoted = self.promoted.saturating_sub(passed);
             }
             if let Some(id) = oldest {
-                return self.evacuate(common, log, now, id, mode);
+                return self.evacuate(context, log, now, id, mode);
             }
         }
         false
     }
 
     /// Returns the sizes of Small and Main in bytes, counting whole segments and large values.
-    pub(crate) fn primary_bytes(&self, common: &Common) -> [u64; 2] {
+    pub(crate) fn primary_bytes(&self, context: &ShardContext) -> [u64; 2] {
         [Queue::Small, Queue::Main].map(|queue| {
-            self.seg_count[queue.idx()] * common.seg_bytes() + self.large_bytes[queue.idx()]
+            self.seg_count[queue.idx()] * context.seg_bytes() + self.large_bytes[queue.idx()]
         })
     }
 
     /// Moves the oldest segments of Small to Main while Main is below its minimum share. No item is
     /// copied.
-    fn fill_main(&mut self, common: &Common) {
+    fn fill_main(&mut self, context: &ShardContext) {
         for _ in 0..ADOPTED_MAX {
-            let [small, main] = self.primary_bytes(common);
+            let [small, main] = self.primary_bytes(context);
             if main >= (small + main) / 10 * MAIN_TENTHS_MIN {
                 return;
             }
@@ -178,8 +181,10 @@ impl Space {
             let item = self.item(location);
             offset += item.len();
             let handle = item.is_large().then(|| item.handle());
-            let held = handle.and_then(|handle| self.handles.get(handle).zip(Some(handle)));
-            if let Some((_, handle)) = held.filter(|(held, _)| held.location == location) {
+            let large_entry = handle.and_then(|handle| self.handles.get(handle).zip(Some(handle)));
+            if let Some((_, handle)) =
+                large_entry.filter(|(large_entry, _)| large_entry.location == location)
+            {
                 self.move_large(handle, location, Queue::Main);
             }
         }
@@ -191,26 +196,26 @@ impl Space {
 
     /// Finds a segment to compact before any live entry is evicted.
     ///
-    /// Examines the next [`SEGS_LOOKED_AT`] segments and prefers the one with the largest expired
+    /// Examines the next [`SEGS_SAMPLED`] segments and prefers the one with the largest expired
     /// share. Failing that, if the namespace has much dead space, picks the one with the fewest
     /// live bytes.
-    pub(crate) fn worst_segment(
+    pub(crate) fn pick_segment_to_compact(
         &mut self,
-        common: &Common,
+        context: &ShardContext,
         log: &dyn Log,
         now: UnixTime,
     ) -> Option<u32> {
-        let is_much_dead = self.dead * DEAD_PART > self.used_segments() * common.seg_bytes();
-        if self.ttl_segs == 0 && !is_much_dead {
+        let is_fragmented = self.dead * DEAD_DIVISOR > self.used_segments() * context.seg_bytes();
+        if self.ttl_segs == 0 && !is_fragmented {
             return None;
         }
         let count = self.segs.len();
         let (mut expired, mut least) = (None, None);
         let (mut share_max, mut live_min) = (EXPIRED_SHARE_MIN, u32::MAX);
-        for step in 0..count.min(SEGS_LOOKED_AT) {
-            let idx = (self.worst_at + step) % count;
+        for step in 0..count.min(SEGS_SAMPLED) {
+            let idx = (self.compact_cursor + step) % count;
             let seg = &self.segs[idx];
-            if seg.state != State::Sealed {
+            if seg.state != SegmentState::Sealed {
                 continue;
             }
             let share = if seg.queue == Queue::Backup { 0 } else { seg.expired_share(now) };
@@ -221,16 +226,16 @@ impl Space {
                 (least, live_min) = (Some(idx), seg.live);
             }
         }
-        self.worst_at = (self.worst_at + SEGS_LOOKED_AT.min(count)) % count;
-        let least = least.filter(|&idx| is_much_dead && live_min <= self.segs[idx].len / 4 * 3);
-        let expired = expired.filter(|&idx| self.may_sweep(common, log, idx));
+        self.compact_cursor = (self.compact_cursor + SEGS_SAMPLED.min(count)) % count;
+        let least = least.filter(|&idx| is_fragmented && live_min <= self.segs[idx].len / 4 * 3);
+        let expired = expired.filter(|&idx| self.may_sweep(context, log, idx));
         expired.or(least).and_then(|idx| u32::try_from(idx).ok())
     }
 
     /// Returns the oldest segment of `queue`, sealing it first if it is still open.
     fn oldest(&mut self, queue: Queue) -> Option<u32> {
         let front = self.queues[queue.idx()].front().copied();
-        let born = |id: u32| self.segs[id as usize].born;
+        let born = |id: u32| self.segs[id as usize].creation_seq;
         let open = self.open[queue.idx()].iter().copied().filter(|&id| id != 0);
         let open = open.min_by_key(|&id| born(id));
         match (front, open) {
@@ -248,98 +253,118 @@ impl Space {
     /// Empties and frees a sealed segment. Returns false if it ran out of memory for copies.
     pub(crate) fn evacuate(
         &mut self,
-        common: &mut Common,
+        context: &mut ShardContext,
         log: &mut dyn Log,
         now: UnixTime,
         id: u32,
-        mode: Mode,
+        mode: EvacuationMode,
     ) -> bool {
-        common.work.evacuations += 1;
+        context.work.evacuations += 1;
         self.dequeue(id);
         let len = self.segs[id as usize].len as usize;
         let mut offset = 0;
         while offset < len {
             let mut batch = [None; EVACUATION_BATCH];
-            for row in &mut batch {
+            for batch_item in &mut batch {
                 if offset < len {
                     let location = Location::new(id, offset);
                     offset += self.item(location).len();
-                    *row = self.key_of(common, location).map(|at| (location, at));
+                    *batch_item =
+                        self.key_hash_of(context, location).map(|key_hash| (location, key_hash));
                 }
             }
-            for (_, at) in batch.iter().flatten() {
-                prefetch(&self.tables[common.table_idx(at.slot)]);
+            for (_, key_hash) in batch.iter().flatten() {
+                prefetch(&self.tables[context.table_idx(key_hash.slot)]);
             }
-            for (_, at) in batch.iter().flatten() {
-                let run = self.tables[common.table_idx(at.slot)].run(at.fragment());
-                run.hint().into_iter().for_each(|words| words.fetch(0));
+            for (_, key_hash) in batch.iter().flatten() {
+                let run = self.tables[context.table_idx(key_hash.slot)].run(key_hash.fragment());
+                run.hint().into_iter().for_each(|run_start| run_start.fetch(0));
             }
-            for (location, at) in batch.iter().flatten() {
-                if !self.evacuate_item(common, log, now, (*location, *at), mode) {
+            for (location, key_hash) in batch.iter().flatten() {
+                if !self.evacuate_item(context, log, now, (*location, *key_hash), mode) {
                     self.enqueue(id);
                     return false;
                 }
             }
         }
         let buf = mem::take(&mut self.bufs[id as usize]);
-        self.free_segment(common, id, buf);
+        self.free_segment(context, id, buf);
         true
     }
 
     /// Returns the key hash of the item at `location`, or `None` if the item is known to be dead.
-    pub(crate) fn key_of(&self, common: &Common, location: Location) -> Option<KeyHash> {
+    pub(crate) fn key_hash_of(
+        &self,
+        context: &ShardContext,
+        location: Location,
+    ) -> Option<KeyHash> {
         let item = self.item(location);
         if !item.is_large() {
-            return Some(common.seed.key(item.key()));
+            return Some(context.seed.key(item.key()));
         }
-        let held = self.handles.get(item.handle())?;
-        (held.location == location).then(|| common.seed.key(&held.key))
+        let large_entry = self.handles.get(item.handle())?;
+        (large_entry.location == location).then(|| context.seed.key(&large_entry.key))
     }
 
     /// Copies or removes one item. Returns false if there is no memory for the copy.
     fn evacuate_item(
         &mut self,
-        common: &mut Common,
+        context: &mut ShardContext,
         log: &mut dyn Log,
         now: UnixTime,
-        (location, at): (Location, KeyHash),
-        mode: Mode,
+        (location, key_hash): (Location, KeyHash),
+        mode: EvacuationMode,
     ) -> bool {
-        let table_idx = common.table_idx(at.slot);
-        let found = self.tables[table_idx].find(at.fragment(), |word| word.location() == location);
-        let Some((idx, word)) = found else {
+        let table_idx = context.table_idx(key_hash.slot);
+        let found = self.tables[table_idx]
+            .find(key_hash.fragment(), |table_entry| table_entry.location() == location);
+        let Some((idx, table_entry)) = found else {
             let item = self.item(location);
             if item.is_large() {
                 let handle = item.handle();
-                self.free_handle(common, handle, location);
+                self.free_handle(context, handle, location);
             }
             return true;
         };
         let queue = self.segs[location.seg()].queue;
-        let may_go = match self.item(location).is_expired(now) {
-            true => log.may_remove(at.slot),
-            false => mode != Mode::Keep && log.may_evict(at.slot),
+        let is_removable = match self.item(location).is_expired(now) {
+            true => log.may_remove(key_hash.slot),
+            false => mode != EvacuationMode::Compact && log.may_evict(key_hash.slot),
         };
-        match self.verdict(word, queue, common.role(at.slot), now, mode, may_go) {
-            Verdict::Copy { queue: target, freq, credit } => {
-                self.copy_item(common, now, (table_idx, at, idx), word, target, (freq, credit))
-            }
+        match self.verdict(table_entry, queue, context.role(key_hash.slot), now, mode, is_removable)
+        {
+            Verdict::Copy { queue: target, freq, credit } => self.copy_item(
+                context,
+                now,
+                (table_idx, key_hash, idx),
+                table_entry,
+                target,
+                (freq, credit),
+            ),
             Verdict::Expire => {
-                common.work.expired += 1;
-                self.remove_entry(common, log, (table_idx, at.slot), (idx, word), |key| {
-                    Change::Expire { key }
-                });
-                self.shrink_table(common, table_idx, at.fragment());
+                context.work.expired += 1;
+                self.remove_entry(
+                    context,
+                    log,
+                    (table_idx, key_hash.slot),
+                    (idx, table_entry),
+                    |key| Change::Expire { key },
+                );
+                self.shrink_table(context, table_idx, key_hash.fragment());
                 true
             }
             Verdict::Evict => {
-                common.work.evicted += 1;
-                self.remove_entry(common, log, (table_idx, at.slot), (idx, word), |key| {
-                    Change::Evict { key }
-                });
-                self.shrink_table(common, table_idx, at.fragment());
+                context.work.evicted += 1;
+                self.remove_entry(
+                    context,
+                    log,
+                    (table_idx, key_hash.slot),
+                    (idx, table_entry),
+                    |key| Change::Evict { key },
+                );
+                self.shrink_table(context, table_idx, key_hash.fragment());
                 if queue == Queue::Small {
-                    self.remember(common, at.hash);
+                    self.add_ghost(context, key_hash.hash);
                 }
                 true
             }
@@ -349,36 +374,37 @@ impl Space {
     #[expect(clippy::too_many_arguments, reason = "internal helper that takes its caller's locals")]
     fn verdict(
         &self,
-        word: TableEntry,
+        table_entry: TableEntry,
         queue: Queue,
         role: Role,
         now: UnixTime,
-        mode: Mode,
-        may_go: bool,
+        mode: EvacuationMode,
+        is_removable: bool,
     ) -> Verdict {
-        let item = self.item(word.location());
-        let (freq, left) = (word.freq(), item.credit());
+        let item = self.item(table_entry.location());
+        let (freq, left) = (table_entry.freq(), item.credit());
         if role == Role::Backup {
             return Verdict::Copy { queue: Queue::Backup, freq, credit: left };
         }
-        if item.is_expired(now) && may_go {
+        if item.is_expired(now) && is_removable {
             return Verdict::Expire;
         }
         let home = if queue == Queue::Backup { Queue::Main } else { queue };
-        if mode == Mode::Keep {
+        if mode == EvacuationMode::Compact {
             return Verdict::Copy { queue: home, freq, credit: left };
         }
-        if !may_go {
+        if !is_removable {
             return Verdict::Copy { queue: Queue::Main, freq, credit: left };
         }
-        if mode == Mode::Force {
+        if mode == EvacuationMode::Force {
             return Verdict::Evict;
         }
         let size = self.size(item);
-        let is_kept = freq == 3 || (freq > 0 && (1 + u64::from(freq)) * self.avg >= size * 16);
+        let is_kept =
+            freq == 3 || (freq > 0 && (1 + u64::from(freq)) * self.size_mean >= size * 16);
         let freq_after = if queue == Queue::Main { freq.saturating_sub(1) } else { 0 };
         if is_kept {
-            let credit = credit(self.avg, size);
+            let credit = credit(self.size_mean, size);
             return Verdict::Copy { queue: Queue::Main, freq: freq_after, credit };
         }
         match left.checked_sub(1) {
@@ -387,21 +413,21 @@ impl Space {
         }
     }
 
-    /// Copies the item that `word` points to into the open segment of `queue` and updates the table
+    /// Copies the item that `table_entry` points to into the open segment of `queue` and updates the table
     /// entry.
     #[expect(clippy::too_many_arguments, reason = "internal helper that takes its caller's locals")]
     fn copy_item(
         &mut self,
-        common: &mut Common,
+        context: &mut ShardContext,
         now: UnixTime,
-        (table_idx, at, idx): (usize, KeyHash, usize),
-        word: TableEntry,
+        (table_idx, key_hash, idx): (usize, KeyHash, usize),
+        table_entry: TableEntry,
         queue: Queue,
         (freq, credit): (u8, u8),
     ) -> bool {
-        let source = word.location();
+        let source = table_entry.location();
         let (len, class) = (self.item(source).len(), self.segs[source.seg()].class);
-        if !self.open_room(common, (queue, class), len, now, 0) {
+        if !self.ensure_open_segment(context, (queue, class), len, now, 0) {
             return false;
         }
         let id = self.open[queue.idx()][usize::from(class)] as usize;
@@ -411,7 +437,7 @@ impl Space {
             .copy_from_slice(&self.bufs[source.seg()][source.offset()..source.offset() + len]);
         item::set_credit(&mut target[offset..], credit);
         self.bufs[id] = target;
-        let location = self.bump(queue, class, len);
+        let location = self.allocate_item(queue, class, len);
         let item = self.item(location);
         if item.is_large() {
             let handle = item.handle();
@@ -419,88 +445,91 @@ impl Space {
             self.handles.relocate(handle, location);
         }
         // Allocating space for the copy does not modify any table, so `idx` is still valid.
-        self.tables[table_idx].set(idx, TableEntry::new(at.fragment(), freq, location));
+        self.tables[table_idx].set(idx, TableEntry::new(key_hash.fragment(), freq, location));
         self.segs[source.seg()].live -= u32::try_from(len).expect("item length fits in u32");
-        common.work.items_moved += 1;
-        common.work.bytes_moved += item::weight(len, None);
+        context.work.items_moved += 1;
+        context.work.bytes_moved += item::weight(len, None);
         true
     }
 
     /// Removes an entry, reports the change to the log and marks its item as dead.
     pub(crate) fn remove_entry(
         &mut self,
-        common: &mut Common,
+        context: &mut ShardContext,
         log: &mut dyn Log,
         (table_idx, slot): (usize, Slot),
-        (idx, word): (usize, TableEntry),
+        (idx, table_entry): (usize, TableEntry),
         change: impl FnOnce(&[u8]) -> Change<'_>,
     ) {
-        let entry = self.entry(word);
+        let entry = self.entry(table_entry);
         let (len, deadline) = (entry.item.len(), entry.item.hard());
         log.append(self.ns, slot, change(entry.key()));
-        self.expiring.change(deadline, None);
+        self.expiring.record_change(deadline, None);
         self.unlink(table_idx, idx, len);
-        self.kill(common, word.location());
+        self.mark_dead(context, table_entry.location());
     }
 
-    fn remember(&mut self, common: &Common, hash: u64) {
+    fn add_ghost(&mut self, context: &ShardContext, hash: u64) {
         if self.ghosts.wants_row(self.entries) {
             let charge = crate::ghost::Ghosts::BLOCK_CHARGE;
             let needs_block = self.ghosts.needs_block();
-            if !needs_block || common.budget.take(common.idx, charge, BudgetClass::Common) {
+            if !needs_block || context.budget.charge_shard(context.idx, charge, BudgetClass::Normal)
+            {
                 self.ghosts.add_row();
-                self.held += if needs_block { charge } else { 0 };
+                self.charged_bytes += if needs_block { charge } else { 0 };
             }
         }
         self.ghosts.insert(hash);
         if self.ghosts.shrink(self.entries) {
-            self.held -= crate::ghost::Ghosts::BLOCK_CHARGE;
-            common.give(crate::ghost::Ghosts::BLOCK_CHARGE);
+            self.charged_bytes -= crate::ghost::Ghosts::BLOCK_CHARGE;
+            context.release(crate::ghost::Ghosts::BLOCK_CHARGE);
         }
     }
 
     /// Ensures that the open segment of the given queue and TTL class has `len` free bytes, opening
     /// a new one if necessary. Leaves `keep` buffers in the pool. Returns false if memory is
     /// exhausted.
-    pub(crate) fn open_room(
+    pub(crate) fn ensure_open_segment(
         &mut self,
-        common: &mut Common,
+        context: &mut ShardContext,
         (queue, class): (Queue, u8),
         len: usize,
         now: UnixTime,
         keep: usize,
     ) -> bool {
-        if self.is_open_for(common, (queue, class), len) {
+        if self.fits_open_segment(context, (queue, class), len) {
             return true;
         }
-        let purse = if queue == Queue::Backup { BudgetClass::Backup } else { BudgetClass::Common };
+        let budget_class =
+            if queue == Queue::Backup { BudgetClass::Backup } else { BudgetClass::Normal };
         // Segment ids are reserved for evacuations just like buffers, because an evacuated segment
         // releases its id only at the end.
-        let is_new = self.holes.len() <= if keep > 0 { RESERVE } else { 0 };
-        if keep > 0 && !self.is_within_quota(common, common.seg_bytes()) && queue != Queue::Backup {
+        let is_new = self.free_ids.len() <= if keep > 0 { SPARE_BUFFERS } else { 0 };
+        if keep > 0 && !self.is_within_quota(context, context.seg_bytes()) && queue != Queue::Backup
+        {
             return false;
         }
-        if is_new && (self.segs.len() >= SEGS_MAX || !common.take(SEG_CHARGE, purse)) {
+        if is_new && (self.segs.len() >= SEGS_MAX || !context.charge(SEG_CHARGE, budget_class)) {
             return false;
         }
-        let Some(buf) = common.buffer(keep, purse) else {
+        let Some(buf) = context.take_buffer(keep, budget_class) else {
             if is_new {
-                common.give(SEG_CHARGE);
+                context.release(SEG_CHARGE);
             }
             return false;
         };
         self.seal(queue, class);
-        common.born += 1;
-        self.add_segment(Seg::open(queue, class, common.born, now), buf, is_new);
+        context.creation_seq += 1;
+        self.add_segment(Segment::open(queue, class, context.creation_seq, now), buf, is_new);
         true
     }
 
     /// Allocates the next `len` bytes of an open segment to an item and returns its location.
     #[inline]
-    pub(crate) fn bump(&mut self, queue: Queue, class: u8, len: usize) -> Location {
+    pub(crate) fn allocate_item(&mut self, queue: Queue, class: u8, len: usize) -> Location {
         let id = self.open[queue.idx()][usize::from(class)];
         let seg = &mut self.segs[id as usize];
-        assert!(seg.state == State::Open, "items are appended only to open segments");
+        assert!(seg.state == SegmentState::Open, "items are appended only to open segments");
         let location = Location::new(id, seg.len as usize);
         let bytes = u32::try_from(len).expect("items are shorter than a segment");
         seg.len += bytes;
@@ -508,7 +537,7 @@ impl Space {
         if seg.class != 0 {
             let buf = &self.bufs[id as usize];
             let hard = Item::new(&buf[location.offset()..]).hard();
-            seg.note_deadline(hard, len);
+            seg.record_deadline(hard, len);
         }
         location
     }

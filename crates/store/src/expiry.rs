@@ -4,10 +4,10 @@ use ringhold_types::prefetch::prefetch;
 use ringhold_types::time::UnixTime;
 
 use crate::entry::Log;
-use crate::evict::{DEAD_PART, Mode};
+use crate::evict::{DEAD_DIVISOR, EvacuationMode};
 use crate::item::{self, Item};
-use crate::namespace::{Common, Space, Work};
-use crate::segment::{Queue, State};
+use crate::namespace::{NamespaceStore, ShardContext, WorkCounters};
+use crate::segment::{Queue, SegmentState};
 use crate::table::{Location, TableEntry};
 
 /// If all entries of a segment expire within this many milliseconds, the sweep waits for them so
@@ -20,53 +20,53 @@ const DUE_STEP_MS: u64 = 100;
 const DUE_STEPS: usize = 64;
 /// Bytes of segments whose deadlines one tick may scan before it yields to clients. A tick can
 /// exceed this by one segment.
-const COUNTED_MAX: usize = 256 * 1024;
+const SCANNED_BYTES_MAX: usize = 256 * 1024;
 
 /// Number of segments whose metadata one tick examines before it yields to clients.
 const SEGS_SWEPT: usize = 256;
 
 /// Prefetch distance, in items, when walking a cleared table.
-const FETCHED_AHEAD: usize = 16;
+const PREFETCH_DISTANCE: usize = 16;
 
 /// The work limit of one tick, shared by all namespaces of the shard.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TickWork {
-    before: Work,
+pub(crate) struct TickBudget {
+    before: WorkCounters,
     items_max: u64,
     evacuations_max: u64,
 }
 
-impl TickWork {
+impl TickBudget {
     /// Creates a limit of about `items_max` entries and at most `evacuations_max` segments.
-    pub(crate) fn new(common: &Common, items_max: u64, evacuations_max: u64) -> Self {
-        Self { before: common.work, items_max, evacuations_max }
+    pub(crate) fn new(context: &ShardContext, items_max: u64, evacuations_max: u64) -> Self {
+        Self { before: context.work, items_max, evacuations_max }
     }
 
     /// Returns the number of entries that this tick has expired or moved.
-    pub(crate) fn items(self, common: &Common) -> u64 {
-        let (now, before) = (common.work, self.before);
+    pub(crate) fn items(self, context: &ShardContext) -> u64 {
+        let (now, before) = (context.work, self.before);
         now.expired - before.expired + now.items_moved - before.items_moved
     }
 
     /// Returns whether this tick has reached its work limit.
-    pub(crate) fn is_done(self, common: &Common) -> bool {
-        self.items(common) >= self.items_max
-            || common.work.evacuations - self.before.evacuations >= self.evacuations_max
+    pub(crate) fn is_exhausted(self, context: &ShardContext) -> bool {
+        self.items(context) >= self.items_max
+            || context.work.evacuations - self.before.evacuations >= self.evacuations_max
     }
 }
 
-impl Space {
+impl NamespaceStore {
     /// Reclaims expired segments, resuming where the previous sweep stopped.
     ///
-    /// `work` bounds the sweep, and `counted` accumulates the bytes of segments whose deadlines
+    /// `work` bounds the sweep, and `scanned_bytes` accumulates the bytes of segments whose deadlines
     /// this tick has scanned. Returns true if the pass over the segments is unfinished.
     pub(crate) fn sweep(
         &mut self,
-        common: &mut Common,
+        context: &mut ShardContext,
         log: &mut dyn Log,
         now: UnixTime,
-        work: TickWork,
-        counted: &mut usize,
+        work: TickBudget,
+        scanned_bytes: &mut usize,
     ) -> bool {
         if self.sweep_left == 0 {
             self.sweep_left = self.segs.len();
@@ -76,30 +76,30 @@ impl Space {
                 self.sweep_left = 0;
                 return false;
             }
-            let idx = (self.tick_at + 1) % self.segs.len();
+            let idx = (self.sweep_cursor + 1) % self.segs.len();
             // The next tick resumes at this segment.
-            if work.is_done(common) || *counted >= COUNTED_MAX {
+            if work.is_exhausted(context) || *scanned_bytes >= SCANNED_BYTES_MAX {
                 return true;
             }
-            let is_worth = self.may_be_worth_sweeping(idx, now)
-                && self.may_sweep(common, log, idx)
-                && self.is_worth_sweeping(idx, now, counted);
+            let should_sweep = self.may_be_worth_sweeping(idx, now)
+                && self.may_sweep(context, log, idx)
+                && self.is_worth_sweeping(idx, now, scanned_bytes);
             let seg = &self.segs[idx];
-            if is_worth && !seg.is_expired(now) && !common.may_copy(u64::from(seg.live)) {
+            if should_sweep && !seg.is_expired(now) && !context.may_copy(u64::from(seg.live)) {
                 return true;
             }
             self.sweep_left -= 1;
-            self.tick_at = idx;
-            if !is_worth {
+            self.sweep_cursor = idx;
+            if !should_sweep {
                 continue;
             }
-            if seg.state == State::Open {
+            if seg.state == SegmentState::Open {
                 let (queue, class) = (seg.queue, seg.class);
                 self.seal(queue, class);
             }
-            if self.segs[idx].state == State::Sealed {
+            if self.segs[idx].state == SegmentState::Sealed {
                 let id = u32::try_from(idx).expect("segment ids fit in 20 bits");
-                self.evacuate(common, log, now, id, Mode::Keep);
+                self.evacuate(context, log, now, id, EvacuationMode::Compact);
             }
         }
         self.sweep_left > 0
@@ -116,13 +116,13 @@ impl Space {
     }
 
     /// Scans the items of segment `idx` and returns whether more than a third has expired. Adds the
-    /// scanned bytes to `counted`.
-    fn is_worth_sweeping(&mut self, idx: usize, now: UnixTime, counted: &mut usize) -> bool {
+    /// scanned bytes to `scanned_bytes`.
+    fn is_worth_sweeping(&mut self, idx: usize, now: UnixTime, scanned_bytes: &mut usize) -> bool {
         let seg = &self.segs[idx];
         if seg.is_expired(now) {
             return true;
         }
-        *counted += seg.len as usize;
+        *scanned_bytes += seg.len as usize;
         let due = self.due(idx, now);
         self.segs[idx].due = due;
         due <= now.0
@@ -139,10 +139,10 @@ impl Space {
             return due;
         }
         due.min(self.due_by(idx, now, |location, item| {
-            let held = if item.is_large() { self.handles.get(item.handle()) } else { None };
+            let large_entry = if item.is_large() { self.handles.get(item.handle()) } else { None };
             // A dead item's handle may have been reused by another item.
-            let held = held.filter(|held| held.location == location);
-            item::weight(item.len(), held.map(|held| &*held.value))
+            let large_entry = large_entry.filter(|large_entry| large_entry.location == location);
+            item::weight(item.len(), large_entry.map(|large_entry| &*large_entry.value))
         }))
     }
 
@@ -208,36 +208,40 @@ impl Space {
     /// workload that overwrites every entry would cause continuous copying.
     pub(crate) fn compact(
         &mut self,
-        common: &mut Common,
+        context: &mut ShardContext,
         log: &mut dyn Log,
         now: UnixTime,
-        work: TickWork,
+        work: TickBudget,
     ) {
         loop {
-            let is_much_dead = self.dead * DEAD_PART > self.used_segments() * common.seg_bytes();
-            if !is_much_dead || work.is_done(common) {
+            let is_fragmented =
+                self.dead * DEAD_DIVISOR > self.used_segments() * context.seg_bytes();
+            if !is_fragmented || work.is_exhausted(context) {
                 return;
             }
-            let Some(id) = self.worst_segment(common, log, now) else { return };
-            if !common.may_copy(u64::from(self.segs[id as usize].live)) {
+            let Some(id) = self.pick_segment_to_compact(context, log, now) else { return };
+            if !context.may_copy(u64::from(self.segs[id as usize].live)) {
                 return;
             }
-            if !self.evacuate(common, log, now, id, Mode::Keep) {
+            if !self.evacuate(context, log, now, id, EvacuationMode::Compact) {
                 return;
             }
         }
     }
 
     /// Returns whether the log allows removing the first live entry of segment `idx`.
-    pub(crate) fn may_sweep(&self, common: &Common, log: &dyn Log, idx: usize) -> bool {
+    pub(crate) fn may_sweep(&self, context: &ShardContext, log: &dyn Log, idx: usize) -> bool {
         let (len, mut offset) = (self.segs[idx].len as usize, 0);
         let id = u32::try_from(idx).expect("segment ids fit in 20 bits");
         while offset < len {
             let location = Location::new(id, offset);
             offset += self.item(location).len();
-            if let Some(at) = self.key_of(common, location) {
-                let table = &self.tables[common.table_idx(at.slot)];
-                if table.find(at.fragment(), |word| word.location() == location).is_some() {
+            if let Some(at) = self.key_hash_of(context, location) {
+                let table = &self.tables[context.table_idx(at.slot)];
+                if table
+                    .find(at.fragment(), |table_entry| table_entry.location() == location)
+                    .is_some()
+                {
                     return log.may_remove(at.slot);
                 }
             }
@@ -246,53 +250,59 @@ impl Space {
     }
 
     /// Marks about `max_items` items of cleared tables as dead. Returns the number processed.
-    pub(crate) fn walk_detached(&mut self, common: &mut Common, max_items: u64) -> u64 {
+    pub(crate) fn reclaim_detached(&mut self, context: &mut ShardContext, max_items: u64) -> u64 {
         let mut handled = 0;
         while handled < max_items
             && let Some(mut detached) = self.detached.pop_front()
         {
             let next = {
-                let mut words = detached.table.iter(detached.from).peekable();
-                let mut ahead = detached.table.iter(detached.from);
-                ahead.by_ref().take(FETCHED_AHEAD).for_each(|word| self.fetch_head(word));
+                let mut table_entries = detached.table.iter(detached.next_fragment).peekable();
+                let mut ahead = detached.table.iter(detached.next_fragment);
+                ahead
+                    .by_ref()
+                    .take(PREFETCH_DISTANCE)
+                    .for_each(|table_entry| self.prefetch_header(table_entry));
                 let mut last = None;
-                while let Some(word) =
-                    words.next_if(|word| handled < max_items || last == Some(word.fragment()))
-                {
-                    last = Some(word.fragment());
+                while let Some(table_entry) = table_entries.next_if(|table_entry| {
+                    handled < max_items || last == Some(table_entry.fragment())
+                }) {
+                    last = Some(table_entry.fragment());
                     handled += 1;
-                    ahead.next().into_iter().for_each(|word| self.fetch_head(word));
-                    let seg = &self.segs[word.location().seg()];
-                    if seg.born <= detached.at && seg.state != State::Hole {
-                        self.kill(common, word.location());
+                    ahead
+                        .next()
+                        .into_iter()
+                        .for_each(|table_entry| self.prefetch_header(table_entry));
+                    let seg = &self.segs[table_entry.location().seg()];
+                    if seg.creation_seq <= detached.cleared_seq && seg.state != SegmentState::Free {
+                        self.mark_dead(context, table_entry.location());
                     }
                 }
-                words.next().map(TableEntry::fragment)
+                table_entries.next().map(TableEntry::fragment)
             };
             if let Some(from) = next {
-                detached.from = from;
+                detached.next_fragment = from;
                 self.detached.push_front(detached);
             } else {
-                self.held -= detached.table.charge();
-                common.give(detached.table.charge());
+                self.charged_bytes -= detached.table.charge();
+                context.release(detached.table.charge());
             }
         }
         handled
     }
 
-    /// Prefetches the header of the item that `word` pointed to, if its segment still exists.
-    fn fetch_head(&self, word: TableEntry) {
-        let location = word.location();
+    /// Prefetches the header of the item that `table_entry` pointed to, if its segment still exists.
+    fn prefetch_header(&self, table_entry: TableEntry) {
+        let location = table_entry.location();
         self.bufs[location.seg()].get(location.offset()).into_iter().for_each(prefetch);
     }
 
     /// Releases all of the namespace's memory to the budget.
-    pub(crate) fn retire(self, common: &Common) {
-        let values: u64 = self.handles.iter().map(|held| held.value.charge()).sum();
-        for held in self.handles.iter() {
-            held.value.orphan();
+    pub(crate) fn release_all(self, context: &ShardContext) {
+        let values: u64 = self.handles.iter().map(|large_entry| large_entry.value.charge()).sum();
+        for large_entry in self.handles.iter() {
+            large_entry.value.orphan();
         }
-        common.budget.drop_directory(Self::fixed_charge(&common.geometry));
-        common.give(self.held - values);
+        context.budget.drop_directory(Self::fixed_charge(&context.geometry));
+        context.release(self.charged_bytes - values);
     }
 }

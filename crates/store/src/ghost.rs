@@ -8,31 +8,31 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 /// Number of fingerprints per row.
-const ROW: usize = 8;
+const ROW_LEN: usize = 8;
 /// Number of cached entries per ghost. With one ghost per entry, scanned keys that return late
 /// displace more valuable entries (docs/design/engine.md).
 const ENTRIES_PER_GHOST: usize = 2;
 /// Number of rows per block, the unit of allocation and accounting.
 const BLOCK_ROWS: usize = 256;
 
-type Row = [u16; ROW];
+type GhostRow = [u16; ROW_LEN];
 
-const _: () = assert!(size_of::<Row>() == 2 * ROW, "a ghost takes two bytes");
+const _: () = assert!(size_of::<GhostRow>() == 2 * ROW_LEN, "a ghost takes two bytes");
 
 /// The ghost table of one namespace in one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Ghosts {
-    blocks: Vec<Box<[Row]>>,
+    blocks: Vec<Box<[GhostRow]>>,
     rows: usize,
 }
 
 impl Ghosts {
     /// Bytes charged per block.
-    pub(crate) const BLOCK_CHARGE: u64 = (BLOCK_ROWS * ROW * 2 + 32) as u64;
+    pub(crate) const BLOCK_CHARGE: u64 = (BLOCK_ROWS * ROW_LEN * 2 + 32) as u64;
 
     /// Returns whether a namespace with `entries` entries should have another row.
     pub(crate) fn wants_row(&self, entries: u64) -> bool {
-        entries > u64::try_from(self.rows * ROW * ENTRIES_PER_GHOST).unwrap_or(u64::MAX)
+        entries > u64::try_from(self.rows * ROW_LEN * ENTRIES_PER_GHOST).unwrap_or(u64::MAX)
     }
 
     /// Returns whether adding a row requires a new block.
@@ -47,7 +47,7 @@ impl Ghosts {
     /// Adds a row by copying the row whose hash range it splits.
     pub(crate) fn add_row(&mut self) {
         if self.needs_block() {
-            self.blocks.push(vec![[0; ROW]; BLOCK_ROWS].into_boxed_slice());
+            self.blocks.push(vec![[0; ROW_LEN]; BLOCK_ROWS].into_boxed_slice());
         }
         let new = self.rows;
         self.rows += 1;
@@ -61,9 +61,9 @@ impl Ghosts {
     /// Drops the last row if there are far more rows than `entries` entries need. Returns true if
     /// that freed a block.
     pub(crate) fn shrink(&mut self, entries: u64) -> bool {
-        let deserved =
-            usize::try_from(entries).unwrap_or(usize::MAX) / (ROW / 2 * ENTRIES_PER_GHOST);
-        if self.rows == 0 || self.rows <= deserved + BLOCK_ROWS {
+        let rows_needed =
+            usize::try_from(entries).unwrap_or(usize::MAX) / (ROW_LEN / 2 * ENTRIES_PER_GHOST);
+        if self.rows == 0 || self.rows <= rows_needed + BLOCK_ROWS {
             return false;
         }
         self.rows -= 1;
@@ -77,13 +77,13 @@ impl Ghosts {
     pub(crate) fn insert(&mut self, hash: u64) {
         if let Some(at) = self.row_of(hash) {
             let row = self.row(at);
-            row.copy_within(..ROW - 1, 1);
+            row.copy_within(..ROW_LEN - 1, 1);
             row[0] = fingerprint(hash);
         }
     }
 
     /// Returns whether the fingerprint of `hash` is present.
-    pub(crate) fn has(&mut self, hash: u64) -> bool {
+    pub(crate) fn contains(&mut self, hash: u64) -> bool {
         let Some(at) = self.row_of(hash) else { return false };
         self.row(at).contains(&fingerprint(hash))
     }
@@ -96,7 +96,7 @@ impl Ghosts {
             return false;
         };
         row.copy_within(found + 1.., found);
-        row[ROW - 1] = 0;
+        row[ROW_LEN - 1] = 0;
         true
     }
 
@@ -107,7 +107,7 @@ impl Ghosts {
         Some(if wide < self.rows { wide } else { low & ((1 << top) - 1) })
     }
 
-    fn row(&mut self, at: usize) -> &mut Row {
+    fn row(&mut self, at: usize) -> &mut GhostRow {
         &mut self.blocks[at / BLOCK_ROWS][at % BLOCK_ROWS]
     }
 }

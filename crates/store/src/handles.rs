@@ -11,20 +11,22 @@ use crate::large::Large;
 use crate::table::Location;
 
 /// Number of handles per allocated block.
-const BLOCK: usize = 64;
+const BLOCK_LEN: usize = 64;
 
 /// The key and value of a large item, and the item's location in the log.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct LargeEntry {
     pub(crate) key: Box<[u8]>,
     pub(crate) value: Arc<Large>,
     pub(crate) location: Location,
 }
 
-const _: () =
-    assert!(size_of::<Option<Held>>() == 32, "a handle takes 32 bytes, whether free or allocated");
+const _: () = assert!(
+    size_of::<Option<LargeEntry>>() == 32,
+    "a handle takes 32 bytes, whether free or allocated"
+);
 
-impl Held {
+impl LargeEntry {
     /// Returns the bytes charged for a key of `len` bytes.
     pub(crate) fn key_charge(len: usize) -> u64 {
         u64::try_from(len).unwrap_or(u64::MAX).saturating_add(16)
@@ -34,16 +36,17 @@ impl Held {
 /// The handle table of one namespace in one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Handles {
-    blocks: Vec<Box<[Option<Held>]>>,
+    blocks: Vec<Box<[Option<LargeEntry>]>>,
     free: Vec<u32>,
 }
 
 impl Handles {
     /// Bytes charged per block, including its share of the free list.
-    pub(crate) const BLOCK_CHARGE: u64 = (BLOCK * (size_of::<Option<Held>>() + 8) + 32) as u64;
+    pub(crate) const BLOCK_CHARGE: u64 =
+        (BLOCK_LEN * (size_of::<Option<LargeEntry>>() + 8) + 32) as u64;
 
     /// Returns whether a handle is free for [`Handles::add`].
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_free(&self) -> bool {
         !self.free.is_empty()
     }
 
@@ -54,46 +57,47 @@ impl Handles {
 
     /// Adds a block of free handles.
     pub(crate) fn grow(&mut self) {
-        let first = self.blocks.len() * BLOCK;
-        self.blocks.push((0..BLOCK).map(|_| None).collect());
-        let ids = first..first + BLOCK;
+        let first = self.blocks.len() * BLOCK_LEN;
+        self.blocks.push((0..BLOCK_LEN).map(|_| None).collect());
+        let ids = first..first + BLOCK_LEN;
         self.free.extend(ids.rev().map(|id| u32::try_from(id).expect("handles fit in 32 bits")));
     }
 
     /// Stores a large entry and returns its handle. A free handle must be available.
-    pub(crate) fn add(&mut self, held: Held) -> u32 {
+    pub(crate) fn add(&mut self, large_entry: LargeEntry) -> u32 {
         let handle = self.free.pop().expect("the caller ensured a free handle");
-        *self.place(handle).expect("a free handle is within the allocated blocks") = Some(held);
+        *self.cell(handle).expect("a free handle is within the allocated blocks") =
+            Some(large_entry);
         handle
     }
 
-    pub(crate) fn get(&self, handle: u32) -> Option<&Held> {
+    pub(crate) fn get(&self, handle: u32) -> Option<&LargeEntry> {
         let at = handle as usize;
-        self.blocks.get(at / BLOCK)?.get(at % BLOCK)?.as_ref()
+        self.blocks.get(at / BLOCK_LEN)?.get(at % BLOCK_LEN)?.as_ref()
     }
 
     /// Records the new location of the item that owns `handle`.
     pub(crate) fn relocate(&mut self, handle: u32, location: Location) {
-        if let Some(Some(held)) = self.place(handle) {
-            held.location = location;
+        if let Some(Some(large_entry)) = self.cell(handle) {
+            large_entry.location = location;
         }
     }
 
     /// Frees `handle` and returns its contents, if the item at `location` still owns it.
-    pub(crate) fn take(&mut self, handle: u32, location: Location) -> Option<Held> {
-        let place = self.place(handle)?;
-        let held = place.take_if(|held| held.location == location)?;
+    pub(crate) fn take(&mut self, handle: u32, location: Location) -> Option<LargeEntry> {
+        let cell = self.cell(handle)?;
+        let large_entry = cell.take_if(|large_entry| large_entry.location == location)?;
         self.free.push(handle);
-        Some(held)
+        Some(large_entry)
     }
 
     /// Iterates over all stored large entries.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Held> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &LargeEntry> {
         self.blocks.iter().flat_map(|block| block.iter().flatten())
     }
 
-    fn place(&mut self, handle: u32) -> Option<&mut Option<Held>> {
+    fn cell(&mut self, handle: u32) -> Option<&mut Option<LargeEntry>> {
         let at = handle as usize;
-        self.blocks.get_mut(at / BLOCK)?.get_mut(at % BLOCK)
+        self.blocks.get_mut(at / BLOCK_LEN)?.get_mut(at % BLOCK_LEN)
     }
 }

@@ -97,7 +97,7 @@ const fn header_lens() -> [u8; 128] {
 /// Compares two keys of equal length. Keys of 8 to 16 bytes are common and are compared as two
 /// possibly overlapping 64-bit words.
 #[inline(always)]
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+fn keys_equal(one: &[u8], other: &[u8]) -> bool {
     match (one.first_chunk::<8>(), one.last_chunk::<8>()) {
         (Some(start), Some(end)) if one.len() <= 16 => {
             other.first_chunk() == Some(start) && other.last_chunk() == Some(end)
@@ -107,7 +107,7 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// Encodes a deadline, clamping it to the representable range.
-fn stored(deadline: Option<UnixTime>) -> u64 {
+fn encode_deadline(deadline: Option<UnixTime>) -> u64 {
     deadline.map_or(NEVER, |time| time.0.saturating_sub(EPOCH_MS).min(NEVER - 1))
 }
 
@@ -132,7 +132,7 @@ impl<'a> Item<'a> {
     }
 
     #[inline]
-    fn version_at(self) -> usize {
+    fn version_offset(self) -> usize {
         if self.flags & WIDE == 0 { 5 } else { 7 }
     }
 
@@ -141,7 +141,7 @@ impl<'a> Item<'a> {
         if self.flags & LONGKEY == 0 {
             usize::from(self.bytes[2])
         } else {
-            let at = self.version_at() + 7;
+            let at = self.version_offset() + 7;
             usize::from(u16::from_le_bytes([self.bytes[at], self.bytes[at + 1]]))
         }
     }
@@ -175,7 +175,7 @@ impl<'a> Item<'a> {
     /// no text.
     fn text_len(self) -> usize {
         match self.content_type() {
-            ContentType::Row(_) => 0,
+            ContentType::Interned(_) => 0,
             ContentType::Text(text) => 1 + text.len(),
         }
     }
@@ -206,7 +206,7 @@ impl<'a> Item<'a> {
             return None;
         }
         let (own, rest) = self.bytes.get(self.header_len()..)?.split_at_checked(key.len())?;
-        if is_same(own, key) { rest.get(..self.value_len()) } else { None }
+        if keys_equal(own, key) { rest.get(..self.value_len()) } else { None }
     }
 
     /// Returns the handle of a large item.
@@ -223,21 +223,21 @@ impl<'a> Item<'a> {
     #[inline]
     pub(crate) fn version(self) -> Version {
         let mut le = [0; 8];
-        let at = self.version_at();
+        let at = self.version_offset();
         le[..7].copy_from_slice(&self.bytes[at..at + 7]);
         Version(u64::from_le_bytes(le))
     }
 
-    fn hard_at(self) -> usize {
-        self.version_at() + 7 + if self.flags & LONGKEY == 0 { 0 } else { 2 }
+    fn hard_offset(self) -> usize {
+        self.version_offset() + 7 + if self.flags & LONGKEY == 0 { 0 } else { 2 }
     }
 
-    fn soft_at(self) -> usize {
-        self.hard_at() + if self.flags & TTL == 0 { 0 } else { 5 }
+    fn soft_offset(self) -> usize {
+        self.hard_offset() + if self.flags & TTL == 0 { 0 } else { 5 }
     }
 
-    fn meta_at(self) -> usize {
-        self.soft_at() + if self.flags & SOFT == 0 { 0 } else { 5 }
+    fn client_flags_offset(self) -> usize {
+        self.soft_offset() + if self.flags & SOFT == 0 { 0 } else { 5 }
     }
 
     fn deadline_at(self, at: usize) -> Option<UnixTime> {
@@ -255,7 +255,7 @@ impl<'a> Item<'a> {
 
     #[inline]
     pub(crate) fn hard(self) -> Option<UnixTime> {
-        if self.has_ttl() { self.deadline_at(self.hard_at()) } else { None }
+        if self.has_ttl() { self.deadline_at(self.hard_offset()) } else { None }
     }
 
     /// Returns whether the item has expired at `now`.
@@ -265,7 +265,7 @@ impl<'a> Item<'a> {
     }
 
     pub(crate) fn deadlines(self) -> Deadlines {
-        let soft = if self.flags & SOFT == 0 { None } else { self.deadline_at(self.soft_at()) };
+        let soft = if self.flags & SOFT == 0 { None } else { self.deadline_at(self.soft_offset()) };
         Deadlines { hard: self.hard(), soft }
     }
 
@@ -273,7 +273,7 @@ impl<'a> Item<'a> {
         if self.flags & META == 0 {
             return 0;
         }
-        let at = self.meta_at();
+        let at = self.client_flags_offset();
         u32::from_le_bytes([
             self.bytes[at],
             self.bytes[at + 1],
@@ -287,10 +287,10 @@ impl<'a> Item<'a> {
             return ContentType::NONE;
         }
         let header_len = self.header_len();
-        let row = [self.bytes[header_len - 2], self.bytes[header_len - 1]];
-        let id = ContentTypeId(u16::from_le_bytes(row));
+        let id_bytes = [self.bytes[header_len - 2], self.bytes[header_len - 1]];
+        let id = ContentTypeId(u16::from_le_bytes(id_bytes));
         if id != ContentTypeId::INLINE {
-            return ContentType::Row(id);
+            return ContentType::Interned(id);
         }
         let at = header_len + self.key_len() + self.payload_len();
         ContentType::Text(&self.bytes[at + 1..at + 1 + usize::from(self.bytes[at])])
@@ -320,12 +320,14 @@ pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
     if (deadlines.hard.is_some() && !has_ttl) || (deadlines.soft.is_some() && !has_soft) {
         return false;
     }
-    let (hard_at, soft_at) = (item.hard_at(), item.soft_at());
+    let (hard_offset, soft_offset) = (item.hard_offset(), item.soft_offset());
     if has_ttl {
-        bytes[hard_at..hard_at + 5].copy_from_slice(&stored(deadlines.hard).to_le_bytes()[..5]);
+        bytes[hard_offset..hard_offset + 5]
+            .copy_from_slice(&encode_deadline(deadlines.hard).to_le_bytes()[..5]);
     }
     if has_soft {
-        bytes[soft_at..soft_at + 5].copy_from_slice(&stored(deadlines.soft).to_le_bytes()[..5]);
+        bytes[soft_offset..soft_offset + 5]
+            .copy_from_slice(&encode_deadline(deadlines.soft).to_le_bytes()[..5]);
     }
     true
 }
@@ -333,11 +335,11 @@ pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
 /// Returns the value's offset in the item at the start of `bytes`, provided that the item has the
 /// given key and value length and no optional fields.
 #[inline]
-pub(crate) fn plain_value_at(bytes: &[u8], key: &[u8], value_len: usize) -> Option<usize> {
+pub(crate) fn plain_value_offset(bytes: &[u8], key: &[u8], value_len: usize) -> Option<usize> {
     let item = Item::new(bytes);
     let is_plain = item.flags & !CREDIT_MASK == u16::from(KIND_BYTES) << KIND_SHIFT;
-    let is_it = is_plain && item.value_len() == value_len && item.key() == key;
-    is_it.then(|| HEADER_LEN_PLAIN + key.len())
+    let is_match = is_plain && item.value_len() == value_len && item.key() == key;
+    is_match.then(|| HEADER_LEN_PLAIN + key.len())
 }
 
 /// Sets the version of the item at the start of `bytes`, which must have no optional fields.
@@ -357,7 +359,7 @@ pub(crate) enum Payload<'a> {
 
 /// An item that has not been encoded yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Draft<'a> {
+pub(crate) struct ItemDraft<'a> {
     pub(crate) payload: Payload<'a>,
     pub(crate) kind: u8,
     pub(crate) deadlines: Deadlines,
@@ -366,11 +368,11 @@ pub(crate) struct Draft<'a> {
     pub(crate) credit: u8,
 }
 
-impl Draft<'_> {
+impl ItemDraft<'_> {
     /// Returns the content type text to store after the value, if any.
     fn text(&self) -> Option<&[u8]> {
         match self.content_type {
-            ContentType::Row(_) => None,
+            ContentType::Interned(_) => None,
             ContentType::Text(text) => Some(text),
         }
     }
@@ -422,13 +424,13 @@ impl Draft<'_> {
                 let end = mid + value.len();
                 out[at..mid].copy_from_slice(key);
                 out[mid..end].copy_from_slice(value);
-                self.encode_end(end, out);
+                self.encode_trailer(end, out);
             }
             Payload::Handle { handle, value_len } => {
                 let at = self.encode_header(version, 0, value_len, out);
                 let end = at + 4;
                 out[at..end].copy_from_slice(&handle.to_le_bytes());
-                self.encode_end(end, out);
+                self.encode_trailer(end, out);
             }
         }
     }
@@ -442,12 +444,12 @@ impl Draft<'_> {
         let at = self.encode_header(version, key.len(), value.len(), out);
         let end = at + key.len() + value.len();
         out[at + key.len()..end].copy_from_slice(value);
-        self.encode_end(end, out);
+        self.encode_trailer(end, out);
     }
 
     /// Writes the content type text and the padding after a payload that ends at offset `at`.
     #[inline]
-    fn encode_end(&self, mut at: usize, out: &mut [u8]) {
+    fn encode_trailer(&self, mut at: usize, out: &mut [u8]) {
         if let Some(text) = self.text() {
             let end = at + 1 + text.len();
             out[at] = u8::try_from(text.len()).expect("a content type has at most 255 bytes");
@@ -508,17 +510,17 @@ impl Draft<'_> {
             put(&key_len.to_le_bytes());
         }
         if flags & TTL != 0 {
-            put(&stored(self.deadlines.hard).to_le_bytes()[..5]);
+            put(&encode_deadline(self.deadlines.hard).to_le_bytes()[..5]);
         }
         if flags & SOFT != 0 {
-            put(&stored(self.deadlines.soft).to_le_bytes()[..5]);
+            put(&encode_deadline(self.deadlines.soft).to_le_bytes()[..5]);
         }
         if flags & META != 0 {
             put(&self.client_flags.to_le_bytes());
         }
         if flags & TYPE != 0 {
             let id = match self.content_type {
-                ContentType::Row(id) => id,
+                ContentType::Interned(id) => id,
                 ContentType::Text(_) => ContentTypeId::INLINE,
             };
             put(&id.0.to_le_bytes());

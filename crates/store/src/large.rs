@@ -34,39 +34,39 @@ pub(crate) fn charge_of(len: usize) -> u64 {
     let pages = len.div_ceil(PAGE_LEN);
     let last = (len % PAGE_LEN).next_multiple_of(PAGE_STEP);
     let whole = (len / PAGE_LEN) * PAGE_LEN;
-    wide(whole) + wide(last) + wide(pages) * PAGE_CHARGE + FIXED_CHARGE
+    to_u64(whole) + to_u64(last) + to_u64(pages) * PAGE_CHARGE + FIXED_CHARGE
 }
 
 /// Returns the largest value length whose charge is guaranteed not to exceed `bytes`.
-pub(crate) fn len_within(bytes: u64) -> usize {
+pub(crate) fn len_max_for_charge(bytes: u64) -> usize {
     let bytes = bytes.saturating_sub(FIXED_CHARGE);
-    let page = wide(PAGE_LEN) + PAGE_CHARGE;
+    let page = to_u64(PAGE_LEN) + PAGE_CHARGE;
     let last = (bytes % page).saturating_sub(PAGE_CHARGE);
-    let len = bytes / page * wide(PAGE_LEN) + last - last % wide(PAGE_STEP);
+    let len = bytes / page * to_u64(PAGE_LEN) + last - last % to_u64(PAGE_STEP);
     usize::try_from(len).unwrap_or(usize::MAX)
 }
 
-fn wide(len: usize) -> u64 {
+fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
 /// How the bytes of a large value arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Coming {
+pub enum Arrival {
     /// Incrementally, while other calls are served. All such values share a bounded fraction of
     /// memory.
-    InParts,
+    Streamed,
     /// All at once, in the call that stores the value. It never waits for other incoming values,
     /// because they may belong to the same command.
     Whole,
 }
 
-impl Coming {
+impl Arrival {
     /// Returns the free quota that a value of `len` bytes needs in its namespace, where `charge` is
     /// the part that is not charged yet.
-    pub(crate) fn room(self, len: usize, charge: u64) -> u64 {
+    pub(crate) fn quota_needed(self, len: usize, charge: u64) -> u64 {
         match self {
-            Self::InParts => charge,
+            Self::Streamed => charge,
             Self::Whole => charge_of(len),
         }
     }
@@ -328,7 +328,7 @@ impl LargeWriter {
     pub(crate) fn finish(mut self) -> Arc<Large> {
         assert!(self.remaining() == 0, "a value is complete when it is stored");
         let value = self.value.take().expect("a writer is finished once");
-        value.charge.budget.hold_pages(value.charge.shard, value.charge.bytes);
+        value.charge.budget.commit_pages(value.charge.shard, value.charge.bytes);
         Arc::new(value)
     }
 }

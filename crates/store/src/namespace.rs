@@ -11,43 +11,43 @@ use alloc::vec::Vec;
 use core::mem;
 
 use ringhold_types::id::NamespaceId;
-use ringhold_types::prefetch::Hint;
+use ringhold_types::prefetch::PrefetchHint;
 use ringhold_types::slot::Slot;
 
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::entry::{EntryRef, Role};
 use crate::ghost::Ghosts;
-use crate::handles::{Handles, Held};
+use crate::handles::{Handles, LargeEntry};
 use crate::hash::{HashSeed, KeyHash};
 use crate::item::Item;
-use crate::segment::{CLASSES, Queue, Seg, State};
+use crate::segment::{Queue, Segment, SegmentState, TTL_CLASSES};
 use crate::shard::{EVACUATIONS_MAX, Stats};
 use crate::table::{Location, Table, TableEntry};
-use crate::ttl_stats::Expiring;
+use crate::ttl_stats::TtlStats;
 
 /// Number of spare buffers reserved for evacuations, one for each queue that an evacuation can
 /// write to.
-pub(crate) const RESERVE: usize = 2;
+pub(crate) const SPARE_BUFFERS: usize = 2;
 /// Limit on segment ids per namespace. A table entry has 20 bits for the id, and 0 means none.
 pub(crate) const SEGS_MAX: usize = 1 << 20;
 /// Bytes charged for a segment's metadata: one element in each of two vectors that grow by an
 /// eighth at a time.
-pub(crate) const SEG_CHARGE: u64 = ((size_of::<Seg>() + size_of::<Box<[u8]>>()) * 9 / 8) as u64;
+pub(crate) const SEG_CHARGE: u64 = ((size_of::<Segment>() + size_of::<Box<[u8]>>()) * 9 / 8) as u64;
 /// Minimum number of elements by which the segment vectors grow.
 const SEGS_GROWTH_MIN: usize = 8;
 /// Bytes charged up front for the ids reserved for evacuations, for id 0 and for the minimum growth
 /// of the segment vectors.
-const RESERVED_NUMBERS: u64 = (RESERVE + 1 + SEGS_GROWTH_MIN) as u64 * SEG_CHARGE;
+const RESERVED_IDS_CHARGE: u64 = (SPARE_BUFFERS + 1 + SEGS_GROWTH_MIN) as u64 * SEG_CHARGE;
 
 /// Maximum bytes that one call copies in addition to the caller's data, unless a segment is larger
 /// (guarantee G5 in docs/design/engine.md).
 const COPIED_MAX: u64 = 64 * 1024;
 /// Maximum number of table entries that one call moves when it shrinks tables (guarantee G5).
-const WORDS_MOVED_MAX: u64 = 32 * 1024;
+const TABLE_ENTRIES_MOVED_MAX: u64 = 32 * 1024;
 
 /// State shared by all namespaces of a shard.
 #[derive(Debug)]
-pub(crate) struct Common {
+pub(crate) struct ShardContext {
     pub(crate) idx: usize,
     pub(crate) geometry: Geometry,
     pub(crate) seed: HashSeed,
@@ -56,24 +56,24 @@ pub(crate) struct Common {
     pub(crate) pool: Vec<Box<[u8]>>,
     pub(crate) roles: Box<[Role]>,
     /// Counter that gives segment creations and slot clears a total order.
-    pub(crate) born: u64,
-    pub(crate) work: Work,
+    pub(crate) creation_seq: u64,
+    pub(crate) work: WorkCounters,
     /// The work counters at the start of the current call.
-    pub(crate) before: Work,
+    pub(crate) work_at_call_start: WorkCounters,
     /// Charge of the large value that the current call writes, in bytes. The call may evacuate as
     /// many extra segments as the value fills, plus half as many again under the normal policy
     /// (docs/design/engine.md).
-    pub(crate) brought: u64,
+    pub(crate) incoming_charge: u64,
     /// Number of table entries that the current call moves if it has to grow its key's table. This
     /// much of the work limit is unavailable for shrinking other tables.
-    pub(crate) growth: u64,
+    pub(crate) growth_moves: u64,
     /// Whether the shard has so few segments that it uses a reduced set of TTL classes.
-    pub(crate) is_coarse: bool,
+    pub(crate) has_coarse_ttl_classes: bool,
 }
 
 /// Cumulative work counters of a shard. The work limits of a call apply to their differences.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Work {
+pub struct WorkCounters {
     /// Segments evacuated.
     pub evacuations: u64,
     /// Items copied to another segment.
@@ -81,14 +81,14 @@ pub struct Work {
     /// Total bytes of the copied items.
     pub bytes_moved: u64,
     /// Table entries moved by growing or shrinking a table.
-    pub words_moved: u64,
+    pub table_entries_moved: u64,
     /// Entries evicted, excluding those evicted at the request of another member.
     pub evicted: u64,
     /// Expired entries removed.
     pub expired: u64,
 }
 
-impl Common {
+impl ShardContext {
     #[inline]
     pub(crate) fn table_idx(&self, slot: Slot) -> usize {
         slot.index() >> self.geometry.shards.trailing_zeros()
@@ -99,9 +99,9 @@ impl Common {
     }
 
     /// Returns the budget class that entries of `slot` are charged to.
-    pub(crate) fn purse(&self, slot: Slot) -> BudgetClass {
+    pub(crate) fn budget_class(&self, slot: Slot) -> BudgetClass {
         match self.role(slot) {
-            Role::Primary => BudgetClass::Common,
+            Role::Primary => BudgetClass::Normal,
             Role::Backup => BudgetClass::Backup,
         }
     }
@@ -112,84 +112,89 @@ impl Common {
 
     /// Starts a new call by resetting the per-call work limits.
     pub(crate) fn begin_call(&mut self) {
-        self.before = self.work;
-        (self.brought, self.growth) = (0, 0);
+        self.work_at_call_start = self.work;
+        (self.incoming_charge, self.growth_moves) = (0, 0);
     }
 
     /// Returns the number of segments that the current call may still evacuate.
     pub(crate) fn evacuations_left(&self) -> u64 {
-        let filled = self.brought.div_ceil(self.seg_bytes());
+        let filled = self.incoming_charge.div_ceil(self.seg_bytes());
         let most = EVACUATIONS_MAX + filled + filled / 2;
-        (self.before.evacuations + most).saturating_sub(self.work.evacuations)
+        (self.work_at_call_start.evacuations + most).saturating_sub(self.work.evacuations)
     }
 
     /// Returns whether the current call may copy another `bytes`. Entries that must not be removed
     /// are copied regardless.
     pub(crate) fn may_copy(&self, bytes: u64) -> bool {
-        let copied = self.work.bytes_moved - self.before.bytes_moved;
-        copied + bytes <= COPIED_MAX.max(self.seg_bytes()) + self.brought / 2
+        let copied = self.work.bytes_moved - self.work_at_call_start.bytes_moved;
+        copied + bytes <= COPIED_MAX.max(self.seg_bytes()) + self.incoming_charge / 2
     }
 
     /// Returns whether the current call can afford an evacuation under the normal policy, which may
     /// copy a whole segment.
-    pub(crate) fn may_judge(&self) -> bool {
+    pub(crate) fn may_apply_policy(&self) -> bool {
         self.may_copy(self.seg_bytes())
     }
 
-    /// Returns whether the current call may move another `words` table entries to shrink a table.
+    /// Returns whether the current call may move another `table_entries` table entries to shrink a table.
     /// Growth is never refused for this reason.
-    pub(crate) fn may_move(&self, words: usize) -> bool {
-        let moved = self.work.words_moved - self.before.words_moved + self.growth;
-        moved + u64::try_from(words).unwrap_or(u64::MAX) <= WORDS_MOVED_MAX
+    pub(crate) fn may_move(&self, table_entries: usize) -> bool {
+        let moved = self.work.table_entries_moved - self.work_at_call_start.table_entries_moved
+            + self.growth_moves;
+        moved + u64::try_from(table_entries).unwrap_or(u64::MAX) <= TABLE_ENTRIES_MOVED_MAX
     }
 
     /// Frees one pooled buffer in excess of the reserve. Returns false if there is none.
-    pub(crate) fn trim(&mut self) -> bool {
-        if self.pool.len() <= RESERVE {
+    pub(crate) fn trim_pool(&mut self) -> bool {
+        if self.pool.len() <= SPARE_BUFFERS {
             return false;
         }
         drop(self.pool.pop());
-        self.budget.give(self.idx, self.seg_bytes());
+        self.budget.release_shard(self.idx, self.seg_bytes());
         true
     }
 
-    /// Returns whether [`Common::take`] of `bytes` could succeed for entries of primary slots.
-    pub(crate) fn may_take(&self, bytes: u64) -> bool {
-        let spare = u64::try_from(self.pool.len().saturating_sub(RESERVE)).unwrap_or(0);
-        self.budget.has_room(bytes.saturating_sub(spare * self.seg_bytes()))
+    /// Returns whether [`Common::charge`] of `bytes` could succeed for entries of primary slots.
+    pub(crate) fn can_charge(&self, bytes: u64) -> bool {
+        let spare = u64::try_from(self.pool.len().saturating_sub(SPARE_BUFFERS)).unwrap_or(0);
+        self.budget.has_capacity(bytes.saturating_sub(spare * self.seg_bytes()))
     }
 
     /// Charges `bytes` to this shard, freeing pooled buffers if necessary. Returns false on
     /// failure.
-    pub(crate) fn take(&mut self, bytes: u64, purse: BudgetClass) -> bool {
-        self.take_by(|common| common.budget.take(common.idx, bytes, purse))
+    pub(crate) fn charge(&mut self, bytes: u64, budget_class: BudgetClass) -> bool {
+        self.charge_with(|context| context.budget.charge_shard(context.idx, bytes, budget_class))
     }
 
     /// Charges `bytes` for the pages of an incoming value, freeing pooled buffers if necessary.
-    pub(crate) fn take_pages(&mut self, bytes: u64, purse: BudgetClass) -> bool {
-        self.take_by(|common| common.budget.take_pages(bytes, purse))
+    pub(crate) fn charge_pages(&mut self, bytes: u64, budget_class: BudgetClass) -> bool {
+        self.charge_with(|context| context.budget.charge_pages(bytes, budget_class))
     }
 
-    fn take_by(&mut self, take: impl Fn(&Self) -> bool) -> bool {
-        while !take(self) {
-            if !self.trim() {
+    fn charge_with(&mut self, charge: impl Fn(&Self) -> bool) -> bool {
+        while !charge(self) {
+            if !self.trim_pool() {
                 return false;
             }
         }
         true
     }
 
-    pub(crate) fn give(&self, bytes: u64) {
-        self.budget.give(self.idx, bytes);
+    pub(crate) fn release(&self, bytes: u64) {
+        self.budget.release_shard(self.idx, bytes);
     }
 
     /// Returns an empty segment buffer. Takes it from the pool if that holds more than `keep`
     /// buffers, and otherwise charges and allocates a new one.
-    pub(crate) fn buffer(&mut self, keep: usize, purse: BudgetClass) -> Option<Box<[u8]>> {
+    pub(crate) fn take_buffer(
+        &mut self,
+        keep: usize,
+        budget_class: BudgetClass,
+    ) -> Option<Box<[u8]>> {
         if self.pool.len() > keep {
             return self.pool.pop();
         }
-        let charged = self.budget.take(self.idx, self.seg_bytes(), purse);
+        let charged = self.budget.charge_shard(self.idx, self.seg_bytes(), budget_class);
         // Allocate zeroed memory: the block allocator serves only zeroed requests from huge pages
         // (docs/design/engine.md).
         charged.then(|| alloc::vec![0; self.geometry.seg_len].into_boxed_slice())
@@ -198,36 +203,36 @@ impl Common {
 
 /// The table of a cleared slot, whose items have not all been marked dead yet.
 #[derive(Debug)]
-pub(crate) struct Detached {
+pub(crate) struct DetachedTable {
     pub(crate) table: Table,
     /// Sequence number of the clear. Segments created later hold no items of this table.
-    pub(crate) at: u64,
+    pub(crate) cleared_seq: u64,
     /// The fragment at which reclamation resumes.
-    pub(crate) from: u32,
+    pub(crate) next_fragment: u32,
 }
 
 /// The tables, segments and eviction state of one namespace in one shard.
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct NamespaceStore {
     pub(crate) ns: NamespaceId,
     pub(crate) tables: Box<[Table]>,
     /// Segment buffers, indexed by segment id. An unused id has an empty slice.
     pub(crate) bufs: Vec<Box<[u8]>>,
-    pub(crate) segs: Vec<Seg>,
-    pub(crate) holes: Vec<u32>,
+    pub(crate) segs: Vec<Segment>,
+    pub(crate) free_ids: Vec<u32>,
     pub(crate) queues: [VecDeque<u32>; 3],
     /// Id of the open segment for each queue and TTL class, or 0 if there is none.
-    pub(crate) open: [[u32; CLASSES]; 3],
+    pub(crate) open: [[u32; TTL_CLASSES]; 3],
     pub(crate) ghosts: Ghosts,
     pub(crate) handles: Handles,
-    pub(crate) detached: VecDeque<Detached>,
+    pub(crate) detached: VecDeque<DetachedTable>,
     /// Running mean of the entry size, in sixteenths of a byte. 0 before the first insert.
-    pub(crate) avg: u64,
+    pub(crate) size_mean: u64,
     pub(crate) entries: u64,
     /// Statistics of the entries that have a deadline.
-    pub(crate) expiring: Expiring,
+    pub(crate) expiring: TtlStats,
     /// Total bytes charged for this namespace.
-    pub(crate) held: u64,
+    pub(crate) charged_bytes: u64,
     /// Bytes of large values and their keys, per queue.
     pub(crate) large_bytes: [u64; 3],
     /// Number of segments in use, per queue.
@@ -241,16 +246,16 @@ pub(crate) struct Space {
     pub(crate) quota: Option<u64>,
     pub(crate) evicts: bool,
     /// Position of the expiry sweep. `sweep_left` counts the segments remaining in its pass.
-    pub(crate) tick_at: usize,
+    pub(crate) sweep_cursor: usize,
     pub(crate) sweep_left: usize,
     /// Position at which the next search for a segment to compact starts.
-    pub(crate) worst_at: usize,
+    pub(crate) compact_cursor: usize,
     /// Position up to which Backup entries were last offered for eviction: the segment's sequence
     /// number and an offset in it.
-    pub(crate) named: (u64, usize),
+    pub(crate) offer_cursor: (u64, usize),
 }
 
-impl Space {
+impl NamespaceStore {
     /// Returns the bytes charged for an empty namespace in one shard.
     pub(crate) fn fixed_charge(geometry: &Geometry) -> u64 {
         Self::fixed_charge_of(geometry.slots_per_shard())
@@ -259,7 +264,7 @@ impl Space {
     /// Returns the bytes charged for an empty namespace in a shard with `slots` slots.
     pub(crate) fn fixed_charge_of(slots: usize) -> u64 {
         let directory = slots * size_of::<Table>();
-        u64::try_from(directory + size_of::<Self>()).unwrap_or(u64::MAX) + RESERVED_NUMBERS
+        u64::try_from(directory + size_of::<Self>()).unwrap_or(u64::MAX) + RESERVED_IDS_CHARGE
     }
 
     /// Creates an empty namespace store. The caller has already paid its fixed charge.
@@ -269,18 +274,18 @@ impl Space {
         Self {
             ns,
             tables: tables.into_boxed_slice(),
-            bufs: (0..=RESERVE).map(|_| Box::default()).collect(),
-            segs: alloc::vec![Seg::HOLE; 1 + RESERVE],
-            holes: (1..=RESERVE).filter_map(|id| u32::try_from(id).ok()).collect(),
+            bufs: (0..=SPARE_BUFFERS).map(|_| Box::default()).collect(),
+            segs: alloc::vec![Segment::FREE; 1 + SPARE_BUFFERS],
+            free_ids: (1..=SPARE_BUFFERS).filter_map(|id| u32::try_from(id).ok()).collect(),
             queues: Default::default(),
-            open: [[0; CLASSES]; 3],
+            open: [[0; TTL_CLASSES]; 3],
             ghosts: Ghosts::default(),
             handles: Handles::default(),
             detached: VecDeque::new(),
-            avg: 0,
+            size_mean: 0,
             entries: 0,
-            expiring: Expiring::default(),
-            held: Self::fixed_charge(geometry),
+            expiring: TtlStats::default(),
+            charged_bytes: Self::fixed_charge(geometry),
             large_bytes: [0; 3],
             seg_count: [0; 3],
             dead: 0,
@@ -288,10 +293,10 @@ impl Space {
             promoted: 0,
             quota: None,
             evicts: true,
-            tick_at: 0,
+            sweep_cursor: 0,
             sweep_left: 0,
-            worst_at: 0,
-            named: (0, 0),
+            compact_cursor: 0,
+            offer_cursor: (0, 0),
         }
     }
 
@@ -303,16 +308,16 @@ impl Space {
 
     /// Returns a prefetch hint for the item at `location`.
     #[inline]
-    pub(crate) fn item_hint(&self, location: Location) -> Hint {
-        Hint::of(&self.bufs[location.seg()][location.offset()])
+    pub(crate) fn item_hint(&self, location: Location) -> PrefetchHint {
+        PrefetchHint::of(&self.bufs[location.seg()][location.offset()])
     }
 
-    /// Returns the entry that `word` points to.
+    /// Returns the entry that `table_entry` points to.
     #[inline]
-    pub(crate) fn entry(&self, word: TableEntry) -> EntryRef<'_> {
-        let item = self.item(word.location());
-        let held = if item.is_large() { self.handles.get(item.handle()) } else { None };
-        EntryRef { item, held, freq: word.freq(), fragment: word.fragment() }
+    pub(crate) fn entry(&self, table_entry: TableEntry) -> EntryRef<'_> {
+        let item = self.item(table_entry.location());
+        let large_entry = if item.is_large() { self.handles.get(item.handle()) } else { None };
+        EntryRef { item, large_entry, freq: table_entry.freq(), fragment: table_entry.fragment() }
     }
 
     /// Looks up `key` in table `table_idx` and returns the index and value of its table entry.
@@ -320,16 +325,17 @@ impl Space {
     pub(crate) fn find(
         &self,
         table_idx: usize,
-        at: KeyHash,
+        key_hash: KeyHash,
         key: &[u8],
     ) -> Option<(usize, TableEntry)> {
-        self.tables[table_idx].find(at.fragment(), |word| self.has_key(word, key))
+        self.tables[table_idx]
+            .find(key_hash.fragment(), |table_entry| self.has_key(table_entry, key))
     }
 
-    /// Returns whether the item that `word` points to has the given key.
+    /// Returns whether the item that `table_entry` points to has the given key.
     #[inline]
-    pub(crate) fn has_key(&self, word: TableEntry, key: &[u8]) -> bool {
-        let item = self.item(word.location());
+    pub(crate) fn has_key(&self, table_entry: TableEntry, key: &[u8]) -> bool {
+        let item = self.item(table_entry.location());
         if item.is_large() {
             return self.handles.get(item.handle()).is_some_and(|held| &*held.key == key);
         }
@@ -338,20 +344,20 @@ impl Space {
 
     /// Returns whether another `bytes` fit in the namespace's quota. Entries of backup slots do not
     /// count.
-    pub(crate) fn is_within_quota(&self, common: &Common, bytes: u64) -> bool {
+    pub(crate) fn is_within_quota(&self, context: &ShardContext, bytes: u64) -> bool {
         let Some(quota) = self.quota else { return true };
         let backup = Queue::Backup.idx();
-        let backups = self.seg_count[backup] * common.seg_bytes() + self.large_bytes[backup];
-        (self.held - backups).saturating_add(bytes) <= quota
+        let backups = self.seg_count[backup] * context.seg_bytes() + self.large_bytes[backup];
+        (self.charged_bytes - backups).saturating_add(bytes) <= quota
     }
 
     /// Returns whether less than a quarter of the namespace's quota or of the engine's memory is
     /// free.
-    pub(crate) fn is_nearly_full(&self, common: &Common) -> bool {
-        let fourth = |bytes: u64| bytes / 4;
-        let limit = common.budget.limit();
-        common.budget.used() > limit - fourth(limit)
-            || !self.is_within_quota(common, self.quota.map_or(0, fourth))
+    pub(crate) fn is_nearly_full(&self, context: &ShardContext) -> bool {
+        let quarter = |bytes: u64| bytes / 4;
+        let limit = context.budget.limit();
+        context.budget.used() > limit - quarter(limit)
+            || !self.is_within_quota(context, self.quota.map_or(0, quarter))
     }
 
     /// Returns the number of segments in use.
@@ -361,9 +367,9 @@ impl Space {
 
     /// Opens a segment on `buf` and returns its id. If `is_new`, allocates a new id, whose metadata
     /// the caller has charged. Otherwise reuses a free id.
-    pub(crate) fn add_segment(&mut self, seg: Seg, buf: Box<[u8]>, is_new: bool) -> u32 {
+    pub(crate) fn add_segment(&mut self, seg: Segment, buf: Box<[u8]>, is_new: bool) -> u32 {
         let (queue, class) = (seg.queue.idx(), usize::from(seg.class));
-        self.held += u64::try_from(buf.len()).unwrap_or(u64::MAX);
+        self.charged_bytes += u64::try_from(buf.len()).unwrap_or(u64::MAX);
         self.seg_count[queue] += 1;
         self.ttl_segs += u64::from(seg.class != 0);
         let id = if is_new {
@@ -372,12 +378,12 @@ impl Space {
                 self.segs.reserve_exact(more);
                 self.bufs.reserve_exact(more);
             }
-            self.segs.push(Seg::HOLE);
+            self.segs.push(Segment::FREE);
             self.bufs.push(Box::default());
-            self.held += SEG_CHARGE;
+            self.charged_bytes += SEG_CHARGE;
             u32::try_from(self.segs.len() - 1).expect("segment ids fit in 20 bits")
         } else {
-            self.holes.pop().expect("the caller checked for a free segment id")
+            self.free_ids.pop().expect("the caller checked for a free segment id")
         };
         self.segs[id as usize] = seg;
         self.bufs[id as usize] = buf;
@@ -397,7 +403,7 @@ impl Space {
     /// Marks a segment as sealed and appends it to its queue.
     pub(crate) fn enqueue(&mut self, id: u32) {
         let seg = &mut self.segs[id as usize];
-        seg.state = State::Sealed;
+        seg.state = SegmentState::Sealed;
         self.dead += seg.dead();
         self.queues[seg.queue.idx()].push_back(id);
     }
@@ -405,8 +411,8 @@ impl Space {
     /// Removes a sealed segment from its queue in preparation for evacuation.
     pub(crate) fn dequeue(&mut self, id: u32) {
         let seg = &mut self.segs[id as usize];
-        assert!(seg.state == State::Sealed, "only sealed segments are evacuated");
-        seg.state = State::Evacuating;
+        assert!(seg.state == SegmentState::Sealed, "only sealed segments are evacuated");
+        seg.state = SegmentState::Evacuating;
         self.dead -= seg.dead();
         let queue = &mut self.queues[seg.queue.idx()];
         if let Some(at) = queue.iter().position(|&queued| queued == id) {
@@ -415,42 +421,42 @@ impl Space {
     }
 
     /// Frees an evacuated segment and returns its buffer to the pool.
-    pub(crate) fn free_segment(&mut self, common: &mut Common, id: u32, buf: Box<[u8]>) {
-        let seg = mem::replace(&mut self.segs[id as usize], Seg::HOLE);
+    pub(crate) fn free_segment(&mut self, context: &mut ShardContext, id: u32, buf: Box<[u8]>) {
+        let seg = mem::replace(&mut self.segs[id as usize], Segment::FREE);
         self.seg_count[seg.queue.idx()] -= 1;
         self.ttl_segs -= u64::from(seg.class != 0);
-        self.held -= u64::try_from(buf.len()).unwrap_or(u64::MAX);
-        self.holes.push(id);
-        common.pool.push(buf);
+        self.charged_bytes -= u64::try_from(buf.len()).unwrap_or(u64::MAX);
+        self.free_ids.push(id);
+        context.pool.push(buf);
     }
 
     /// Marks the item at `location` as dead and releases any large value. Frees the segment if it
     /// is sealed and has no live items left.
-    pub(crate) fn kill(&mut self, common: &mut Common, location: Location) {
+    pub(crate) fn mark_dead(&mut self, context: &mut ShardContext, location: Location) {
         let item = self.item(location);
         let len = item.len();
         if item.is_large() {
             let handle = item.handle();
-            self.free_handle(common, handle, location);
+            self.free_handle(context, handle, location);
         }
         let id = u32::try_from(location.seg()).expect("segment ids fit in 20 bits");
         let seg = &mut self.segs[location.seg()];
         seg.live -= u32::try_from(len).expect("items are shorter than a segment");
-        if seg.state == State::Sealed {
+        if seg.state == SegmentState::Sealed {
             self.dead += u64::try_from(len).unwrap_or(u64::MAX);
             if seg.live == 0 {
                 self.dequeue(id);
                 let buf = mem::take(&mut self.bufs[location.seg()]);
-                self.free_segment(common, id, buf);
+                self.free_segment(context, id, buf);
             }
         }
     }
 
     /// Releases a large value, if the item at `location` still owns its handle.
-    pub(crate) fn free_handle(&mut self, common: &Common, handle: u32, location: Location) {
-        let Some(held) = self.handles.take(handle, location) else { return };
-        let key_charge = Held::key_charge(held.key.len());
-        let value_charge = held.value.charge();
+    pub(crate) fn free_handle(&mut self, context: &ShardContext, handle: u32, location: Location) {
+        let Some(large_entry) = self.handles.take(handle, location) else { return };
+        let key_charge = LargeEntry::key_charge(large_entry.key.len());
+        let value_charge = large_entry.value.charge();
         let seg = &mut self.segs[location.seg()];
         if seg.class != 0 {
             // The segment's expired share may have grown, so make the next tick recompute it.
@@ -458,9 +464,9 @@ impl Space {
         }
         let queue = seg.queue.idx();
         self.large_bytes[queue] -= key_charge + value_charge;
-        self.held -= key_charge + value_charge;
-        common.give(key_charge);
-        held.value.orphan();
+        self.charged_bytes -= key_charge + value_charge;
+        context.release(key_charge);
+        large_entry.value.orphan();
     }
 
     /// Removes the table entry at `idx` and updates the counters. The caller must still mark the
@@ -474,8 +480,8 @@ impl Space {
 
     /// Moves the accounting for the large value of the item at `location` to `queue`.
     pub(crate) fn move_large(&mut self, handle: u32, location: Location, queue: Queue) {
-        let Some(held) = self.handles.get(handle) else { return };
-        let bytes = held.value.charge() + Held::key_charge(held.key.len());
+        let Some(large_entry) = self.handles.get(handle) else { return };
+        let bytes = large_entry.value.charge() + LargeEntry::key_charge(large_entry.key.len());
         let from = self.segs[location.seg()].queue;
         self.large_bytes[from.idx()] -= bytes;
         self.large_bytes[queue.idx()] += bytes;
@@ -488,21 +494,21 @@ impl Space {
             entries: self.entries,
             item_bytes: in_log + self.large_bytes.iter().sum::<u64>(),
             table_bytes: self.tables.iter().map(Table::charge).sum(),
-            held: self.held,
+            charged_bytes: self.charged_bytes,
         }
     }
 
     /// Asserts the invariants of the namespace's tables, segments and memory accounting.
     pub(crate) fn check_invariants(&self) {
         let mut live = alloc::vec![0u64; self.segs.len()];
-        let (mut entries, mut expiring) = (0, Expiring::default());
+        let (mut entries, mut expiring) = (0, TtlStats::default());
         for table in &self.tables {
             table.check_invariants();
-            for word in table.iter(0) {
-                let item = self.item(word.location());
-                live[word.location().seg()] += u64::try_from(item.len()).unwrap_or(0);
+            for table_entry in table.iter(0) {
+                let item = self.item(table_entry.location());
+                live[table_entry.location().seg()] += u64::try_from(item.len()).unwrap_or(0);
                 entries += 1;
-                expiring.change(None, item.hard());
+                expiring.record_change(None, item.hard());
             }
         }
         assert!(entries == self.entries, "the entry count matches the tables");
@@ -510,26 +516,33 @@ impl Space {
             self.expiring.is_estimated || expiring == self.expiring,
             "the TTL statistics match the entries"
         );
-        let mut held = Self::fixed_charge_of(self.tables.len());
+        let mut actual_bytes = Self::fixed_charge_of(self.tables.len());
         for (seg, &live) in self.segs.iter().zip(&live) {
             assert!(live <= u64::from(seg.live), "every indexed item counts as live");
             let is_exact = self.detached.is_empty();
             assert!(!is_exact || live == u64::from(seg.live), "live bytes match the indexed items");
-            assert!(seg.state != State::Evacuating, "no evacuation is in progress between calls");
+            assert!(
+                seg.state != SegmentState::Evacuating,
+                "no evacuation is in progress between calls"
+            );
         }
-        let sealed = self.segs.iter().filter(|seg| seg.state == State::Sealed).count();
+        let sealed = self.segs.iter().filter(|seg| seg.state == SegmentState::Sealed).count();
         assert!(
             sealed == self.queues.iter().map(|queue| queue.len()).sum(),
             "every sealed segment is in a queue"
         );
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
-        held += self.bufs.iter().map(|buf| count(buf.len())).sum::<u64>();
-        held += count(self.segs.len() - 1 - RESERVE) * SEG_CHARGE;
-        held += self.tables.iter().map(Table::charge).sum::<u64>();
-        held += self.detached.iter().map(|detached| detached.table.charge()).sum::<u64>();
-        held += count(self.ghosts.block_count()) * Ghosts::BLOCK_CHARGE;
-        held += count(self.handles.block_count()) * Handles::BLOCK_CHARGE;
-        held += self.large_bytes.iter().sum::<u64>();
-        assert!(held == self.held, "charged bytes {} match actual usage {held}", self.held);
+        actual_bytes += self.bufs.iter().map(|buf| count(buf.len())).sum::<u64>();
+        actual_bytes += count(self.segs.len() - 1 - SPARE_BUFFERS) * SEG_CHARGE;
+        actual_bytes += self.tables.iter().map(Table::charge).sum::<u64>();
+        actual_bytes += self.detached.iter().map(|detached| detached.table.charge()).sum::<u64>();
+        actual_bytes += count(self.ghosts.block_count()) * Ghosts::BLOCK_CHARGE;
+        actual_bytes += count(self.handles.block_count()) * Handles::BLOCK_CHARGE;
+        actual_bytes += self.large_bytes.iter().sum::<u64>();
+        assert!(
+            actual_bytes == self.charged_bytes,
+            "charged bytes {} match actual usage {actual_bytes}",
+            self.charged_bytes
+        );
     }
 }

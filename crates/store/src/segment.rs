@@ -32,9 +32,9 @@ impl Queue {
 
 /// The lifecycle state of a segment id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum SegmentState {
     /// The id is unused.
-    Hole,
+    Free,
     /// The segment accepts new items.
     Open,
     /// The segment accepts no more items and is in its queue.
@@ -44,9 +44,9 @@ pub(crate) enum State {
 }
 
 /// Number of TTL classes.
-pub(crate) const CLASSES: usize = 8;
+pub(crate) const TTL_CLASSES: usize = 8;
 /// Width of each TTL class, in milliseconds. Class 0 holds entries without a TTL.
-const WIDTHS_MS: [u64; CLASSES] =
+const WIDTHS_MS: [u64; TTL_CLASSES] =
     [0, 8_000, 64_000, 512_000, 4_096_000, 32_400_000, 259_200_000, 2_592_000_000];
 const STEPS: usize = 16;
 /// Unit of the deadline histogram, in bytes. Equal to the item alignment, so that the counts of a
@@ -54,7 +54,7 @@ const STEPS: usize = 16;
 const UNIT: u64 = ALIGN as u64;
 
 /// Returns the TTL class for `deadline`. With `coarse`, only three classes are used.
-pub(crate) fn class_of(deadline: Option<UnixTime>, now: UnixTime, coarse: bool) -> u8 {
+pub(crate) fn ttl_class(deadline: Option<UnixTime>, now: UnixTime, coarse: bool) -> u8 {
     let Some(deadline) = deadline else { return 0 };
     let remaining = deadline.0.saturating_sub(now.0);
     if coarse {
@@ -78,15 +78,15 @@ fn width_ms(class: u8) -> u64 {
 
 /// The metadata of one segment.
 #[derive(Clone, Debug)]
-pub(crate) struct Seg {
+pub(crate) struct Segment {
     /// Bytes written.
     pub(crate) len: u32,
     /// Bytes of items that a table entry points to. Includes cleared tables that have not been
     /// reclaimed yet.
     pub(crate) live: u32,
     /// Sequence number that orders the shard's segments by creation.
-    pub(crate) born: u64,
-    pub(crate) state: State,
+    pub(crate) creation_seq: u64,
+    pub(crate) state: SegmentState,
     pub(crate) queue: Queue,
     pub(crate) class: u8,
     /// Upper bound on the items' deadlines, in Unix milliseconds. Ignores items without a deadline.
@@ -94,31 +94,31 @@ pub(crate) struct Seg {
     /// Time before which at most a third of the segment has expired, in Unix milliseconds.
     pub(crate) due: u64,
     /// Number of items without a deadline in a segment of a TTL class.
-    pub(crate) timeless: u32,
+    pub(crate) no_deadline_count: u32,
     opened: u64,
-    hist: [u16; STEPS],
+    histogram: [u16; STEPS],
 }
 
 const _: () =
-    assert!(size_of::<Seg>() + size_of::<Box<[u8]>>() == 96, "segment metadata takes 96 bytes");
+    assert!(size_of::<Segment>() + size_of::<Box<[u8]>>() == 96, "segment metadata takes 96 bytes");
 
-impl Seg {
-    pub(crate) const HOLE: Self = Self {
+impl Segment {
+    pub(crate) const FREE: Self = Self {
         len: 0,
         live: 0,
-        born: 0,
-        state: State::Hole,
+        creation_seq: 0,
+        state: SegmentState::Free,
         queue: Queue::Small,
         class: 0,
         max_deadline: 0,
         due: u64::MAX,
-        timeless: 0,
+        no_deadline_count: 0,
         opened: 0,
-        hist: [0; STEPS],
+        histogram: [0; STEPS],
     };
 
-    pub(crate) fn open(queue: Queue, class: u8, born: u64, now: UnixTime) -> Self {
-        Self { state: State::Open, queue, class, born, opened: now.0, ..Self::HOLE }
+    pub(crate) fn open(queue: Queue, class: u8, creation_seq: u64, now: UnixTime) -> Self {
+        Self { state: SegmentState::Open, queue, class, creation_seq, opened: now.0, ..Self::FREE }
     }
 
     /// Returns the number of written bytes that are no longer live.
@@ -136,19 +136,19 @@ impl Seg {
     }
 
     /// Records the deadline of an item of `len` bytes.
-    pub(crate) fn note_deadline(&mut self, deadline: Option<UnixTime>, len: usize) {
+    pub(crate) fn record_deadline(&mut self, deadline: Option<UnixTime>, len: usize) {
         if self.class == 0 {
             return;
         }
         let Some(deadline) = deadline else {
-            self.timeless = self.timeless.saturating_add(1);
+            self.no_deadline_count = self.no_deadline_count.saturating_add(1);
             return;
         };
         self.max_deadline = self.max_deadline.max(deadline.0);
         // A single item can make up a third of the segment, so assume the earliest deadline. The
         // sweep computes the exact time when this one arrives.
         self.due = self.due.min(deadline.0);
-        let count = &mut self.hist[self.step_of(deadline)];
+        let count = &mut self.histogram[self.step_of(deadline)];
         *count = count.saturating_add(units(len));
     }
 
@@ -163,18 +163,18 @@ impl Seg {
             return;
         }
         match before {
-            None => self.timeless = self.timeless.saturating_sub(1),
+            None => self.no_deadline_count = self.no_deadline_count.saturating_sub(1),
             Some(deadline) => {
-                let count = &mut self.hist[self.step_of(deadline)];
+                let count = &mut self.histogram[self.step_of(deadline)];
                 *count = count.saturating_sub(units(len));
             }
         }
-        self.note_deadline(after, len);
+        self.record_deadline(after, len);
     }
 
     /// Returns whether every item in the segment has expired.
     pub(crate) fn is_expired(&self, now: UnixTime) -> bool {
-        self.class != 0 && self.timeless == 0 && self.max_deadline <= now.0
+        self.class != 0 && self.no_deadline_count == 0 && self.max_deadline <= now.0
     }
 
     /// Returns an upper estimate of the segment's expired share, in 256ths. Overwritten and deleted
@@ -188,7 +188,8 @@ impl Seg {
         }
         // The last bucket is open-ended, so it counts only once `max_deadline` has passed.
         let passed = if self.max_deadline <= now.0 { STEPS } else { self.step_of(now) };
-        let bytes: u64 = self.hist[..passed].iter().map(|&units| u64::from(units) * UNIT).sum();
+        let bytes: u64 =
+            self.histogram[..passed].iter().map(|&units| u64::from(units) * UNIT).sum();
         (bytes * 256 / u64::from(self.len)).min(256)
     }
 }

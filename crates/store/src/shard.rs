@@ -21,37 +21,37 @@ use ringhold_types::time::UnixTime;
 
 use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::entry::{EntryRef, Log, Lookup, Role, UpdateError};
-use crate::evict::Mode;
-use crate::expiry::TickWork;
+use crate::evict::EvacuationMode;
+use crate::expiry::TickBudget;
 use crate::hash::{HashSeed, KeyHash};
-pub use crate::namespace::Work;
-use crate::namespace::{Common, Detached, RESERVE, Space};
+pub use crate::namespace::WorkCounters;
+use crate::namespace::{DetachedTable, NamespaceStore, SPARE_BUFFERS, ShardContext};
 use crate::segment::Queue;
 use crate::table::Table;
-use crate::ttl_stats::Expiring;
-pub use backup_memory::Halves;
-use probe::fetch_lines;
+use crate::ttl_stats::TtlStats;
+pub use backup_memory::UsageByRole;
+use probe::prefetch_item;
 pub use probe::{Probe, Search};
 
 /// Maximum number of segments that one call evacuates. A call that writes a large value may
 /// evacuate three more for every two that the value fills.
 pub const EVACUATIONS_MAX: u64 = 4;
 /// Prefetch distance of a scan, in entries.
-const SCAN_AHEAD: usize = 16;
+const SCAN_PREFETCH_DISTANCE: usize = 16;
 /// A shard with fewer segments than this uses only three TTL classes.
-const COARSE_SEGMENTS: u64 = 512;
+const COARSE_TTL_SEGMENTS: u64 = 512;
 /// Number of final evacuations of a small write that drop every evictable entry.
-const FORCED: u64 = 1;
+const FORCED_EVACUATIONS: u64 = 1;
 
 /// One shard of a node's storage engine.
 #[derive(Debug)]
 pub struct Shard {
-    common: Common,
-    spaces: Vec<Space>,
+    normal: ShardContext,
+    stores: Vec<NamespaceStore>,
     /// Namespaces with eviction disabled, recorded here while they have no storage in this shard.
-    unevicted: Vec<NamespaceId>,
+    eviction_disabled: Vec<NamespaceId>,
     /// Index of the namespace that a tick processes first. Rotates with every tick.
-    first_space: usize,
+    first_store: usize,
     prng: Prng,
 }
 
@@ -66,26 +66,26 @@ pub struct Stats {
     /// Bytes of the hash tables.
     pub table_bytes: u64,
     /// Total bytes charged. For a slot, the sum of its item and table bytes.
-    pub held: u64,
+    pub charged_bytes: u64,
 }
 
 /// The result of a tick.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tick {
+pub struct TickOutcome {
     /// Number of entries removed or moved.
     pub handled: u64,
     /// Number of those entries that belonged to cleared slots and could have waited, because their
     /// memory is not needed yet.
-    pub unneeded: u64,
+    pub deferrable: u64,
     /// Whether work remains, in which case the next tick should run soon.
-    pub more: bool,
+    pub has_more: bool,
     /// Whether the remaining work is urgent: an unfinished expiry sweep, or memory that is needed
     /// now.
     pub is_urgent: bool,
 }
 
 /// The limit that caused an allocation to fail.
-enum Want {
+enum Shortage {
     Quota,
     Engine,
 }
@@ -102,42 +102,60 @@ impl Shard {
         let prng = Prng::new(u64::try_from(idx).unwrap_or(0));
         let shards = u64::try_from(geometry.shards).unwrap_or(1);
         let seg_bytes = u64::try_from(geometry.seg_len).unwrap_or(u64::MAX);
-        let mut common = Common {
+        let mut context = ShardContext {
             idx,
             geometry,
             seed,
             budget,
             pool: Vec::new(),
             roles,
-            born: 0,
-            work: Work::default(),
-            before: Work::default(),
-            brought: 0,
-            growth: 0,
-            is_coarse: geometry.limit / shards < COARSE_SEGMENTS * seg_bytes,
+            creation_seq: 0,
+            work: WorkCounters::default(),
+            work_at_call_start: WorkCounters::default(),
+            incoming_charge: 0,
+            growth_moves: 0,
+            has_coarse_ttl_classes: geometry.limit / shards < COARSE_TTL_SEGMENTS * seg_bytes,
         };
-        for _ in 0..RESERVE {
-            let buf = common.buffer(usize::MAX, BudgetClass::Common);
-            common.pool.push(buf.expect("the spare buffers of a new shard fit in the budget"));
+        for _ in 0..SPARE_BUFFERS {
+            let buf = context.take_buffer(usize::MAX, BudgetClass::Normal);
+            context.pool.push(buf.expect("the spare buffers of a new shard fit in the budget"));
         }
-        Self { common, spaces: Vec::new(), unevicted: Vec::new(), first_space: 0, prng }
+        Self {
+            normal: context,
+            stores: Vec::new(),
+            eviction_disabled: Vec::new(),
+            first_store: 0,
+            prng,
+        }
     }
 
     /// Looks up an entry and, on a hit, raises its access frequency.
     #[inline]
     #[must_use]
-    pub fn lookup(&self, ns: NamespaceId, key: &[u8], at: KeyHash, now: UnixTime) -> Lookup<'_> {
-        self.look(ns, key, at, now, |table, idx| table.bump(idx))
+    pub fn lookup(
+        &self,
+        ns: NamespaceId,
+        key: &[u8],
+        key_hash: KeyHash,
+        now: UnixTime,
+    ) -> Lookup<'_> {
+        self.lookup_with(ns, key, key_hash, now, |table, idx| table.record_hit(idx))
     }
 
     /// Looks up an entry without changing its access frequency.
     #[must_use]
-    pub fn peek(&self, ns: NamespaceId, key: &[u8], at: KeyHash, now: UnixTime) -> Lookup<'_> {
-        self.look(ns, key, at, now, |_, _| ())
+    pub fn peek(
+        &self,
+        ns: NamespaceId,
+        key: &[u8],
+        key_hash: KeyHash,
+        now: UnixTime,
+    ) -> Lookup<'_> {
+        self.lookup_with(ns, key, key_hash, now, |_, _| ())
     }
 
     #[inline]
-    fn look(
+    fn lookup_with(
         &self,
         ns: NamespaceId,
         key: &[u8],
@@ -145,14 +163,14 @@ impl Shard {
         now: UnixTime,
         hit: impl FnOnce(&Table, usize),
     ) -> Lookup<'_> {
-        let Some(space) = self.space(ns) else { return Lookup::Miss };
-        let table_idx = self.common.table_idx(at.slot);
-        let Some((idx, word)) = space.find(table_idx, at, key) else { return Lookup::Miss };
-        let entry = space.entry(word);
+        let Some(store) = self.store(ns) else { return Lookup::Miss };
+        let table_idx = self.normal.table_idx(at.slot);
+        let Some((idx, table_entry)) = store.find(table_idx, at, key) else { return Lookup::Miss };
+        let entry = store.entry(table_entry);
         if entry.item.is_expired(now) {
             return Lookup::Expired;
         }
-        hit(&space.tables[table_idx], idx);
+        hit(&store.tables[table_idx], idx);
         Lookup::Hit(entry)
     }
 
@@ -173,20 +191,21 @@ impl Shard {
         now: UnixTime,
         mut visit: impl FnMut(EntryRef<'_>),
     ) -> Option<u32> {
-        let space = self.space(ns)?;
+        let store = self.store(ns)?;
         let (mut bytes, mut last) = (0, None);
-        let mut words = space.tables[self.common.table_idx(slot)].iter(from_fragment);
-        let mut fetch = || words.next().inspect(|it| fetch_lines(space.item_hint(it.location())));
-        let mut ahead: [_; SCAN_AHEAD] = core::array::from_fn(|_| fetch());
+        let mut table_entries = store.tables[self.normal.table_idx(slot)].iter(from_fragment);
+        let mut fetch =
+            || table_entries.next().inspect(|it| prefetch_item(store.item_hint(it.location())));
+        let mut ahead: [_; SCAN_PREFETCH_DISTANCE] = core::array::from_fn(|_| fetch());
         loop {
-            for row in &mut ahead {
-                let word = (*row)?;
-                *row = fetch();
-                if bytes >= max_bytes && last.is_some_and(|last| last != word.fragment()) {
-                    return Some(word.fragment());
+            for pending in &mut ahead {
+                let table_entry = (*pending)?;
+                *pending = fetch();
+                if bytes >= max_bytes && last.is_some_and(|last| last != table_entry.fragment()) {
+                    return Some(table_entry.fragment());
                 }
-                last = Some(word.fragment());
-                let entry = space.entry(word);
+                last = Some(table_entry.fragment());
+                let entry = store.entry(table_entry);
                 bytes = bytes.saturating_add(entry.key().len() + entry.value().len());
                 if !entry.item.is_expired(now) {
                     visit(entry);
@@ -198,24 +217,28 @@ impl Shard {
     /// Iterates over the entry counts of the shard's slots in slot order, including expired entries
     /// that have not been reclaimed. Yields nothing if the namespace has no storage in this shard.
     pub fn slot_lens(&self, ns: NamespaceId) -> impl Iterator<Item = usize> {
-        self.space(ns).into_iter().flat_map(|space| space.tables.iter().map(Table::len))
+        self.store(ns).into_iter().flat_map(|store| store.tables.iter().map(Table::len))
     }
 
     /// Removes all entries of a slot atomically. Later ticks reclaim their memory.
     pub fn clear(&mut self, ns: NamespaceId, slot: Slot, log: &mut impl Log) {
-        let table_idx = self.common.table_idx(slot);
+        let table_idx = self.normal.table_idx(slot);
         log.append(ns, slot, crate::entry::Change::Clear);
-        let Some(space) = self.spaces.iter_mut().find(|space| space.ns == ns) else { return };
-        if space.tables[table_idx].len() == 0 {
-            space.shrink_table(&mut self.common, table_idx, 0);
+        let Some(store) = self.stores.iter_mut().find(|store| store.ns == ns) else { return };
+        if store.tables[table_idx].len() == 0 {
+            store.shrink_table(&mut self.normal, table_idx, 0);
             return;
         }
-        let table = core::mem::take(&mut space.tables[table_idx]);
-        self.common.born += 1;
-        let left = space.entries - u64::try_from(table.len()).unwrap_or(0);
-        space.expiring = space.expiring.part(left, space.entries);
-        space.entries = left;
-        space.detached.push_back(Detached { table, at: self.common.born, from: 0 });
+        let table = core::mem::take(&mut store.tables[table_idx]);
+        self.normal.creation_seq += 1;
+        let left = store.entries - u64::try_from(table.len()).unwrap_or(0);
+        store.expiring = store.expiring.scaled(left, store.entries);
+        store.entries = left;
+        store.detached.push_back(DetachedTable {
+            table,
+            cleared_seq: self.normal.creation_seq,
+            next_fragment: 0,
+        });
     }
 
     /// Performs background work: reclaims expired and cleared entries, compacts dead space and
@@ -223,55 +246,60 @@ impl Shard {
     ///
     /// Processes about `max_items` entries across all namespaces. It may exceed that to finish a
     /// segment or table.
-    pub fn tick(&mut self, now: UnixTime, log: &mut impl Log, max_items: u64) -> Tick {
-        self.common.begin_call();
-        let count = self.spaces.len();
+    pub fn tick(&mut self, now: UnixTime, log: &mut impl Log, max_items: u64) -> TickOutcome {
+        self.normal.begin_call();
+        let count = self.stores.len();
         // Rotate the starting namespace so that none is starved.
-        self.first_space = (self.first_space + 1) % count.max(1);
+        self.first_store = (self.first_store + 1) % count.max(1);
         // When a limit is exceeded, reserve half of the evacuations for eviction, which is certain
         // to free memory.
-        let is_over = self.is_over_limit() || self.spaces.iter().any(|space| self.is_over(space));
+        let is_over =
+            self.is_over_limit() || self.stores.iter().any(|store| self.is_over_quota(store));
         let reclaimed = if is_over { EVACUATIONS_MAX / 2 } else { EVACUATIONS_MAX };
-        let work = TickWork::new(&self.common, max_items, reclaimed);
-        let (mut walked, mut counted, mut tick) = (0, 0, Tick::default());
+        let work = TickBudget::new(&self.normal, max_items, reclaimed);
+        let (mut walked, mut counted, mut tick) = (0, 0, TickOutcome::default());
         for step in 0..count {
-            let space = &mut self.spaces[(self.first_space + step) % count];
-            let left = max_items.saturating_sub(walked + work.items(&self.common));
-            let is_needed = space.is_nearly_full(&self.common);
-            let cleared = space.walk_detached(&mut self.common, left);
+            let store = &mut self.stores[(self.first_store + step) % count];
+            let left = max_items.saturating_sub(walked + work.items(&self.normal));
+            let is_needed = store.is_nearly_full(&self.normal);
+            let cleared = store.reclaim_detached(&mut self.normal, left);
             walked += cleared;
-            tick.unneeded += if is_needed { 0 } else { cleared };
-            tick.more |= !space.detached.is_empty();
-            tick.is_urgent |= is_needed && !space.detached.is_empty();
-            tick.is_urgent |= space.sweep(&mut self.common, log, now, work, &mut counted);
+            tick.deferrable += if is_needed { 0 } else { cleared };
+            tick.has_more |= !store.detached.is_empty();
+            tick.is_urgent |= is_needed && !store.detached.is_empty();
+            tick.is_urgent |= store.sweep(&mut self.normal, log, now, work, &mut counted);
             // Live byte counts are inaccurate until all cleared tables have been reclaimed, so
             // compaction waits for that.
-            if space.detached.is_empty() {
-                space.compact(&mut self.common, log, now, work);
+            if store.detached.is_empty() {
+                store.compact(&mut self.normal, log, now, work);
             }
         }
         // Release buffers that were freed and not reused since the last tick, so that other shards
         // can use the memory.
-        while self.common.trim() {}
-        while self.common.evacuations_left() > 0 && self.is_over_limit() {
+        while self.normal.trim_pool() {}
+        while self.normal.evacuations_left() > 0 && self.is_over_limit() {
             // Sweeping and compaction count toward the copy limit. Once it is reached, eviction is
             // forced.
-            let mode = if self.common.may_judge() { self.mode() } else { Mode::Force };
-            if !self.evict_somewhere(None, now, log, mode) {
+            let mode = if self.normal.may_apply_policy() {
+                self.evacuation_mode()
+            } else {
+                EvacuationMode::Force
+            };
+            if !self.evict_from(None, now, log, mode) {
                 break;
             }
             tick.is_urgent = true;
-            while self.common.trim() {}
+            while self.normal.trim_pool() {}
         }
         for step in 0..count {
-            let idx = (self.first_space + step) % count;
-            if self.is_over(&self.spaces[idx]) {
-                tick.is_urgent |= !self.shed(idx, now, log);
+            let idx = (self.first_store + step) % count;
+            if self.is_over_quota(&self.stores[idx]) {
+                tick.is_urgent |= !self.evict_to_quota(idx, now, log);
             }
         }
-        Tick {
-            handled: walked + work.items(&self.common),
-            more: tick.more || tick.is_urgent,
+        TickOutcome {
+            handled: walked + work.items(&self.normal),
+            has_more: tick.has_more || tick.is_urgent,
             ..tick
         }
     }
@@ -279,50 +307,54 @@ impl Shard {
     /// Returns whether usage exceeds the ceiling for primary slots, for example after the limit was
     /// lowered.
     fn is_over_limit(&self) -> bool {
-        self.common.budget.used() > self.common.budget.ceiling(BudgetClass::Common)
+        self.normal.budget.used() > self.normal.budget.ceiling(BudgetClass::Normal)
     }
 
     /// Returns whether a namespace exceeds its quota and has eviction enabled.
-    fn is_over(&self, space: &Space) -> bool {
-        space.evicts && !space.is_within_quota(&self.common, 0)
+    fn is_over_quota(&self, store: &NamespaceStore) -> bool {
+        store.evicts && !store.is_within_quota(&self.normal, 0)
     }
 
     /// Evicts one segment and releases its memory for use by any shard. Returns false if nothing
     /// could be evicted.
     pub fn evict_one(&mut self, now: UnixTime, log: &mut impl Log) -> bool {
-        self.common.begin_call();
+        self.normal.begin_call();
         let evicted = self.evict_here(now, log);
-        while self.common.trim() {}
+        while self.normal.trim_pool() {}
         evicted
     }
 
     /// Evicts one segment and keeps its buffer for this shard's next write. Returns false if
     /// nothing could be evicted.
-    pub fn make_room(&mut self, now: UnixTime, log: &mut impl Log) -> bool {
-        self.common.begin_call();
+    pub fn free_memory(&mut self, now: UnixTime, log: &mut impl Log) -> bool {
+        self.normal.begin_call();
         self.evict_here(now, log)
     }
 
     fn evict_here(&mut self, now: UnixTime, log: &mut dyn Log) -> bool {
-        self.evict_somewhere(None, now, log, self.mode())
+        self.evict_from(None, now, log, self.evacuation_mode())
     }
 
     /// Returns the mode for the next evacuation. Without a full set of spare buffers it has nowhere
     /// to copy to, so eviction is forced.
-    fn mode(&self) -> Mode {
-        if self.common.pool.len() < RESERVE { Mode::Force } else { Mode::Judge }
+    fn evacuation_mode(&self) -> EvacuationMode {
+        if self.normal.pool.len() < SPARE_BUFFERS {
+            EvacuationMode::Force
+        } else {
+            EvacuationMode::Policy
+        }
     }
 
     /// Sets the role of a slot. Its entries change queues only during later evacuations.
     pub fn set_role(&mut self, slot: Slot, role: Role) {
-        let table_idx = self.common.table_idx(slot);
-        let before = core::mem::replace(&mut self.common.roles[table_idx], role);
+        let table_idx = self.normal.table_idx(slot);
+        let before = core::mem::replace(&mut self.normal.roles[table_idx], role);
         match (before, role) {
-            (Role::Primary, Role::Backup) => self.common.budget.add_backup(),
+            (Role::Primary, Role::Backup) => self.normal.budget.add_backup(),
             (Role::Backup, Role::Primary) => {
-                self.common.budget.drop_backup();
-                for space in &mut self.spaces {
-                    space.promoted += space.tables[table_idx].item_bytes;
+                self.normal.budget.drop_backup();
+                for store in &mut self.stores {
+                    store.promoted += store.tables[table_idx].item_bytes;
                 }
             }
             (Role::Primary, Role::Primary) | (Role::Backup, Role::Backup) => {}
@@ -332,7 +364,7 @@ impl Shard {
     /// Returns this node's role for `slot`.
     #[must_use]
     pub fn role(&self, slot: Slot) -> Role {
-        self.common.role(slot)
+        self.normal.role(slot)
     }
 
     /// Sets a namespace's quota in this shard, in bytes, and whether its entries may be evicted.
@@ -354,21 +386,21 @@ impl Shard {
         now: UnixTime,
         log: &mut impl Log,
     ) -> Result<bool, UpdateError> {
-        self.common.begin_call();
-        if quota.is_none() && self.space(ns).is_none() {
-            self.unevicted.retain(|&other| other != ns);
+        self.normal.begin_call();
+        if quota.is_none() && self.store(ns).is_none() {
+            self.eviction_disabled.retain(|&other| other != ns);
             if !evicts {
-                self.unevicted.push(ns);
+                self.eviction_disabled.push(ns);
             }
             return Ok(true);
         }
-        self.check_spaces(ns)?;
-        let idx = self.with_room(now, log, (0, FORCED), |shard| {
-            shard.space_idx(ns, BudgetClass::Common).ok_or((None, Want::Engine))
+        self.check_namespace_limits(ns)?;
+        let idx = self.with_eviction(now, log, (0, FORCED_EVACUATIONS), |shard| {
+            shard.store_idx(ns, BudgetClass::Normal).ok_or((None, Shortage::Engine))
         })?;
-        self.spaces[idx].quota = quota;
-        self.spaces[idx].evicts = evicts;
-        Ok(!evicts || self.shed(idx, now, log))
+        self.stores[idx].quota = quota;
+        self.stores[idx].evicts = evicts;
+        Ok(!evicts || self.evict_to_quota(idx, now, log))
     }
 
     /// Evacuates one segment ahead of need, once the open segment is half full.
@@ -382,155 +414,156 @@ impl Shard {
         now: UnixTime,
         log: &mut dyn Log,
     ) {
-        let common = &self.common;
-        if common.pool.len() > RESERVE {
+        let context = &self.normal;
+        if context.pool.len() > SPARE_BUFFERS {
             return;
         }
-        let Some(idx) = self.spaces.iter().position(|space| space.ns == ns) else { return };
-        let space = &self.spaces[idx];
-        let open = space.open[queue.idx()][usize::from(class)] as usize;
-        if (space.segs[open].len as usize) * 2 < common.geometry.seg_len {
+        let Some(idx) = self.stores.iter().position(|store| store.ns == ns) else { return };
+        let store = &self.stores[idx];
+        let open = store.open[queue.idx()][usize::from(class)] as usize;
+        if (store.segs[open].len as usize) * 2 < context.geometry.seg_len {
             return;
         }
         // Allocating a large value's pages may have used up the call's work limit.
-        if common.evacuations_left() <= FORCED || !common.may_judge() {
+        if context.evacuations_left() <= FORCED_EVACUATIONS || !context.may_apply_policy() {
             return;
         }
-        let seg_bytes = common.seg_bytes();
-        let is_over = !space.is_within_quota(common, seg_bytes);
+        let seg_bytes = context.seg_bytes();
+        let is_over = !store.is_within_quota(context, seg_bytes);
         if !is_over
-            && (common.budget.has_room(2 * seg_bytes)
-                || !common.budget.has_fair_share(common.idx, seg_bytes))
+            && (context.budget.has_capacity(2 * seg_bytes)
+                || !context.budget.has_fair_share(context.idx, seg_bytes))
         {
             return;
         }
-        self.evict_somewhere(is_over.then_some(idx), now, log, self.mode());
+        self.evict_from(is_over.then_some(idx), now, log, self.evacuation_mode());
     }
 
     /// Evicts from a namespace that exceeds its quota. Returns true if it meets the quota or has
     /// nothing to evict, and false if the call reached its work limit first.
-    fn shed(&mut self, idx: usize, now: UnixTime, log: &mut dyn Log) -> bool {
-        while !self.spaces[idx].is_within_quota(&self.common, 0) {
-            if self.common.evacuations_left() == 0 {
+    fn evict_to_quota(&mut self, idx: usize, now: UnixTime, log: &mut dyn Log) -> bool {
+        while !self.stores[idx].is_within_quota(&self.normal, 0) {
+            if self.normal.evacuations_left() == 0 {
                 return false;
             }
-            if !self.spaces[idx].evict_segment(&mut self.common, log, now, Mode::Force) {
+            if !self.stores[idx].evict_segment(&mut self.normal, log, now, EvacuationMode::Force) {
                 return true;
             }
-            while self.common.trim() {}
+            while self.normal.trim_pool() {}
         }
         true
     }
 
     /// Drops all data of a namespace without logging any change. Returns true if the namespace had
     /// storage in this shard.
-    pub fn drop_space(&mut self, ns: NamespaceId) -> bool {
-        self.unevicted.retain(|&other| other != ns);
-        let Some(at) = self.spaces.iter().position(|space| space.ns == ns) else { return false };
-        let space = self.spaces.swap_remove(at);
-        space.retire(&self.common);
+    pub fn drop_namespace(&mut self, ns: NamespaceId) -> bool {
+        self.eviction_disabled.retain(|&other| other != ns);
+        let Some(at) = self.stores.iter().position(|store| store.ns == ns) else { return false };
+        let store = self.stores.swap_remove(at);
+        store.release_all(&self.normal);
         true
     }
 
     /// Returns the shard's cumulative work counters.
     #[must_use]
-    pub fn work(&self) -> Work {
-        self.common.work
+    pub fn work(&self) -> WorkCounters {
+        self.normal.work
     }
 
     /// Iterates over the namespaces that have storage in this shard.
     pub fn namespaces(&self) -> impl Iterator<Item = NamespaceId> {
-        self.spaces.iter().map(|space| space.ns)
+        self.stores.iter().map(|store| store.ns)
     }
 
     /// Returns statistics summed over all namespaces. The charged bytes also include pooled
     /// buffers.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let sum = |of: fn(&Stats) -> u64| self.spaces.iter().map(|space| of(&space.stats())).sum();
+        let sum = |of: fn(&Stats) -> u64| self.stores.iter().map(|store| of(&store.stats())).sum();
         Stats {
             entries: sum(|stats| stats.entries),
             item_bytes: sum(|stats| stats.item_bytes),
             table_bytes: sum(|stats| stats.table_bytes),
-            held: self.common.budget.held(self.common.idx),
+            charged_bytes: self.normal.budget.shard_bytes(self.normal.idx),
         }
     }
 
     /// Returns the statistics of one namespace. O(slots per shard).
     #[must_use]
-    pub fn space_stats(&self, ns: NamespaceId) -> Stats {
-        self.space(ns).map_or_else(Stats::default, Space::stats)
+    pub fn namespace_stats(&self, ns: NamespaceId) -> Stats {
+        self.store(ns).map_or_else(Stats::default, NamespaceStore::stats)
     }
 
     /// Returns the TTL statistics of one namespace. O(1).
     #[must_use]
-    pub fn expiring(&self, ns: NamespaceId) -> Expiring {
-        self.space(ns).map_or_else(Expiring::default, |space| space.expiring)
+    pub fn ttl_stats(&self, ns: NamespaceId) -> TtlStats {
+        self.store(ns).map_or_else(TtlStats::default, |store| store.expiring)
     }
 
     /// Returns the statistics of one slot in one namespace. O(parts of the slot's table).
     #[must_use]
     pub fn slot_stats(&self, ns: NamespaceId, slot: Slot) -> Stats {
-        let table = self.space(ns).map(|space| &space.tables[self.common.table_idx(slot)]);
+        let table = self.store(ns).map(|store| &store.tables[self.normal.table_idx(slot)]);
         table.map_or_else(Stats::default, |table| Stats {
             entries: u64::try_from(table.len()).unwrap_or(u64::MAX),
             item_bytes: table.item_bytes,
             table_bytes: table.charge(),
-            held: table.item_bytes + table.charge(),
+            charged_bytes: table.item_bytes + table.charge(),
         })
     }
 
     /// Asserts the invariants of all of the shard's data structures. O(entries).
     pub fn check_invariants(&self) {
-        for space in &self.spaces {
-            space.check_invariants();
+        for store in &self.stores {
+            store.check_invariants();
         }
-        let reserve = u64::try_from(self.common.pool.len()).unwrap_or(0) * self.common.seg_bytes();
-        let held: u64 = self.spaces.iter().map(|space| space.held).sum();
+        let reserve = u64::try_from(self.normal.pool.len()).unwrap_or(0) * self.normal.seg_bytes();
+        let held: u64 = self.stores.iter().map(|store| store.charged_bytes).sum();
         assert!(
-            held + reserve <= self.common.budget.held(self.common.idx),
+            held + reserve <= self.normal.budget.shard_bytes(self.normal.idx),
             "all of the shard's memory is charged"
         );
     }
 
     #[inline]
-    fn space(&self, ns: NamespaceId) -> Option<&Space> {
-        self.spaces.iter().find(|space| space.ns == ns)
+    fn store(&self, ns: NamespaceId) -> Option<&NamespaceStore> {
+        self.stores.iter().find(|store| store.ns == ns)
     }
 
     /// Returns the index of the store for `ns`, creating the store if necessary. Returns `None` if
     /// it cannot be allocated.
-    fn space_idx(&mut self, ns: NamespaceId, purse: BudgetClass) -> Option<usize> {
-        if let Some(at) = self.spaces.iter().position(|space| space.ns == ns) {
+    fn store_idx(&mut self, ns: NamespaceId, budget_class: BudgetClass) -> Option<usize> {
+        if let Some(at) = self.stores.iter().position(|store| store.ns == ns) {
             return Some(at);
         }
-        if self.spaces.len() >= NAMESPACES_MAX {
+        if self.stores.len() >= NAMESPACES_MAX {
             return None;
         }
-        let charge = Space::fixed_charge(&self.common.geometry);
-        if !self.common.budget.add_directory(charge) {
+        let charge = NamespaceStore::fixed_charge(&self.normal.geometry);
+        if !self.normal.budget.add_directory(charge) {
             return None;
         }
-        if !self.common.take(charge, purse) {
-            self.common.budget.drop_directory(charge);
+        if !self.normal.charge(charge, budget_class) {
+            self.normal.budget.drop_directory(charge);
             return None;
         }
-        let evicts = !self.unevicted.contains(&ns);
-        self.spaces.push(Space { evicts, ..Space::new(ns, &self.common.geometry) });
-        Some(self.spaces.len() - 1)
+        let evicts = !self.eviction_disabled.contains(&ns);
+        self.stores
+            .push(NamespaceStore { evicts, ..NamespaceStore::new(ns, &self.normal.geometry) });
+        Some(self.stores.len() - 1)
     }
 
     /// Fails if creating a store for `ns` would exceed the namespace limit or the memory allowed
     /// for directories.
-    fn check_spaces(&self, ns: NamespaceId) -> Result<(), UpdateError> {
-        if self.space(ns).is_some() {
+    fn check_namespace_limits(&self, ns: NamespaceId) -> Result<(), UpdateError> {
+        if self.store(ns).is_some() {
             return Ok(());
         }
-        if self.spaces.len() >= NAMESPACES_MAX {
+        if self.stores.len() >= NAMESPACES_MAX {
             return Err(UpdateError::TooManySpaces { max: NAMESPACES_MAX });
         }
-        let charge = Space::fixed_charge(&self.common.geometry);
-        if !self.common.budget.has_room_for_directory(charge) {
+        let charge = NamespaceStore::fixed_charge(&self.normal.geometry);
+        if !self.normal.budget.can_add_directory(charge) {
             return Err(UpdateError::Full { retry: false });
         }
         Ok(())
@@ -538,8 +571,8 @@ impl Shard {
 
     /// Returns the error for a write that fails because no shard can evict anything.
     #[must_use]
-    pub fn full(&self) -> UpdateError {
-        let retry = self.common.budget.in_flight() > 0 || self.spaces.iter().any(|s| s.evicts);
+    pub fn full_error(&self) -> UpdateError {
+        let retry = self.normal.budget.in_flight() > 0 || self.stores.iter().any(|s| s.evicts);
         UpdateError::Full { retry }
     }
 
@@ -549,24 +582,24 @@ impl Shard {
     /// Leaves `kept` evacuations for later steps of the call. The last `forced` evacuations drop
     /// every evictable entry. If this shard cannot free enough, the error names another shard to
     /// evict from.
-    fn with_room<T>(
+    fn with_eviction<T>(
         &mut self,
         now: UnixTime,
         log: &mut dyn Log,
         (kept, forced): (u64, u64),
-        mut attempt: impl FnMut(&mut Self) -> Result<T, (Option<usize>, Want)>,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, (Option<usize>, Shortage)>,
     ) -> Result<T, UpdateError> {
         let mut is_first = true;
         loop {
-            let (space_idx, want) = match attempt(self) {
+            let (store_idx, shortage) = match attempt(self) {
                 Ok(done) => return Ok(done),
                 Err(refused) => refused,
             };
-            let slack = self.common.seg_bytes();
-            let only = match want {
-                Want::Quota => space_idx,
-                Want::Engine => {
-                    let has_share = self.common.budget.has_fair_share(self.common.idx, slack);
+            let slack = self.normal.seg_bytes();
+            let only = match shortage {
+                Shortage::Quota => store_idx,
+                Shortage::Engine => {
+                    let has_share = self.normal.budget.has_fair_share(self.normal.idx, slack);
                     if is_first
                         && !has_share
                         && let Some(shard) = self.fullest_of_four()
@@ -577,22 +610,22 @@ impl Shard {
                 }
             };
             is_first = false;
-            let left = self.common.evacuations_left().saturating_sub(kept);
-            let is_judged = left > forced && self.common.may_judge();
-            let mode = if is_judged { self.mode() } else { Mode::Force };
-            let before = self.common.work.evacuations;
-            if left > 0 && self.evict_somewhere(only, now, log, mode) {
+            let left = self.normal.evacuations_left().saturating_sub(kept);
+            let applies_policy = left > forced && self.normal.may_apply_policy();
+            let mode = if applies_policy { self.evacuation_mode() } else { EvacuationMode::Force };
+            let before = self.normal.work.evacuations;
+            if left > 0 && self.evict_from(only, now, log, mode) {
                 continue;
             }
             // A policy evacuation that ran out of memory for copies is followed by a forced one,
             // which copies nothing.
-            if mode != Mode::Force && self.common.work.evacuations > before {
+            if mode != EvacuationMode::Force && self.normal.work.evacuations > before {
                 continue;
             }
             return Err(match (only, self.fullest_other()) {
-                (Some(idx), _) => UpdateError::Full { retry: self.spaces[idx].evicts },
+                (Some(idx), _) => UpdateError::Full { retry: self.stores[idx].evicts },
                 (None, Some(shard)) => UpdateError::NeedRoom { shard },
-                (None, None) => self.full(),
+                (None, None) => self.full_error(),
             });
         }
     }
@@ -602,26 +635,28 @@ impl Shard {
     ///
     /// Tries namespaces in descending order of size while the work limit allows. All namespaces of
     /// a shard have the same fair share, so the largest exceeds it the most.
-    fn evict_somewhere(
+    fn evict_from(
         &mut self,
         only: Option<usize>,
         now: UnixTime,
         log: &mut dyn Log,
-        mode: Mode,
+        mode: EvacuationMode,
     ) -> bool {
         if let Some(idx) = only {
-            return self.spaces[idx].evict_segment(&mut self.common, log, now, mode);
+            return self.stores[idx].evict_segment(&mut self.normal, log, now, mode);
         }
         let mut tried = 0u64;
         loop {
-            let able = self.spaces.iter().enumerate();
+            let candidates = self.stores.iter().enumerate();
             // Namespaces with eviction disabled are included, because they can still be compacted.
-            let able = able.filter(|(idx, _)| tried >> idx & 1 == 0);
-            let Some((idx, _)) = able.max_by_key(|(_, space)| space.held) else { return false };
-            if self.spaces[idx].evict_segment(&mut self.common, log, now, mode) {
+            let candidates = candidates.filter(|(idx, _)| tried >> idx & 1 == 0);
+            let Some((idx, _)) = candidates.max_by_key(|(_, store)| store.charged_bytes) else {
+                return false;
+            };
+            if self.stores[idx].evict_segment(&mut self.normal, log, now, mode) {
                 return true;
             }
-            if self.common.evacuations_left() == 0 {
+            if self.normal.evacuations_left() == 0 {
                 return false;
             }
             tried |= 1 << idx;
@@ -630,33 +665,33 @@ impl Shard {
 
     /// Returns the shard, other than this one, that holds the most memory.
     fn fullest_other(&self) -> Option<usize> {
-        let others = (0..self.common.geometry.shards).filter(|&idx| idx != self.common.idx);
-        others.max_by_key(|&idx| self.common.budget.held(idx))
+        let others = (0..self.normal.geometry.shards).filter(|&idx| idx != self.normal.idx);
+        others.max_by_key(|&idx| self.normal.budget.shard_bytes(idx))
     }
 
     /// Samples four random shards and returns the fullest, if it holds more memory than this one.
     fn fullest_of_four(&mut self) -> Option<usize> {
-        let shards = u64::try_from(self.common.geometry.shards).unwrap_or(1);
-        let mut best = self.common.idx;
+        let shards = u64::try_from(self.normal.geometry.shards).unwrap_or(1);
+        let mut best = self.normal.idx;
         for _ in 0..4 {
             let drawn = usize::try_from(self.prng.below(shards)).unwrap_or(0);
-            if self.common.budget.held(drawn) > self.common.budget.held(best) {
+            if self.normal.budget.shard_bytes(drawn) > self.normal.budget.shard_bytes(best) {
                 best = drawn;
             }
         }
-        (best != self.common.idx).then_some(best)
+        (best != self.normal.idx).then_some(best)
     }
 }
 
 impl Drop for Shard {
     fn drop(&mut self) {
-        for space in core::mem::take(&mut self.spaces) {
-            space.retire(&self.common);
+        for store in core::mem::take(&mut self.stores) {
+            store.release_all(&self.normal);
         }
-        let pool = u64::try_from(self.common.pool.len()).unwrap_or(0);
-        self.common.give(pool * self.common.seg_bytes());
-        for _ in self.common.roles.iter().filter(|&&role| role == Role::Backup) {
-            self.common.budget.drop_backup();
+        let pool = u64::try_from(self.normal.pool.len()).unwrap_or(0);
+        self.normal.release(pool * self.normal.seg_bytes());
+        for _ in self.normal.roles.iter().filter(|&&role| role == Role::Backup) {
+            self.normal.budget.drop_backup();
         }
     }
 }

@@ -68,7 +68,7 @@ impl TableEntry {
 
     /// Returns the entry with its frequency incremented, saturating at the maximum.
     #[inline]
-    pub(crate) fn hit(self) -> Self {
+    pub(crate) fn with_hit(self) -> Self {
         if self.freq() == FREQ_MAX { self } else { Self(self.0 + (1 << FREQ_SHIFT)) }
     }
 }
@@ -102,7 +102,7 @@ impl Location {
 /// The hash table of one slot in one namespace.
 #[derive(Debug)]
 pub(crate) struct Table {
-    parts: Parts,
+    parts: TableStorage,
     /// Total bytes of the slot's items, for statistics.
     pub(crate) item_bytes: u64,
 }
@@ -112,14 +112,14 @@ const _: () = assert!(size_of::<Table>() == 32, "the directory takes 32 bytes pe
 /// The storage of a table. Nearly all tables have a single part. Split tables are boxed so that
 /// `Table` stays 32 bytes.
 #[derive(Debug)]
-enum Parts {
+enum TableStorage {
     One(Part),
-    Many(Box<Split>),
+    Many(Box<SplitTable>),
 }
 
 /// The parts and directory of a table that has been split.
 #[derive(Debug)]
-struct Split {
+struct SplitTable {
     parts: Vec<Part>,
     /// Maps the leading `bits` bits of a fragment to a part number. A part with a smaller depth
     /// occupies several consecutive rows.
@@ -130,8 +130,8 @@ struct Split {
 
 /// Number of low bits of an entry's index that hold its position. The higher bits hold the part
 /// number.
-const PLACE_BITS: u32 = 20;
-const PLACE_MASK: usize = (1 << PLACE_BITS) - 1;
+const POSITION_BITS: u32 = 20;
+const POSITION_MASK: usize = (1 << POSITION_BITS) - 1;
 /// Maximum number of entries that a table is presized for, equal to the number of distinct
 /// fragments.
 const RESERVED_MAX: u64 = 1 << FRAGMENT_BITS;
@@ -139,19 +139,20 @@ const RESERVED_MAX: u64 = 1 << FRAGMENT_BITS;
 const MERGE_LEN: usize = 4096;
 /// Returns an upper bound on the bytes of a split table's metadata, excluding the parts' arrays.
 fn split_charge(parts: usize, rows: usize) -> u64 {
-    let bytes = size_of::<Split>() + 2 * parts * size_of::<Part>() + 2 * rows * size_of::<u16>();
+    let bytes =
+        size_of::<SplitTable>() + 2 * parts * size_of::<Part>() + 2 * rows * size_of::<u16>();
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 impl Default for Table {
     fn default() -> Self {
-        Self { parts: Parts::One(Part::default()), item_bytes: 0 }
+        Self { parts: TableStorage::One(Part::default()), item_bytes: 0 }
     }
 }
 
-impl Split {
+impl SplitTable {
     #[inline]
-    fn number(&self, fragment: u32) -> usize {
+    fn part_idx(&self, fragment: u32) -> usize {
         let row = fragment >> (FRAGMENT_BITS - self.bits);
         usize::from(self.directory[row as usize])
     }
@@ -159,19 +160,19 @@ impl Split {
     /// Returns the base index and the part that covers `fragment`.
     #[cold]
     fn part(&self, fragment: u32) -> (usize, &Part) {
-        let number = self.number(fragment);
-        (number << PLACE_BITS, &self.parts[number])
+        let part_idx = self.part_idx(fragment);
+        (part_idx << POSITION_BITS, &self.parts[part_idx])
     }
 
     /// Resolves an entry's index to its part and its position in that part.
     #[cold]
-    fn at(&self, idx: usize) -> (&Part, usize) {
-        (&self.parts[idx >> PLACE_BITS], idx & PLACE_MASK)
+    fn resolve(&self, idx: usize) -> (&Part, usize) {
+        (&self.parts[idx >> POSITION_BITS], idx & POSITION_MASK)
     }
 
     #[cold]
-    fn at_mut(&mut self, idx: usize) -> (&mut Part, usize) {
-        (&mut self.parts[idx >> PLACE_BITS], idx & PLACE_MASK)
+    fn resolve_mut(&mut self, idx: usize) -> (&mut Part, usize) {
+        (&mut self.parts[idx >> POSITION_BITS], idx & POSITION_MASK)
     }
 
     fn charge(&self) -> u64 {
@@ -179,27 +180,28 @@ impl Split {
     }
 
     /// Iterates over the part numbers in fragment order, starting at the part that covers `from`.
-    fn numbers(&self, from: u32) -> impl Iterator<Item = usize> {
+    fn part_idxs(&self, from: u32) -> impl Iterator<Item = usize> {
         let first = (from >> (FRAGMENT_BITS - self.bits)) as usize;
         let mut last = None;
-        self.directory[first.min(self.directory.len())..].iter().filter_map(move |&number| {
-            (last.replace(number) != Some(number)).then_some(usize::from(number))
+        self.directory[first.min(self.directory.len())..].iter().filter_map(move |&part_idx| {
+            (last.replace(part_idx) != Some(part_idx)).then_some(usize::from(part_idx))
         })
     }
 
     /// Replaces the part that covers `fragment` with its two halves, `low` and `high`.
     fn split(&mut self, fragment: u32, low: Part, high: Part) {
         if low.depth() > self.bits {
-            self.directory = self.directory.iter().flat_map(|&number| [number, number]).collect();
+            self.directory =
+                self.directory.iter().flat_map(|&part_idx| [part_idx, part_idx]).collect();
             self.bits += 1;
         }
-        let number = self.number(fragment);
+        let part_idx = self.part_idx(fragment);
         let new = u16::try_from(self.parts.len()).expect("the part count fits in u16");
         let span = 1 << (self.bits - low.depth());
-        let rows = self.directory.iter().position(|&row| usize::from(row) == number);
+        let rows = self.directory.iter().position(|&row| usize::from(row) == part_idx);
         let first = rows.expect("every part has a directory row");
         self.directory[first + span..first + 2 * span].fill(new);
-        self.parts[number] = low;
+        self.parts[part_idx] = low;
         self.parts.push(high);
     }
 }
@@ -209,16 +211,16 @@ impl Table {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         match &self.parts {
-            Parts::One(part) => part.len() as usize,
-            Parts::Many(split) => split.len,
+            TableStorage::One(part) => part.len() as usize,
+            TableStorage::Many(split) => split.len,
         }
     }
 
     /// Returns the bytes charged for the table. O(parts).
     pub(crate) fn charge(&self) -> u64 {
         match &self.parts {
-            Parts::One(part) => part.charge(),
-            Parts::Many(split) => {
+            TableStorage::One(part) => part.charge(),
+            TableStorage::Many(split) => {
                 split.charge() + split.parts.iter().map(Part::charge).sum::<u64>()
             }
         }
@@ -227,27 +229,27 @@ impl Table {
     #[inline]
     fn part(&self, fragment: u32) -> (usize, &Part) {
         match &self.parts {
-            Parts::One(part) => (0, part),
-            Parts::Many(split) => split.part(fragment),
+            TableStorage::One(part) => (0, part),
+            TableStorage::Many(split) => split.part(fragment),
         }
     }
 
     fn part_mut(&mut self, fragment: u32) -> &mut Part {
         match &mut self.parts {
-            Parts::One(part) => part,
-            Parts::Many(split) => {
-                let number = split.number(fragment);
-                &mut split.parts[number]
+            TableStorage::One(part) => part,
+            TableStorage::Many(split) => {
+                let part_idx = split.part_idx(fragment);
+                &mut split.parts[part_idx]
             }
         }
     }
 
     /// Resolves an entry's index to its part and its position in that part.
     #[inline]
-    fn at(&mut self, idx: usize) -> (&mut Part, usize) {
+    fn resolve(&mut self, idx: usize) -> (&mut Part, usize) {
         match &mut self.parts {
-            Parts::One(part) => (part, idx),
-            Parts::Many(split) => split.at_mut(idx),
+            TableStorage::One(part) => (part, idx),
+            TableStorage::Many(split) => split.resolve_mut(idx),
         }
     }
 
@@ -270,138 +272,151 @@ impl Table {
 
     /// Returns the entry at `idx` if there is one and it has the given fragment.
     #[inline]
-    pub(crate) fn word(&self, idx: usize, fragment: u32) -> Option<TableEntry> {
+    pub(crate) fn entry(&self, idx: usize, fragment: u32) -> Option<TableEntry> {
         match &self.parts {
-            Parts::One(part) => part.word(idx),
-            Parts::Many(split) => split.parts.get(idx >> PLACE_BITS)?.word(idx & PLACE_MASK),
+            TableStorage::One(part) => part.entry(idx),
+            TableStorage::Many(split) => {
+                split.parts.get(idx >> POSITION_BITS)?.entry(idx & POSITION_MASK)
+            }
         }
-        .filter(|word| word.0 != 0 && word.fragment() == fragment)
+        .filter(|entry| entry.0 != 0 && entry.fragment() == fragment)
     }
 
     /// Increments the frequency of the entry at `idx`. Skips the write if the frequency is at its
     /// maximum.
     #[inline]
-    pub(crate) fn bump(&self, idx: usize) {
+    pub(crate) fn record_hit(&self, idx: usize) {
         match &self.parts {
-            Parts::One(part) => part.bump(idx),
-            Parts::Many(split) => {
-                let (part, place) = split.at(idx);
-                part.bump(place);
+            TableStorage::One(part) => part.record_hit(idx),
+            TableStorage::Many(split) => {
+                let (part, position) = split.resolve(idx);
+                part.record_hit(position);
             }
         }
     }
 
     /// Replaces the entry at `idx` with one that has the same fragment.
     #[inline]
-    pub(crate) fn set(&mut self, idx: usize, word: TableEntry) {
-        let (part, place) = self.at(idx);
-        part.set(place, word);
+    pub(crate) fn set(&mut self, idx: usize, entry: TableEntry) {
+        let (part, position) = self.resolve(idx);
+        part.set(position, entry);
     }
 
     /// Returns the number of entries that move if the part covering `fragment` grows.
-    pub(crate) fn growth(&self, fragment: u32) -> u64 {
+    pub(crate) fn growth_moves(&self, fragment: u32) -> u64 {
         u64::from(self.part(fragment).1.len())
     }
 
     /// Returns whether an entry with `fragment` can be inserted without growing the table.
-    pub(crate) fn has_room(&self, fragment: u32) -> bool {
-        self.part(fragment).1.has_room(fragment)
+    pub(crate) fn has_capacity(&self, fragment: u32) -> bool {
+        self.part(fragment).1.has_capacity(fragment)
     }
 
     /// Inserts an entry after any others with the same fragment. Returns false if there is no
     /// capacity.
-    pub(crate) fn insert(&mut self, word: TableEntry) -> bool {
-        let is_in = self.part_mut(word.fragment()).insert(word);
-        if let Parts::Many(split) = &mut self.parts {
-            split.len += usize::from(is_in);
+    pub(crate) fn insert(&mut self, entry: TableEntry) -> bool {
+        let is_inserted = self.part_mut(entry.fragment()).insert(entry);
+        if let TableStorage::Many(split) = &mut self.parts {
+            split.len += usize::from(is_inserted);
         }
-        is_in
+        is_inserted
     }
 
     /// Removes the entry at `idx`.
     pub(crate) fn remove(&mut self, idx: usize) {
-        let (part, place) = self.at(idx);
-        part.remove(place);
-        if let Parts::Many(split) = &mut self.parts {
+        let (part, position) = self.resolve(idx);
+        part.remove(position);
+        if let TableStorage::Many(split) = &mut self.parts {
             split.len -= 1;
         }
     }
 
     /// Plans a growth or split that adds capacity for one more entry with `fragment`.
-    pub(crate) fn plan_growth(&self, fragment: u32) -> Plan {
+    pub(crate) fn plan_growth(&self, fragment: u32) -> RebuildPlan {
         let (_, part) = self.part(fragment);
         if let Some(plan) = part.plan_growth(fragment) {
-            return Plan { fragment, charge: plan.charge(), shape: Shape::Part(plan) };
+            return RebuildPlan { fragment, charge: plan.charge(), shape: RebuildKind::Part(plan) };
         }
         self.plan_split(fragment)
     }
 
     /// Plans the next step in presizing the part covering `fragment` for a table of `len` entries.
     /// Returns `None` if the part is large enough.
-    pub(crate) fn plan_reserve(&self, fragment: u32, len: u64) -> Option<Plan> {
+    pub(crate) fn plan_reserve(&self, fragment: u32, len: u64) -> Option<RebuildPlan> {
         let (_, part) = self.part(fragment);
         match u32::try_from(len.min(RESERVED_MAX) >> part.depth()) {
             Ok(own @ ..=PART_LEN_MAX) => {
                 let plan = part.plan_reserve(own)?;
-                Some(Plan { fragment, charge: plan.charge(), shape: Shape::Part(plan) })
+                Some(RebuildPlan {
+                    fragment,
+                    charge: plan.charge(),
+                    shape: RebuildKind::Part(plan),
+                })
             }
             _ => Some(self.plan_split(fragment)),
         }
     }
 
-    fn plan_split(&self, fragment: u32) -> Plan {
+    fn plan_split(&self, fragment: u32) -> RebuildPlan {
         let (_, part) = self.part(fragment);
         let depth = part.depth() + 1;
-        let words: Vec<TableEntry> = part.iter(0).collect();
+        let entries: Vec<TableEntry> = part.iter(0).collect();
         let bit = 1 << (FRAGMENT_BITS - depth);
-        let (low, high) = words.split_at(words.partition_point(|word| word.fragment() & bit == 0));
+        let (low, high) =
+            entries.split_at(entries.partition_point(|entry| entry.fragment() & bit == 0));
         let plans = (Part::plan_of(low, depth), Part::plan_of(high, depth));
         let lists = match &self.parts {
-            Parts::One(_) => split_charge(2, 2),
-            Parts::Many(split) => split_charge(split.parts.len() + 1, 2 * split.directory.len()),
+            TableStorage::One(_) => split_charge(2, 2),
+            TableStorage::Many(split) => {
+                split_charge(split.parts.len() + 1, 2 * split.directory.len())
+            }
         };
         let charge = plans.0.charge() + plans.1.charge() + lists;
-        Plan { fragment, charge, shape: Shape::Split(plans) }
+        RebuildPlan { fragment, charge, shape: RebuildKind::Split(plans) }
     }
 
     /// Returns a lower bound on the positions after shrinking, or `None` if the table would not
     /// shrink. This is O(1), whereas building the plan visits every entry.
     pub(crate) fn shrunk_len(&self, fragment: u32) -> Option<usize> {
         match &self.parts {
-            Parts::Many(split) if split.len < MERGE_LEN => Some(split.len),
-            Parts::One(_) | Parts::Many(_) => self.part(fragment).1.shrunk_len(),
+            TableStorage::Many(split) if split.len < MERGE_LEN => Some(split.len),
+            TableStorage::One(_) | TableStorage::Many(_) => self.part(fragment).1.shrunk_len(),
         }
     }
 
     /// Plans to shrink the part covering `fragment` if it is oversized, or to merge all parts if
     /// few entries remain.
-    pub(crate) fn plan_shrinking(&self, fragment: u32) -> Option<Plan> {
-        if let Parts::Many(split) = &self.parts
+    pub(crate) fn plan_shrinking(&self, fragment: u32) -> Option<RebuildPlan> {
+        if let TableStorage::Many(split) = &self.parts
             && split.len < MERGE_LEN
         {
-            let words: Vec<TableEntry> = self.iter(0).collect();
-            let plan = Part::plan_of(&words, 0);
-            return Some(Plan { fragment, charge: plan.charge(), shape: Shape::Merge(plan) });
+            let entries: Vec<TableEntry> = self.iter(0).collect();
+            let plan = Part::plan_of(&entries, 0);
+            return Some(RebuildPlan {
+                fragment,
+                charge: plan.charge(),
+                shape: RebuildKind::Merge(plan),
+            });
         }
         let plan = self.part(fragment).1.plan_shrinking()?;
-        Some(Plan { fragment, charge: plan.charge(), shape: Shape::Part(plan) })
+        Some(RebuildPlan { fragment, charge: plan.charge(), shape: RebuildKind::Part(plan) })
     }
 
     /// Executes `plan` without reading any item. Returns the number of entries moved and the bytes
     /// that the caller should release.
-    pub(crate) fn rebuild(&mut self, plan: Plan) -> (usize, u64) {
+    pub(crate) fn rebuild(&mut self, plan: RebuildPlan) -> (usize, u64) {
         let before = self.charge();
         let moved = match plan.shape {
-            Shape::Part(shape) => {
+            RebuildKind::Part(shape) => {
                 let part = self.part_mut(plan.fragment);
                 part.rebuild(shape);
                 part.len() as usize
             }
-            Shape::Split(plans) => self.split(plan.fragment, plans),
-            Shape::Merge(shape) => {
-                let words: Vec<TableEntry> = self.iter(0).collect();
-                self.parts = Parts::One(Part::build(words.iter().copied(), 0, shape));
-                words.len()
+            RebuildKind::Split(plans) => self.split(plan.fragment, plans),
+            RebuildKind::Merge(shape) => {
+                let entries: Vec<TableEntry> = self.iter(0).collect();
+                self.parts = TableStorage::One(Part::build(entries.iter().copied(), 0, shape));
+                entries.len()
             }
         };
         // The old table and the plan were both charged. Release the excess over the new size.
@@ -409,38 +424,40 @@ impl Table {
         (moved, freed)
     }
 
-    fn split(&mut self, fragment: u32, plans: (part::Plan, part::Plan)) -> usize {
-        if let Parts::One(part) = &mut self.parts {
+    fn split(&mut self, fragment: u32, plans: (part::PartPlan, part::PartPlan)) -> usize {
+        if let TableStorage::One(part) = &mut self.parts {
             let part = mem::replace(part, Part::empty(0));
             let len = part.len() as usize;
-            let split = Split { parts: alloc::vec![part], directory: alloc::vec![0], bits: 0, len };
-            self.parts = Parts::Many(Box::new(split));
+            let split =
+                SplitTable { parts: alloc::vec![part], directory: alloc::vec![0], bits: 0, len };
+            self.parts = TableStorage::Many(Box::new(split));
         }
-        let Parts::Many(split) = &mut self.parts else { return 0 };
-        let number = split.number(fragment);
-        let part = mem::replace(&mut split.parts[number], Part::empty(0));
+        let TableStorage::Many(split) = &mut self.parts else { return 0 };
+        let part_idx = split.part_idx(fragment);
+        let part = mem::replace(&mut split.parts[part_idx], Part::empty(0));
         let depth = part.depth() + 1;
-        let words: Vec<TableEntry> = part.iter(0).collect();
+        let entries: Vec<TableEntry> = part.iter(0).collect();
         let bit = 1 << (FRAGMENT_BITS - depth);
-        let (low, high) = words.split_at(words.partition_point(|word| word.fragment() & bit == 0));
+        let (low, high) =
+            entries.split_at(entries.partition_point(|entry| entry.fragment() & bit == 0));
         let (low, high) = (
             Part::build(low.iter().copied(), depth, plans.0),
             Part::build(high.iter().copied(), depth, plans.1),
         );
         split.split(fragment, low, high);
-        words.len()
+        entries.len()
     }
 
     /// Iterates over the entries in fragment order, starting at fragment `from`.
     pub(crate) fn iter(&self, from: u32) -> impl Iterator<Item = TableEntry> {
         let (one, many) = match &self.parts {
-            Parts::One(part) => (Some(part.iter(from)), None),
-            Parts::Many(split) => (None, Some(split)),
+            TableStorage::One(part) => (Some(part.iter(from)), None),
+            TableStorage::Many(split) => (None, Some(split)),
         };
         let many = many.into_iter().flat_map(move |split| {
             // All fragments in later parts are greater than `from`.
-            split.numbers(from).enumerate().flat_map(move |(idx, number)| {
-                split.parts[number].iter(if idx == 0 { from } else { 0 })
+            split.part_idxs(from).enumerate().flat_map(move |(idx, part_idx)| {
+                split.parts[part_idx].iter(if idx == 0 { from } else { 0 })
             })
         });
         one.into_iter().flatten().chain(many)
@@ -449,8 +466,8 @@ impl Table {
     /// Asserts the invariants of this module.
     pub(crate) fn check_invariants(&self) {
         match &self.parts {
-            Parts::One(part) => part.check_invariants(),
-            Parts::Many(split) => {
+            TableStorage::One(part) => part.check_invariants(),
+            TableStorage::Many(split) => {
                 split.parts.iter().for_each(Part::check_invariants);
                 let len: usize = split.parts.iter().map(|part| part.len() as usize).sum();
                 assert!(len == split.len, "the entry count matches the parts");
@@ -462,9 +479,9 @@ impl Table {
                     split.parts.iter().map(|part| 1 << (split.bits - part.depth())).sum();
                 assert!(shared == split.directory.len(), "the parts cover the whole directory");
                 let mut before = 0;
-                for word in self.iter(0) {
-                    assert!(word.fragment() >= before, "fragments never decrease");
-                    before = word.fragment();
+                for entry in self.iter(0) {
+                    assert!(entry.fragment() >= before, "fragments never decrease");
+                    before = entry.fragment();
                 }
             }
         }
@@ -473,26 +490,26 @@ impl Table {
 
 /// A planned resize, split or merge of a table.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct RebuildPlan {
     /// A fragment in the part to rebuild.
     fragment: u32,
     charge: u64,
-    shape: Shape,
+    shape: RebuildKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Shape {
-    Part(part::Plan),
-    Split((part::Plan, part::Plan)),
-    Merge(part::Plan),
+enum RebuildKind {
+    Part(part::PartPlan),
+    Split((part::PartPlan, part::PartPlan)),
+    Merge(part::PartPlan),
 }
 
-impl Plan {
+impl RebuildPlan {
     /// Returns the number of positions in the new arrays, an upper bound on the entries that move.
-    pub(crate) fn words(self) -> usize {
+    pub(crate) fn positions(self) -> usize {
         match self.shape {
-            Shape::Part(plan) | Shape::Merge(plan) => plan.words(),
-            Shape::Split((low, high)) => low.words() + high.words(),
+            RebuildKind::Part(plan) | RebuildKind::Merge(plan) => plan.positions(),
+            RebuildKind::Split((low, high)) => low.positions() + high.positions(),
         }
     }
 

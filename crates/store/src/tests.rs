@@ -26,7 +26,7 @@ use ringhold_types::time::UnixTime;
 use crate::budget::{Budget, EngineConfig, Geometry};
 use crate::entry::{Change, Decision, Log, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
 use crate::hash::{HashSeed, KeyHash};
-use crate::large::Coming;
+use crate::large::Arrival;
 use crate::shard::{EVACUATIONS_MAX, Probe, Shard};
 
 const NS: NamespaceId = NamespaceId(0);
@@ -41,13 +41,13 @@ struct Entry {
 
 /// A reference model that applies every logged change to a plain map.
 #[derive(Default)]
-struct Twin {
+struct Model {
     entries: BTreeMap<Vec<u8>, Entry>,
     version: u64,
-    is_gated: bool,
+    is_removal_blocked: bool,
 }
 
-impl Log for Twin {
+impl Log for Model {
     fn append(&mut self, _ns: NamespaceId, slot: Slot, change: Change<'_>) -> Version {
         self.version += 1;
         let version = Version(self.version);
@@ -73,7 +73,7 @@ impl Log for Twin {
     }
 
     fn may_remove(&self, _slot: Slot) -> bool {
-        !self.is_gated
+        !self.is_removal_blocked
     }
 }
 
@@ -88,9 +88,9 @@ fn plain(value: &[u8], hard: Option<UnixTime>) -> Put<'_> {
     }
 }
 
-struct Bench {
+struct Fixture {
     shard: Shard,
-    twin: Twin,
+    model: Model,
     seed: HashSeed,
     now: UnixTime,
     budget: alloc::sync::Arc<Budget>,
@@ -98,12 +98,12 @@ struct Bench {
     large_len_min: usize,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
-        Self::of(8 << 20)
+        Self::with_limit(8 << 20)
     }
 
-    fn of(limit: u64) -> Self {
+    fn with_limit(limit: u64) -> Self {
         let config = EngineConfig { limit, cores: 1, value_len_max: None };
         let mut geometry = Geometry::new(&config).expect("the configuration is valid");
         geometry.shards = 1;
@@ -112,25 +112,25 @@ impl Bench {
         let shard = Shard::new(0, geometry, seed, alloc::sync::Arc::clone(&budget));
         let seg_bytes = u64::try_from(geometry.seg_len).expect("length is in range");
         let large_len_min = geometry.large_len_min;
-        Self { shard, twin: Twin::default(), seed, now: START, budget, seg_bytes, large_len_min }
+        Self { shard, model: Model::default(), seed, now: START, budget, seg_bytes, large_len_min }
     }
 
     fn update(&mut self, key: &str, decision: Decision<'_>) -> Result<Outcome, UpdateError> {
         let at = self.seed.key(key.as_bytes());
         let before = self.shard.work();
-        let brought = match &decision {
+        let incoming_len = match &decision {
             Decision::Put(Put { value: Value::Bytes(bytes), .. }) => bytes.len() + key.len() + 64,
             Decision::Put(_) | Decision::Touch(_) | Decision::Delete | Decision::Keep => 0,
         };
-        let done =
-            self.shard.update(NS, key.as_bytes(), at, self.now, &mut self.twin, |_| decision);
+        let result =
+            self.shard.update(NS, key.as_bytes(), at, self.now, &mut self.model, |_| decision);
         let evacuations = self.shard.work().evacuations - before.evacuations;
-        let filled = crate::large::charge_of(brought).div_ceil(self.seg_bytes);
-        let filled = if brought < self.large_len_min { 0 } else { filled };
+        let filled = crate::large::charge_of(incoming_len).div_ceil(self.seg_bytes);
+        let filled = if incoming_len < self.large_len_min { 0 } else { filled };
         let most = EVACUATIONS_MAX + filled + filled / 2;
         assert!(evacuations <= most, "{evacuations} evacuations, at most {most}");
         assert!(self.budget.used() <= self.budget.limit(), "usage is within the limit");
-        done
+        result
     }
 
     fn put(
@@ -146,14 +146,14 @@ impl Bench {
     fn probe(&self, at: KeyHash) -> Probe {
         let (mut probe, search) = self.shard.search(NS, at);
         if let Some(mut search) = search {
-            search.find_words();
+            search.locate_run();
             search.find(&mut probe);
         }
         probe
     }
 
     /// Asserts that a staged lookup returns the same result as a direct one.
-    fn check_steps(&self, key: &str) {
+    fn check_staged_lookup(&self, key: &str) {
         let at = self.seed.key(key.as_bytes());
         let probe = self.probe(at);
         if let Some(value) = self.shard.finish_plain(&probe, key.as_bytes(), self.now) {
@@ -162,18 +162,18 @@ impl Bench {
             };
             assert!(matches!(entry.value(), ValueRef::Bytes(bytes) if bytes == value));
         }
-        let in_steps = self.shard.finish(&probe, key.as_bytes(), self.now);
-        let at_once = self.shard.peek(NS, key.as_bytes(), at, self.now);
+        let staged = self.shard.finish(&probe, key.as_bytes(), self.now);
+        let direct = self.shard.peek(NS, key.as_bytes(), at, self.now);
         let content = |lookup: &Lookup<'_>| match lookup {
             Lookup::Hit(entry) => Some((entry.key().to_vec(), entry.version())),
             Lookup::Expired | Lookup::Miss => None,
         };
-        assert_eq!(content(&in_steps), content(&at_once));
+        assert_eq!(content(&staged), content(&direct));
     }
 
     fn check(&self, key: &str) {
         let at = self.seed.key(key.as_bytes());
-        let expected = self.twin.entries.get(key.as_bytes());
+        let expected = self.model.entries.get(key.as_bytes());
         match self.shard.lookup(NS, key.as_bytes(), at, self.now) {
             Lookup::Hit(entry) => {
                 let value: Vec<u8> = match entry.value() {
@@ -200,10 +200,10 @@ fn key(n: u64) -> String {
 }
 
 #[test]
-fn engine_equals_its_twin_under_random_operations() {
+fn engine_matches_model_under_random_operations() {
     for seed in 0..4 {
         let mut prng = Prng::new(seed);
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         for step in 0..30_000 {
             let name = key(prng.below(4000));
             match prng.below(100) {
@@ -212,96 +212,99 @@ fn engine_equals_its_twin_under_random_operations() {
                     let len = usize::try_from(prng.below(most)).expect("length is in range");
                     let byte = prng.next_u64().to_le_bytes()[0];
                     let ttl = prng.below(100_000);
-                    let hard = prng.chance(1, 3).then_some(UnixTime(bench.now.0 + ttl));
-                    let done = bench.put(&name, &vec![byte; len], hard);
-                    assert!(bench.twin.is_gated || done.is_ok(), "{done:?} at {step}");
+                    let hard = prng.chance(1, 3).then_some(UnixTime(fixture.now.0 + ttl));
+                    let result = fixture.put(&name, &vec![byte; len], hard);
+                    assert!(
+                        fixture.model.is_removal_blocked || result.is_ok(),
+                        "{result:?} at {step}"
+                    );
                 }
                 55..=62 => {
-                    let _ignored = bench.update(&name, Decision::Delete);
+                    let _ignored = fixture.update(&name, Decision::Delete);
                 }
                 63..=69 => {
-                    let hard = Some(UnixTime(bench.now.0 + prng.below(100_000)));
+                    let hard = Some(UnixTime(fixture.now.0 + prng.below(100_000)));
                     let hard = hard.filter(|_| prng.chance(2, 3));
                     let touch = Decision::Touch(Deadlines { hard, soft: None });
                     let is_gone = matches!(
-                        bench.shard.peek(
+                        fixture.shard.peek(
                             NS,
                             name.as_bytes(),
-                            bench.seed.key(name.as_bytes()),
-                            bench.now
+                            fixture.seed.key(name.as_bytes()),
+                            fixture.now
                         ),
                         Lookup::Expired
                     );
                     if !is_gone {
-                        let _ignored = bench.update(&name, touch);
+                        let _ignored = fixture.update(&name, touch);
                     }
                 }
-                70 => bench.now.0 += prng.below(5_000),
+                70 => fixture.now.0 += prng.below(5_000),
                 71 => {
-                    bench.shard.tick(bench.now, &mut bench.twin, 64);
+                    fixture.shard.tick(fixture.now, &mut fixture.model, 64);
                 }
                 72 => {
                     let slot = Slot::of_key(name.as_bytes());
-                    bench.shard.clear(NS, slot, &mut bench.twin);
+                    fixture.shard.clear(NS, slot, &mut fixture.model);
                 }
-                73 => bench.twin.is_gated = prng.chance(1, 10),
-                _ => bench.check_steps(&name),
+                73 => fixture.model.is_removal_blocked = prng.chance(1, 10),
+                _ => fixture.check_staged_lookup(&name),
             }
-            bench.check(&name);
-            assert!(bench.budget.used() <= bench.budget.limit(), "usage is within the limit");
+            fixture.check(&name);
+            assert!(fixture.budget.used() <= fixture.budget.limit(), "usage is within the limit");
             if step % 500 == 0 {
-                bench.shard.check_invariants();
+                fixture.shard.check_invariants();
             }
         }
         for n in 0..4000 {
-            bench.check(&key(n));
+            fixture.check(&key(n));
         }
-        bench.shard.check_invariants();
-        let budget = bench.budget;
-        drop(bench.shard);
+        fixture.shard.check_invariants();
+        let budget = fixture.budget;
+        drop(fixture.shard);
         assert_eq!(budget.used(), 0, "all memory is released");
     }
 }
 
 #[test]
 fn scan_returns_every_entry_of_a_slot_once() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for n in 0..3000 {
-        bench.put(&format!("{{tag}}{n}"), b"value", None).expect("enough memory is available");
+        fixture.put(&format!("{{tag}}{n}"), b"value", None).expect("enough memory is available");
     }
     let (mut seen, mut from) = (Vec::new(), Some(0));
     while let Some(at) = from {
         let slot = Slot::of_key(b"tag");
-        from = bench
+        from = fixture
             .shard
-            .scan(NS, slot, at, 1000, bench.now, |entry| seen.push(entry.key().to_vec()));
+            .scan(NS, slot, at, 1000, fixture.now, |entry| seen.push(entry.key().to_vec()));
     }
     seen.sort();
     seen.dedup();
     assert_eq!(seen.len(), 3000);
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
 }
 
 #[test]
-fn memory_of_expired_entries_comes_back() {
-    let mut bench = Bench::new();
+fn ticks_reclaim_expired_entries() {
+    let mut fixture = Fixture::new();
     for n in 0..20_000 {
-        bench
-            .put(&key(n), &[1; 100], Some(bench.now.after(core::time::Duration::from_secs(10))))
+        fixture
+            .put(&key(n), &[1; 100], Some(fixture.now.after(core::time::Duration::from_secs(10))))
             .expect("room");
     }
-    bench.now.0 += 10_000;
-    while bench.shard.tick(bench.now, &mut bench.twin, 64).more {}
-    assert_eq!(bench.shard.stats().entries, 0);
-    bench.shard.check_invariants();
+    fixture.now.0 += 10_000;
+    while fixture.shard.tick(fixture.now, &mut fixture.model, 64).has_more {}
+    assert_eq!(fixture.shard.stats().entries, 0);
+    fixture.shard.check_invariants();
 }
 
 #[test]
-fn the_text_of_a_content_type_stays_with_its_entry_wherever_that_goes() {
-    let mut bench = Bench::new();
+fn content_type_text_survives_evacuation_and_touch() {
+    let mut fixture = Fixture::new();
     let small = |n: u64| usize::try_from(n).expect("small");
     let text = |n: u64| format!("application/x.{n}{}", "t".repeat(small(n % 230)));
-    let deadlines = Deadlines { hard: Some(UnixTime(bench.now.0 + 1_000_000)), soft: None };
+    let deadlines = Deadlines { hard: Some(UnixTime(fixture.now.0 + 1_000_000)), soft: None };
     for n in 0..20_000 {
         let (value, text) = (vec![1; if n % 50 == 0 { 70_000 } else { small(n % 700) }], text(n));
         let put = Put {
@@ -311,19 +314,21 @@ fn the_text_of_a_content_type_stays_with_its_entry_wherever_that_goes() {
             client_flags: 0,
             content_type: ContentType::Text(text.as_bytes()),
         };
-        bench.update(&key(n), Decision::Put(put)).expect("eviction frees enough memory");
+        fixture.update(&key(n), Decision::Put(put)).expect("eviction frees enough memory");
         // Adding a deadline rewrites the item, because its header has no field for one.
         if n % 3 == 0 {
-            bench.update(&key(n), Decision::Touch(deadlines)).expect("enough memory is available");
+            fixture
+                .update(&key(n), Decision::Touch(deadlines))
+                .expect("enough memory is available");
         }
     }
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
     let mut found = 0;
     for n in 0..20_000 {
         let name = key(n);
-        bench.check(&name);
-        let at = bench.seed.key(name.as_bytes());
-        if let Lookup::Hit(entry) = bench.shard.peek(NS, name.as_bytes(), at, bench.now) {
+        fixture.check(&name);
+        let at = fixture.seed.key(name.as_bytes());
+        if let Lookup::Hit(entry) = fixture.shard.peek(NS, name.as_bytes(), at, fixture.now) {
             assert_eq!(entry.content_type(), ContentType::Text(text(n).as_bytes()), "{name}");
             found += 1;
         }
@@ -333,52 +338,55 @@ fn the_text_of_a_content_type_stays_with_its_entry_wherever_that_goes() {
 
 #[test]
 fn backup_entries_are_kept_while_primaries_are_evicted() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let slot = Slot::of_key(b"{kept}");
     let kept = Slot::of_key(b"kept");
     assert_eq!(slot, kept);
-    bench.shard.set_role(kept, crate::entry::Role::Backup);
+    fixture.shard.set_role(kept, crate::entry::Role::Backup);
     for n in 0..500 {
-        bench.put(&format!("{{kept}}{n}"), &[1; 1000], None).expect("enough memory is available");
+        fixture.put(&format!("{{kept}}{n}"), &[1; 1000], None).expect("enough memory is available");
     }
     for n in 0..40_000 {
-        bench.put(&key(n), &[2; 500], None).expect("primary entries are evicted");
+        fixture.put(&key(n), &[2; 500], None).expect("primary entries are evicted");
     }
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
     for n in 0..500 {
         let name = format!("{{kept}}{n}");
-        bench.check(&name);
-        assert!(bench.twin.entries.contains_key(name.as_bytes()), "backup entries are not evicted");
+        fixture.check(&name);
+        assert!(
+            fixture.model.entries.contains_key(name.as_bytes()),
+            "backup entries are not evicted"
+        );
     }
-    bench.shard.set_role(kept, crate::entry::Role::Primary);
+    fixture.shard.set_role(kept, crate::entry::Role::Primary);
     for n in 0..60_000 {
-        bench.put(&key(n), &[3; 500], None).expect("primary entries are evicted");
+        fixture.put(&key(n), &[3; 500], None).expect("primary entries are evicted");
     }
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
 }
 
 #[test]
 fn lowered_limit_is_reached_by_ticks() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for n in 0..40_000 {
-        bench.put(&key(n), &[2; 500], None).expect("primary entries are evicted");
+        fixture.put(&key(n), &[2; 500], None).expect("primary entries are evicted");
     }
     let limit = 6 << 20;
-    bench.budget.set_limit(limit).expect("the limit is within the engine's range");
+    fixture.budget.set_limit(limit).expect("the limit is within the engine's range");
     for _ in 0..200 {
-        bench.shard.tick(bench.now, &mut bench.twin, 64);
+        fixture.shard.tick(fixture.now, &mut fixture.model, 64);
     }
-    assert!(bench.budget.used() <= limit, "{} bytes are in use", bench.budget.used());
-    bench.shard.check_invariants();
+    assert!(fixture.budget.used() <= limit, "{} bytes are in use", fixture.budget.used());
+    fixture.shard.check_invariants();
 }
 
 #[test]
-fn full_engine_refuses_when_the_log_keeps_everything() {
-    let mut bench = Bench::new();
-    bench.twin.is_gated = true;
+fn full_engine_rejects_writes_while_removal_is_blocked() {
+    let mut fixture = Fixture::new();
+    fixture.model.is_removal_blocked = true;
     let mut refused = 0;
     for n in 0..40_000 {
-        match bench.put(&key(n), &[2; 500], None) {
+        match fixture.put(&key(n), &[2; 500], None) {
             Ok(_) => {}
             Err(error) => {
                 assert_eq!(error, UpdateError::Full { retry: true });
@@ -387,25 +395,25 @@ fn full_engine_refuses_when_the_log_keeps_everything() {
         }
     }
     assert!(refused > 0, "some writes are rejected");
-    assert_eq!(bench.shard.stats().entries, 40_000 - refused);
-    bench.shard.check_invariants();
-    bench.twin.is_gated = false;
-    bench.put("after", b"value", None).expect("eviction works again");
+    assert_eq!(fixture.shard.stats().entries, 40_000 - refused);
+    fixture.shard.check_invariants();
+    fixture.model.is_removal_blocked = false;
+    fixture.put("after", b"value", None).expect("eviction works again");
 }
 
 /// An engine with several shards that evicts across them as a node does.
-struct Many {
+struct MultiShard {
     shards: Vec<Shard>,
     seed: HashSeed,
     budget: alloc::sync::Arc<Budget>,
     /// A log that only assigns versions.
-    log: Stamps,
+    log: VersionLog,
 }
 
 #[derive(Default)]
-struct Stamps(u64);
+struct VersionLog(u64);
 
-impl Log for Stamps {
+impl Log for VersionLog {
     fn append(&mut self, _ns: NamespaceId, _slot: Slot, _change: Change<'_>) -> Version {
         self.0 += 1;
         Version(self.0)
@@ -416,21 +424,21 @@ impl Log for Stamps {
     }
 }
 
-impl Many {
+impl MultiShard {
     fn new(limit: u64) -> Self {
         let config = EngineConfig { limit, cores: 2, value_len_max: None };
         let geometry = Geometry::new(&config).expect("the configuration is valid");
         let budget = Budget::new(&geometry);
         let seed = HashSeed::new(7);
         let shard = |idx| Shard::new(idx, geometry, seed, alloc::sync::Arc::clone(&budget));
-        Self { shards: (0..geometry.shards).map(shard).collect(), seed, budget, log: Stamps(0) }
+        Self { shards: (0..geometry.shards).map(shard).collect(), seed, budget, log: VersionLog(0) }
     }
 
     /// Retries `attempt` on shard `idx`, evicting from other shards whenever it requests that.
-    fn with_room<T>(
+    fn with_eviction<T>(
         &mut self,
         idx: usize,
-        mut attempt: impl FnMut(&mut Shard, &mut Stamps) -> Result<T, UpdateError>,
+        mut attempt: impl FnMut(&mut Shard, &mut VersionLog) -> Result<T, UpdateError>,
     ) -> Result<T, UpdateError> {
         for _ in 0..1000 {
             match attempt(&mut self.shards[idx], &mut self.log) {
@@ -438,7 +446,7 @@ impl Many {
                     assert_ne!(shard, idx, "a shard never requests eviction from itself");
                     self.shards[shard].evict_one(START, &mut self.log);
                 }
-                done => return done,
+                result => return result,
             }
             assert!(self.budget.used() <= self.budget.limit(), "usage is within the limit");
         }
@@ -448,7 +456,7 @@ impl Many {
     fn put(&mut self, key: &str, value: &[u8]) -> Result<Outcome, UpdateError> {
         let at = self.seed.key(key.as_bytes());
         let idx = at.slot.index() % self.shards.len();
-        self.with_room(idx, |shard, log| {
+        self.with_eviction(idx, |shard, log| {
             let put = Put {
                 value: Value::Bytes(value),
                 kind: 0,
@@ -466,33 +474,34 @@ impl Many {
 }
 
 #[test]
-fn small_writes_find_room_beside_values_that_are_being_received() {
-    let mut many = Many::new(32 << 20);
-    assert!(many.shards.len() >= 8, "the value is much larger than a shard's share");
+fn small_writes_succeed_while_large_values_are_in_flight() {
+    let mut engine = MultiShard::new(32 << 20);
+    assert!(engine.shards.len() >= 8, "the value is much larger than a shard's share");
     for n in 0..100_000 {
-        many.put(&key(n), &[1; 400]).expect("enough memory is available");
+        engine.put(&key(n), &[1; 400]).expect("enough memory is available");
     }
     // Use up the whole allowance for incoming values through a single shard.
-    let writer = many
-        .with_room(0, |shard, log| shard.begin_large(NS, (4_100_000, Coming::InParts), START, log));
+    let writer = engine.with_eviction(0, |shard, log| {
+        shard.begin_large(NS, (4_100_000, Arrival::Streamed), START, log)
+    });
     let writer = writer.expect("enough memory is available");
     for n in 0..50_000 {
-        many.put(&key(n), &[2; 400 + 16]).expect("a small write succeeds");
+        engine.put(&key(n), &[2; 400 + 16]).expect("a small write succeeds");
     }
-    many.check();
-    let before = many.budget.used();
+    engine.check();
+    let before = engine.budget.used();
     drop(writer);
-    assert!(before - many.budget.used() >= 4_100_000, "dropping the writer releases its charge");
-    many.check();
+    assert!(before - engine.budget.used() >= 4_100_000, "dropping the writer releases its charge");
+    engine.check();
 }
 
 #[test]
 fn namespaces_are_bounded() {
-    let mut many = Many::new(32 << 20);
-    let at = many.seed.key(b"key");
-    let idx = at.slot.index() % many.shards.len();
+    let mut engine = MultiShard::new(32 << 20);
+    let at = engine.seed.key(b"key");
+    let idx = at.slot.index() % engine.shards.len();
     let mut put = |ns| {
-        many.with_room(idx, |shard, log| {
+        engine.with_eviction(idx, |shard, log| {
             let put = Put {
                 value: Value::Bytes(b"value"),
                 kind: 0,
@@ -508,131 +517,131 @@ fn namespaces_are_bounded() {
     }
     assert_eq!(put(64), Err(UpdateError::TooManySpaces { max: 64 }));
     put(63).expect("existing namespaces remain writable");
-    many.check();
+    engine.check();
 }
 
 #[test]
-fn a_slot_of_many_entries_is_rebuilt_in_bounded_steps() {
-    let mut bench = Bench::new();
+fn large_table_is_rebuilt_in_bounded_steps() {
+    let mut fixture = Fixture::new();
     let name = |n: u64| format!("{{t}}{n}");
     let mut most = 0;
     for n in 0..110_000 {
-        let before = bench.shard.work().words_moved;
-        bench.put(&name(n), b"v", None).expect("enough memory is available");
-        most = most.max(bench.shard.work().words_moved - before);
+        let before = fixture.shard.work().table_entries_moved;
+        fixture.put(&name(n), b"v", None).expect("enough memory is available");
+        most = most.max(fixture.shard.work().table_entries_moved - before);
     }
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
     assert!((1..=32 * 1024).contains(&most), "one write moved {most} table entries");
     let slot = Slot::of_key(b"{t}");
-    let kept = bench.shard.slot_stats(NS, slot).entries;
+    let kept = fixture.shard.slot_stats(NS, slot).entries;
     assert!(kept > 70_000, "{kept} entries");
     // A scan returns each entry once and in order, however the table is split.
     let (mut from, mut seen, mut before) = (Some(0), 0, 0);
     while let Some(at) = from {
-        from = bench.shard.scan(NS, slot, at, 3000, bench.now, |entry| {
+        from = fixture.shard.scan(NS, slot, at, 3000, fixture.now, |entry| {
             assert!(entry.fragment() >= before, "entries are in fragment order");
             (before, seen) = (entry.fragment(), seen + 1);
         });
     }
     assert_eq!(seen, kept);
     for n in 0..110_000 {
-        bench.check(&name(n));
+        fixture.check(&name(n));
         if n % 50 != 0 {
-            let _ignored = bench.update(&name(n), Decision::Delete);
+            let _ignored = fixture.update(&name(n), Decision::Delete);
         }
     }
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
     for n in 0..20_000 {
-        bench.check(&name(n));
-        bench.put(&name(n), b"w", None).expect("enough memory is available");
+        fixture.check(&name(n));
+        fixture.put(&name(n), b"w", None).expect("enough memory is available");
     }
-    bench.shard.clear(NS, slot, &mut bench.twin);
-    while bench.shard.tick(bench.now, &mut bench.twin, 1000).more {}
-    bench.shard.check_invariants();
-    let budget = bench.budget;
-    drop(bench.shard);
+    fixture.shard.clear(NS, slot, &mut fixture.model);
+    while fixture.shard.tick(fixture.now, &mut fixture.model, 1000).has_more {}
+    fixture.shard.check_invariants();
+    let budget = fixture.budget;
+    drop(fixture.shard);
     assert_eq!(budget.used(), 0, "all memory is released");
 }
 
 #[test]
-fn tables_of_entries_that_are_gone_take_no_memory() {
-    let mut bench = Bench::new();
-    bench.put("warm", b"", None).expect("enough memory is available");
-    let before = bench.shard.space_stats(NS).table_bytes;
+fn empty_tables_are_freed() {
+    let mut fixture = Fixture::new();
+    fixture.put("warm", b"", None).expect("enough memory is available");
+    let before = fixture.shard.namespace_stats(NS).table_bytes;
     for round in 0..3 {
-        let until = bench.now.after(core::time::Duration::from_secs(10));
+        let until = fixture.now.after(core::time::Duration::from_secs(10));
         for n in 0..5000 {
             // Each round writes to a single, different slot.
-            bench
+            fixture
                 .put(&format!("{{{round}}}{n}"), b"value", Some(until))
                 .expect("enough memory is available");
         }
-        bench.now = until;
-        while bench.shard.tick(bench.now, &mut bench.twin, 512).more {}
-        assert_eq!(bench.shard.stats().entries, 1, "all but one entry have expired");
-        assert_eq!(bench.shard.space_stats(NS).table_bytes, before);
+        fixture.now = until;
+        while fixture.shard.tick(fixture.now, &mut fixture.model, 512).has_more {}
+        assert_eq!(fixture.shard.stats().entries, 1, "all but one entry have expired");
+        assert_eq!(fixture.shard.namespace_stats(NS).table_bytes, before);
     }
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
 }
 
 #[test]
-fn an_entry_that_was_made_to_stay_does_not_keep_its_dead_neighbours() {
-    let mut bench = Bench::new();
-    let until = bench.now.after(core::time::Duration::from_secs(10));
+fn persisted_entry_does_not_retain_expired_neighbors() {
+    let mut fixture = Fixture::new();
+    let until = fixture.now.after(core::time::Duration::from_secs(10));
     for n in 0..100 {
-        bench.put(&key(n), b"value", Some(until)).expect("enough memory is available");
+        fixture.put(&key(n), b"value", Some(until)).expect("enough memory is available");
     }
-    bench
+    fixture
         .update(&key(50), Decision::Touch(Deadlines::NEVER))
         .expect("the operation allocates nothing");
-    bench.now = until.after(core::time::Duration::from_secs(1));
-    while bench.shard.tick(bench.now, &mut bench.twin, 512).more {}
-    assert_eq!(bench.shard.stats().entries, 1);
-    bench.check(&key(50));
+    fixture.now = until.after(core::time::Duration::from_secs(1));
+    while fixture.shard.tick(fixture.now, &mut fixture.model, 512).has_more {}
+    assert_eq!(fixture.shard.stats().entries, 1);
+    fixture.check(&key(50));
 }
 
 #[test]
-fn a_deadline_that_is_pushed_on_does_not_count_as_passed() {
-    let mut bench = Bench::new();
+fn extended_deadline_does_not_trigger_a_sweep() {
+    let mut fixture = Fixture::new();
     for round in 0..20 {
-        let until = bench.now.after(core::time::Duration::from_secs(20));
+        let until = fixture.now.after(core::time::Duration::from_secs(20));
         for n in 0..100 {
-            bench.put(&key(n), b"value", Some(until)).expect("enough memory is available");
+            fixture.put(&key(n), b"value", Some(until)).expect("enough memory is available");
         }
-        bench.now = bench.now.after(core::time::Duration::from_secs(5));
-        let moved = bench.shard.work().items_moved;
-        while bench.shard.tick(bench.now, &mut bench.twin, 512).more {}
-        assert_eq!(bench.shard.work().items_moved, moved, "nothing expired in round {round}");
+        fixture.now = fixture.now.after(core::time::Duration::from_secs(5));
+        let moved = fixture.shard.work().items_moved;
+        while fixture.shard.tick(fixture.now, &mut fixture.model, 512).has_more {}
+        assert_eq!(fixture.shard.work().items_moved, moved, "nothing expired in round {round}");
     }
-    assert_eq!(bench.shard.stats().entries, 100);
+    assert_eq!(fixture.shard.stats().entries, 100);
 }
 
 #[test]
-fn a_pass_over_the_segments_ends_however_many_there_are() {
-    let mut bench = Bench::of(16 << 20);
-    let until = bench.now.after(core::time::Duration::from_secs(3600));
+fn sweep_pass_ends_for_any_segment_count() {
+    let mut fixture = Fixture::with_limit(16 << 20);
+    let until = fixture.now.after(core::time::Duration::from_secs(3600));
     let mut names = (0..).map(key);
     // One tick examines 256 segments.
     for (segments, ticks) in [(255, 1), (256, 1), (257, 2), (512, 2)] {
-        while bench.shard.segments() < segments {
+        while fixture.shard.segments() < segments {
             let name = names.next().expect("the key iterator is infinite");
-            bench.put(&name, &[1; 1000], Some(until)).expect("enough memory is available");
+            fixture.put(&name, &[1; 1000], Some(until)).expect("enough memory is available");
         }
-        let mut more = || bench.shard.tick(bench.now, &mut bench.twin, 512).more;
+        let mut more = || fixture.shard.tick(fixture.now, &mut fixture.model, 512).has_more;
         let taken = (1..=4).find(|_| !more());
         assert_eq!(taken, Some(ticks), "a pass over {segments} segments");
     }
 }
 
 #[test]
-fn hits_of_look_ups_under_way_together_all_count() {
-    let mut bench = Bench::new();
-    bench.put("k", b"v", None).expect("enough memory is available");
-    let at = bench.seed.key(b"k");
-    let probes = [(); 3].map(|()| bench.probe(at));
+fn overlapping_staged_lookups_each_count_a_hit() {
+    let mut fixture = Fixture::new();
+    fixture.put("k", b"v", None).expect("enough memory is available");
+    let at = fixture.seed.key(b"k");
+    let probes = [(); 3].map(|()| fixture.probe(at));
     for (hits, probe) in (1..).zip(&probes) {
-        assert!(matches!(bench.shard.finish(probe, b"k", bench.now), Lookup::Hit(_)));
-        let Lookup::Hit(entry) = bench.shard.peek(NS, b"k", at, bench.now) else {
+        assert!(matches!(fixture.shard.finish(probe, b"k", fixture.now), Lookup::Hit(_)));
+        let Lookup::Hit(entry) = fixture.shard.peek(NS, b"k", at, fixture.now) else {
             panic!("the entry exists")
         };
         assert_eq!(entry.freq(), hits);
@@ -640,114 +649,119 @@ fn hits_of_look_ups_under_way_together_all_count() {
 }
 
 #[test]
-fn dead_space_is_given_back_while_there_is_room() {
-    let mut bench = Bench::new();
+fn dead_space_is_compacted_without_memory_pressure() {
+    let mut fixture = Fixture::new();
     for n in 0..10_000 {
-        bench.put(&key(n), &[1; 100], None).expect("enough memory is available");
+        fixture.put(&key(n), &[1; 100], None).expect("enough memory is available");
     }
-    let fresh = bench.budget.used();
+    let fresh = fixture.budget.used();
     for n in (0..10_000).step_by(2) {
         // The longer value cannot be written in place, so half of every segment becomes dead.
-        bench.put(&key(n), &[2; 104], None).expect("enough memory is available");
+        fixture.put(&key(n), &[2; 104], None).expect("enough memory is available");
     }
-    let before = bench.shard.work().evacuations;
+    let before = fixture.shard.work().evacuations;
     for tick in 1..=100 {
-        let done = bench.shard.tick(bench.now, &mut bench.twin, 512);
-        assert!(!done.more, "compaction is not urgent");
-        let evacuations = bench.shard.work().evacuations - before;
+        let result = fixture.shard.tick(fixture.now, &mut fixture.model, 512);
+        assert!(!result.has_more, "compaction is not urgent");
+        let evacuations = fixture.shard.work().evacuations - before;
         assert!(evacuations <= 4 * tick, "{evacuations} evacuations in {tick} ticks");
     }
-    let after = bench.budget.used();
+    let after = fixture.budget.used();
     assert!(
         after < fresh + fresh / 4,
         "{after} bytes after compaction, {fresh} before the overwrites"
     );
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
 }
 
 #[test]
-fn a_namespace_that_is_not_evicted_is_compacted() {
-    let mut bench = Bench::new();
-    let twin = &mut bench.twin;
-    bench.shard.configure(NS, None, false, bench.now, twin).expect("enough memory is available");
+fn namespace_without_eviction_is_compacted() {
+    let mut fixture = Fixture::new();
+    let model = &mut fixture.model;
+    fixture
+        .shard
+        .configure(NS, None, false, fixture.now, model)
+        .expect("enough memory is available");
     let mut filled = 0;
-    while bench.put(&key(filled), &[1; 100], None).is_ok() {
+    while fixture.put(&key(filled), &[1; 100], None).is_ok() {
         filled += 1;
     }
     for n in (0..filled).step_by(2) {
-        bench.update(&key(n), Decision::Delete).expect("a deletion needs no memory");
+        fixture.update(&key(n), Decision::Delete).expect("a deletion needs no memory");
     }
     for n in 0..filled / 4 {
-        bench
+        fixture
             .put(&key(filled + n), &[1; 100], None)
             .expect("compaction frees the dead half of memory");
     }
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
 }
 
 #[test]
-fn the_longest_value_fits_what_values_in_flight_may_take() {
-    let mut bench = Bench::new();
+fn longest_value_fits_the_in_flight_limit() {
+    let mut fixture = Fixture::new();
     let len = (8 << 20) / 8;
-    let writer = bench.shard.begin_large(NS, (len, Coming::InParts), bench.now, &mut bench.twin);
+    let writer =
+        fixture.shard.begin_large(NS, (len, Arrival::Streamed), fixture.now, &mut fixture.model);
     drop(writer.expect("no other value is in flight"));
-    bench.budget.set_limit(4 << 20).expect("the limit is enough for one shard");
-    let refused = bench.shard.begin_large(NS, (len, Coming::InParts), bench.now, &mut bench.twin);
+    fixture.budget.set_limit(4 << 20).expect("the limit is enough for one shard");
+    let refused =
+        fixture.shard.begin_large(NS, (len, Arrival::Streamed), fixture.now, &mut fixture.model);
     assert!(matches!(refused, Err(UpdateError::TooLarge { .. })), "the error is permanent");
 }
 
 #[test]
-fn a_value_over_what_a_quota_can_hold_is_refused_and_evicts_nothing() {
-    let mut bench = Bench::new();
+fn value_larger_than_quota_is_rejected_without_eviction() {
+    let mut fixture = Fixture::new();
     let quota: u32 = 1 << 20;
-    let twin = &mut bench.twin;
-    bench
+    let model = &mut fixture.model;
+    fixture
         .shard
-        .configure(NS, Some(quota.into()), true, bench.now, twin)
+        .configure(NS, Some(quota.into()), true, fixture.now, model)
         .expect("enough memory is available");
     for n in 0..1000 {
-        bench.put(&key(n), &[1; 100], None).expect("enough memory is available");
+        fixture.put(&key(n), &[1; 100], None).expect("enough memory is available");
     }
-    let evicted = bench.shard.work().evicted;
+    let evicted = fixture.shard.work().evicted;
     let value = vec![2; quota as usize - 100_000];
-    let refused = bench.put("large", &value, None);
+    let refused = fixture.put("large", &value, None);
     assert!(matches!(refused, Err(UpdateError::TooLarge { .. })), "{refused:?}");
-    assert_eq!(bench.shard.work().evicted, evicted);
+    assert_eq!(fixture.shard.work().evicted, evicted);
 }
 
 #[test]
-fn a_directory_is_counted_only_while_entries_have_half() {
-    let bench = Bench::new();
-    let half = bench.budget.limit() / 2;
-    assert!(bench.budget.add_directory(half));
-    assert!(!bench.budget.add_directory(1));
-    bench.budget.drop_directory(half);
-    assert!(bench.budget.add_directory(1));
+fn directories_are_limited_to_half_of_memory() {
+    let fixture = Fixture::new();
+    let half = fixture.budget.limit() / 2;
+    assert!(fixture.budget.add_directory(half));
+    assert!(!fixture.budget.add_directory(1));
+    fixture.budget.drop_directory(half);
+    assert!(fixture.budget.add_directory(1));
 }
 
 #[test]
-fn a_namespace_without_entries_is_told_its_policy_and_takes_nothing() {
-    let mut bench = Bench::new();
-    let used = bench.budget.used();
-    let twin = &mut bench.twin;
+fn configuring_an_empty_namespace_uses_no_memory() {
+    let mut fixture = Fixture::new();
+    let used = fixture.budget.used();
+    let model = &mut fixture.model;
     for evicts in [false, true, false] {
-        bench
+        fixture
             .shard
-            .configure(NS, None, evicts, bench.now, twin)
+            .configure(NS, None, evicts, fixture.now, model)
             .expect("the operation allocates nothing");
     }
-    assert_eq!(bench.budget.used(), used);
-    while bench.put(&key(bench.twin.version), &[1; 1000], None).is_ok() {}
-    assert_eq!(bench.shard.work().evicted, 0);
-    assert!(bench.twin.entries.len() > 1000);
+    assert_eq!(fixture.budget.used(), used);
+    while fixture.put(&key(fixture.model.version), &[1; 1000], None).is_ok() {}
+    assert_eq!(fixture.shard.work().evicted, 0);
+    assert!(fixture.model.entries.len() > 1000);
 }
 
 #[test]
-fn a_table_asks_for_no_more_than_its_plan_takes_before_it_is_made() {
+fn shrunk_len_is_a_lower_bound_on_the_shrink_plan() {
     let mut table = crate::table::Table::default();
     let location = crate::table::Location::new(1, 0);
     for fragment in 0..1000 {
-        while !table.has_room(fragment << 15) {
+        while !table.has_capacity(fragment << 15) {
             let plan = table.plan_growth(fragment << 15);
             table.rebuild(plan);
         }
@@ -757,11 +771,11 @@ fn a_table_asks_for_no_more_than_its_plan_takes_before_it_is_made() {
     for fragment in 0..1000 {
         let (idx, _) = table.find(fragment << 15, |_| true).expect("the entry exists");
         table.remove(idx);
-        let (asked, plan) =
+        let (lower_bound, plan) =
             (table.shrunk_len(fragment << 15), table.plan_shrinking(fragment << 15));
-        assert_eq!(asked.is_some(), plan.is_some());
-        if let (Some(asked), Some(plan)) = (asked, plan) {
-            assert!(asked <= plan.words() && 8 * asked as u64 <= plan.charge());
+        assert_eq!(lower_bound.is_some(), plan.is_some());
+        if let (Some(lower_bound), Some(plan)) = (lower_bound, plan) {
+            assert!(lower_bound <= plan.positions() && 8 * lower_bound as u64 <= plan.charge());
             plans += 1;
         }
     }
@@ -769,19 +783,19 @@ fn a_table_asks_for_no_more_than_its_plan_takes_before_it_is_made() {
 }
 
 #[test]
-fn directories_leave_room_for_entries() {
-    let mut bench = Bench::new();
+fn new_namespace_is_rejected_at_the_directory_limit() {
+    let mut fixture = Fixture::new();
     let mut made = 0;
     for n in 0..64 {
         let ns = NamespaceId(n);
-        let at = bench.seed.key(b"k");
+        let at = fixture.seed.key(b"k");
         let put = plain(b"v", None);
-        let twin = &mut Twin::default();
-        match bench.shard.update(ns, b"k", at, bench.now, twin, |_| Decision::Put(put)) {
+        let model = &mut Model::default();
+        match fixture.shard.update(ns, b"k", at, fixture.now, model, |_| Decision::Put(put)) {
             Ok(_) => made += 1,
             Err(error) => assert_eq!(error, UpdateError::Full { retry: false }),
         }
     }
     assert_eq!(made, 7, "half of 8 MiB fits 7 directories of 512 KiB plus metadata");
-    assert_eq!(bench.shard.work().evicted, 0);
+    assert_eq!(fixture.shard.work().evicted, 0);
 }

@@ -4,7 +4,7 @@ use ringhold_types::time::{Duration, UnixTime};
 
 /// Statistics of the entries that have a deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Expiring {
+pub struct TtlStats {
     /// Number of such entries, including expired ones that have not been reclaimed.
     pub count: u64,
     /// Sum of their deadlines, in Unix milliseconds.
@@ -14,10 +14,10 @@ pub struct Expiring {
     pub(crate) is_estimated: bool,
 }
 
-impl Expiring {
+impl TtlStats {
     /// Records that an entry's deadline changed from `before` to `after`. Pass `None` as `before`
     /// for an insert and as `after` for a removal.
-    pub(crate) fn change(&mut self, before: Option<UnixTime>, after: Option<UnixTime>) {
+    pub(crate) fn record_change(&mut self, before: Option<UnixTime>, after: Option<UnixTime>) {
         if let Some(UnixTime(before)) = before {
             self.count = self.count.saturating_sub(1);
             self.sum_ms = self.sum_ms.saturating_sub(u128::from(before));
@@ -30,7 +30,7 @@ impl Expiring {
 
     /// Estimates the statistics of an arbitrary subset of `part` out of `all` entries.
     #[must_use]
-    pub fn part(self, part: u64, all: u64) -> Self {
+    pub fn scaled(self, part: u64, all: u64) -> Self {
         if part == all {
             return self;
         }
@@ -43,7 +43,7 @@ impl Expiring {
 
     /// Combines the statistics of two disjoint sets of entries.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         Self {
             count: self.count + other.count,
             sum_ms: self.sum_ms + other.sum_ms,
@@ -64,21 +64,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines_are_counted_and_their_mean_is_known() {
-        let mut all = Expiring::default();
+    fn count_and_mean_ttl_follow_deadline_changes() {
+        let mut all = TtlStats::default();
         assert_eq!((all.count, all.ttl_mean(UnixTime(5))), (0, Duration::ZERO));
-        all.change(None, Some(UnixTime(1_000)));
-        all.change(None, Some(UnixTime(4_000)));
-        all.change(None, None);
+        all.record_change(None, Some(UnixTime(1_000)));
+        all.record_change(None, Some(UnixTime(4_000)));
+        all.record_change(None, None);
         assert_eq!((all.count, all.ttl_mean(UnixTime(500))), (2, Duration::from_secs(2)));
-        all.change(Some(UnixTime(4_000)), Some(UnixTime(2_000)));
+        all.record_change(Some(UnixTime(4_000)), Some(UnixTime(2_000)));
         assert_eq!(all.ttl_mean(UnixTime(500)), Duration::from_secs(1));
-        let half = all.part(5, 10);
+        let half = all.scaled(5, 10);
         assert_eq!((half.count, half.ttl_mean(UnixTime(500))), (1, Duration::from_secs(1)));
-        assert_eq!(half.and(half).count, 2);
-        assert_eq!(all.part(0, 10), Expiring::default());
-        all.change(Some(UnixTime(1_000)), None);
-        all.change(Some(UnixTime(2_000)), None);
-        assert_eq!(all, Expiring::default());
+        assert_eq!(half.merge(half).count, 2);
+        assert_eq!(all.scaled(0, 10), TtlStats::default());
+        all.record_change(Some(UnixTime(1_000)), None);
+        all.record_change(Some(UnixTime(2_000)), None);
+        assert_eq!(all, TtlStats::default());
     }
 }

@@ -40,12 +40,12 @@ impl NodeClock {
     /// Advances the clock to the given system readings and returns the node's time. Both readings
     /// are in nanoseconds, and `wall_nanos` is Unix time.
     pub fn read(&mut self, boot_nanos: u64, wall_nanos: u64) -> Now {
-        let passed = boot_nanos.saturating_sub(self.boot_nanos);
+        let elapsed = boot_nanos.saturating_sub(self.boot_nanos);
         self.boot_nanos = self.boot_nanos.max(boot_nanos);
         self.has_jumped |=
-            (self.wall_nanos.saturating_add(passed)).abs_diff(wall_nanos) > JUMP_NANOS;
+            (self.wall_nanos.saturating_add(elapsed)).abs_diff(wall_nanos) > JUMP_NANOS;
         self.wall_nanos = wall_nanos;
-        self.unix_nanos = slewed(self.unix_nanos, passed, wall_nanos);
+        self.unix_nanos = slewed(self.unix_nanos, elapsed, wall_nanos);
         Now { instant: Instant(boot_nanos), unix_micros: self.unix_nanos / 1000 }
     }
 
@@ -58,12 +58,16 @@ impl NodeClock {
     }
 }
 
-/// Advances the wall time `before` by `passed` nanoseconds and moves it toward `target` within the
+/// Advances the wall time `before` by `elapsed` nanoseconds and moves it toward `target` within the
 /// slew limit.
-fn slewed(before: u64, passed: u64, target: u64) -> u64 {
-    let free = before.saturating_add(passed);
-    let step = passed / 1000 * SLEW_PER_MILLE;
-    if target >= free { target.min(free.saturating_add(step)) } else { target.max(free - step) }
+fn slewed(before: u64, elapsed: u64, target: u64) -> u64 {
+    let unslewed = before.saturating_add(elapsed);
+    let step = elapsed / 1000 * SLEW_PER_MILLE;
+    if target >= unslewed {
+        target.min(unslewed.saturating_add(step))
+    } else {
+        target.max(unslewed - step)
+    }
 }
 
 #[cfg(test)]
@@ -71,7 +75,7 @@ mod tests {
     use super::{NodeClock, slewed};
 
     #[test]
-    fn clocks_that_part_are_noticed_once() {
+    fn clock_jump_is_reported_once() {
         let mut clock = NodeClock::new(1_000, 5_000);
         clock.read(1_000_001_000, 1_020_005_000);
         assert!(!clock.take_jump(), "a drift of 20 ms in one second is not a jump");
@@ -83,18 +87,18 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_that_agrees_is_followed_exactly() {
+    fn small_wall_clock_drift_is_followed_exactly() {
         assert_eq!(slewed(1_000_000, 5_000, 1_005_000), 1_005_000);
         assert_eq!(slewed(1_000_000, 100_000, 1_100_900), 1_100_900);
     }
 
     #[test]
-    fn a_wall_clock_set_back_slows_time_but_never_turns_it_back() {
+    fn wall_clock_set_back_slows_time_without_reversing_it() {
         assert_eq!(slewed(1_000_000, 100_000, 0), 1_100_000 - 1_000);
     }
 
     #[test]
-    fn a_wall_clock_set_forward_is_approached_by_one_per_cent() {
+    fn wall_clock_set_forward_is_approached_at_one_percent() {
         assert_eq!(slewed(1_000_000, 100_000, u64::MAX), 1_100_000 + 1_000);
     }
 }

@@ -53,14 +53,14 @@ impl ContentTypeId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContentType<'a> {
     /// An index into the caller's content type table. Never [`ContentTypeId::INLINE`].
-    Row(ContentTypeId),
+    Interned(ContentTypeId),
     /// Inline text of at most [`ContentType::TEXT_LEN_MAX`] bytes.
     Text(&'a [u8]),
 }
 
 impl ContentType<'_> {
     /// No content type. This takes no space in the item.
-    pub const NONE: Self = Self::Row(ContentTypeId::NONE);
+    pub const NONE: Self = Self::Interned(ContentTypeId::NONE);
     /// Maximum length of inline text, in bytes.
     pub const TEXT_LEN_MAX: usize = 255;
 }

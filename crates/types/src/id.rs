@@ -95,7 +95,7 @@ impl Seq {
 
     /// Returns the previous sequence number, saturating at 0.
     #[must_use]
-    pub const fn before(self) -> Self {
+    pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
 }

@@ -9,7 +9,7 @@ use core::ptr::NonNull;
 /// Prefetches the cache line that contains `line`. Affects only timing.
 #[inline]
 pub fn prefetch<T>(line: &T) {
-    Hint::of(line).fetch(0);
+    PrefetchHint::of(line).fetch(0);
 }
 
 /// Cache line size of most CPUs, in bytes.
@@ -18,15 +18,15 @@ const LINE_LEN: usize = 64;
 /// Prefetches `COUNT` consecutive cache lines, starting with the one that contains `first`.
 #[inline]
 pub fn prefetch_lines<const COUNT: usize>(first: &impl Sized) {
-    (0..COUNT).for_each(|line| Hint::of(first).fetch(line * LINE_LEN));
+    (0..COUNT).for_each(|line| PrefetchHint::of(first).fetch(line * LINE_LEN));
 }
 
 /// An address that can only be used for prefetching. The memory may since have been reused or
 /// freed.
 #[derive(Clone, Copy, Debug)]
-pub struct Hint(NonZeroUsize);
+pub struct PrefetchHint(NonZeroUsize);
 
-impl Hint {
+impl PrefetchHint {
     /// Returns a hint for the address of `this`.
     #[inline]
     #[must_use]

@@ -78,7 +78,7 @@ pub fn crc16(bytes: &[u8]) -> u16 {
 /// Returns the CRC-16 of `bytes` and whether they contain a `{`.
 #[inline(always)]
 fn checksum(bytes: &[u8]) -> (u16, bool) {
-    let (head, eights) = bytes.as_rchunks::<8>();
+    let (head, chunks) = bytes.as_rchunks::<8>();
     let (mut crc, mut found) = (0, 0);
     if !head.is_empty() {
         // Leading zeros do not change the checksum, so pad the front to a multiple of eight bytes.
@@ -86,18 +86,18 @@ fn checksum(bytes: &[u8]) -> (u16, bool) {
             Some(first) => u64::from_be_bytes(*first) >> (64 - 8 * head.len()),
             None => head.iter().fold(0, |word, &byte| word << 8 | u64::from(byte)),
         };
-        (crc, found) = (crc16_after(0, &first.to_be_bytes()), braces(first));
+        (crc, found) = (crc16_update(0, &first.to_be_bytes()), braces(first));
     }
     // Use two separate loops. In a combined loop, compilers assemble each 64-bit word byte by byte.
-    let crc = eights.iter().fold(crc, crc16_after);
+    let crc = chunks.iter().fold(crc, crc16_update);
     let found =
-        eights.iter().fold(found, |found, eight| found | braces(u64::from_ne_bytes(*eight)));
+        chunks.iter().fold(found, |found, eight| found | braces(u64::from_ne_bytes(*eight)));
     (crc, found != 0)
 }
 
 /// Extends the checksum `crc` with the next eight bytes of the message.
 #[inline(always)]
-fn crc16_after(crc: u16, eight: &[u8; 8]) -> u16 {
+fn crc16_update(crc: u16, eight: &[u8; 8]) -> u16 {
     let &[a, b, c, d, e, f, g, h] = eight;
     let [high, low] = crc.to_be_bytes();
     TABLES[7][usize::from(a ^ high)]

@@ -27,7 +27,7 @@ fn crc16_is_xmodem() {
 }
 
 #[test]
-fn crc16_by_tables_equals_the_bitwise_definition() {
+fn table_driven_crc16_matches_the_bitwise_definition() {
     let mut prng = Prng::new(1);
     for len in 0..200 {
         let bytes: Vec<u8> = (0..len).map(|_| prng.next_u64().to_le_bytes()[0]).collect();
@@ -36,7 +36,7 @@ fn crc16_by_tables_equals_the_bitwise_definition() {
 }
 
 #[test]
-fn slots_are_those_of_the_redis_cluster_specification() {
+fn slots_match_the_redis_cluster_specification() {
     for (key, slot) in [("foo", 12182), ("bar", 5061), ("hello", 866), ("somekey", 11058)] {
         assert_eq!(Slot::of_key(key.as_bytes()).number(), slot, "{key}");
     }
@@ -59,7 +59,7 @@ fn the_hash_tag_is_the_first_non_empty_braced_part() {
 }
 
 #[test]
-fn slots_are_those_of_hash_tags_wherever_they_stand() {
+fn hash_tag_determines_the_slot_at_any_offset() {
     let text = "abcdefghijklmnopqrstuvwxyz0123456789";
     for (before, after) in (0..20).flat_map(|before| (0..20).map(move |after| (before, after))) {
         let key = [&text[..before], "{tag}", &text[..after]].concat();
@@ -75,14 +75,14 @@ fn a_slot_number_stays_below_16384() {
 }
 
 #[test]
-fn versions_grow_whatever_the_clock_does() {
+fn versions_increase_regardless_of_the_clock() {
     assert_eq!(Version(10).next(5), Version(11));
     assert_eq!(Version(10).next(50), Version(50));
     assert_eq!(Version(10).next(10), Version(11));
 }
 
 #[test]
-fn an_entry_dies_at_its_deadline_not_after() {
+fn entry_expires_exactly_at_its_deadline() {
     let deadlines = Deadlines { hard: Some(UnixTime(100)), soft: Some(UnixTime(50)) };
     assert!(!deadlines.is_expired(UnixTime(99)));
     assert!(deadlines.is_expired(UnixTime(100)));
@@ -92,7 +92,7 @@ fn an_entry_dies_at_its_deadline_not_after() {
 }
 
 #[test]
-fn time_saturates() {
+fn time_arithmetic_saturates() {
     assert_eq!(Instant(5).since(Instant(9)), Duration::ZERO);
     assert_eq!(Instant(u64::MAX).after(Duration::MAX), Instant(u64::MAX));
     assert_eq!(UnixTime(5).after(Duration::from_micros(1999)), UnixTime(6));
@@ -100,7 +100,7 @@ fn time_saturates() {
 }
 
 #[test]
-fn the_generator_repeats_itself_and_stays_below_its_bound() {
+fn prng_is_deterministic_and_respects_its_bound() {
     let (mut a, mut b) = (Prng::new(7), Prng::new(7));
     for bound in 1..1000 {
         let number = a.below(bound);
@@ -111,7 +111,7 @@ fn the_generator_repeats_itself_and_stays_below_its_bound() {
 }
 
 #[test]
-fn a_weight_is_whole_hundredths_from_0_01_to_100() {
+fn weight_rounds_to_hundredths_between_0_01_and_100() {
     for (weight, hundredths) in [
         (0.01, Some(1)),
         (1.0, Some(100)),

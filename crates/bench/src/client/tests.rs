@@ -9,7 +9,7 @@ use super::{Client, Protocol};
 /// bytes.
 fn read(
     protocol: Protocol,
-    answer: &'static [u8],
+    replies: &'static [u8],
     piece: usize,
 ) -> (bool, Option<Vec<u8>>, Option<Vec<u8>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -20,7 +20,7 @@ fn read(
             stream.set_nodelay(true).unwrap();
             let mut byte = [0];
             stream.read_exact(&mut byte).unwrap();
-            answer.chunks(piece).for_each(|part| stream.write_all(part).unwrap());
+            replies.chunks(piece).for_each(|part| stream.write_all(part).unwrap());
             // Closing a socket with unread data sends a reset, which can discard data that was
             // already sent.
             stream.read_to_end(&mut Vec::new()).unwrap();
@@ -29,14 +29,14 @@ fn read(
         client.set(b"k", b"v");
         client.get(b"k");
         client.flush().unwrap();
-        let is_stored = client.stored().unwrap();
-        let first = client.got().unwrap().map(<[u8]>::to_vec);
-        (is_stored, first, client.got().unwrap().map(<[u8]>::to_vec))
+        let is_stored = client.read_stored().unwrap();
+        let first = client.read_value().unwrap().map(<[u8]>::to_vec);
+        (is_stored, first, client.read_value().unwrap().map(<[u8]>::to_vec))
     })
 }
 
 #[test]
-fn answers_are_told_apart_however_they_are_cut() {
+fn replies_are_parsed_however_they_are_split() {
     let resp: &[u8] = b"+OK\r\n$5\r\na\r\nbc\r\n$-1\r\n";
     let refused: &[u8] = b"-OOM no room\r\n$-1\r\n$0\r\n\r\n";
     let memcached: &[u8] = b"STORED\r\nVALUE k 0 5\r\na\r\nbc\r\nEND\r\nEND\r\n";

@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::{Cluster, SLOTS};
-use ringhold_blackbox::operations::operate;
+use ringhold_blackbox::operations::run_operation;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::{trio, used};
-use crate::record::{median, say, verdict, with_spread};
+use super::{cpu_time_us, trio};
+use crate::record::{log_progress, median, verdict, with_spread};
 
 /// Pairs of value length in bytes and entry count. A quarter of the replicas moves to the fourth
 /// node.
@@ -24,10 +24,10 @@ const SPEED_MIN: f64 = 200.0;
 /// A `transfer_rate` that no node can reach, in MiB/s.
 const UNLIMITED: u64 = 1 << 20;
 /// Transfer rates at which client latency is measured, in MiB/s: the default and two lower ones.
-const WATCHED_RATES: [u64; 3] = [64, 8, 1];
+const TRANSFER_RATES_MIB: [u64; 3] = [64, 8, 1];
 /// Client requests per second during a migration.
 const RATE: u32 = 5000;
-const SLOWER_MAX: f64 = 2.0;
+const SLOWDOWN_MAX: f64 = 2.0;
 /// Duration of the baseline measurement, during which nothing migrates.
 const IDLE: Duration = Duration::from_secs(8);
 /// Label of the row that compares the drain with the idle period just before it. That period still
@@ -40,8 +40,8 @@ const SEGMENT_LEN: usize = 32 << 10;
 const WARMED_LEN: usize = 768 << 20;
 
 /// A loaded three-node cluster with a fourth node on standby.
-struct Growth<'t> {
-    tool: &'t str,
+struct ScaleOut<'t> {
+    binary: &'t str,
     clock: Clock,
     cluster: Cluster,
     /// Peer address of the fourth node.
@@ -51,7 +51,7 @@ struct Growth<'t> {
 }
 
 /// The results of one migration.
-struct Moved {
+struct Migration {
     entries: f64,
     took: Duration,
     /// MB migrated per second of CPU time: for the new node, and for the other nodes combined.
@@ -59,7 +59,7 @@ struct Moved {
 }
 
 /// Measures the cost of an unthrottled migration. Returns the report text and its figures.
-pub(super) fn speed(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
+pub(super) fn speed(binary: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
         "## Migration speed\n\nA fourth node joins three nodes that hold two replicas of each \
          entry, with {KEY_LEN} B keys. The transfer is unthrottled and there is no client load. \
@@ -76,27 +76,26 @@ pub(super) fn speed(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)
     let mut figures = json!({});
     let cases = VALUES.into_iter().flat_map(|values| [(values, false), (values, true)]);
     for (values @ (len, _), is_warm) in cases {
-        let [moved, took, taker, senders] = in_rounds(rounds, || {
-            let growth = Growth::new(tool, values, UNLIMITED)?;
+        let [moved, took, receiver, senders] = in_rounds(rounds, || {
+            let scale_out = ScaleOut::new(binary, values, UNLIMITED)?;
             if is_warm {
                 std::hint::black_box(vec![1u8; WARMED_LEN]);
             }
-            let Moved { entries, took, speeds } = growth.grow()?;
+            let Migration { entries, took, speeds } = scale_out.grow()?;
             Ok([entries, took.as_secs_f64(), speeds[0], speeds[1]])
         })?;
-        let verdict = verdict(median(&taker).min(median(&senders)) >= SPEED_MIN);
-        let speeds = [&taker, &senders].map(|speeds| with_spread(speeds, 0)).join(" | ");
+        let verdict = verdict(median(&receiver).min(median(&senders)) >= SPEED_MIN);
+        let speeds = [&receiver, &senders].map(|speeds| with_spread(speeds, 0)).join(" | ");
         let (moved, took) = (median(&moved), median(&took));
         let memory = if is_warm { "warm" } else { "as found" };
         writeln!(text, "| {len} | {memory} | {moved:.0} | {took:.1} | {speeds} | {verdict} |")?;
-        figures[len.to_string()][memory] =
-            json!({ "entries": moved, "took_s": took, "taker_mb": taker, "senders_mb": senders });
+        figures[len.to_string()][memory] = json!({ "entries": moved, "took_s": took, "taker_mb": receiver, "senders_mb": senders });
     }
     Ok((text + "\n", figures))
 }
 
 /// Measures client latency during a migration. Returns the report text and its figures.
-pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
+pub(super) fn latency(binary: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     let (len, entries) = VALUES[0];
     let mut text = format!(
         "## Client latency during migration\n\nA fourth node joins three nodes that hold \
@@ -108,13 +107,13 @@ pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Valu
          memory as the fourth node did, at the same rate. The longer a migration lasts, the less \
          its start and end affect a percentile. Figures are medians of {rounds} rounds.\n\n| \
          `transfer_rate`, MiB/s | fourth node | seconds | p99 idle, ms | p99 during, ms | during \
-         / idle | target: ≤ {SLOWER_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
+         / idle | target: ≤ {SLOWDOWN_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
         IDLE.as_secs()
     );
     let mut figures = json!({});
-    for rate in WATCHED_RATES {
+    for rate in TRANSFER_RATES_MIB {
         let [first, added_s, added, control, second, drained_s, drained] =
-            in_rounds(rounds, || Growth::new(tool, VALUES[0], rate)?.watch())?;
+            in_rounds(rounds, || ScaleOut::new(binary, VALUES[0], rate)?.measure_latency())?;
         let rows = [
             ("added", &added_s, &first, added),
             ("drained", &drained_s, &first, drained.clone()),
@@ -125,7 +124,7 @@ pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Valu
             figures[rate.to_string()][what] =
                 json!({ "took_s": took, "idle_ms": idle, "p99_ms": p99 });
             let slower: Vec<f64> = p99.iter().zip(idle).map(|(it, idle)| it / idle).collect();
-            let is_met = median(&slower) <= SLOWER_MAX;
+            let is_met = median(&slower) <= SLOWDOWN_MAX;
             let verdict =
                 if ["control", BY_LATER_IDLE].contains(&what) { "" } else { verdict(is_met) };
             let [took, idle, p99] = [took, idle, &p99].map(|all| median(all));
@@ -145,39 +144,39 @@ fn in_rounds<const COUNT: usize>(
     let mut all = [const { Vec::new() }; COUNT];
     for number in 1..=rounds {
         let figures = round()?;
-        say(&format!("round {number} of {rounds}: {figures:.2?}"))?;
+        log_progress(&format!("round {number} of {rounds}: {figures:.2?}"))?;
         all.iter_mut().zip(figures).for_each(|(all, figure)| all.push(figure));
     }
     Ok(all)
 }
 
-impl<'t> Growth<'t> {
+impl<'t> ScaleOut<'t> {
     fn new(
-        tool: &'t str,
+        binary: &'t str,
         (value_len, entries): (usize, usize),
         rate_mib: u64,
     ) -> anyhow::Result<Self> {
         let clock = Clock::start();
-        let mut cluster = trio(tool, clock)?;
+        let mut cluster = trio(binary, clock)?;
         let peer = cluster.add_standby()?.to_string();
-        cluster.ask(
+        cluster.request(
             0,
             "PATCH /v1/cluster",
             &json!({ "transfer_rate": rate_mib << 20 }).to_string(),
         )?;
-        let growth = Self { tool, clock, cluster, peer, value_len, entries };
-        report(growth.load("--preload --pipeline 64 --requests 1000 --warmup 10ms")?)?;
+        let scale_out = Self { binary, clock, cluster, peer, value_len, entries };
+        await_report(scale_out.load("--preload --pipeline 64 --requests 1000 --warmup 10ms")?)?;
         clock.wait(Duration::from_secs(1));
-        Ok(growth)
+        Ok(scale_out)
     }
 
     /// Adds the fourth node and waits until the migration is complete.
-    fn grow(&self) -> anyhow::Result<Moved> {
+    fn grow(&self) -> anyhow::Result<Migration> {
         let (cluster, clock, pids) = (&self.cluster, self.clock, self.cluster.pids());
         let (old, new) = pids.split_at(pids.len() - 1);
-        let cost_us = || anyhow::Ok([used(new)?, used(old)?]);
+        let cost_us = || anyhow::Ok([cpu_time_us(new)?, cpu_time_us(old)?]);
         let (idx, begin, before) = (cluster.map_idx()?, clock.now(), cost_us()?);
-        operate(
+        run_operation(
             cluster,
             clock,
             "POST /v1/cluster/nodes",
@@ -187,7 +186,11 @@ impl<'t> Growth<'t> {
         let entries =
             self.entries as f64 / SLOTS as f64 * cluster.slots_since(idx, "filled")? as f64;
         let bytes = entries * (KEY_LEN + self.value_len) as f64;
-        Ok(Moved { entries, took, speeds: [0, 1].map(|who| bytes / (after[who] - before[who])) })
+        Ok(Migration {
+            entries,
+            took,
+            speeds: [0, 1].map(|side| bytes / (after[side] - before[side])),
+        })
     }
 
     /// Adds and then drains the fourth node under client load.
@@ -195,14 +198,14 @@ impl<'t> Growth<'t> {
     /// Returns, in order: the idle p99, the join time, the p99 during the join, the p99 of the
     /// control, the second idle p99, the drain time and the p99 during the drain. Times are in
     /// seconds and latencies in ms.
-    fn watch(&self) -> anyhow::Result<[f64; 7]> {
+    fn measure_latency(&self) -> anyhow::Result<[f64; 7]> {
         let idle = || anyhow::Ok(self.p99_during(|| self.clock.wait(IDLE))?.0);
         let first = idle()?;
         let (added, moved) = self.p99_during(|| self.grow())?;
         let took = moved?.took;
         // Wait until the senders have compacted the memory of the migrated slots.
         self.clock.wait(IDLE);
-        let (control, _memory) = self.p99_during(|| self.take_memory(took))?;
+        let (control, _memory) = self.p99_during(|| self.allocate_memory(took))?;
         let second = idle()?;
         let (drained, drain_took) = self.p99_during(|| self.drain())?;
         Ok([first, took.as_secs_f64(), added, control, second, drain_took?.as_secs_f64(), drained])
@@ -211,13 +214,18 @@ impl<'t> Growth<'t> {
     /// Drains the fourth node and returns the time taken.
     fn drain(&self) -> anyhow::Result<Duration> {
         let begin = self.clock.now();
-        operate(&self.cluster, self.clock, "PATCH /v1/cluster/nodes/n3", r#"{"drain":true}"#)?;
+        run_operation(
+            &self.cluster,
+            self.clock,
+            "PATCH /v1/cluster/nodes/n3",
+            r#"{"drain":true}"#,
+        )?;
         Ok(self.clock.now() - begin)
     }
 
     /// Allocates as much memory as the migrated keys and values need, spread evenly over `within`.
     /// Uses the same allocator and segment size as a node.
-    fn take_memory(&self, within: Duration) -> Vec<Vec<u8>> {
+    fn allocate_memory(&self, within: Duration) -> Vec<Vec<u8>> {
         let count = self.entries / 2 * (KEY_LEN + self.value_len) / SEGMENT_LEN;
         let begin = self.clock.now();
         let segments = (0..count).map(|number| {
@@ -238,25 +246,27 @@ impl<'t> Growth<'t> {
         self.clock.wait(Duration::from_millis(1100));
         let outcome = act();
         kill_process(Pid::from_child(&clients), Signal::INT)?;
-        let p99_us =
-            report(clients)?["latency_us"]["p99"].as_f64().context("the load report has no p99")?;
+        let p99_us = await_report(clients)?["latency_us"]["p99"]
+            .as_f64()
+            .context("the load report has no p99")?;
         Ok((p99_us / 1e3, outcome))
     }
 
     /// Spawns a load generator against the first node.
     fn load(&self, flags: &str) -> anyhow::Result<Child> {
-        let (address, keys, len) = (self.cluster.doors()[0].resp, self.entries, self.value_len);
-        let words = format!(
+        let (address, keys, len) =
+            (self.cluster.client_addresses()[0].resp, self.entries, self.value_len);
+        let args = format!(
             "bench --json --protocol resp --addr {address} --keys {keys} --value-len {len} {flags}"
         );
-        let mut command = Command::new(self.tool);
-        command.args(words.split(' ')).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut command = Command::new(self.binary);
+        command.args(args.split(' ')).stdout(Stdio::piped()).stderr(Stdio::null());
         command.spawn().context("cannot start the load generator")
     }
 }
 
 /// Waits for a load generator to exit and returns its JSON report.
-fn report(load: Child) -> anyhow::Result<Value> {
+fn await_report(load: Child) -> anyhow::Result<Value> {
     let output = load.wait_with_output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     serde_json::from_slice(&output.stdout).context("cannot parse the load report")

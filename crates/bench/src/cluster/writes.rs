@@ -10,20 +10,20 @@ use ringhold_types::slot::Slot;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde_json::{Value, json};
 
-use super::{trio, used};
+use super::{cpu_time_us, trio};
 use crate::client::{Client, Protocol};
-use crate::record::{median, say, text_of, verdict, with_spread};
+use crate::record::{log_progress, median, stdout_of, verdict, with_spread};
 use crate::servers::{Server, free_port, require};
 
 /// Number of writes per round.
 const WRITES: usize = 768_000;
 /// Number of warm-up rounds. They insert new keys and are not counted.
-const ROUNDS_NEW: usize = 2;
+const WARMUP_ROUNDS: usize = 2;
 const CONNECTIONS: usize = 48;
 const PIPELINE: usize = 16;
 const VALUE_LEN: usize = 100;
 /// Minimum ratio of Redis's cost per replicated write to Ringhold's.
-const CHEAPER_MIN: f64 = 1.2;
+const COST_RATIO_MIN: f64 = 1.2;
 /// The first case matches the setup of the single-node comparisons.
 const CASES: [Case; 3] = [
     Case { keys: 1_000_000, is_pinned: true },
@@ -39,7 +39,7 @@ struct Case {
 }
 
 /// Measures every case. Returns the report text and its figures.
-pub(super) fn run(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
+pub(super) fn run(binary: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     require("redis-server")?;
     let mut text = format!(
         "## Replicated writes\n\n`SET` of {VALUE_LEN} B over {CONNECTIONS} connections with a \
@@ -48,15 +48,15 @@ pub(super) fn run(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> 
          with two replicas and acknowledges a write once both have it. Each write goes to its \
          primary, load measurement is on and the balancer is paused. Redis runs a primary and a \
          replica and acknowledges before replicating.\n\n| keys | servers | ringhold, µs | redis, \
-         µs | redis / ringhold | target: ≥ {CHEAPER_MIN} |\n|--:|---|--:|--:|--:|---|\n"
+         µs | redis / ringhold | target: ≥ {COST_RATIO_MIN} |\n|--:|---|--:|--:|--:|---|\n"
     );
     let mut figures = Vec::new();
     for case @ Case { keys, is_pinned } in CASES {
-        let [ours, theirs] = costs(tool, case, rounds)?;
+        let [ours, theirs] = costs(binary, case, rounds)?;
         let ratios: Vec<f64> = theirs.iter().zip(&ours).map(|(their, our)| their / our).collect();
         let place = if is_pinned { "on one CPU" } else { "anywhere" };
         let (our, their, ratio) = (median(&ours), median(&theirs), with_spread(&ratios, 2));
-        let verdict = verdict(median(&ratios) >= CHEAPER_MIN);
+        let verdict = verdict(median(&ratios) >= COST_RATIO_MIN);
         writeln!(text, "| {keys} | {place} | {our:.2} | {their:.2} | {ratio} | {verdict} |")?;
         figures.push(
             json!({ "keys": keys, "pinned": is_pinned, "ours_us": ours, "redis_us": theirs }),
@@ -67,26 +67,26 @@ pub(super) fn run(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> 
 
 /// Returns the CPU time per write in µs, summed over all server processes, for each round: first
 /// Ringhold's, then Redis's.
-fn costs(tool: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2]> {
+fn costs(binary: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2]> {
     let anywhere = sched_getaffinity(None)?;
     // Child processes inherit the CPU affinity of the thread that starts them.
-    let go_to = |cpu| {
+    let pin_to = |cpu| {
         let mut one = CpuSet::new();
         one.set(cpu);
         sched_setaffinity(None, if case.is_pinned { &one } else { &anywhere })
     };
-    go_to(0)?;
-    let (cluster, redis) = (trio(tool, Clock::start())?, redis_pair()?);
-    go_to(1)?;
+    pin_to(0)?;
+    let (cluster, redis) = (trio(binary, Clock::start())?, redis_pair()?);
+    pin_to(1)?;
     let our_keys = owned_keys(&cluster, case.keys)?;
     let their_keys = [(redis[0].port, (0..case.keys).map(key).collect())];
     let (mut ours, mut theirs) = (Writers::new(&our_keys)?, Writers::new(&their_keys)?);
     let (our_pids, their_pids) = (cluster.pids(), redis.each_ref().map(Server::pid));
     let mut costs = [Vec::new(), Vec::new()];
-    for round in 0..ROUNDS_NEW + rounds {
+    for round in 0..WARMUP_ROUNDS + rounds {
         let (our, their) = (ours.cost(&our_pids)?, theirs.cost(&their_pids)?);
-        say(&format!("replicated write: ringhold {our:.2} µs, redis {their:.2} µs"))?;
-        if round >= ROUNDS_NEW {
+        log_progress(&format!("replicated write: ringhold {our:.2} µs, redis {their:.2} µs"))?;
+        if round >= WARMUP_ROUNDS {
             costs[0].push(our);
             costs[1].push(their);
         }
@@ -97,22 +97,22 @@ fn costs(tool: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2]>
 
 /// Starts a Redis primary and its replica.
 fn redis_pair() -> anyhow::Result<[Server; 2]> {
-    let start = |further: &str| {
+    let start = |extra_flags: &str| {
         let port = free_port()?;
-        let flags = format!("--port {port} --bind 127.0.0.1 --save  --appendonly no{further}");
+        let flags = format!("--port {port} --bind 127.0.0.1 --save  --appendonly no{extra_flags}");
         Server::start("redis-server", &flags, (port, "resp"), None)
     };
     let primary = start("")?;
-    let further =
+    let extra_flags =
         format!(" --repl-diskless-load on-empty-db --replicaof 127.0.0.1 {}", primary.port);
-    let replica = start(&further)?;
+    let replica = start(&extra_flags)?;
     let port = primary.port.to_string();
-    let is_copied = || {
-        let info = text_of("redis-cli", &["-p", &port, "info", "replication"]).ok()?;
+    let is_synced = || {
+        let info = stdout_of("redis-cli", &["-p", &port, "info", "replication"]).ok()?;
         info.contains("state=online").then_some(())
     };
     Clock::start()
-        .wait_for(Duration::from_secs(30), is_copied)
+        .wait_for(Duration::from_secs(30), is_synced)
         .context("timed out waiting for the Redis replica to sync")?;
     Ok([primary, replica])
 }
@@ -123,7 +123,7 @@ fn key(number: usize) -> Vec<u8> {
 
 /// Returns the RESP port of each node and the keys for which it is the primary.
 fn owned_keys(cluster: &Cluster, keys: usize) -> anyhow::Result<Vec<(u16, Vec<Vec<u8>>)>> {
-    let map = cluster.ask(0, "GET /v1/cluster", "")?;
+    let map = cluster.request(0, "GET /v1/cluster", "")?;
     let runs = map["slots"].as_array().context("the cluster map has no slots")?;
     let nodes = map["nodes"].as_array().context("the cluster map has no nodes")?;
     let mut owned = Vec::new();
@@ -162,7 +162,7 @@ impl<'k> Writers<'k> {
 
     /// Runs one round of writes and returns the CPU time of `pids` per write, in µs.
     fn cost(&mut self, pids: &[u32]) -> anyhow::Result<f64> {
-        let before = used(pids)?;
+        let before = cpu_time_us(pids)?;
         for _ in 0..WRITES / (CONNECTIONS * PIPELINE) {
             for (client, keys) in &mut self.all {
                 keys.take(PIPELINE).for_each(|key| client.set(key, &[b'v'; VALUE_LEN]));
@@ -170,10 +170,10 @@ impl<'k> Writers<'k> {
             }
             for (client, _) in &mut self.all {
                 for _ in 0..PIPELINE {
-                    ensure!(client.stored()?, "a write was rejected");
+                    ensure!(client.read_stored()?, "a write was rejected");
                 }
             }
         }
-        Ok((used(pids)? - before) / WRITES as f64)
+        Ok((cpu_time_us(pids)? - before) / WRITES as f64)
     }
 }

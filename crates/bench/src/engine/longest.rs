@@ -11,10 +11,10 @@ use ringhold_types::prng::Prng;
 use ringhold_types::time::UnixTime;
 use serde_json::{Value, json};
 
-use super::{COPIED_MAX, EVACUATIONS_MAX, KEY_LEN, Most, WORDS_MAX, key, ns};
+use super::{COPIED_MAX, EVACUATIONS_MAX, KEY_LEN, MaxWork, TABLE_MOVES_MAX, key, ns};
 use crate::clock;
 use crate::hit_ratio::requests::{VALUE_LEN_CUT, Zipf, value_len};
-use crate::record::{say, verdict};
+use crate::record::{log_progress, verdict};
 use crate::shards::{NS, START, Shards, put_of};
 
 const LIMIT: u64 = 1 << 30;
@@ -26,7 +26,7 @@ const SKEW: f64 = 0.99;
 const READS: u64 = 50;
 const DELETES: u64 = 5;
 /// Percentage of writes that have a TTL, between 1 s and 1 h.
-const MORTAL: u64 = 10;
+const TTL_PERCENT: u64 = 10;
 /// Operations per simulated millisecond. `PER_TICK` is the number of operations between shard
 /// ticks.
 const PER_MS: u64 = 1000;
@@ -48,7 +48,7 @@ const TICK: usize = 5;
 #[derive(Clone, Copy, Default)]
 struct Calls {
     count: u64,
-    most: Most,
+    max_work: MaxWork,
     /// Longest CPU time of a call, including the time to draw the operation.
     longest: Duration,
     longest_wall: Duration,
@@ -85,7 +85,7 @@ pub(super) fn run(operations: u64) -> anyhow::Result<(String, Value)> {
         let at = mix.shards.seed.key(&key);
         let kind = prng.below(100);
         if kind < READS {
-            mix.look(&key, at);
+            mix.lookup(&key, at);
         } else if kind < READS + DELETES {
             mix.change(DELETE, &key, at, || Decision::Delete);
         } else {
@@ -98,7 +98,7 @@ pub(super) fn run(operations: u64) -> anyhow::Result<(String, Value)> {
             mix.tick(operation / PER_TICK);
         }
         if operation % 10_000_000 == 0 {
-            say(&format!("longest call: {operation} operations"))?;
+            log_progress(&format!("longest call: {operation} operations"))?;
         }
     }
     report(operations, &mix)
@@ -114,7 +114,7 @@ impl Mix {
         let end = clock::thread_time();
         let time = end.saturating_sub(std::mem::replace(&mut self.last, end));
         let calls = &mut self.calls[kind];
-        calls.most.note(before, self.shards.all[idx].work());
+        calls.max_work.note(before, self.shards.all[idx].work());
         calls.count += 1;
         calls.longest = calls.longest.max(time);
         calls.longest_wall = calls.longest_wall.max(wall);
@@ -122,7 +122,7 @@ impl Mix {
         done
     }
 
-    fn look(&mut self, key: &[u8; KEY_LEN], at: KeyHash) {
+    fn lookup(&mut self, key: &[u8; KEY_LEN], at: KeyHash) {
         let (idx, now) = (self.shards.geometry.shard_of(at.slot), self.now);
         let is_expired = self.call(LOOKUP, idx, |shards| {
             matches!(shards.all[idx].lookup(NS, key, at, now), Lookup::Expired)
@@ -135,9 +135,9 @@ impl Mix {
     fn write(&mut self, key: &[u8; KEY_LEN], at: KeyHash, prng: &mut Prng) {
         let drawn = u32::try_from(prng.below(1 << 32)).unwrap_or(0);
         let len = usize::try_from(value_len(drawn)).unwrap_or(0);
-        let is_mortal = prng.below(100) < MORTAL;
+        let has_ttl = prng.below(100) < TTL_PERCENT;
         let ttl = Duration::from_millis(1000 + prng.below(3_600_000));
-        let hard = is_mortal.then(|| self.now.after(ttl));
+        let hard = has_ttl.then(|| self.now.after(ttl));
         let deadlines = Deadlines { hard, soft: None };
         let is_large = len + KEY_LEN + 32 > self.shards.geometry.large_len_min;
         let value = std::mem::take(&mut self.value);
@@ -190,12 +190,12 @@ fn report(operations: u64, mix: &Mix) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
         "## Longest call\n\n{operations} operations on {KEYS} keys (Zipf {SKEW}) with a limit of \
          1 GiB. Value sizes are drawn from the ETC distribution for each write. The mix is \
-         {READS} % reads and {DELETES} % deletes. The rest are writes, of which {MORTAL} % have a \
+         {READS} % reads and {DELETES} % deletes. The rest are writes, of which {TTL_PERCENT} % have a \
          TTL of up to an hour. The table shows the maximum work and time of a single call. CPU \
          time includes about a microsecond for drawing the operation, and wall time includes \
          other processes on the same CPU. A lookup does no maintenance work, so its maximum shows \
          the machine's noise. {} writes were rejected.\n\nTarget: at most {EVACUATIONS_MAX} \
-         segments, {WORDS_MAX} table entries and {} KiB copied. A large write must also free \
+         segments, {TABLE_MOVES_MAX} table entries and {} KiB copied. A large write must also free \
          memory for its value (at most {large_max} segments here).\n\n| call | calls | segments \
          evacuated | table entries moved | KiB copied | longest CPU time, µs | calls over 1 ms | \
          longest wall time, µs | target |\n|---|--:|--:|--:|--:|--:|--:|--:|---|\n",
@@ -204,26 +204,26 @@ fn report(operations: u64, mix: &Mix) -> anyhow::Result<(String, Value)> {
     );
     let mut figures = Vec::new();
     for (idx, (name, calls)) in KINDS.iter().zip(&mix.calls).enumerate() {
-        let most = calls.most;
+        let max_work = calls.max_work;
         let is_met = if idx == LARGE {
-            most.is_within(large_max, COPIED_MAX + charge_max / 2)
+            max_work.is_within(large_max, COPIED_MAX + charge_max / 2)
         } else {
-            most.is_within(EVACUATIONS_MAX, COPIED_MAX)
+            max_work.is_within(EVACUATIONS_MAX, COPIED_MAX)
         };
         writeln!(
             text,
             "| {name} | {} | {} | {} | {:.1} | {:.0} | {} | {:.0} | {} |",
             calls.count,
-            most.evacuations,
-            most.words,
-            most.copied as f64 / 1024.0,
+            max_work.evacuations,
+            max_work.table_moves,
+            max_work.copied as f64 / 1024.0,
             calls.longest.as_secs_f64() * 1e6,
             calls.over_ms,
             calls.longest_wall.as_secs_f64() * 1e6,
             verdict(is_met)
         )?;
-        figures.push(json!({ "call": name, "calls": calls.count, "evacuations": most.evacuations,
-            "words_moved": most.words, "bytes_copied": most.copied, "longest_ns": ns(calls.longest), "longest_wall_ns": ns(calls.longest_wall),
+        figures.push(json!({ "call": name, "calls": calls.count, "evacuations": max_work.evacuations,
+            "words_moved": max_work.table_moves, "bytes_copied": max_work.copied, "longest_ns": ns(calls.longest), "longest_wall_ns": ns(calls.longest_wall),
             "over_1_ms": calls.over_ms, "is_met": is_met }));
     }
     text.push('\n');

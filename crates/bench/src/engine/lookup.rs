@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{KEY_LEN, VALUE_LEN, key, ns};
 use crate::clock::thread_time;
-use crate::record::{median, say, verdict};
+use crate::record::{log_progress, median, verdict};
 use crate::shards::{NS, START, Shards};
 
 const ENTRIES: [u32; 2] = [1_000_000, 10_000_000];
@@ -62,7 +62,7 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
             verdict(batched <= BATCHED_MAX),
             verdict(single <= SINGLE_MAX)
         )?;
-        say(&format!(
+        log_progress(&format!(
             "lookups, {entries} entries: batch / single {batched:.2}, single / hashbrown \
              {single:.2}"
         ))?;
@@ -76,13 +76,13 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
 /// Returns the nanoseconds per lookup for each round: batched, single and hashbrown.
 fn measure(entries: u32, rounds: usize) -> anyhow::Result<Vec<[f64; 3]>> {
     let mut shards = Shards::new(LIMIT, CORES)?;
-    let mut words = Words::new(shards.geometry.shards, shards.geometry.seg_len);
+    let mut baseline = Baseline::new(shards.geometry.shards, shards.geometry.seg_len);
     let mut value = [b'v'; VALUE_LEN];
     for number in 0..entries {
         value[..4].copy_from_slice(&number.to_le_bytes());
         let is_stored = shards.put(&key(number), &value, Deadlines::NEVER, START);
         ensure!(is_stored, "a write was rejected");
-        words.insert(&shards, &key(number), &value);
+        baseline.insert(&shards, &key(number), &value);
     }
     let mut prng = Prng::new(3);
     let mut times = Vec::new();
@@ -96,7 +96,7 @@ fn measure(entries: u32, rounds: usize) -> anyhow::Result<Vec<[f64; 3]>> {
         times.push([
             timed(&keys, &mut out, |keys, out| batched(&shards, keys, out))?,
             timed(&keys, &mut out, |keys, out| single(&shards, keys, out))?,
-            timed(&keys, &mut out, |keys, out| words.look(&shards, keys, out))?,
+            timed(&keys, &mut out, |keys, out| baseline.lookup_batch(&shards, keys, out))?,
         ]);
     }
     times.remove(0);
@@ -107,13 +107,13 @@ fn measure(entries: u32, rounds: usize) -> anyhow::Result<Vec<[f64; 3]>> {
 fn timed(
     keys: &[Key],
     out: &mut Vec<u8>,
-    mut look: impl FnMut(&[Key; BATCH], &mut Vec<u8>),
+    mut lookup_batch: impl FnMut(&[Key; BATCH], &mut Vec<u8>),
 ) -> anyhow::Result<f64> {
     let (batches, _) = keys.as_chunks::<BATCH>();
     let (before, mut bytes) = (thread_time(), 0);
     for batch in batches {
         out.clear();
-        look(batch, out);
+        lookup_batch(batch, out);
         bytes += out.len();
     }
     let elapsed = ns(thread_time().saturating_sub(before)) as f64;
@@ -131,14 +131,14 @@ fn single(shards: &Shards, keys: &[Key; BATCH], out: &mut Vec<u8>) {
 fn batched(shards: &Shards, keys: &[Key; BATCH], out: &mut Vec<u8>) {
     let ats: [KeyHash; BATCH] = std::array::from_fn(|idx| shards.seed.key(&keys[idx]));
     let mut rows = ats.map(|at| shards.of(at).search(NS, at));
-    rows.iter_mut().flat_map(|(_, search)| search).for_each(Search::find_words);
-    rows.iter().flat_map(|(_, search)| search).for_each(Search::fetch);
+    rows.iter_mut().flat_map(|(_, search)| search).for_each(Search::locate_run);
+    rows.iter().flat_map(|(_, search)| search).for_each(Search::prefetch);
     for (probe, search) in &mut rows {
         search.iter().for_each(|search| search.find(probe));
     }
-    rows.iter().for_each(|(probe, _)| probe.fetch());
+    rows.iter().for_each(|(probe, _)| probe.prefetch());
     for (key, (probe, _)) in keys.iter().zip(&rows) {
-        copy(shards.of(probe.at()).finish(probe, key, START), out);
+        copy(shards.of(probe.key_hash()).finish(probe, key, START), out);
     }
 }
 
@@ -153,7 +153,7 @@ fn copy(lookup: Lookup<'_>, out: &mut Vec<u8>) {
 
 /// The baseline: a hashbrown table and a log per shard. Each table entry packs an item's segment
 /// number and offset.
-struct Words {
+struct Baseline {
     shards: Vec<(HashTable<u64>, Log)>,
     seg_len: usize,
 }
@@ -166,9 +166,9 @@ struct Log {
 impl Log {
     /// Returns the key and value of the item that a table entry refers to.
     #[inline]
-    fn item(&self, word: u64) -> (&[u8], &[u8]) {
-        let at = usize::try_from(word & 0xFFFF_FFFF).unwrap_or(0);
-        let item = &self.segs[usize::try_from(word >> 32).unwrap_or(0)][at..];
+    fn item(&self, item_ref: u64) -> (&[u8], &[u8]) {
+        let at = usize::try_from(item_ref & 0xFFFF_FFFF).unwrap_or(0);
+        let item = &self.segs[usize::try_from(item_ref >> 32).unwrap_or(0)][at..];
         let key_len = usize::from(item[2]);
         let value_len = usize::from(u16::from_le_bytes([item[3], item[4]]));
         let item = &item[HEADER_LEN..];
@@ -176,7 +176,7 @@ impl Log {
     }
 }
 
-impl Words {
+impl Baseline {
     fn new(shards: usize, seg_len: usize) -> Self {
         let shard = |_| (HashTable::new(), Log { segs: vec![] });
         Self { shards: (0..shards).map(shard).collect(), seg_len }
@@ -191,7 +191,7 @@ impl Words {
         }
         let number = log.segs.len() - 1;
         let seg = &mut log.segs[number];
-        let word = (number as u64) << 32 | seg.len() as u64;
+        let item_ref = (number as u64) << 32 | seg.len() as u64;
         let end = seg.len() + len;
         seg.extend_from_slice(&[0; 2]);
         seg.push(u8::try_from(KEY_LEN).unwrap_or(0));
@@ -200,15 +200,15 @@ impl Words {
         seg.extend_from_slice(key);
         seg.extend_from_slice(value);
         seg.resize(end, 0);
-        table.insert_unique(at.hash, word, |&word| shards.seed.hash(log.item(word).0));
+        table.insert_unique(at.hash, item_ref, |&item_ref| shards.seed.hash(log.item(item_ref).0));
     }
 
-    fn look(&self, shards: &Shards, keys: &[Key; BATCH], out: &mut Vec<u8>) {
+    fn lookup_batch(&self, shards: &Shards, keys: &[Key; BATCH], out: &mut Vec<u8>) {
         for key in keys {
             let at = shards.seed.key(key);
             let (table, log) = &self.shards[shards.geometry.shard_of(at.slot)];
-            if let Some(&word) = table.find(at.hash, |&word| log.item(word).0 == key) {
-                out.extend_from_slice(log.item(word).1);
+            if let Some(&item_ref) = table.find(at.hash, |&item_ref| log.item(item_ref).0 == key) {
+                out.extend_from_slice(log.item(item_ref).1);
             }
         }
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{VALUE_LEN, key, ns};
 use crate::clock::thread_time;
-use crate::record::{median, say, verdict};
+use crate::record::{log_progress, median, verdict};
 use crate::shards::{NS, START, Shards};
 
 /// Total number of entries in each case. The scanned slot holds the same entries in both, spread
@@ -45,20 +45,20 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
         for round in 0..rounds * SCANS_PER_ROUND {
             let mark = u8::try_from(round % 256)?;
             other.iter_mut().step_by(64).for_each(|byte| *byte = mark);
-            cold.push(scanned(&shards, slot, Some(IN_SLOT))?);
-            warm.push(scanned(&shards, slot, Some(IN_SLOT))?);
+            cold.push(time_scan(&shards, slot, Some(IN_SLOT))?);
+            warm.push(time_scan(&shards, slot, Some(IN_SLOT))?);
         }
         ensure!(
             other.iter().step_by(64).all(|&byte| byte == other[0]),
             "the cache-flushing buffer was not written"
         );
         let others = (0..100).filter_map(|number| Slot::new(number * 160 + 1));
-        let others = others.map(|slot| scanned(&shards, slot, None));
+        let others = others.map(|slot| time_scan(&shards, slot, None));
         let others = others.collect::<anyhow::Result<Vec<f64>>>()?;
         let (cold, warm, others) = (median(&cold), median(&warm), median(&others));
-        let must = format!("≤ {SCAN_MAX_US} µs: {}", verdict(cold <= SCAN_MAX_US));
-        writeln!(text, "| {entries} | {cold:.1} | {warm:.1} | {others:.1} | {must} |")?;
-        say(&format!("scan, {entries} entries: cold {cold:.1} µs, warm {warm:.1} µs"))?;
+        let target = format!("≤ {SCAN_MAX_US} µs: {}", verdict(cold <= SCAN_MAX_US));
+        writeln!(text, "| {entries} | {cold:.1} | {warm:.1} | {others:.1} | {target} |")?;
+        log_progress(&format!("scan, {entries} entries: cold {cold:.1} µs, warm {warm:.1} µs"))?;
         figures.push(
             json!({ "entries": entries, "cold_us": cold, "warm_us": warm, "others_us": others }),
         );
@@ -95,7 +95,7 @@ fn filled(entries: u32) -> anyhow::Result<Shards> {
 }
 
 /// Scans a whole slot, visiting every value, and returns the CPU time in µs.
-fn scanned(shards: &Shards, slot: Slot, expected: Option<u32>) -> anyhow::Result<f64> {
+fn time_scan(shards: &Shards, slot: Slot, expected: Option<u32>) -> anyhow::Result<f64> {
     let shard = &shards.all[shards.geometry.shard_of(slot)];
     let (mut count, mut bytes) = (0, 0);
     let begin = thread_time();

@@ -51,32 +51,32 @@ impl List {
 /// A cache that evicts the least recently used entry.
 pub(super) struct Lru {
     list: List,
-    is_in: Vec<bool>,
+    is_cached: Vec<bool>,
     bytes: u64,
     budget: u64,
 }
 
 impl Lru {
     pub(super) fn new(budget: u64, count: u32) -> Self {
-        Self { list: List::new(count), is_in: vec![false; count as usize], bytes: 0, budget }
+        Self { list: List::new(count), is_cached: vec![false; count as usize], bytes: 0, budget }
     }
 }
 
 impl Cache for Lru {
     fn get(&mut self, key: u32) -> bool {
-        let is_hit = self.is_in[key as usize];
+        let is_hit = self.is_cached[key as usize];
         if is_hit {
             self.list.remove(key);
         } else {
             self.bytes += entry_len(key);
-            self.is_in[key as usize] = true;
+            self.is_cached[key as usize] = true;
         }
         self.list.push(key);
         while self.bytes > self.budget
             && let Some(oldest) = self.list.first()
         {
             self.list.remove(oldest);
-            self.is_in[oldest as usize] = false;
+            self.is_cached[oldest as usize] = false;
             self.bytes -= entry_len(oldest);
         }
         is_hit
@@ -84,11 +84,11 @@ impl Cache for Lru {
 }
 
 /// A new entry gets the size credit of an entry this many times its size.
-const NEW_PART: f64 = 4.0;
+const NEW_ENTRY_SIZE_FACTOR: f64 = 4.0;
 
 /// The S3-FIFO variant to simulate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Judge {
+pub(super) enum Variant {
     /// The published algorithm (Yang et al., SOSP 2023): an entry is promoted if it was hit more
     /// than once.
     Paper,
@@ -97,7 +97,7 @@ pub(super) enum Judge {
     Credits,
 }
 
-impl Judge {
+impl Variant {
     fn entries_per_ghost(self) -> u64 {
         match self {
             Self::Paper => 1,
@@ -107,7 +107,7 @@ impl Judge {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Queue {
     Out,
     Small,
     Main,
@@ -116,9 +116,9 @@ enum Place {
 /// S3-FIFO: a Small queue for new entries, a Main queue for reused ones, and ghosts of the entries
 /// evicted from Small.
 pub(super) struct S3Fifo {
-    judge: Judge,
+    variant: Variant,
     budget: u64,
-    place: Vec<Place>,
+    place: Vec<Queue>,
     freq: Vec<u8>,
     credit: Vec<u8>,
     queues: [VecDeque<u32>; 2],
@@ -131,12 +131,12 @@ pub(super) struct S3Fifo {
 }
 
 impl S3Fifo {
-    pub(super) fn new(judge: Judge, budget: u64, count: u32) -> Self {
+    pub(super) fn new(variant: Variant, budget: u64, count: u32) -> Self {
         let count = count as usize;
         Self {
-            judge,
+            variant,
             budget,
-            place: vec![Place::Out; count],
+            place: vec![Queue::Out; count],
             freq: vec![0; count],
             credit: vec![0; count],
             queues: [VecDeque::new(), VecDeque::new()],
@@ -150,7 +150,7 @@ impl S3Fifo {
 
     /// Returns the size credit of an entry `part` times as large as that of `key`.
     fn credit_of(&self, key: u32, part: f64) -> u8 {
-        if self.judge == Judge::Paper {
+        if self.variant == Variant::Paper {
             return 0;
         }
         #[expect(
@@ -163,21 +163,21 @@ impl S3Fifo {
         credit
     }
 
-    fn is_kept(&self, key: u32, from: Place) -> bool {
+    fn is_kept(&self, key: u32, from: Queue) -> bool {
         let freq = self.freq[key as usize];
-        match self.judge {
-            Judge::Paper if from == Place::Small => freq > 1,
-            Judge::Paper => freq > 0,
+        match self.variant {
+            Variant::Paper if from == Queue::Small => freq > 1,
+            Variant::Paper => freq > 0,
             #[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^53")]
-            Judge::Credits => {
+            Variant::Credits => {
                 let size = entry_len(key) as f64;
                 freq == 3 || (freq > 0 && f64::from(1 + freq) * self.avg >= size)
             }
         }
     }
 
-    fn put(&mut self, key: u32, place: Place) {
-        let queue = usize::from(place == Place::Main);
+    fn put(&mut self, key: u32, place: Queue) {
+        let queue = usize::from(place == Queue::Main);
         self.place[key as usize] = place;
         self.queues[queue].push_back(key);
         self.bytes[queue] += entry_len(key);
@@ -186,29 +186,29 @@ impl S3Fifo {
     fn evict(&mut self) {
         let [small, main] = self.bytes;
         let from =
-            if small == 0 || main > (small + main) / 10 * 9 { Place::Main } else { Place::Small };
-        let queue = usize::from(from == Place::Main);
+            if small == 0 || main > (small + main) / 10 * 9 { Queue::Main } else { Queue::Small };
+        let queue = usize::from(from == Queue::Main);
         let Some(key) = self.queues[queue].pop_front() else { return };
         let at = key as usize;
         self.bytes[queue] -= entry_len(key);
-        let freq = if from == Place::Main { self.freq[at].saturating_sub(1) } else { 0 };
+        let freq = if from == Queue::Main { self.freq[at].saturating_sub(1) } else { 0 };
         if self.is_kept(key, from) {
             (self.freq[at], self.credit[at]) = (freq, self.credit_of(key, 1.0));
-            return self.put(key, Place::Main);
+            return self.put(key, Queue::Main);
         }
         if self.credit[at] > 0 {
             (self.freq[at], self.credit[at]) = (freq, self.credit[at] - 1);
-            return self.put(key, Place::Main);
+            return self.put(key, Queue::Main);
         }
-        if self.judge == Judge::Credits
-            && from == Place::Small
+        if self.variant == Variant::Credits
+            && from == Queue::Small
             && main + entry_len(key) < self.budget / 10 * 8
         {
-            return self.put(key, Place::Main);
+            return self.put(key, Queue::Main);
         }
-        self.place[at] = Place::Out;
+        self.place[at] = Queue::Out;
         self.entries -= 1;
-        if from == Place::Small {
+        if from == Queue::Small {
             self.ghost += 1;
             self.ghosts[at] = self.ghost;
         }
@@ -218,7 +218,7 @@ impl S3Fifo {
 impl Cache for S3Fifo {
     fn get(&mut self, key: u32) -> bool {
         let at = key as usize;
-        if self.place[at] != Place::Out {
+        if self.place[at] != Queue::Out {
             self.freq[at] = (self.freq[at] + 1).min(3);
             return true;
         }
@@ -226,12 +226,12 @@ impl Cache for S3Fifo {
         let size = entry_len(key) as f64;
         self.avg = if self.avg == 0.0 { size } else { self.avg + (size - self.avg) / 512.0 };
         let is_ghost = self.ghosts[at] > 0
-            && self.ghost - self.ghosts[at] < self.entries / self.judge.entries_per_ghost();
+            && self.ghost - self.ghosts[at] < self.entries / self.variant.entries_per_ghost();
         self.ghosts[at] = 0;
         self.freq[at] = 0;
-        self.credit[at] = self.credit_of(key, if is_ghost { 1.0 } else { NEW_PART });
+        self.credit[at] = self.credit_of(key, if is_ghost { 1.0 } else { NEW_ENTRY_SIZE_FACTOR });
         self.entries += 1;
-        self.put(key, if is_ghost { Place::Main } else { Place::Small });
+        self.put(key, if is_ghost { Queue::Main } else { Queue::Small });
         while self.bytes[0] + self.bytes[1] > self.budget {
             self.evict();
         }
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn lru_has_no_hit_in_a_loop_that_does_not_fit_and_all_in_one_that_does() {
+    fn lru_hits_on_a_loop_only_if_the_loop_fits() {
         let bytes: u64 = (0..1000).map(entry_len).sum();
         let around = || (0..10_000).map(|at| at % 1000);
         assert_eq!(hits(&mut Lru::new(bytes * 9 / 10, 1000), around()), 0);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn s3_fifo_outlives_a_scan_that_empties_lru() {
+    fn s3_fifo_resists_a_scan_that_flushes_lru() {
         // There are 100 hot keys, and each round ends with a scan that is larger than the cache.
         let bytes: u64 = (0..100).map(entry_len).sum::<u64>() * 2;
         let round = |round: u32| {
@@ -264,19 +264,19 @@ mod tests {
         };
         let all = || (0..20).flat_map(round);
         let lru = hits(&mut Lru::new(bytes, 10_000), all());
-        for judge in [Judge::Paper, Judge::Credits] {
-            let s3 = hits(&mut S3Fifo::new(judge, bytes, 10_000), all());
+        for variant in [Variant::Paper, Variant::Credits] {
+            let s3 = hits(&mut S3Fifo::new(variant, bytes, 10_000), all());
             assert!(s3 > lru + 1000, "S3-FIFO has {s3} hits, LRU {lru}");
         }
     }
 
     #[test]
     fn credits_keep_small_entries_longer_than_large_ones() {
-        let mut cache = S3Fifo::new(Judge::Credits, 1 << 20, 1 << 20);
+        let mut cache = S3Fifo::new(Variant::Credits, 1 << 20, 1 << 20);
         assert_eq!(hits(&mut cache, 0..50_000), 0);
         let mean = |place_is_in: bool| {
             let of: Vec<u64> = (0..50_000)
-                .filter(|&key| (cache.place[key as usize] != Place::Out) == place_is_in)
+                .filter(|&key| (cache.place[key as usize] != Queue::Out) == place_is_in)
                 .map(entry_len)
                 .collect();
             of.iter().sum::<u64>() / of.len() as u64

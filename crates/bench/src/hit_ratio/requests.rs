@@ -85,7 +85,7 @@ impl Requests {
     pub(super) fn generated() -> Vec<Self> {
         let zipf = |skew: f64| {
             let zipf = Zipf::new(KEYS, skew);
-            Self::made(&format!("zipf {skew}"), move |prng, _| zipf.draw(prng))
+            Self::generate(&format!("zipf {skew}"), move |prng, _| zipf.draw(prng))
         };
         let over = Zipf::new(KEYS / 2, 0.99);
         let shifting = Zipf::new(KEYS / 10, 0.8);
@@ -95,25 +95,22 @@ impl Requests {
             zipf(0.99),
             zipf(1.2),
             // A scan over the upper half of the keys, mixed with Zipf requests to the lower half.
-            Self::made("scan over zipf", move |prng, at| {
+            Self::generate("scan over zipf", move |prng, at| {
                 if at % 3 == 0 { KEYS / 2 + at / 3 % (KEYS / 2) } else { over.draw(prng) }
             }),
-            Self::made("loop", |_, at| at % (KEYS / 2)),
+            Self::generate("loop", |_, at| at % (KEYS / 2)),
             // A tenth of the keys is hot. The hot set changes after each tenth of the requests.
-            Self::made("shifting", move |prng, at| {
+            Self::generate("shifting", move |prng, at| {
                 let phase = at / u32::try_from(REQUESTS / 10).unwrap_or(1);
                 phase * (KEYS / 10) + shifting.draw(prng)
             }),
-            Self::made(
-                "half once",
-                move |prng, at| {
-                    if at % 2 == 0 { KEYS / 2 + at / 2 } else { once.draw(prng) }
-                },
-            ),
+            Self::generate("half once", move |prng, at| {
+                if at % 2 == 0 { KEYS / 2 + at / 2 } else { once.draw(prng) }
+            }),
         ]
     }
 
-    fn made(name: &str, next: impl Fn(&mut Prng, u32) -> u32) -> Self {
+    fn generate(name: &str, next: impl Fn(&mut Prng, u32) -> u32) -> Self {
         let mut prng = Prng::new(1);
         let ats = 0..u32::try_from(REQUESTS).unwrap_or(u32::MAX);
         let keys: Vec<u32> = ats.map(|at| next(&mut prng, at)).collect();
@@ -189,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_the_mean_of_the_paper_and_copies_have_keys_of_their_own() {
+    fn sizes_match_the_published_mean_and_copies_use_distinct_keys() {
         let sum: u64 = (0..100_000).map(value_len).sum();
         assert!((310..350).contains(&(sum / 100_000)), "{}", sum / 100_000);
         let few = Requests { name: String::new(), keys: vec![0, 1, 0, 2], count: 3 };

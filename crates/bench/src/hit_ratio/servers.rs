@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::Ratio;
 use super::requests::{KEY_LEN, Replay, Requests, value_len};
 use crate::client::Client;
-use crate::record::{self, say, verdict};
+use crate::record::{self, log_progress, verdict};
 use crate::servers::{Program, build};
 
 const PROGRAMS: [Program; 4] =
@@ -29,10 +29,10 @@ const THREADS: usize = 1;
 const BATCH: usize = 64;
 /// Number of requests in the calibration load. `CORRECTIONS` is the maximum number of limit
 /// adjustments.
-const CALIBRATING: usize = 2_000_000;
+const CALIBRATION_REQUESTS: usize = 2_000_000;
 const CORRECTIONS: usize = 8;
 /// Calibration stops when resident memory is within `1 / NEAR` of the target.
-const NEAR: u64 = 100;
+const TOLERANCE_DIVISOR: u64 = 100;
 /// Minimum memory limit in bytes.
 const LIMIT_MIN: u64 = 2 << 20;
 const RINGHOLD_LIMIT_MIN: u64 = 8 << 20;
@@ -41,11 +41,11 @@ const RINGHOLD_LIMIT_MIN: u64 = 8 << 20;
 /// classes.
 const FACTORS: [&str; 3] = [" -f 1.25", " -f 1.5", " -f 2"];
 /// Maximum number of percentage points by which Ringhold may trail another server on any trace.
-const BELOW_MAX: f64 = 2.0;
+const DEFICIT_MAX: f64 = 2.0;
 
 /// The memory measure that is equalized across servers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Of {
+enum MemoryMeasure {
     /// Resident memory of the whole process.
     Whole,
     /// Resident memory beyond that of the empty process.
@@ -57,21 +57,21 @@ enum Of {
 pub(crate) struct Plan {
     folder: PathBuf,
     budgets_mib: Vec<u64>,
-    of: Of,
+    of: MemoryMeasure,
 }
 
 impl Plan {
     /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
-        let (mut folder, mut budgets_mib, mut of) = (None, Vec::new(), Of::Whole);
+        let (mut folder, mut budgets_mib, mut of) = (None, Vec::new(), MemoryMeasure::Whole);
         for pair in flags.chunks(2) {
             match *pair {
                 ["--traces", path] => folder = Some(path.into()),
                 ["--budget-mib", number] => {
                     budgets_mib.push(number.parse().context("--budget-mib")?);
                 }
-                ["--of", "whole"] => of = Of::Whole,
-                ["--of", "growth"] => of = Of::Growth,
+                ["--of", "whole"] => of = MemoryMeasure::Whole,
+                ["--of", "growth"] => of = MemoryMeasure::Growth,
                 _ => bail!(
                     "usage: bench hit-ratio servers --traces FOLDER [--budget-mib N]... [--of \
                      whole|growth]"
@@ -92,7 +92,7 @@ impl Plan {
 struct Limit {
     limit: u64,
     /// Additional server flags.
-    further: &'static str,
+    extra_flags: &'static str,
     empty: u64,
     rss: u64,
 }
@@ -105,7 +105,7 @@ struct Run {
     refused: u64,
 }
 
-struct Row {
+struct TraceResult {
     name: String,
     copies: u32,
     requests: usize,
@@ -114,35 +114,38 @@ struct Row {
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
-    let tool = build(root)?;
+    let binary = build(root)?;
     let sources = Requests::read_folder(&plan.folder)?;
     let calibrating = &Requests::generated()[0];
     let (mut text, mut figures) = (introduction(plan.of), Vec::new());
     for &mib in &plan.budgets_mib {
         let budget = mib << 20;
         let mut load = calibrating.for_budget(budget);
-        load.keys.truncate(CALIBRATING);
+        load.keys.truncate(CALIBRATION_REQUESTS);
         let limits =
-            side_by_side(|_, program| calibrate(program, &tool, (budget, plan.of), &load))?;
+            in_parallel(|_, program| calibrate(program, &binary, (budget, plan.of), &load))?;
         for (program, limit) in PROGRAMS.iter().zip(&limits) {
             let (name, limit, rss) = (program.name(), limit.limit / 1024, limit.rss / 1024);
-            say(&format!("{mib} MiB: {name} has a limit of {limit} KiB and {rss} KiB resident"))?;
+            log_progress(&format!(
+                "{mib} MiB: {name} has a limit of {limit} KiB and {rss} KiB resident"
+            ))?;
         }
         let mut rows = Vec::new();
         for source in &sources {
             let replay = source.for_budget(budget);
-            let runs = side_by_side(|idx, program| replayed(program, &tool, limits[idx], &replay))?;
+            let runs =
+                in_parallel(|idx, program| run_replay(program, &binary, limits[idx], &replay))?;
             let hits: Vec<String> = runs.iter().map(|run| format!("{:.2}", run.ratio.0)).collect();
-            say(&format!("{mib} MiB {}: {}", source.name, hits.join(" ")))?;
+            log_progress(&format!("{mib} MiB {}: {}", source.name, hits.join(" ")))?;
             let (copies, requests) = (replay.copies, replay.keys.len());
-            rows.push(Row { name: source.name.clone(), copies, requests, runs });
+            rows.push(TraceResult { name: source.name.clone(), copies, requests, runs });
         }
         text.push_str(&section(mib, &limits, &rows)?);
         figures.push(figures_of(mib, &limits, &rows));
     }
     let budgets: Vec<String> =
         plan.budgets_mib.iter().map(|mib| format!(" --budget-mib {mib}")).collect();
-    let of = if plan.of == Of::Whole { "whole" } else { "growth" };
+    let of = if plan.of == MemoryMeasure::Whole { "whole" } else { "growth" };
     let command = format!(
         "cargo xtask bench hit-ratio servers --traces FOLDER{} --of {of}",
         budgets.concat()
@@ -153,7 +156,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
 }
 
 /// Calls `run` for every program in parallel.
-fn side_by_side<T: Send>(
+fn in_parallel<T: Send>(
     run: impl Fn(usize, Program) -> anyhow::Result<T> + Sync,
 ) -> anyhow::Result<Vec<T>> {
     std::thread::scope(|scope| {
@@ -171,19 +174,19 @@ fn side_by_side<T: Send>(
 /// whose limit is in whole MiB gets the smallest limit that reaches the budget.
 fn calibrate(
     program: Program,
-    tool: &str,
-    (budget, of): (u64, Of),
+    binary: &str,
+    (budget, of): (u64, MemoryMeasure),
     load: &Replay,
 ) -> anyhow::Result<Limit> {
     let least = if program == Program::Ringhold { RINGHOLD_LIMIT_MIN } else { LIMIT_MIN };
     let step = if program == Program::Memcached { 1 << 20 } else { 1 };
-    let empty = program.start(tool, least.max(budget), THREADS)?.settled_rss()?;
-    let target = if of == Of::Whole { budget } else { budget + empty };
-    let mut tried = Limit { limit: least, further: "", empty, rss: 0 };
+    let empty = program.start(binary, least.max(budget), THREADS)?.settled_rss()?;
+    let target = if of == MemoryMeasure::Whole { budget } else { budget + empty };
+    let mut tried = Limit { limit: least, extra_flags: "", empty, rss: 0 };
     if program == Program::Memcached {
-        for further in FACTORS {
-            tried.further = further;
-            if replayed(program, tool, tried, load)?.rss <= target {
+        for extra_flags in FACTORS {
+            tried.extra_flags = extra_flags;
+            if run_replay(program, binary, tried, load)?.rss <= target {
                 break;
             }
         }
@@ -192,11 +195,11 @@ fn calibrate(
     let mut best: Option<Limit> = None;
     for _ in 0..CORRECTIONS {
         tried.limit = tried.limit.next_multiple_of(step);
-        tried.rss = replayed(program, tool, tried, load)?.rss;
+        tried.rss = run_replay(program, binary, tried, load)?.rss;
         if best.is_none_or(|best| is_nearer(tried.rss, best.rss, target)) {
             best = Some(tried);
         }
-        let near = if step == 1 { target / NEAR } else { 0 };
+        let near = if step == 1 { target / TOLERANCE_DIVISOR } else { 0 };
         let next = (tried.limit + target).saturating_sub(tried.rss).max(least) / step * step;
         if tried.rss.abs_diff(target) <= near || next == tried.limit {
             break;
@@ -209,7 +212,7 @@ fn calibrate(
 /// Returns whether `rss` is a better match for `target` than `than`. Reaching the target takes
 /// priority over being close to it.
 fn is_nearer(rss: u64, than: u64, target: u64) -> bool {
-    let is_enough = |rss: u64| rss + target / NEAR >= target;
+    let is_enough = |rss: u64| rss + target / TOLERANCE_DIVISOR >= target;
     match (is_enough(rss), is_enough(than)) {
         (true, false) => true,
         (false, true) => false,
@@ -218,8 +221,13 @@ fn is_nearer(rss: u64, than: u64, target: u64) -> bool {
 }
 
 /// Starts the program with the given limit and replays the requests.
-fn replayed(program: Program, tool: &str, given: Limit, replay: &Replay) -> anyhow::Result<Run> {
-    let server = program.start_with(tool, given.limit, THREADS, given.further)?;
+fn run_replay(
+    program: Program,
+    binary: &str,
+    given: Limit,
+    replay: &Replay,
+) -> anyhow::Result<Run> {
+    let server = program.start_with(binary, given.limit, THREADS, given.extra_flags)?;
     let mut client = Client::open(server.port, program.protocol())?;
     let warm = replay.keys.len() / 4;
     let longest = (0..replay.count).map(value_len).max().unwrap_or(0);
@@ -233,10 +241,10 @@ fn replayed(program: Program, tool: &str, given: Limit, replay: &Replay) -> anyh
         replay.keys[at..at + len].iter().for_each(|&key| client.get(&name(key)));
         client.flush()?;
         for _ in missing.drain(..) {
-            refused += u64::from(!client.stored()?);
+            refused += u64::from(!client.read_stored()?);
         }
         for (idx, &key) in replay.keys.iter().enumerate().skip(at).take(len) {
-            let found = client.got()?.map(<[u8]>::len);
+            let found = client.read_value()?.map(<[u8]>::len);
             ensure!(
                 found.is_none_or(|len| len == stored_len(key)),
                 "key {key} has a value of the wrong length"
@@ -273,10 +281,12 @@ fn name(key: u32) -> Vec<u8> {
     format!("{key:0width$}", width = usize::try_from(KEY_LEN).unwrap_or(16)).into_bytes()
 }
 
-fn introduction(of: Of) -> String {
+fn introduction(of: MemoryMeasure) -> String {
     let memory = match of {
-        Of::Whole => "The budget is the resident memory of the whole process",
-        Of::Growth => "The budget is the resident memory beyond that of the empty process",
+        MemoryMeasure::Whole => "The budget is the resident memory of the whole process",
+        MemoryMeasure::Growth => {
+            "The budget is the resident memory beyond that of the empty process"
+        }
     };
     format!(
         "{memory}. Each server's own limit is calibrated to reach it, using Zipf 0.8 and the same \
@@ -287,18 +297,18 @@ fn introduction(of: Of) -> String {
          are drawn once per key. *copies* is the number of times that a trace is repeated with \
          shifted keys to make its data three times the budget. *RSS* is each server's resident \
          memory after the trace, in column order.\n\nTarget: Ringhold's mean exceeds that of \
-         every other server, and it trails none by more than {BELOW_MAX} points on any trace.\n\n"
+         every other server, and it trails none by more than {DEFICIT_MAX} points on any trace.\n\n"
     )
 }
 
 /// Returns the mean and minimum of Ringhold's hit ratio minus that of another server.
-fn against(rows: &[Row], peer: usize) -> (f64, f64) {
+fn hit_ratio_lead(rows: &[TraceResult], peer: usize) -> (f64, f64) {
     let differences = rows.iter().map(|row| row.runs[0].ratio.0 - row.runs[peer].ratio.0);
     let sum: f64 = differences.clone().sum();
     (sum / rows.len().max(1) as f64, differences.fold(f64::INFINITY, f64::min))
 }
 
-fn section(mib: u64, limits: &[Limit], rows: &[Row]) -> anyhow::Result<String> {
+fn section(mib: u64, limits: &[Limit], rows: &[TraceResult]) -> anyhow::Result<String> {
     let mut text = format!(
         "## {mib} MiB\n\n| | limit, KiB | empty, KiB | calibrated, KiB |\n|---|--:|--:|--:|\n"
     );
@@ -307,7 +317,7 @@ fn section(mib: u64, limits: &[Limit], rows: &[Row]) -> anyhow::Result<String> {
         writeln!(
             text,
             "| {name}{} | {} | {} | {} |",
-            limit.further,
+            limit.extra_flags,
             kib(limit.limit),
             kib(limit.empty),
             kib(limit.rss)
@@ -337,25 +347,25 @@ fn section(mib: u64, limits: &[Limit], rows: &[Row]) -> anyhow::Result<String> {
         write!(text, " {:.2} ({:.2}) |", sum.0 / count, sum.1 / count)?;
     }
     for peer in 1..PROGRAMS.len() {
-        write!(text, " **{:+.2}** |", against(rows, peer).0)?;
+        write!(text, " **{:+.2}** |", hit_ratio_lead(rows, peer).0)?;
     }
     text.push_str(
         " |\n\n| compared with | mean, points | target | minimum, points | target \
          |\n|---|--:|---|--:|---|\n",
     );
     for (peer, program) in PROGRAMS.iter().enumerate().skip(1) {
-        let (mean, least) = against(rows, peer);
+        let (mean, least) = hit_ratio_lead(rows, peer);
         let (name, is_above) = (program.name(), verdict(mean > 0.0));
-        let is_near = verdict(least >= -BELOW_MAX);
+        let is_near = verdict(least >= -DEFICIT_MAX);
         writeln!(text, "| {name} | {mean:+.2} | {is_above} | {least:+.2} | {is_near} |")?;
     }
     text.push('\n');
     Ok(text)
 }
 
-fn figures_of(mib: u64, limits: &[Limit], rows: &[Row]) -> Value {
+fn figures_of(mib: u64, limits: &[Limit], rows: &[TraceResult]) -> Value {
     let limits = PROGRAMS.iter().zip(limits).map(|(program, limit)| {
-        json!({ "server": program.name(), "limit": limit.limit, "flags": limit.further, "empty_rss": limit.empty, "rss": limit.rss })
+        json!({ "server": program.name(), "limit": limit.limit, "flags": limit.extra_flags, "empty_rss": limit.empty, "rss": limit.rss })
     });
     let rows = rows.iter().map(|row| {
         let runs = PROGRAMS.iter().zip(&row.runs).map(|(program, run)| {
@@ -373,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_ends_before_a_key_that_is_in_it() {
+    fn batch_ends_before_a_repeated_key() {
         let mut batches = vec![usize::MAX; 100];
         let keys: Vec<u32> = [1, 2, 1, 2, 2].into_iter().chain(0..100).collect();
         assert_eq!(batch_len(&keys, &mut batches, 0), 2);

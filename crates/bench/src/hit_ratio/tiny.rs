@@ -15,7 +15,7 @@ const ROWS: usize = 4;
 const SAMPLE: u64 = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Segment {
     Out,
     Window,
     Probation,
@@ -23,7 +23,7 @@ enum Place {
 }
 
 pub(super) struct TinyLfu {
-    place: Vec<Place>,
+    place: Vec<Segment>,
     lists: [List; 3],
     bytes: [u64; 3],
     budget: u64,
@@ -71,7 +71,7 @@ impl TinyLfu {
     pub(super) fn new(budget: u64, count: u32) -> Self {
         let entries = budget / 380;
         Self {
-            place: vec![Place::Out; count as usize],
+            place: vec![Segment::Out; count as usize],
             lists: core::array::from_fn(|_| List::new(count)),
             bytes: [0; 3],
             budget,
@@ -81,22 +81,22 @@ impl TinyLfu {
 
     fn leave(&mut self, key: u32) {
         let list = match self.place[key as usize] {
-            Place::Out => return,
-            Place::Window => 0,
-            Place::Probation => 1,
-            Place::Protected => 2,
+            Segment::Out => return,
+            Segment::Window => 0,
+            Segment::Probation => 1,
+            Segment::Protected => 2,
         };
         self.lists[list].remove(key);
         self.bytes[list] -= entry_len(key);
-        self.place[key as usize] = Place::Out;
+        self.place[key as usize] = Segment::Out;
     }
 
-    fn enter(&mut self, key: u32, place: Place) {
+    fn enter(&mut self, key: u32, place: Segment) {
         let list = match place {
-            Place::Out => return,
-            Place::Window => 0,
-            Place::Probation => 1,
-            Place::Protected => 2,
+            Segment::Out => return,
+            Segment::Window => 0,
+            Segment::Probation => 1,
+            Segment::Protected => 2,
         };
         self.lists[list].push(key);
         self.bytes[list] += entry_len(key);
@@ -105,7 +105,7 @@ impl TinyLfu {
 
     /// Moves a candidate from the window to the main cache if it is more frequent than its victims
     /// combined, and drops it otherwise.
-    fn judge(&mut self, candidate: u32) {
+    fn admit_or_drop(&mut self, candidate: u32) {
         self.leave(candidate);
         let main = self.budget - self.budget / 100;
         let need = entry_len(candidate);
@@ -126,7 +126,7 @@ impl TinyLfu {
         }
         if victims.is_empty() || self.sketch.count(candidate) > count {
             victims.into_iter().for_each(|victim| self.leave(victim));
-            self.enter(candidate, Place::Probation);
+            self.enter(candidate, Segment::Probation);
         }
     }
 }
@@ -136,14 +136,14 @@ impl Cache for TinyLfu {
         self.sketch.add(key);
         let place = self.place[key as usize];
         match place {
-            Place::Out => self.enter(key, Place::Window),
-            Place::Window => {
+            Segment::Out => self.enter(key, Segment::Window),
+            Segment::Window => {
                 self.leave(key);
-                self.enter(key, Place::Window);
+                self.enter(key, Segment::Window);
             }
-            Place::Probation | Place::Protected => {
+            Segment::Probation | Segment::Protected => {
                 self.leave(key);
-                self.enter(key, Place::Protected);
+                self.enter(key, Segment::Protected);
             }
         }
         let protected = (self.budget - self.budget / 100) / 5 * 4;
@@ -151,14 +151,14 @@ impl Cache for TinyLfu {
             && let Some(oldest) = self.lists[2].first()
         {
             self.leave(oldest);
-            self.enter(oldest, Place::Probation);
+            self.enter(oldest, Segment::Probation);
         }
         while self.bytes[0] > self.budget / 100
             && let Some(oldest) = self.lists[0].first()
         {
-            self.judge(oldest);
+            self.admit_or_drop(oldest);
         }
-        place != Place::Out
+        place != Segment::Out
     }
 }
 
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_often_stays_when_what_is_new_passes() {
+    fn frequent_keys_survive_a_stream_of_new_keys() {
         let bytes: u64 = (0..200).map(entry_len).sum::<u64>() * 3;
         let mut cache = TinyLfu::new(bytes, 100_000);
         for round in 0..50 {

@@ -14,7 +14,7 @@ use ringhold::Client;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::MAKING;
+use super::LOAD_TIME;
 use crate::clock::wait;
 
 /// Total number of callers, spread over `PROCESSES` processes.
@@ -28,12 +28,12 @@ const POLL: Duration = Duration::from_millis(1);
 /// The caller processes and the origin's load counter.
 pub(super) struct Callers {
     processes: Vec<(Child, BufReader<ChildStdout>)>,
-    made: Arc<AtomicUsize>,
+    loads: Arc<AtomicUsize>,
 }
 
 /// The outcome of one concurrent miss.
-pub(super) struct Missed {
-    pub(super) made: usize,
+pub(super) struct MissOutcome {
+    pub(super) loads: usize,
     /// Number of callers that got no value.
     pub(super) without: usize,
 }
@@ -41,18 +41,18 @@ pub(super) struct Missed {
 impl Callers {
     /// Starts the origin and the caller processes, which connect to `nodes`.
     pub(super) fn start(nodes: &[String]) -> anyhow::Result<Self> {
-        let made = Arc::new(AtomicUsize::new(0));
-        let origin = serve(Arc::clone(&made))?.to_string();
+        let loads = Arc::new(AtomicUsize::new(0));
+        let origin = serve(Arc::clone(&loads))?.to_string();
         let start = |_| {
             let mut command = Command::new(std::env::current_exe()?);
             command.args(["callers", &origin]).args(nodes);
             let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-            let told = process.stdout.take().context("the child's stdout is not piped")?;
-            Ok((process, BufReader::new(told)))
+            let stdout = process.stdout.take().context("the child's stdout is not piped")?;
+            Ok((process, BufReader::new(stdout)))
         };
         let processes = (0..PROCESSES).map(start).collect::<anyhow::Result<_>>()?;
-        let mut callers = Self { processes, made };
-        ensure!(callers.hear()? == 0, "a caller process failed to connect");
+        let mut callers = Self { processes, loads };
+        ensure!(callers.read_counts()? == 0, "a caller process failed to connect");
         Ok(callers)
     }
 
@@ -61,28 +61,28 @@ impl Callers {
         &mut self,
         key: &str,
         meanwhile: impl FnOnce() -> anyhow::Result<()>,
-    ) -> anyhow::Result<Missed> {
-        self.made.store(0, Ordering::Relaxed);
+    ) -> anyhow::Result<MissOutcome> {
+        self.loads.store(0, Ordering::Relaxed);
         for (process, _) in &mut self.processes {
             writeln!(process.stdin.as_mut().context("the child's stdin is not piped")?, "{key}")?;
         }
-        let is_asked = (0..POLLS).any(|_| {
+        let is_loading = (0..POLLS).any(|_| {
             wait(POLL);
-            self.made.load(Ordering::Relaxed) > 0
+            self.loads.load(Ordering::Relaxed) > 0
         });
-        ensure!(is_asked, "timed out waiting for a load of {key}");
-        wait(MAKING / 2);
+        ensure!(is_loading, "timed out waiting for a load of {key}");
+        wait(LOAD_TIME / 2);
         meanwhile()?;
-        let without = self.hear()?;
-        Ok(Missed { made: self.made.load(Ordering::Relaxed), without })
+        let without = self.read_counts()?;
+        Ok(MissOutcome { loads: self.loads.load(Ordering::Relaxed), without })
     }
 
     /// Reads one number from each process and returns their sum.
-    fn hear(&mut self) -> anyhow::Result<usize> {
+    fn read_counts(&mut self) -> anyhow::Result<usize> {
         let mut sum = 0;
-        for (_, told) in &mut self.processes {
+        for (_, stdout) in &mut self.processes {
             let mut line = String::new();
-            told.read_line(&mut line)?;
+            stdout.read_line(&mut line)?;
             sum += line.trim().parse::<usize>().context("a caller process exited unexpectedly")?;
         }
         Ok(sum)
@@ -99,18 +99,18 @@ impl Drop for Callers {
 }
 
 /// Starts the origin, which returns one value per connection and counts the connections.
-fn serve(made: Arc<AtomicUsize>) -> anyhow::Result<SocketAddr> {
+fn serve(loads: Arc<AtomicUsize>) -> anyhow::Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
-    let make = |mut asker: TcpStream| {
-        wait(MAKING);
-        asker.write_all(VALUE.as_bytes())
+    let make = |mut stream: TcpStream| {
+        wait(LOAD_TIME);
+        stream.write_all(VALUE.as_bytes())
     };
     Builder::new().name("origin".into()).spawn(move || {
-        for asker in listener.incoming().flatten() {
-            made.fetch_add(1, Ordering::Relaxed);
+        for stream in listener.incoming().flatten() {
+            loads.fetch_add(1, Ordering::Relaxed);
             // If the thread cannot start, the caller gets no value and reports that.
-            drop(Builder::new().spawn(move || make(asker)));
+            drop(Builder::new().spawn(move || make(stream)));
         }
     })?;
     Ok(address)
@@ -120,8 +120,8 @@ fn serve(made: Arc<AtomicUsize>) -> anyhow::Result<SocketAddr> {
 ///
 /// For each key read from stdin, makes all callers request it and prints the number that got no
 /// value.
-pub(crate) fn call(words: &[&str]) -> anyhow::Result<()> {
-    let [origin, nodes @ ..] = words else {
+pub(crate) fn call(args: &[&str]) -> anyhow::Result<()> {
+    let [origin, nodes @ ..] = args else {
         anyhow::bail!("`callers` is an internal command of `bench library`")
     };
     let origin: SocketAddr = origin.parse()?;
@@ -135,7 +135,7 @@ pub(crate) fn call(words: &[&str]) -> anyhow::Result<()> {
         let client = Client::connect(nodes.iter().copied()).await?;
         writeln!(std::io::stdout(), "0")?;
         while let Some(key) = keys.recv().await {
-            let without = ask(&client, &key, origin).await?;
+            let without = request_key(&client, &key, origin).await?;
             writeln!(std::io::stdout(), "{without}")?;
         }
         Ok(())
@@ -143,7 +143,7 @@ pub(crate) fn call(words: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Makes this process's callers request `key`, and returns the number that got no value.
-async fn ask(client: &Client, key: &str, origin: SocketAddr) -> anyhow::Result<usize> {
+async fn request_key(client: &Client, key: &str, origin: SocketAddr) -> anyhow::Result<usize> {
     let fetch = move || {
         let mut value = String::new();
         TcpStream::connect(origin)?.read_to_string(&mut value)?;

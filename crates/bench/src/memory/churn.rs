@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{THREADS, as_u64};
 use crate::client::{Client, Protocol};
-use crate::record::{say, verdict};
+use crate::record::{log_progress, verdict};
 use crate::servers::Program;
 
 /// Values of `--memory` to test, in MiB.
@@ -18,7 +18,7 @@ const MEMORY_MIB: [u64; 2] = [64, 256];
 /// frees each allocation.
 const RUNS: usize = 3;
 /// Total bytes written, as a multiple of the memory limit.
-const TIMES: u64 = 10;
+const WRITE_MULTIPLE: u64 = 10;
 /// Maximum value length in bytes. Lengths are log-uniform from 1 byte up to this.
 const VALUE_LEN_MAX: f64 = 8.0 * 1024.0 * 1024.0;
 const KEYS: u64 = 200_000;
@@ -45,9 +45,9 @@ impl Churn {
 }
 
 /// Measures both memory limits. Returns the report text and its figures.
-pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
+pub(super) fn run(binary: &str) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
-        "## Churn\n\n{WRITERS} connections write {TIMES} × the memory limit in values of 1 B to 8 \
+        "## Churn\n\n{WRITERS} connections write {WRITE_MULTIPLE} × the memory limit in values of 1 B to 8 \
          MiB (log-uniform) over {KEYS} keys. One request in {READ_EVERY} is a read, and \
          {IDLE_CONNECTIONS} further connections are idle. Figures are resident memory in MiB. The \
          peak is the highest `VmHWM` of {RUNS} runs. Target: at most 1.03 × `--memory` + 64 \
@@ -57,7 +57,7 @@ pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
     let mut figures = Vec::new();
     for memory_mib in MEMORY_MIB {
         let runs =
-            (0..RUNS).map(|_| churned(tool, memory_mib)).collect::<anyhow::Result<Vec<_>>>()?;
+            (0..RUNS).map(|_| run_once(binary, memory_mib)).collect::<anyhow::Result<Vec<_>>>()?;
         let peaks: Vec<u64> = runs.iter().map(|churn| churn.peak_kib).collect();
         let worst = runs.into_iter().max_by_key(|churn| churn.peak_kib);
         let churn = worst.context("no run completed")?;
@@ -74,7 +74,7 @@ pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
             churn.refused,
             verdict(is_met)
         )?;
-        say(&format!("churn {memory_mib} MiB: peak {:.1} MiB", mib(churn.peak_kib)))?;
+        log_progress(&format!("churn {memory_mib} MiB: peak {:.1} MiB", mib(churn.peak_kib)))?;
         figures.push(
             json!({ "memory_mib": memory_mib, "idle_kib": churn.idle_kib, "rss_kib": churn.rss_kib,
             "peak_kib": churn.peak_kib, "peaks_kib": peaks, "bound_kib": churn.bound_kib(), "writes": churn.writes,
@@ -85,8 +85,8 @@ pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
     Ok((text, json!(figures)))
 }
 
-fn churned(tool: &str, memory_mib: u64) -> anyhow::Result<Churn> {
-    let server = Program::Ringhold.start(tool, memory_mib << 20, THREADS)?;
+fn run_once(binary: &str, memory_mib: u64) -> anyhow::Result<Churn> {
+    let server = Program::Ringhold.start(binary, memory_mib << 20, THREADS)?;
     let mut idle = Vec::with_capacity(IDLE_CONNECTIONS);
     for _ in 0..IDLE_CONNECTIONS {
         let mut client = Client::open(server.port, Protocol::Resp)?;
@@ -94,12 +94,12 @@ fn churned(tool: &str, memory_mib: u64) -> anyhow::Result<Churn> {
         idle.push(client);
     }
     let idle_kib = server.status_kib("VmRSS")?;
-    let share = (memory_mib << 20) * TIMES / WRITERS;
+    let share = (memory_mib << 20) * WRITE_MULTIPLE / WRITERS;
     let port = server.port;
     let (mut writes, mut refused) = (0, 0);
     std::thread::scope(|scope| {
         let threads: Vec<_> =
-            (0..WRITERS).map(|seed| scope.spawn(move || written(port, seed, share))).collect();
+            (0..WRITERS).map(|seed| scope.spawn(move || write_values(port, seed, share))).collect();
         for thread in threads {
             let (one_writes, one_refused) =
                 thread.join().map_err(|_| anyhow!("a writer thread panicked"))??;
@@ -117,25 +117,26 @@ fn churned(tool: &str, memory_mib: u64) -> anyhow::Result<Churn> {
 
 /// Writes values until `share` bytes have been stored. Returns the numbers of attempted and
 /// rejected writes.
-fn written(port: u16, seed: u64, share: u64) -> anyhow::Result<(u64, u64)> {
+fn write_values(port: u16, seed: u64, share: u64) -> anyhow::Result<(u64, u64)> {
     let mut client = Client::open(port, Protocol::Resp)?;
     let mut prng = Prng::new(seed);
-    let value = vec![b'v'; lens(1.0)];
+    let value = vec![b'v'; log_uniform_len(1.0)];
     let (mut stored, mut writes, mut refused) = (0, 0, 0);
     while stored < share {
         let key = format!("key:{}", prng.below(KEYS));
         if prng.chance(1, READ_EVERY) {
             client.get(key.as_bytes());
             client.flush()?;
-            let is_right = client.got()?.is_none_or(|found| found.iter().all(|&byte| byte == b'v'));
+            let is_right =
+                client.read_value()?.is_none_or(|found| found.iter().all(|&byte| byte == b'v'));
             ensure!(is_right, "{key} has a value that was never written");
             continue;
         }
-        let len = lens(prng.below(1 << 53) as f64 / (1u64 << 53) as f64);
+        let len = log_uniform_len(prng.below(1 << 53) as f64 / (1u64 << 53) as f64);
         client.set(key.as_bytes(), &value[..len]);
         client.flush()?;
         writes += 1;
-        if client.stored()? {
+        if client.read_stored()? {
             stored += as_u64(len);
         } else {
             refused += 1;
@@ -151,6 +152,6 @@ fn written(port: u16, seed: u64, share: u64) -> anyhow::Result<(u64, u64)> {
     clippy::cast_sign_loss,
     reason = "clamped to 1..=VALUE_LEN_MAX"
 )]
-fn lens(uniform: f64) -> usize {
+fn log_uniform_len(uniform: f64) -> usize {
     (uniform * VALUE_LEN_MAX.ln()).exp().clamp(1.0, VALUE_LEN_MAX) as usize
 }

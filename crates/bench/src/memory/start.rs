@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, Protocol};
 use crate::clock;
-use crate::record::{median, say, verdict};
+use crate::record::{log_progress, median, verdict};
 use crate::servers::{Server, free_port};
 
 const STARTS: usize = 5;
@@ -15,10 +15,10 @@ const STARTS: usize = 5;
 const READY_MAX_MS: f64 = 50.0;
 const RSS_MAX_MIB: f64 = 20.0;
 /// Time allowed for the server to start listening.
-const PATIENCE: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the server several times with default settings. Returns the report text and its figures.
-pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
+pub(super) fn run(binary: &str) -> anyhow::Result<(String, Value)> {
     let (mut ready_ms, mut rss_mib) = (Vec::new(), Vec::new());
     for _ in 0..STARTS {
         let (http, port) = (free_port()?, free_port()?);
@@ -26,14 +26,14 @@ pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
             "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{port} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0"
         );
         let begin = clock::now();
-        let server = Server::spawn(tool, &flags, (port, "resp"), None)?;
-        let mut client = first_client(&server, begin + PATIENCE)?;
+        let server = Server::spawn(binary, &flags, (port, "resp"), None)?;
+        let mut client = first_client(&server, begin + START_TIMEOUT)?;
         client.ping()?;
         ready_ms.push(clock::now().duration_since(begin).as_secs_f64() * 1000.0);
         rss_mib.push(server.settled_rss()? as f64 / f64::from(1 << 20));
     }
     let (ready, rss) = (median(&ready_ms), median(&rss_mib));
-    say(&format!("start: {ready:.1} ms, {rss:.1} MiB"))?;
+    log_progress(&format!("start: {ready:.1} ms, {rss:.1} MiB"))?;
     let text = format!(
         "## Startup\n\nMedians of {STARTS} starts with default settings, except for the \
          ports.\n\n| | measured | bound | target |\n|---|--:|--:|---|\n| time from exec to the \

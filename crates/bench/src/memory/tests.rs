@@ -1,9 +1,9 @@
 //! Tests the workload of `bench memory`.
 
-use super::{KEY_LEN, LENS, Lens, key, shuffle, value_len, write_value};
+use super::{KEY_LEN, LENS, Lengths, key, shuffle, value_len, write_value};
 
 #[test]
-fn no_value_fits_into_the_place_of_the_one_before() {
+fn overwrite_always_changes_the_allocation_size() {
     for (number, round) in (0..1000).flat_map(|number| (1..4).map(move |round| (number, round))) {
         let (before, len) = (value_len(number, round - 1), value_len(number, round));
         assert!((LENS.0..=LENS.1).contains(&len));
@@ -12,14 +12,14 @@ fn no_value_fits_into_the_place_of_the_one_before() {
 }
 
 #[test]
-fn keys_and_values_are_told_apart() {
+fn values_differ_by_key_and_round() {
     assert_eq!(key(1_234_567), *b"00000000000000000000000001234567");
     assert_eq!(key(0).len(), KEY_LEN);
     let (mut a, mut b) = (Vec::new(), Vec::new());
-    write_value(7, (1, Lens::Other), &mut a);
-    write_value(7, (2, Lens::Other), &mut b);
+    write_value(7, (1, Lengths::Different), &mut a);
+    write_value(7, (2, Lengths::Different), &mut b);
     assert_ne!(a, b);
-    write_value(8, (1, Lens::Other), &mut b);
+    write_value(8, (1, Lengths::Different), &mut b);
     assert_ne!(a, b);
 }
 

@@ -3,7 +3,7 @@
 use super::{CASES, Peer, compare, free_port, start_peer};
 
 #[test]
-fn every_case_has_a_reachable_goal_and_its_own_name() {
+fn case_names_are_unique_and_goals_cover_requirements() {
     for (idx, case) in CASES.iter().enumerate() {
         assert!(case.4 >= case.3, "{}", case.0);
         assert!(CASES[..idx].iter().all(|other| other.0 != case.0));
@@ -17,7 +17,7 @@ fn a_free_port_is_not_zero() {
 
 #[test]
 #[ignore = "needs redis-server and the release build of ringhold, and takes seconds"]
-fn redis_costs_as_much_as_redis() {
+fn comparing_redis_with_itself_gives_a_ratio_near_one() {
     let tool = crate::root().join("target/release/ringhold");
     let (a, b) = (start_peer(Peer::Redis).unwrap(), start_peer(Peer::Redis).unwrap());
     let row = compare(&tool, &CASES[2], &a, &b, 3, 1).unwrap();

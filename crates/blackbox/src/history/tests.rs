@@ -24,9 +24,9 @@ fn has_order(value: u64, left: &[Operation]) -> bool {
 }
 
 /// A xorshift random number generator (Marsaglia, "Xorshift RNGs", 2003).
-struct Numbers(u64);
+struct Xorshift(u64);
 
-impl Numbers {
+impl Xorshift {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -36,8 +36,8 @@ impl Numbers {
 }
 
 #[test]
-fn the_check_agrees_with_trying_every_order() {
-    let (mut numbers, mut verdicts) = (Numbers(88_172_645_463_325_252), [0, 0]);
+fn check_agrees_with_brute_force_search() {
+    let (mut numbers, mut verdicts) = (Xorshift(88_172_645_463_325_252), [0, 0]);
     for _ in 0..40_000 {
         let count = 2 + numbers.below(5);
         let mut operations: Vec<Operation> = Vec::new();
@@ -66,7 +66,7 @@ fn the_check_agrees_with_trying_every_order() {
 }
 
 #[test]
-fn after_a_pause_only_the_last_value_and_open_writes_can_be_seen() {
+fn pruning_keeps_only_the_last_value_and_in_doubt_writes() {
     let mut register = Register::default();
     register.extend([
         operation(Kind::Write, 1, 1, Some(2)),
@@ -75,7 +75,7 @@ fn after_a_pause_only_the_last_value_and_open_writes_can_be_seen() {
         operation(Kind::Read, 3, 6, Some(7)),
     ]);
     assert_eq!(register.check(), Ok(()));
-    register.settle(3);
+    register.prune(3);
     for (seen, is_right) in [(3, true), (2, true), (1, false), (ABSENT, false)] {
         let mut later = register.clone();
         later.extend([operation(Kind::Read, seen, 8, Some(9))]);

@@ -14,7 +14,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
-use crate::bench::protocol::{Codec, Operation, Progress, Sink, Waiting};
+use crate::bench::protocol::{Codec, DecoderState, Operation, PendingRequest, Sink};
 use crate::bench::tally::Tally;
 
 /// Timeout for connecting, and for the reply to the greeting.
@@ -31,9 +31,9 @@ pub(crate) struct Connection {
     sent_len: usize,
     /// The bytes received so far of an incomplete reply.
     partial: Vec<u8>,
-    progress: Progress,
+    progress: DecoderState,
     /// Requests awaiting a reply, oldest first.
-    pub(crate) waiting: VecDeque<Waiting>,
+    pub(crate) waiting: VecDeque<PendingRequest>,
 }
 
 /// Connects to `address`, sends `greeting` if it is not empty, and waits for the reply.
@@ -44,12 +44,12 @@ pub(crate) fn open(address: SocketAddr, greeting: &[u8]) -> anyhow::Result<std::
     if !greeting.is_empty() {
         stream.set_read_timeout(Some(OPEN_TIMEOUT))?;
         stream.write_all(greeting)?;
-        let (mut decoder, mut answer) = (Decoder::new(GREETING_LIMITS), Vec::new());
+        let (mut decoder, mut received) = (Decoder::new(GREETING_LIMITS), Vec::new());
         loop {
             let mut byte = [0];
             stream.read_exact(&mut byte).context("no reply to AUTH")?;
-            answer.push(byte[0]);
-            let reply = decoder.decode(&answer).context("invalid reply to AUTH")?;
+            received.push(byte[0]);
+            let reply = decoder.decode(&received).context("invalid reply to AUTH")?;
             match reply.map(|reply| reply.head) {
                 None => {}
                 Some(Item::Simple(b"OK")) => break,
@@ -79,7 +79,7 @@ impl Connection {
             out: Vec::new(),
             sent_len: 0,
             partial: Vec::new(),
-            progress: Progress::new(),
+            progress: DecoderState::new(),
             waiting: VecDeque::new(),
         })
     }
@@ -88,11 +88,11 @@ impl Connection {
     pub(crate) fn push(&mut self, codec: &Codec, number: u64, operation: Operation, since_ns: u64) {
         let previous = if self.out.is_empty() { None } else { self.waiting.back_mut() };
         codec.request(number, operation, previous, &mut self.out);
-        self.waiting.push_back(Waiting { number, since_ns, operation, is_last: true });
+        self.waiting.push_back(PendingRequest { number, since_ns, operation, is_last: true });
     }
 
     /// Returns whether the outgoing batch has been sent completely.
-    pub(crate) fn is_idle_out(&self) -> bool {
+    pub(crate) fn is_flushed(&self) -> bool {
         self.out.is_empty()
     }
 
@@ -142,18 +142,20 @@ impl Connection {
             };
             let mut sink = Sink {
                 progress: &mut self.progress,
-                waiting: &mut self.waiting,
+                pending: &mut self.waiting,
                 tally,
                 now_ns: now_ns(),
             };
             let read = &buffer[..len];
             if self.partial.is_empty() {
-                let used = codec.answers(read, &mut sink).map_err(|broken| broken.kind())?;
+                let used =
+                    codec.consume_replies(read, &mut sink).map_err(|broken| broken.kind())?;
                 self.partial.extend_from_slice(&read[used..]);
             } else {
                 self.partial.extend_from_slice(read);
-                let used =
-                    codec.answers(&self.partial, &mut sink).map_err(|broken| broken.kind())?;
+                let used = codec
+                    .consume_replies(&self.partial, &mut sink)
+                    .map_err(|broken| broken.kind())?;
                 self.partial.drain(..used);
             }
             if len < buffer.len() && !is_ending {

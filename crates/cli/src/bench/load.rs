@@ -21,9 +21,9 @@ use crate::bench::tally::Tally;
 use crate::bench::worker::{MEASURE, STOP, Shared, Worker};
 
 /// Interval at which the coordinator checks whether a phase is over.
-const LOOK_PERIOD: Duration = Duration::from_millis(5);
+const POLL_PERIOD: Duration = Duration::from_millis(5);
 /// Number of polls between updates of the progress line.
-const LOOKS_PER_LINE: u32 = 40;
+const POLLS_PER_UPDATE: u32 = 40;
 
 /// Runs the benchmark.
 ///
@@ -35,8 +35,8 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<Report> {
     for _ in 0..plan.idle_connections {
         idle.push(connection::open(plan.address, plan.codec.greeting())?);
     }
-    let answered = (0..plan.threads).map(|_| AtomicU64::new(0)).collect();
-    let shared = Shared { answered, ..Shared::default() };
+    let reply_count = (0..plan.threads).map(|_| AtomicU64::new(0)).collect();
+    let shared = Shared { reply_counts: reply_count, ..Shared::default() };
     let report = scope(|scope| {
         let shared = &shared;
         let mut threads = Vec::with_capacity(plan.threads);
@@ -46,7 +46,7 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<Report> {
                 .spawn_scoped(scope, move || load(plan, shared, idx))?;
             threads.push(started);
         }
-        let report = conduct(plan, shared, &threads);
+        let report = coordinate(plan, shared, &threads);
         shared.phase.store(STOP, Ordering::Release);
         let mut sum = Tally::new()?;
         for thread in threads {
@@ -75,7 +75,7 @@ type Threads<'scope> = [ScopedJoinHandle<'scope, anyhow::Result<Tally>>];
 
 /// Advances through the phases and records the duration, reply count and CPU time of the
 /// measurement phase.
-fn conduct(plan: &Plan, shared: &Shared, threads: &Threads<'_>) -> anyhow::Result<Report> {
+fn coordinate(plan: &Plan, shared: &Shared, threads: &Threads<'_>) -> anyhow::Result<Report> {
     let progress = progress(plan);
     let threads_count = u64::try_from(threads.len())?;
     let is_over = || threads.iter().any(ScopedJoinHandle::is_finished);
@@ -85,7 +85,7 @@ fn conduct(plan: &Plan, shared: &Shared, threads: &Threads<'_>) -> anyhow::Resul
     let warm_at = now() + plan.warmup;
     watch(shared, &progress, "warm-up", || now() >= warm_at || is_over());
     let (cpu, own) = (Cpu::of(&plan.server_pids)?, Cpu::of(&[std::process::id()])?);
-    let (count, start) = (answered(shared), now());
+    let (count, start) = (reply_count(shared), now());
     shared.phase.store(MEASURE, Ordering::Release);
     // The first Ctrl-C ends the measurement phase and still prints the report. A second one exits.
     let is_interrupted = Arc::new(AtomicBool::new(false));
@@ -97,10 +97,10 @@ fn conduct(plan: &Plan, shared: &Shared, threads: &Threads<'_>) -> anyhow::Resul
         let is_finished = threads.iter().all(ScopedJoinHandle::is_finished);
         is_finished || is_interrupted.load(Ordering::Relaxed) || (is_timed && now() >= end_at)
     });
-    let (answered, elapsed) = (answered(shared) - count, now().duration_since(start));
+    let (reply_count, elapsed) = (reply_count(shared) - count, now().duration_since(start));
     progress.finish_and_clear();
     Ok(Report {
-        answered,
+        reply_count,
         elapsed,
         server_cpu: Cpu::of(&plan.server_pids)?.since(cpu),
         own_cpu: Cpu::of(&[std::process::id()])?.since(own),
@@ -108,8 +108,8 @@ fn conduct(plan: &Plan, shared: &Shared, threads: &Threads<'_>) -> anyhow::Resul
     })
 }
 
-fn answered(shared: &Shared) -> u64 {
-    shared.answered.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+fn reply_count(shared: &Shared) -> u64 {
+    shared.reply_counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
 }
 
 fn progress(plan: &Plan) -> ProgressBar {
@@ -125,14 +125,14 @@ fn progress(plan: &Plan) -> ProgressBar {
 
 /// Waits until `is_done` returns true, showing the phase and the current throughput.
 fn watch(shared: &Shared, progress: &ProgressBar, phase: &str, is_done: impl Fn() -> bool) {
-    let (mut count, mut at): (u64, Instant) = (answered(shared), now());
-    for look in 1u32.. {
+    let (mut count, mut at): (u64, Instant) = (reply_count(shared), now());
+    for poll in 1u32.. {
         if is_done() {
             return;
         }
-        park_timeout(LOOK_PERIOD);
-        if look % LOOKS_PER_LINE == 0 {
-            let (count_now, at_now) = (answered(shared), now());
+        park_timeout(POLL_PERIOD);
+        if poll % POLLS_PER_UPDATE == 0 {
+            let (count_now, at_now) = (reply_count(shared), now());
             let rate = (count_now - count) as f64 / at_now.duration_since(at).as_secs_f64();
             progress.set_message(format!("{phase}: {rate:.0} replies/s"));
             progress.tick();

@@ -1,6 +1,6 @@
 //! Request encoding and reply verification for RESP, HTTP and memcached.
 //!
-//! [`Codec::request`] appends one request to a connection's batch. [`Codec::answers`] consumes all
+//! [`Codec::request`] appends one request to a connection's batch. [`Codec::consume_replies`] consumes all
 //! complete replies in a buffer and records the outcome of each. RESP and HTTP use the codecs of
 //! the `wire` crate. The memcached text protocol is parsed here.
 
@@ -60,7 +60,7 @@ pub(crate) enum Operation {
 
 /// A request that awaits its reply.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingRequest {
     /// The key number.
     pub(crate) number: u64,
     /// Actual or scheduled send time, in nanoseconds since the thread started.
@@ -74,23 +74,23 @@ pub(crate) struct Waiting {
 
 /// A protocol error that makes a connection unusable.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Broken {
+pub(crate) enum ProtocolError {
     /// The bytes are not a valid reply in this protocol.
-    NotAnAnswer,
+    Malformed,
     /// A reply arrived with no request in flight.
-    Unasked,
+    Unsolicited,
     /// The reply's header exceeds the length limit.
     HeadTooLong,
     /// The server announced that it closes the connection.
     Closing,
 }
 
-impl Broken {
+impl ProtocolError {
     /// Returns the error's label in the report.
     pub(crate) fn kind(self) -> &'static str {
         match self {
-            Self::NotAnAnswer => "malformed answer",
-            Self::Unasked => "unasked answer",
+            Self::Malformed => "malformed answer",
+            Self::Unsolicited => "unasked answer",
             Self::HeadTooLong => "endless answer",
             Self::Closing => "closed by answer",
         }
@@ -99,12 +99,12 @@ impl Broken {
 
 /// A connection's decoder state within an incomplete reply.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct DecoderState {
     reply: reply::Decoder,
     head: response::Decoder,
 }
 
-impl Progress {
+impl DecoderState {
     /// Creates the state for a new connection.
     pub(crate) fn new() -> Self {
         Self { reply: reply::Decoder::new(REPLY_LIMITS), head: response::Decoder::new() }
@@ -115,9 +115,9 @@ impl Progress {
 #[derive(Debug)]
 pub(crate) struct Sink<'a> {
     /// The connection's decoder state.
-    pub(crate) progress: &'a mut Progress,
+    pub(crate) progress: &'a mut DecoderState,
     /// Requests in flight, in the order sent.
-    pub(crate) waiting: &'a mut VecDeque<Waiting>,
+    pub(crate) pending: &'a mut VecDeque<PendingRequest>,
     /// The thread's statistics.
     pub(crate) tally: &'a mut Tally,
     /// Time at which the bytes were read, in nanoseconds since the thread started.
@@ -125,19 +125,19 @@ pub(crate) struct Sink<'a> {
 }
 
 impl Sink<'_> {
-    fn first(&self) -> Result<Waiting, Broken> {
-        self.waiting.front().copied().ok_or(Broken::Unasked)
+    fn first(&self) -> Result<PendingRequest, ProtocolError> {
+        self.pending.front().copied().ok_or(ProtocolError::Unsolicited)
     }
 
-    fn answer(&mut self, outcome: Outcome) {
-        if let Some(request) = self.waiting.pop_front() {
+    fn complete(&mut self, outcome: Outcome) {
+        if let Some(request) = self.pending.pop_front() {
             self.tally.record(outcome, self.now_ns.saturating_sub(request.since_ns));
         }
     }
 
     fn refuse(&mut self, kind: &str) {
         self.tally.error(kind, 1);
-        self.answer(Outcome::Refused);
+        self.complete(Outcome::Refused);
     }
 }
 
@@ -226,7 +226,7 @@ impl Codec {
         &self,
         number: u64,
         operation: Operation,
-        previous: Option<&mut Waiting>,
+        previous: Option<&mut PendingRequest>,
         out: &mut Vec<u8>,
     ) {
         match operation {
@@ -256,7 +256,7 @@ impl Codec {
     }
 
     /// Appends a memcached read, merging it into the preceding `get` command if there is one.
-    fn join_get(&self, number: u64, previous: Option<&mut Waiting>, out: &mut Vec<u8>) {
+    fn join_get(&self, number: u64, previous: Option<&mut PendingRequest>, out: &mut Vec<u8>) {
         match previous {
             Some(request) if request.operation == Operation::Get => {
                 request.is_last = false;
@@ -272,14 +272,18 @@ impl Codec {
     /// # Errors
     ///
     /// Fails on a protocol error that makes the connection unusable.
-    pub(crate) fn answers(&self, bytes: &[u8], sink: &mut Sink<'_>) -> Result<usize, Broken> {
+    pub(crate) fn consume_replies(
+        &self,
+        bytes: &[u8],
+        sink: &mut Sink<'_>,
+    ) -> Result<usize, ProtocolError> {
         let mut used = 0;
         while used < bytes.len() {
             let rest = &bytes[used..];
             let len = match self.name {
-                ProtocolName::Resp => resp::answer(rest, &self.values, sink)?,
-                ProtocolName::Http => http::answer(rest, &self.values, sink)?,
-                ProtocolName::Memcached => self.memcached_answer(rest, sink)?,
+                ProtocolName::Resp => resp::consume_reply(rest, &self.values, sink)?,
+                ProtocolName::Http => http::consume_response(rest, &self.values, sink)?,
+                ProtocolName::Memcached => self.consume_memcached_reply(rest, sink)?,
             };
             match len {
                 Some(len) => used += len,
@@ -289,7 +293,11 @@ impl Codec {
         Ok(used)
     }
 
-    fn memcached_answer(&self, rest: &[u8], sink: &mut Sink<'_>) -> Result<Option<usize>, Broken> {
+    fn consume_memcached_reply(
+        &self,
+        rest: &[u8],
+        sink: &mut Sink<'_>,
+    ) -> Result<Option<usize>, ProtocolError> {
         let key_of = |number| {
             let mut key = [0; 256];
             let zero = &self.get.bytes[1..=self.key_len];
@@ -298,16 +306,16 @@ impl Codec {
             key
         };
         let is_key = |number, bytes: &[u8]| bytes == &key_of(number)[..self.key_len];
-        memcached::answer(rest, &self.values, is_key, sink)
+        memcached::consume_reply(rest, &self.values, is_key, sink)
     }
 }
 
 /// Returns the first line of `bytes` without its CRLF, or `None` if the line is incomplete.
-fn line(bytes: &[u8]) -> Result<Option<&[u8]>, Broken> {
+fn line(bytes: &[u8]) -> Result<Option<&[u8]>, ProtocolError> {
     match memchr::memchr(b'\n', bytes) {
         Some(end) if end > 0 && bytes[end - 1] == b'\r' => Ok(Some(&bytes[..end - 1])),
-        Some(_) => Err(Broken::NotAnAnswer),
-        None if bytes.len() > LINE_LEN_MAX => Err(Broken::HeadTooLong),
+        Some(_) => Err(ProtocolError::Malformed),
+        None if bytes.len() > LINE_LEN_MAX => Err(ProtocolError::HeadTooLong),
         None => Ok(None),
     }
 }

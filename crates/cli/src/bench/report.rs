@@ -26,7 +26,7 @@ use crate::bench::tally::Tally;
 #[derive(Debug)]
 pub(crate) struct Report {
     /// Number of replies in the measurement phase.
-    pub(crate) answered: u64,
+    pub(crate) reply_count: u64,
     /// Duration of the measurement phase.
     pub(crate) elapsed: Duration,
     /// CPU time of the monitored processes in the measurement phase.
@@ -40,7 +40,7 @@ pub(crate) struct Report {
 impl Report {
     /// Returns whether the run received replies and had no wrong replies or errors.
     pub(crate) fn is_clean(&self) -> bool {
-        self.answered > 0 && self.tally.wrong == 0 && self.tally.errors.is_empty()
+        self.reply_count > 0 && self.tally.wrong == 0 && self.tally.errors.is_empty()
     }
 
     /// Formats the report as a JSON object on one line.
@@ -59,7 +59,7 @@ impl Report {
             "keys": plan.keys,
             "seed": plan.seed,
             "elapsed_s": self.elapsed.as_secs_f64(),
-            "answers": self.answered,
+            "answers": self.reply_count,
             "throughput": self.throughput(),
             "hits": tally.hits,
             "misses": tally.misses,
@@ -88,7 +88,7 @@ impl Report {
         let mut text = format!(
             "{:.0} replies/s ({} in {:.1} s), load generator at {:.2} cores\n",
             self.throughput(),
-            self.answered,
+            self.reply_count,
             self.elapsed.as_secs_f64(),
             self.cores(self.own_cpu),
         );
@@ -126,7 +126,7 @@ impl Report {
     }
 
     fn throughput(&self) -> f64 {
-        self.answered as f64 / self.elapsed.as_secs_f64()
+        self.reply_count as f64 / self.elapsed.as_secs_f64()
     }
 
     fn hit_ratio(&self) -> Option<f64> {
@@ -140,8 +140,8 @@ impl Report {
 
     /// Returns the server's user and system time per request, in microseconds.
     fn cpu_per_request(&self, plan: &Plan) -> Option<(f64, f64)> {
-        let count = self.answered as f64;
-        let is_known = !plan.server_pids.is_empty() && self.answered > 0;
+        let count = self.reply_count as f64;
+        let is_known = !plan.server_pids.is_empty() && self.reply_count > 0;
         is_known.then(|| (self.server_cpu.user_us / count, self.server_cpu.system_us / count))
     }
 

@@ -38,7 +38,7 @@ pub(crate) struct Tally {
     /// Latencies in the measurement phase, in nanoseconds.
     pub(crate) latency: Histogram<u64>,
     /// Number of replies since the start, excluding `Refused`.
-    pub(crate) answered: u64,
+    pub(crate) reply_count: u64,
     measured: u64,
     /// Whether the measurement phase has started.
     is_measuring: bool,
@@ -56,7 +56,7 @@ impl Tally {
             wrong: 0,
             errors: BTreeMap::new(),
             latency: Histogram::new_with_max(LATENCY_MAX_NS, 3)?,
-            answered: 0,
+            reply_count: 0,
             measured: 0,
             is_measuring: false,
             run: (0, 0),
@@ -85,7 +85,7 @@ impl Tally {
             Outcome::Wrong => self.wrong += 1,
             Outcome::Refused => return,
         }
-        self.answered += 1;
+        self.reply_count += 1;
         if !self.is_measuring {
             return;
         }
@@ -112,7 +112,7 @@ impl Tally {
         self.misses += other.misses;
         self.stored += other.stored;
         self.wrong += other.wrong;
-        self.answered += other.answered;
+        self.reply_count += other.reply_count;
         for (kind, count) in &other.errors {
             self.error(kind, *count);
         }

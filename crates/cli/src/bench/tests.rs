@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::keys::{KeyPattern, Random, Sampler, write_digits};
-use super::protocol::{Broken, Codec, Operation, Progress, ProtocolName, Sink, Waiting};
+use super::protocol::{
+    Codec, DecoderState, Operation, PendingRequest, ProtocolError, ProtocolName, Sink,
+};
 use super::settings::Framing;
 use super::tally::Tally;
 use super::values::{Lengths, Values};
@@ -31,29 +33,29 @@ fn bytes(text: &str) -> Vec<u8> {
     text.chars().map(|char| u8::try_from(u32::from(char)).unwrap()).collect()
 }
 
-/// Encodes `operations` and feeds `answer` to the codec in chunks of every size. Returns the counts
+/// Encodes `operations` and feeds `replies` to the codec in chunks of every size. Returns the counts
 /// `[hits, misses, stored, wrong, errors]`, or the protocol error.
 fn check(
     name: ProtocolName,
     operations: &[(u64, Operation)],
-    answer: &str,
-) -> Result<[u64; 5], Broken> {
-    let (codec, answer) = (codec(name, None), bytes(answer));
+    replies: &str,
+) -> Result<[u64; 5], ProtocolError> {
+    let (codec, replies) = (codec(name, None), bytes(replies));
     let mut all = Vec::new();
-    for piece in (1..=answer.len()).rev() {
+    for piece in (1..=replies.len()).rev() {
         let (mut waiting, mut out) = (VecDeque::new(), Vec::new());
         for (number, operation) in operations {
             codec.request(*number, *operation, waiting.back_mut(), &mut out);
             let (number, operation) = (*number, *operation);
-            waiting.push_back(Waiting { number, operation, since_ns: 0, is_last: true });
+            waiting.push_back(PendingRequest { number, operation, since_ns: 0, is_last: true });
         }
         let (mut tally, mut rest) = (Tally::new().unwrap(), Vec::new());
-        let mut progress = Progress::new();
-        for part in answer.chunks(piece) {
+        let mut progress = DecoderState::new();
+        for part in replies.chunks(piece) {
             rest.extend_from_slice(part);
             let (progress, waiting) = (&mut progress, &mut waiting);
-            let mut sink = Sink { progress, waiting, tally: &mut tally, now_ns: 9 };
-            let used = codec.answers(&rest, &mut sink)?;
+            let mut sink = Sink { progress, pending: waiting, tally: &mut tally, now_ns: 9 };
+            let used = codec.consume_replies(&rest, &mut sink)?;
             rest.drain(..used);
         }
         assert!(
@@ -76,42 +78,42 @@ fn bulk(text: &str) -> String {
 }
 
 #[test]
-fn resp_answers_are_told_apart() {
+fn resp_replies_are_classified() {
     let mixed = format!("{}$-1\r\n+OK\r\n-OOM no room\r\n{}", bulk(&value(1)), bulk("other"));
-    let asked = [(1, Get), (2, Get), (3, Set), (4, Set), (5, Get)];
-    assert_eq!(check(Resp, &asked, &mixed), Ok([1, 1, 1, 1, 1]));
+    let requests = [(1, Get), (2, Get), (3, Set), (4, Set), (5, Get)];
+    assert_eq!(check(Resp, &requests, &mixed), Ok([1, 1, 1, 1, 1]));
     assert_eq!(check(Resp, &[(1, Get)], &bulk(&value(2))), Ok([0, 0, 0, 1, 0]));
     assert_eq!(check(Resp, &[(1, Get)], "+OK\r\n"), Ok([0, 0, 0, 1, 0]));
     assert_eq!(check(Resp, &[(1, Get)], ">2\r\n+a\r\n+b\r\n_\r\n"), Ok([0, 1, 0, 0, 0]));
     assert_eq!(check(Resp, &[(1, Get)], "*2\r\n$-1\r\n:1\r\n"), Ok([0, 0, 0, 1, 0]));
-    assert_eq!(check(Resp, &[(1, Get)], "$-1\r\n$-1\r\n"), Err(Broken::Unasked));
-    assert_eq!(check(Resp, &[(1, Get)], "hello\r\n"), Err(Broken::NotAnAnswer));
+    assert_eq!(check(Resp, &[(1, Get)], "$-1\r\n$-1\r\n"), Err(ProtocolError::Unsolicited));
+    assert_eq!(check(Resp, &[(1, Get)], "hello\r\n"), Err(ProtocolError::Malformed));
 }
 
 #[test]
-fn http_answers_are_told_apart() {
+fn http_responses_are_classified() {
     let body = value(1);
     let len = body.chars().count();
     let found = format!("HTTP/1.1 200 OK\r\nServer: x\r\ncontent-length: {len}\r\n\r\n{body}");
     let missing = "HTTP/1.1 404 Not Found\r\nContent-Length: 2\r\n\r\nno";
     let stored = "HTTP/1.1 204 No Content\r\n\r\n";
     let refused = "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n";
-    let asked = [(1, Get), (2, Get), (3, Set), (4, Get), (5, Get)];
+    let requests = [(1, Get), (2, Get), (3, Set), (4, Get), (5, Get)];
     let all = format!("{found}{missing}{stored}{refused}{found}");
-    assert_eq!(check(Http, &asked, &all), Ok([1, 1, 1, 1, 1]));
+    assert_eq!(check(Http, &requests, &all), Ok([1, 1, 1, 1, 1]));
     let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
     let (first, others): (String, String) =
         (body.chars().take(1).collect(), body.chars().skip(1).collect());
     let right = format!("{chunked}1\r\n{first}\r\n{:x}\r\n{others}\r\n0\r\n\r\n", len - 1);
     assert_eq!(check(Http, &[(1, Get)], &right), Ok([1, 0, 0, 0, 0]));
     let endless = "HTTP/1.1 200 OK\r\n\r\n";
-    assert_eq!(check(Http, &[(1, Get)], endless), Err(Broken::NotAnAnswer));
+    assert_eq!(check(Http, &[(1, Get)], endless), Err(ProtocolError::Malformed));
     let closing = "HTTP/1.1 404 No\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
-    assert_eq!(check(Http, &[(1, Get)], closing), Err(Broken::Closing));
+    assert_eq!(check(Http, &[(1, Get)], closing), Err(ProtocolError::Closing));
 }
 
 #[test]
-fn memcached_answers_are_told_apart() {
+fn memcached_replies_are_classified() {
     let found =
         |key: u64, text: &str| format!("VALUE k{key:03} 0 {}\r\n{text}\r\n", text.chars().count());
     let reads = [(1, Get), (2, Get), (3, Get)];
@@ -129,13 +131,14 @@ fn memcached_answers_are_told_apart() {
 }
 
 #[test]
-fn requests_are_the_protocols_own_words() {
+fn requests_are_encoded_in_each_protocol() {
     let text = |name, ttl, operations: &[(u64, Operation)]| {
-        let (codec, mut waiting, mut out) = (codec(name, ttl), Vec::<Waiting>::new(), Vec::new());
+        let (codec, mut waiting, mut out) =
+            (codec(name, ttl), Vec::<PendingRequest>::new(), Vec::new());
         for (number, operation) in operations {
             codec.request(*number, *operation, waiting.last_mut(), &mut out);
             let (number, operation) = (*number, *operation);
-            waiting.push(Waiting { number, operation, since_ns: 0, is_last: true });
+            waiting.push(PendingRequest { number, operation, since_ns: 0, is_last: true });
         }
         out.iter().map(|byte| char::from(*byte)).collect::<String>()
     };
@@ -158,7 +161,7 @@ fn requests_are_the_protocols_own_words() {
 }
 
 #[test]
-fn digits_are_those_of_the_number() {
+fn write_digits_matches_zero_padded_formatting() {
     for number in (0..2000).chain([99_999, 123_456, 999_999]) {
         for width in 6..9 {
             let mut zeros = vec![b'0'; width];
@@ -172,7 +175,7 @@ fn digits_are_those_of_the_number() {
 }
 
 #[test]
-fn zipf_follows_its_law() {
+fn zipf_samples_pass_a_chi_square_test() {
     for skew in [0.5, 0.99, 1.0, 1.2] {
         let (count, draws) = (50u32, 400_000u32);
         let sampler = Sampler::new(u64::from(count), skew);
@@ -193,7 +196,7 @@ fn zipf_follows_its_law() {
 }
 
 #[test]
-fn a_value_is_its_own_keys_only() {
+fn a_value_matches_only_its_own_key() {
     let values = values();
     for number in 0..200 {
         let mut bytes = Vec::new();

@@ -23,7 +23,7 @@ use crate::bench::tally::Tally;
 /// Interval between attempts to reopen broken connections.
 const REOPEN_PERIOD: Duration = Duration::from_millis(100);
 /// How long the server may be unreachable before a phase that is bounded by a reply count fails.
-const GONE_MAX: Duration = Duration::from_secs(3);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to spin instead of sleeping. Roughly the cost of a wake-up.
 const SPIN_MAX: Duration = Duration::from_micros(50);
 /// Poll token of the timer. No connection uses this value.
@@ -50,7 +50,7 @@ pub(crate) struct Shared {
     /// Number of threads that have opened their connections and finished preloading.
     pub(crate) ready: AtomicU64,
     /// Per-thread number of replies since the start.
-    pub(crate) answered: Vec<AtomicU64>,
+    pub(crate) reply_counts: Vec<AtomicU64>,
 }
 
 /// The state of one worker thread.
@@ -68,7 +68,7 @@ pub(crate) struct Worker<'a> {
     start: Instant,
     reopen_at: Instant,
     /// Time since which every connection has been closed and reconnecting has failed.
-    gone_since: Option<Instant>,
+    unreachable_since: Option<Instant>,
     /// The range of keys left to preload, as (next, end).
     preload: (u64, u64),
     /// Whether the thread is preloading. It draws no random keys until it has finished.
@@ -77,7 +77,7 @@ pub(crate) struct Worker<'a> {
     /// Open loop only: the due time of the next request and the request interval, in nanoseconds.
     due: Option<(f64, f64)>,
     /// Open loop only: the next connection in round-robin order.
-    turn: usize,
+    next_connection: usize,
 }
 
 impl<'a> Worker<'a> {
@@ -110,12 +110,12 @@ impl<'a> Worker<'a> {
             tally: Tally::new()?,
             start,
             reopen_at: start,
-            gone_since: None,
+            unreachable_since: None,
             preload,
             is_preloading: true,
             pipeline: batch,
             due: None,
-            turn: 0,
+            next_connection: 0,
         })
     }
 
@@ -123,8 +123,8 @@ impl<'a> Worker<'a> {
     pub(crate) fn run(mut self) -> anyhow::Result<Tally> {
         let mut events = Events::with_capacity(1024);
         while self.preload.0 < self.preload.1 || self.waiting_count() > 0 {
-            self.turn(&mut events)?;
-            self.expect_server()?;
+            self.poll_once(&mut events)?;
+            self.ensure_reachable()?;
         }
         self.shared.ready.fetch_add(1, Ordering::AcqRel);
         self.is_preloading = false;
@@ -148,19 +148,21 @@ impl<'a> Worker<'a> {
             if quota.is_some_and(|quota| self.tally.measured() >= quota) {
                 break;
             }
-            self.turn(&mut events)?;
+            self.poll_once(&mut events)?;
             if quota.is_some() {
-                self.expect_server()?;
+                self.ensure_reachable()?;
             }
         }
         Ok(self.tally)
     }
 
-    /// Fails if the server has been unreachable for [`GONE_MAX`].
-    fn expect_server(&self) -> anyhow::Result<()> {
-        let is_gone = self.gone_since.is_some_and(|since| now().duration_since(since) >= GONE_MAX);
+    /// Fails if the server has been unreachable for [`UNREACHABLE_TIMEOUT`].
+    fn ensure_reachable(&self) -> anyhow::Result<()> {
+        let is_unreachable = self
+            .unreachable_since
+            .is_some_and(|since| now().duration_since(since) >= UNREACHABLE_TIMEOUT);
         ensure!(
-            !is_gone,
+            !is_unreachable,
             "cannot reconnect to {}: check that the server is still running",
             self.plan.address
         );
@@ -176,9 +178,9 @@ impl<'a> Worker<'a> {
     }
 
     /// Runs one event loop iteration: fills batches, waits for events, then sends and receives.
-    fn turn(&mut self, events: &mut Events) -> anyhow::Result<()> {
+    fn poll_once(&mut self, events: &mut Events) -> anyhow::Result<()> {
         let due = match self.due {
-            Some(_) => self.offer(),
+            Some(_) => self.send_due(),
             None => {
                 self.refill_all();
                 None
@@ -200,16 +202,16 @@ impl<'a> Worker<'a> {
                 let is_ending = event.is_error() || event.is_read_closed();
                 outcome = connection.receive(codec, buffer, &mut self.tally, clock, is_ending);
             }
-            if outcome.is_ok() && event.is_writable() && !connection.is_idle_out() {
+            if outcome.is_ok() && event.is_writable() && !connection.is_flushed() {
                 outcome = connection.send();
             }
             match outcome {
-                Err(kind) => self.lose(token, kind),
+                Err(kind) => self.close_broken(token, kind),
                 Ok(()) if self.due.is_none() => self.refill(token),
                 Ok(()) => {}
             }
         }
-        self.shared.answered[self.idx].store(self.tally.answered, Ordering::Relaxed);
+        self.shared.reply_counts[self.idx].store(self.tally.reply_count, Ordering::Relaxed);
         if now() >= self.reopen_at {
             self.reopen();
         }
@@ -219,7 +221,7 @@ impl<'a> Worker<'a> {
     /// Returns the poll timeout, and arms the timer if a request is due.
     fn timeout(&self, due: Option<f64>) -> anyhow::Result<Duration> {
         let Some(due_ns) = due else { return Ok(WAIT_MAX) };
-        let left = Duration::from_nanos(whole(due_ns).saturating_sub(self.start_ns()));
+        let left = Duration::from_nanos(whole_nanos(due_ns).saturating_sub(self.start_ns()));
         let Some(sleep) = left.checked_sub(SPIN_MAX) else { return Ok(Duration::ZERO) };
         self.alarm.set(sleep)?;
         Ok(WAIT_MAX)
@@ -237,7 +239,7 @@ impl<'a> Worker<'a> {
     /// Closed loop: sends the connection's next batch if the previous one is complete.
     fn refill(&mut self, token: usize) {
         let Some(Some(connection)) = self.connections.get_mut(token) else { return };
-        if !connection.waiting.is_empty() || !connection.is_idle_out() {
+        if !connection.waiting.is_empty() || !connection.is_flushed() {
             return;
         }
         let since_ns = nanos_since(self.start);
@@ -260,45 +262,46 @@ impl<'a> Worker<'a> {
     ///
     /// Returns the due time of the next request, or `None` if a request is already due and must
     /// wait for capacity.
-    fn offer(&mut self) -> Option<f64> {
+    fn send_due(&mut self) -> Option<f64> {
         let now_ns = self.start_ns();
         let count = self.connections.len();
-        let mut has_room = true;
+        let mut has_capacity = true;
         while let Some((due_ns, interval)) = self.due
-            && whole(due_ns) <= now_ns
+            && whole_nanos(due_ns) <= now_ns
         {
-            let room = (0..count).map(|step| (self.turn + step) % count).find(|token| {
-                let one = self.connections[*token].as_ref();
-                one.is_some_and(|one| one.waiting.len() < self.pipeline)
-            });
-            let Some(token) = room else {
-                has_room = false;
+            let available =
+                (0..count).map(|step| (self.next_connection + step) % count).find(|token| {
+                    let one = self.connections[*token].as_ref();
+                    one.is_some_and(|one| one.waiting.len() < self.pipeline)
+                });
+            let Some(token) = available else {
+                has_capacity = false;
                 break;
             };
             let (number, operation) = draw(self.plan, &mut self.random);
             if let Some(connection) = &mut self.connections[token] {
-                connection.push(&self.plan.codec, number, operation, whole(due_ns));
+                connection.push(&self.plan.codec, number, operation, whole_nanos(due_ns));
             }
-            self.turn = (token + 1) % count;
+            self.next_connection = (token + 1) % count;
             self.due = Some((due_ns + interval, interval));
         }
         for token in 0..count {
             self.flush(token);
         }
-        self.due.filter(|_| has_room).map(|(due_ns, _)| due_ns)
+        self.due.filter(|_| has_capacity).map(|(due_ns, _)| due_ns)
     }
 
     fn flush(&mut self, token: usize) {
         let Some(Some(connection)) = self.connections.get_mut(token) else { return };
-        if !connection.is_idle_out()
+        if !connection.is_flushed()
             && let Err(kind) = connection.send()
         {
-            self.lose(token, kind);
+            self.close_broken(token, kind);
         }
     }
 
     /// Closes a broken connection and counts the error and the requests left without a reply.
-    fn lose(&mut self, token: usize, kind: &str) {
+    fn close_broken(&mut self, token: usize, kind: &str) {
         let Some(mut connection) = self.connections[token].take() else { return };
         let unanswered = connection.close(self.poll.registry());
         self.tally.error(&format!("connection {kind}"), 1);
@@ -315,13 +318,13 @@ impl<'a> Worker<'a> {
                 Err(_) => {
                     self.tally.error("connection refused", 1);
                     if self.connections.iter().all(Option::is_none) {
-                        self.gone_since.get_or_insert_with(now);
+                        self.unreachable_since.get_or_insert_with(now);
                     }
                     return;
                 }
             }
         }
-        self.gone_since = None;
+        self.unreachable_since = None;
     }
 }
 
@@ -337,6 +340,6 @@ fn nanos_since(start: Instant) -> u64 {
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
-fn whole(ns: f64) -> u64 {
+fn whole_nanos(ns: f64) -> u64 {
     ns as u64
 }

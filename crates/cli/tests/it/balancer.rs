@@ -6,8 +6,8 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use crate::cluster::{DEADLINE, Server, ringhold, three, until};
-use crate::most_of_the_machine;
+use crate::cluster::{DEADLINE, Server, ringhold, three_nodes, until};
+use crate::exclusive_cpu;
 
 /// A `ringhold bench` process that sends Zipf-distributed requests. Dropping it kills the process.
 struct Load(Child);
@@ -30,17 +30,17 @@ impl Drop for Load {
 
 /// Runs a subcommand that needs a load report from every node, retrying until it succeeds. On a
 /// busy machine a node may report late.
-fn told(server: &Server, words: &[&str]) -> String {
+fn run_until_success(server: &Server, args: &[&str]) -> String {
     until("all nodes report their load", || {
-        let (code, text) = ringhold(server, words);
+        let (code, text) = ringhold(server, args);
         (code == Some(0)).then_some(text)
     })
 }
 
 #[test]
-fn load_is_moved_and_the_balancer_says_why() {
-    let _alone = most_of_the_machine();
-    let servers = three();
+fn balancer_moves_load_and_explains_its_decisions() {
+    let _exclusive = exclusive_cpu();
+    let servers = three_nodes();
     let [a, b, _] = &servers;
     let settings =
         "balancer set busy=0.001 hold_s=0 settle_s=1 cooldown_s=2 threshold=1.02 goal=1.01";
@@ -68,23 +68,23 @@ fn load_is_moved_and_the_balancer_says_why() {
     assert!(load.contains("times the mean load for its weight") && load.contains(" on "), "{load}");
     let moved = &decision["moves"][0];
     let (slot, to) = (moved["slots"][0][0].to_string(), moved["to"].as_str().unwrap());
-    let why = told(a, &["balancer", "why", &slot]);
+    let why = run_until_success(a, &["balancer", "why", &slot]);
     assert!(why.contains(&format!("Slot {slot} is on ")) && why.contains("decision "), "{why}");
-    assert!(told(a, &["balancer", "why", to]).contains("times its share of the load"));
-    let plan = told(b, &["balancer", "plan"]);
+    assert!(run_until_success(a, &["balancer", "why", to]).contains("times its share of the load"));
+    let plan = run_until_success(b, &["balancer", "plan"]);
     assert_eq!(plan.matches("times its share\n").count(), 3, "{plan}");
     assert!(ringhold(a, &["balancer", "pause"]).1.contains("enabled       false"));
-    assert!(told(b, &["balancer", "plan"]).contains("The balancer is paused."));
+    assert!(run_until_success(b, &["balancer", "plan"]).contains("The balancer is paused."));
     assert!(ringhold(b, &["balancer", "resume"]).1.contains("enabled       true"));
-    for (words, part) in [
+    for (args, part) in [
         (["balancer", "why", "nobody"], "say node=NAME"),
         (["balancer", "set", "goal=2"], "goal is 1 to threshold"),
         (["balancer", "set", "speed=2"], "unknown setting"),
     ] {
-        let (code, text) = ringhold(a, &words);
+        let (code, text) = ringhold(a, &args);
         assert!(code != Some(0) && text.contains(part), "{text}");
     }
-    let decisions = a.try_ask("GET /v1/cluster/balancer/log", "").unwrap().1;
+    let decisions = a.try_request("GET /v1/cluster/balancer/log", "").unwrap().1;
     assert!(decisions.contains("\"cause\":\"load\""), "{decisions}");
     let mut events = BufReader::new(watch).lines().map(Result::unwrap);
     assert!(events.any(|line| line == "event: balancer"), "the event stream reports the decision");

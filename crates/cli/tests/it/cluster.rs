@@ -14,7 +14,7 @@ use serde_json::Value;
 /// Timeout for any wait, long enough for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// Interval between polls.
-const LOOK_PERIOD: Duration = Duration::from_millis(10);
+const POLL_PERIOD: Duration = Duration::from_millis(10);
 /// Number of slots in a cluster.
 pub(crate) const SLOTS: u64 = 16_384;
 /// Maximum number of unread log lines buffered per node.
@@ -63,10 +63,10 @@ impl Server {
             .spawn()
             .unwrap();
         let (to, lines) = sync_channel(LINES_MAX);
-        let said = BufReader::new(process.stderr.take().unwrap()).lines();
+        let stderr_lines = BufReader::new(process.stderr.take().unwrap()).lines();
         std::thread::Builder::new()
             .spawn(move || {
-                for line in said.map_while(Result::ok) {
+                for line in stderr_lines.map_while(Result::ok) {
                     drop(to.try_send(line));
                 }
             })
@@ -92,7 +92,7 @@ impl Server {
     }
 
     /// Kills the node and restarts it with the same flags, retrying as a supervisor would.
-    pub(crate) fn start_again(&mut self) {
+    pub(crate) fn restart(&mut self) {
         let start = now();
         drop(self.process.kill());
         drop(self.process.wait());
@@ -117,10 +117,10 @@ impl Server {
 
     /// Waits for the process to exit, killing it on timeout. Returns its exit code and unread log
     /// output.
-    pub(crate) fn await_end(&mut self) -> (Option<i32>, String) {
+    pub(crate) fn await_exit(&mut self) -> (Option<i32>, String) {
         let start = now();
         while self.process.try_wait().unwrap().is_none() && is_in_time(start) {
-            std::thread::park_timeout(LOOK_PERIOD);
+            std::thread::park_timeout(POLL_PERIOD);
         }
         drop(self.process.kill());
         (self.process.wait().unwrap().code(), self.lines.iter().map(|line| line + "\n").collect())
@@ -138,7 +138,7 @@ impl Server {
 
     /// Sends one HTTP request and returns the status and body, or `None` without a complete
     /// response.
-    pub(crate) fn try_ask(&self, line: &str, body: &str) -> Option<(u16, String)> {
+    pub(crate) fn try_request(&self, line: &str, body: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect(&self.http).ok()?;
         stream.set_read_timeout(Some(DEADLINE)).ok()?;
         let len = body.len();
@@ -147,51 +147,53 @@ impl Server {
             "{line} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{body}"
         )
         .ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
         Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
     }
 
-    /// Repeats a request until the response satisfies `is_it`, and returns its body.
+    /// Repeats a request until the response satisfies `is_expected`, and returns its body.
     #[track_caller]
-    pub(crate) fn ask_until(
+    pub(crate) fn request_until(
         &self,
         line: &str,
         body: &str,
-        is_it: impl Fn(u16, &str) -> bool,
+        is_expected: impl Fn(u16, &str) -> bool,
     ) -> String {
         let start = now();
         loop {
-            let answer = self.try_ask(line, body);
-            if let Some((_, body)) = answer.as_ref().filter(|(status, body)| is_it(*status, body)) {
+            let response = self.try_request(line, body);
+            if let Some((_, body)) =
+                response.as_ref().filter(|(status, body)| is_expected(*status, body))
+            {
                 return body.clone();
             }
-            assert!(is_in_time(start), "{} {line}: {answer:?}", self.name);
-            std::thread::park_timeout(LOOK_PERIOD);
+            assert!(is_in_time(start), "{} {line}: {response:?}", self.name);
+            std::thread::park_timeout(POLL_PERIOD);
         }
     }
 
-    /// Waits until this node's view of the cluster satisfies `is_it`.
+    /// Waits until this node's view of the cluster satisfies `is_expected`.
     #[track_caller]
-    pub(crate) fn await_cluster(&self, is_it: impl Fn(&Value) -> bool) -> Value {
-        let is_it = |status, body: &str| {
-            status == 200 && serde_json::from_str(body).is_ok_and(|cluster| is_it(&cluster))
+    pub(crate) fn await_cluster(&self, is_expected: impl Fn(&Value) -> bool) -> Value {
+        let is_expected = |status, body: &str| {
+            status == 200 && serde_json::from_str(body).is_ok_and(|cluster| is_expected(&cluster))
         };
-        let body = self.ask_until("GET /v1/cluster?slots=false", "", is_it);
+        let body = self.request_until("GET /v1/cluster?slots=false", "", is_expected);
         serde_json::from_str(&body).unwrap()
     }
 
     #[track_caller]
     pub(crate) fn put(&self, key: &str, value: &str) {
         let is_done = |status, _: &str| matches!(status, 200 | 201 | 204);
-        self.ask_until(&format!("PUT /v1/keys/{key}"), value, is_done);
+        self.request_until(&format!("PUT /v1/keys/{key}"), value, is_done);
     }
 
     #[track_caller]
     fn await_value(&self, key: &str, value: &str) {
         let line = format!("GET /v1/keys/{key}");
-        self.ask_until(&line, "", |status, body| status == 200 && body == value);
+        self.request_until(&line, "", |status, body| status == 200 && body == value);
     }
 }
 
@@ -204,25 +206,25 @@ fn is_in_time(start: Instant) -> bool {
     now().duration_since(start) < DEADLINE
 }
 
-/// Calls `ask` until it returns a value, and panics with `what` on timeout.
+/// Calls `poll` until it returns a value, and panics with `what` on timeout.
 #[track_caller]
-pub(crate) fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = now();
     loop {
-        if let Some(answer) = ask() {
-            return answer;
+        if let Some(response) = poll() {
+            return response;
         }
         assert!(is_in_time(start), "{what}");
-        std::thread::park_timeout(LOOK_PERIOD);
+        std::thread::park_timeout(POLL_PERIOD);
     }
 }
 
-fn living(cluster: &Value) -> usize {
+fn alive_count(cluster: &Value) -> usize {
     cluster["nodes"].as_array().unwrap().iter().filter(|node| node["alive"] == true).count()
 }
 
 /// Starts three voters with two replicas per slot.
-pub(crate) fn three() -> [Server; 3] {
+pub(crate) fn three_nodes() -> [Server; 3] {
     three_with(&[])
 }
 
@@ -234,7 +236,7 @@ pub(crate) fn three_without_backups() -> [Server; 3] {
     };
     for node in &nodes {
         node.await_cluster(|cluster| {
-            living(cluster) == 3 && cluster["nodes"].as_array().unwrap().iter().all(is_even)
+            alive_count(cluster) == 3 && cluster["nodes"].as_array().unwrap().iter().all(is_even)
         });
     }
     nodes
@@ -245,44 +247,44 @@ fn three_with(flags: &[&str]) -> [Server; 3] {
     let a = Server::start("a", flags);
     let b = Server::start("b", &["--join", &a.peer]);
     let c = Server::start("c", &["--join", &a.peer]);
-    a.await_cluster(is_whole);
+    a.await_cluster(is_healthy);
     [a, b, c]
 }
 
-fn is_whole(cluster: &Value) -> bool {
+fn is_healthy(cluster: &Value) -> bool {
     let voters = cluster["metadata"]["voters"].as_array().map_or(0, Vec::len);
-    living(cluster) == 3 && cluster["replicated"] == SLOTS && voters == 3
+    alive_count(cluster) == 3 && cluster["replicated"] == SLOTS && voters == 3
 }
 
 #[test]
-fn a_first_node_that_is_killed_comes_back_to_its_cluster_by_its_own_command() {
-    let [mut a, b, _c] = three();
+fn killed_bootstrap_node_rejoins_with_its_original_flags() {
+    let [mut a, b, _c] = three_nodes();
     a.put("greeting", "hello");
-    let id = a.await_cluster(is_whole)["id"].clone();
+    let id = a.await_cluster(is_healthy)["id"].clone();
     for _ in 0..2 {
-        a.start_again();
+        a.restart();
         a.await_value("greeting", "hello");
-        b.await_cluster(|cluster| living(cluster) == 3 && cluster["replicated"] == SLOTS);
-        assert_eq!(a.await_cluster(is_whole)["id"], id);
+        b.await_cluster(|cluster| alive_count(cluster) == 3 && cluster["replicated"] == SLOTS);
+        assert_eq!(a.await_cluster(is_healthy)["id"], id);
     }
 }
 
 #[test]
-fn a_node_that_is_called_back_late_keeps_the_entries_that_it_has() {
-    let [mut a, b, c] = three();
+fn node_recalled_late_keeps_its_own_entries() {
+    let [mut a, b, c] = three_nodes();
     a.put("greeting", "hello");
     [&b, &c].into_iter().for_each(|node| node.signal(Signal::STOP));
-    a.start_again();
+    a.restart();
     a.put("own", "mine");
     [&b, &c].into_iter().for_each(|node| node.signal(Signal::CONT));
     a.await_line("calls it back");
     a.await_value("own", "mine");
     b.await_value("greeting", "hello");
-    assert_eq!(living(&a.await_cluster(|_| true)), 1, "the node stays in its own cluster");
+    assert_eq!(alive_count(&a.await_cluster(|_| true)), 1, "the node stays in its own cluster");
 
-    a.ask_until("DELETE /v1/keys/own", "", |status, _| matches!(status, 204 | 404));
+    a.request_until("DELETE /v1/keys/own", "", |status, _| matches!(status, 204 | 404));
     a.await_value("greeting", "hello");
-    a.await_cluster(is_whole);
+    a.await_cluster(is_healthy);
 }
 
 /// Returns distinct addresses that were free a moment ago. The ports are below the ephemeral range,
@@ -301,7 +303,7 @@ fn free_addresses<const COUNT: usize>() -> [String; COUNT] {
 }
 
 #[test]
-fn nodes_that_are_started_alike_at_one_moment_become_one_cluster() {
+fn nodes_bootstrapped_concurrently_form_one_cluster() {
     for _ in 0..3 {
         let peers = free_addresses::<3>();
         let flags = ["--join".to_owned(), peers.join(","), "--bootstrap".to_owned()];
@@ -323,7 +325,7 @@ fn nodes_that_are_started_alike_at_one_moment_become_one_cluster() {
         let starting = [0, 1, 2].map(start);
         let nodes = starting.map(|thread| thread.join().unwrap());
         let ids = nodes.each_ref().map(|node| {
-            let cluster = node.await_cluster(|cluster| living(cluster) == 3);
+            let cluster = node.await_cluster(|cluster| alive_count(cluster) == 3);
             cluster["id"].as_str().unwrap().to_owned()
         });
         assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
@@ -331,11 +333,11 @@ fn nodes_that_are_started_alike_at_one_moment_become_one_cluster() {
 }
 
 #[test]
-fn with_a_witness_the_younger_of_two_nodes_serves_all_when_the_older_dies() {
+fn witness_lets_the_second_node_take_over_from_the_first() {
     let mut a = Server::start("a", &[]);
     let b = Server::start("b", &["--join", &a.peer]);
     let witness = Server::start("w", &["--join", &a.peer, "--witness"]);
-    a.await_cluster(is_whole);
+    a.await_cluster(is_healthy);
     let keys: Vec<String> = (0..100).map(|number| format!("k{number}")).collect();
     keys.iter().for_each(|key| a.put(key, key));
     drop(a.process.kill());
@@ -345,8 +347,8 @@ fn with_a_witness_the_younger_of_two_nodes_serves_all_when_the_older_dies() {
     witness.await_value("k0", "k0");
     let nodes = witness.await_cluster(|_| true)["nodes"].clone();
     assert_eq!((&nodes[2]["state"], &nodes[2]["copies"]), (&"witness".into(), &0.into()));
-    a.start_again();
-    a.await_cluster(is_whole);
+    a.restart();
+    a.await_cluster(is_healthy);
 }
 
 pub(crate) fn ringhold(at: &Server, words: &[&str]) -> (Option<i32>, String) {
@@ -361,29 +363,31 @@ pub(crate) fn ringhold(at: &Server, words: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn of_two_nodes_the_one_that_decides_comes_back_without_a_loss() {
+fn sole_voter_of_two_nodes_restarts_without_data_loss() {
     let a = Server::start("a", &[]);
     let b = Server::start("b", &["--join", &a.peer]);
-    let is_double = |cluster: &Value| living(cluster) == 2 && cluster["replicated"] == SLOTS;
-    b.await_cluster(is_double);
+    let is_replicated_pair =
+        |cluster: &Value| alive_count(cluster) == 2 && cluster["replicated"] == SLOTS;
+    b.await_cluster(is_replicated_pair);
     a.put("greeting", "hello");
     // The survivor becomes the voter and is killed next.
     let mut nodes = [a, b];
     for _ in 0..3 {
-        nodes[0].start_again();
+        nodes[0].restart();
         nodes.iter().for_each(|node| node.await_value("greeting", "hello"));
-        nodes[0].await_cluster(is_double);
+        nodes[0].await_cluster(is_replicated_pair);
         nodes.swap(0, 1);
     }
 }
 
 #[test]
-fn a_survivor_takes_over_when_an_operator_says_so_and_the_old_voter_submits() {
+fn forced_takeover_succeeds_and_the_old_voter_rejoins() {
     let folder = std::env::temp_dir().join(format!("ringhold-takeover-{}", std::process::id()));
     let mut a = Server::start("a", &["--data-dir", folder.to_str().unwrap()]);
     let b = Server::start("b", &["--join", &a.peer]);
-    let is_double = |cluster: &Value| living(cluster) == 2 && cluster["replicated"] == SLOTS;
-    let id = b.await_cluster(is_double)["id"].as_str().unwrap().to_owned();
+    let is_replicated_pair =
+        |cluster: &Value| alive_count(cluster) == 2 && cluster["replicated"] == SLOTS;
+    let id = b.await_cluster(is_replicated_pair)["id"].as_str().unwrap().to_owned();
     b.put("greeting", "hello");
     let force = ["cluster", "force-takeover"];
     let (code, text) = ringhold(&b, &force);
@@ -406,31 +410,31 @@ fn a_survivor_takes_over_when_an_operator_says_so_and_the_old_voter_submits() {
     b.await_value("greeting", "hello");
     b.put("greeting", "again");
 
-    a.start_again();
+    a.restart();
     a.await_value("greeting", "again");
-    assert_eq!(a.await_cluster(is_double)["id"], id.as_str());
+    assert_eq!(a.await_cluster(is_replicated_pair)["id"], id.as_str());
     std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
-fn of_two_processes_with_one_name_the_second_ends_and_the_first_serves() {
+fn duplicate_node_name_stops_the_second_process() {
     let a = Server::start("a", &[]);
     let b = Server::start("b", &["--join", &a.peer]);
-    a.await_cluster(|cluster| living(cluster) == 2 && cluster["replicated"] == SLOTS);
+    a.await_cluster(|cluster| alive_count(cluster) == 2 && cluster["replicated"] == SLOTS);
     let any = "127.0.0.1:0".to_owned();
     let second = Server::try_start("b", b.flags.clone(), [&any, &any]);
     let lines = second.err().expect("the name is taken");
     assert!(lines.contains("another running node") && lines.contains("--node"), "{lines}");
     b.put("greeting", "hello");
     a.await_value("greeting", "hello");
-    assert_eq!(living(&a.await_cluster(|cluster| cluster["replicated"] == SLOTS)), 2);
+    assert_eq!(alive_count(&a.await_cluster(|cluster| cluster["replicated"] == SLOTS)), 2);
 }
 
 #[test]
-fn a_standby_node_is_added_with_the_weight_and_the_zone_that_are_said() {
+fn standby_node_is_added_with_the_given_weight_and_zone() {
     let a = Server::start("a", &["--replicas", "1"]);
     let b = Server::start("b", &["--join", &a.peer, "--standby"]);
-    let waiting = a.await_cluster(|cluster| living(cluster) == 2)["nodes"][1].clone();
+    let waiting = a.await_cluster(|cluster| alive_count(cluster) == 2)["nodes"][1].clone();
     assert_eq!((&waiting["state"], &waiting["copies"]), (&"standby".into(), &0.into()));
     let (code, text) = ringhold(&a, &["node", "add", "127.0.0.1:1"]);
     assert!(code == Some(1) && text.contains("--standby --join"), "{code:?} {text}");
@@ -444,23 +448,25 @@ fn a_standby_node_is_added_with_the_weight_and_the_zone_that_are_said() {
 }
 
 #[test]
-fn a_node_that_is_removed_ends_by_itself() {
-    let [a, b, mut c] = three();
+fn removed_node_exits() {
+    let [a, b, mut c] = three_nodes();
     a.put("greeting", "hello");
-    a.ask_until("DELETE /v1/cluster/nodes/c", "", |status, _| matches!(status, 200 | 202));
+    a.request_until("DELETE /v1/cluster/nodes/c", "", |status, _| matches!(status, 200 | 202));
     c.await_line("does without this node");
     assert!(c.process.wait().unwrap().success());
     b.await_value("greeting", "hello");
-    a.await_cluster(|cluster| living(cluster) == 2 && cluster["replicated"] == SLOTS);
+    a.await_cluster(|cluster| alive_count(cluster) == 2 && cluster["replicated"] == SLOTS);
 }
 
 #[test]
-fn a_node_that_died_is_removed_and_nobody_waits_for_it() {
-    let [a, b, mut c] = three();
+fn dead_node_is_removed_and_no_longer_counts_as_a_voter() {
+    let [a, b, mut c] = three_nodes();
     a.put("greeting", "hello");
     drop(c.process.kill());
     drop(c.process.wait());
-    a.await_cluster(|cluster| living(cluster) == 2 && cluster["metadata"]["missing_voters"] == 1);
+    a.await_cluster(|cluster| {
+        alive_count(cluster) == 2 && cluster["metadata"]["missing_voters"] == 1
+    });
     for _ in 0..2 {
         let (code, text) = ringhold(&b, &["node", "remove", "c", "--dead"]);
         assert_eq!(code, Some(0), "{text}");
@@ -478,7 +484,7 @@ fn a_node_that_died_is_removed_and_nobody_waits_for_it() {
     let start = now();
     while ![&a, &b].iter().any(|node| has_voter(&node.await_cluster(|_| true))) {
         assert!(is_in_time(start), "{}", a.await_cluster(|_| true));
-        std::thread::park_timeout(LOOK_PERIOD);
+        std::thread::park_timeout(POLL_PERIOD);
     }
     b.await_value("greeting", "hello");
     let (code, text) = ringhold(&b, &["cluster", "set", "replicas=3"]);
@@ -486,7 +492,7 @@ fn a_node_that_died_is_removed_and_nobody_waits_for_it() {
 }
 
 #[test]
-fn a_node_that_others_do_not_reach_says_so() {
+fn unreachable_node_warns_about_its_announced_address() {
     let a = Server::start("a", &[]);
     // Nothing listens on port 1 (tcpmux).
     let b = Server::start("b", &["--join", &a.peer, "--announce-peer", "127.0.0.1:1"]);
@@ -496,7 +502,7 @@ fn a_node_that_others_do_not_reach_says_so() {
 }
 
 #[test]
-fn a_full_disk_ends_one_node_and_the_others_serve_on() {
+fn full_disk_stops_one_node_while_the_others_keep_serving() {
     let folder = std::env::temp_dir().join(format!("ringhold-full-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
     let a = Server::start("a", &[]);

@@ -54,7 +54,7 @@ fn pid(line: &str) -> Pid {
     Pid::from_raw(after(line, "pid ").parse().unwrap()).unwrap()
 }
 
-fn ask(address: &str, line: &str, body: &str) -> String {
+fn request(address: &str, line: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     let len = body.len();
     write!(
@@ -62,20 +62,20 @@ fn ask(address: &str, line: &str, body: &str) -> String {
         "{line} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{body}"
     )
     .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 #[test]
-fn a_cluster_on_this_machine_comes_and_goes_as_one() {
+fn dev_cluster_starts_restarts_a_killed_node_and_stops() {
     let mut dev = Dev::start("3");
     let nodes: Vec<String> = ["n1", "n2", "n3"].map(|name| dev.line_with(name)).into();
     dev.line_with("Ctrl-C stops all");
     let http = |idx: usize| after(&nodes[idx], "HTTP ");
-    let put = ask(&http(0), "PUT /v1/keys/greeting", "hello");
+    let put = request(&http(0), "PUT /v1/keys/greeting", "hello");
     assert!(put.starts_with("HTTP/1.1 201 "), "{put}");
-    let got = ask(&http(2), "GET /v1/keys/greeting", "");
+    let got = request(&http(2), "GET /v1/keys/greeting", "");
     assert!(got.ends_with("\r\n\r\nhello"), "{got}");
 
     kill_process(pid(&nodes[1]), Signal::KILL).unwrap();
@@ -90,9 +90,9 @@ fn a_cluster_on_this_machine_comes_and_goes_as_one() {
 }
 
 /// Runs a subcommand against a node and returns its exit code and output.
-fn run(http: &str, words: &[&str]) -> (i32, String) {
+fn run(http: &str, args: &[&str]) -> (i32, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_ringhold"))
-        .args(words)
+        .args(args)
         .env("RINGHOLD_ENDPOINT", format!("http://{http}"))
         .stdin(Stdio::null())
         .output()
@@ -102,12 +102,12 @@ fn run(http: &str, words: &[&str]) -> (i32, String) {
 }
 
 #[test]
-fn an_operator_works_from_the_command_line() {
+fn admin_subcommands_change_a_running_cluster() {
     let mut dev = Dev::start("2");
     let nodes: Vec<String> = ["n1", "n2"].map(|name| dev.line_with(name)).into();
     let http = |idx: usize| after(&nodes[idx], "HTTP ");
     let first = http(0);
-    for (words, code, part) in [
+    for (args, code, part) in [
         ("ring locate greeting", 0, "primary  n"),
         ("ring locate greeting", 0, "why      next on the ring"),
         ("cluster set replicas=1", 0, "done: 16384 slots moved"),
@@ -122,26 +122,26 @@ fn an_operator_works_from_the_command_line() {
         ("cluster set replicas=many", 2, "invalid value in"),
         ("node drain n3", 1, "no living node"),
     ] {
-        let (status, text) = run(&first, &words.split(' ').collect::<Vec<_>>());
-        assert!(status == code && text.contains(part), "{words}: {status} {text}");
+        let (status, text) = run(&first, &args.split(' ').collect::<Vec<_>>());
+        assert!(status == code && text.contains(part), "{args}: {status} {text}");
     }
     let (_, text) = run(&first, &["cluster", "set", "voters=1", "--json"]);
     let operation: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!((&operation["kind"], &operation["state"]), (&"settings".into(), &"done".into()));
 
     // A live node can declare itself dead. It then rejoins as a new incarnation.
-    let declared = ask(&http(1), "DELETE /v1/cluster/nodes/n2?mode=dead", "");
+    let declared = request(&http(1), "DELETE /v1/cluster/nodes/n2?mode=dead", "");
     assert!(declared.starts_with("HTTP/1.1 20"), "{declared}");
     dev.line_with("n2: warning: the cluster declared this node dead");
     let is_back = |cluster: &serde_json::Value| {
         let node = &cluster["nodes"][1];
         node["alive"] == true && node["incarnation"] == 2 && node["copies"] == 16_384
     };
-    let looks = (0..2000).any(|_| {
+    let has_rejoined = (0..2000).any(|_| {
         let (_, text) = run(&first, &["node", "list", "--json"]);
         serde_json::from_str(&text).is_ok_and(|cluster| is_back(&cluster))
     });
-    assert!(looks, "{}", run(&first, &["node", "list"]).1);
+    assert!(has_rejoined, "{}", run(&first, &["node", "list"]).1);
     assert!(
         test_kill_process(pid(&nodes[1])).is_ok(),
         "the node rejoined without a process restart"

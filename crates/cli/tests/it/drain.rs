@@ -9,12 +9,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringhold_blackbox::client::{Answer, Connection, ListenAddresses, Protocol, Request};
+use ringhold_blackbox::client::{Connection, ListenAddresses, Protocol, Reply, Request};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::{DEADLINE, SLOTS, Server, three, three_without_backups, until};
-use crate::most_of_the_machine;
+use crate::cluster::{DEADLINE, SLOTS, Server, three_nodes, three_without_backups, until};
+use crate::exclusive_cpu;
 use crate::resp::{Resp, is_error};
 
 /// Number of keys per client, enough to cover every node.
@@ -28,7 +28,7 @@ trait Counter: Send {
 
 /// Keeps the clients counting from before `leaver` gets SIGTERM until after it exits, and checks
 /// that it exits cleanly.
-fn count_while_it_leaves(leaver: &mut Server, clients: &mut [impl Counter]) {
+fn count_during_graceful_stop(leaver: &mut Server, clients: &mut [impl Counter]) {
     clients.iter_mut().for_each(|client| client.count(1));
     let is_gone = &AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -44,66 +44,66 @@ fn count_while_it_leaves(leaver: &mut Server, clients: &mut [impl Counter]) {
             });
         }
         leaver.signal(Signal::TERM);
-        let (code, said) = leaver.await_end();
+        let (code, log) = leaver.await_exit();
         is_gone.store(true, Ordering::Relaxed);
-        assert_eq!(code, Some(0), "{said}");
+        assert_eq!(code, Some(0), "{log}");
     });
 }
 
 /// A single-node client that switches to another node when the server closes the connection.
-struct Plain {
+struct SingleNodeClient {
     name: &'static str,
     connection: Connection,
     protocol: Protocol,
     other: ListenAddresses,
-    is_sent_away: bool,
+    has_switched: bool,
 }
 
-impl Plain {
+impl SingleNodeClient {
     fn connect(name: &'static str, protocol: Protocol, nodes: [&Server; 2]) -> Self {
         let [first, other] = nodes.map(|node| ListenAddresses {
             http: node.http.parse().unwrap(),
             resp: node.resp.parse().unwrap(),
         });
         let connection = Connection::open(first, protocol).unwrap();
-        Self { name, connection, protocol, other, is_sent_away: false }
+        Self { name, connection, protocol, other, has_switched: false }
     }
 
-    fn ask(&mut self, key: &str, request: Request) -> Answer {
+    fn request(&mut self, key: &str, request: Request) -> Reply {
         until("the request is applied", || {
             self.connection.send(key, request).unwrap();
-            let answer = self.connection.receive(request).unwrap();
+            let reply = self.connection.receive(request).unwrap();
             if !self.connection.is_open() {
                 self.connection = Connection::open(self.other, self.protocol).unwrap();
-                self.is_sent_away = true;
+                self.has_switched = true;
             }
-            (answer != Answer::NotDone).then_some(answer)
+            (reply != Reply::NotDone).then_some(reply)
         })
     }
 }
 
-impl Counter for Plain {
+impl Counter for SingleNodeClient {
     fn count(&mut self, number: u64) {
         for idx in 0..KEYS {
             let key = format!("{}{idx}", self.name);
-            assert_eq!(self.ask(&key, Request::Get), Answer::Done(number - 1), "{key}");
-            assert_eq!(self.ask(&key, Request::Set(number)), Answer::Done(number), "{key}");
+            assert_eq!(self.request(&key, Request::Get), Reply::Done(number - 1), "{key}");
+            assert_eq!(self.request(&key, Request::Set(number)), Reply::Done(number), "{key}");
         }
     }
 }
 
 #[test]
-fn a_signalled_node_hands_over_the_only_copies_and_no_request_fails() {
-    let _alone = most_of_the_machine();
+fn sigterm_hands_over_sole_replicas_without_failed_requests() {
+    let _exclusive = exclusive_cpu();
     // The first node is also the leader.
     let [mut a, b, c] = three_without_backups();
     let mut clients = [
-        Plain::connect("there", Protocol::Http, [&a, &b]),
-        Plain::connect("http", Protocol::Http, [&b, &b]),
-        Plain::connect("resp", Protocol::Resp, [&c, &c]),
+        SingleNodeClient::connect("there", Protocol::Http, [&a, &b]),
+        SingleNodeClient::connect("http", Protocol::Http, [&b, &b]),
+        SingleNodeClient::connect("resp", Protocol::Resp, [&c, &c]),
     ];
-    count_while_it_leaves(&mut a, &mut clients);
-    assert_eq!(clients.map(|client| client.is_sent_away), [true, false, false]);
+    count_during_graceful_stop(&mut a, &mut clients);
+    assert_eq!(clients.map(|client| client.has_switched), [true, false, false]);
     let cluster = b.await_cluster(|cluster| cluster["nodes"][0]["alive"] == false);
     assert_eq!((&cluster["nodes"][0]["copies"], &cluster["served"]), (&0.into(), &SLOTS.into()));
 }
@@ -123,22 +123,22 @@ const END_HEADERS: u8 = 4;
 
 /// An HTTP/2 client that requests all its keys concurrently and switches to another node after
 /// `GOAWAY`.
-struct Streams {
+struct Http2Client {
     name: &'static str,
     stream: TcpStream,
     id_next: u32,
     other: String,
-    is_sent_away: bool,
+    has_switched: bool,
 }
 
-impl Streams {
+impl Http2Client {
     fn connect(name: &'static str, [first, other]: [&str; 2]) -> Self {
         let mut stream = TcpStream::connect(first).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.set_nodelay(true).unwrap();
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
         let other = other.to_owned();
-        let mut client = Self { name, stream, id_next: 1, other, is_sent_away: false };
+        let mut client = Self { name, stream, id_next: 1, other, has_switched: false };
         client.send((SETTINGS, 0, 0), &[]);
         client.send((WINDOW_UPDATE, 0, 0), &(1_u32 << 30).to_be_bytes());
         client
@@ -173,7 +173,7 @@ impl Streams {
             open.insert(self.id_next, (*key, String::new()));
             self.id_next += 2;
         }
-        let (mut answers, mut is_last) = (Vec::new(), false);
+        let (mut responses, mut is_last) = (Vec::new(), false);
         while !open.is_empty() {
             let ((kind, flags, id), payload) = self.receive();
             match (kind, flags) {
@@ -193,20 +193,20 @@ impl Streams {
                 _ => {}
             }
             if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
-                answers.extend(open.remove(&id));
+                responses.extend(open.remove(&id));
             }
         }
         if is_last {
             *self = Self {
-                is_sent_away: true,
+                has_switched: true,
                 ..Self::connect(self.name, [&self.other; 2].map(String::as_str))
             };
         }
-        answers
+        responses
     }
 }
 
-impl Counter for Streams {
+impl Counter for Http2Client {
     fn count(&mut self, number: u64) {
         let mut keys: Vec<usize> = (0..KEYS).collect();
         until("all requests are applied", || {
@@ -223,60 +223,60 @@ impl Counter for Streams {
 }
 
 #[test]
-fn no_request_over_http2_fails_while_its_node_leaves() {
-    let _alone = most_of_the_machine();
-    let [a, _b, mut c] = three();
-    let mut clients = ["one", "two"].map(|name| Streams::connect(name, [&c.http, &a.http]));
-    count_while_it_leaves(&mut c, &mut clients);
-    assert!(clients.iter().all(|client| client.is_sent_away));
+fn no_http2_request_fails_during_a_graceful_stop() {
+    let _exclusive = exclusive_cpu();
+    let [a, _b, mut c] = three_nodes();
+    let mut clients = ["one", "two"].map(|name| Http2Client::connect(name, [&c.http, &a.http]));
+    count_during_graceful_stop(&mut c, &mut clients);
+    assert!(clients.iter().all(|client| client.has_switched));
 }
 
 /// A Redis Cluster client. It follows `MOVED` and refreshes `CLUSTER SLOTS` from the redirecting
 /// node.
-struct Seeker {
+struct ClusterClient {
     /// Each key with its slot and the cached address of its primary.
     keys: Vec<(String, u64, String)>,
     connections: BTreeMap<String, Resp>,
 }
 
-impl Seeker {
+impl ClusterClient {
     fn connect(name: &str, address: &str) -> Self {
         let mut client = Self { keys: Vec::new(), connections: BTreeMap::new() };
         for idx in 0..KEYS {
-            let slot = client.ask(address, &format!("CLUSTER KEYSLOT {name}{idx}"));
+            let slot = client.request(address, &format!("CLUSTER KEYSLOT {name}{idx}"));
             client.keys.push((format!("{name}{idx}"), slot.as_u64().unwrap(), String::new()));
         }
         client.refresh(address);
         client
     }
 
-    fn ask(&mut self, address: &str, command: &str) -> Value {
+    fn request(&mut self, address: &str, command: &str) -> Value {
         let connection = self.connections.entry(address.to_owned());
-        connection.or_insert_with(|| Resp::connect(address)).ask(command)
+        connection.or_insert_with(|| Resp::connect(address)).request(command)
     }
 
     fn refresh(&mut self, address: &str) {
-        let ranges = self.ask(address, "CLUSTER SLOTS");
-        for (_, slot, home) in &mut self.keys {
+        let ranges = self.request(address, "CLUSTER SLOTS");
+        for (_, slot, primary) in &mut self.keys {
             let has_it =
                 |range: &&Value| (range[0].as_u64()..=range[1].as_u64()).contains(&Some(*slot));
             let node =
                 &ranges.as_array().unwrap().iter().find(has_it).expect("the slot is served")[2];
-            *home = format!("{}:{}", node[0].as_str().unwrap(), node[1]);
+            *primary = format!("{}:{}", node[0].as_str().unwrap(), node[1]);
         }
     }
 
     fn has_keys_at(&self, node: &Server) -> bool {
-        self.keys.iter().any(|(.., home)| *home == node.resp_cluster)
+        self.keys.iter().any(|(.., primary)| *primary == node.resp_cluster)
     }
 }
 
-impl Counter for Seeker {
+impl Counter for ClusterClient {
     fn count(&mut self, number: u64) {
         for idx in 0..KEYS {
             let (key, _, mut address) = self.keys[idx].clone();
             let reply = until("the request is applied", || {
-                let reply = self.ask(&address, &format!("INCR {key}"));
+                let reply = self.request(&address, &format!("INCR {key}"));
                 if is_error(&reply, "MOVED") {
                     self.refresh(&address);
                     reply.as_str()?.rsplit(' ').next()?.clone_into(&mut address);
@@ -290,43 +290,44 @@ impl Counter for Seeker {
 }
 
 #[test]
-fn no_request_of_a_cluster_client_fails_while_a_node_leaves() {
-    let _alone = most_of_the_machine();
+fn no_cluster_client_request_fails_during_a_graceful_stop() {
+    let _exclusive = exclusive_cpu();
     let [a, _b, mut c] = three_without_backups();
-    let mut clients = ["one", "two"].map(|name| Seeker::connect(name, &a.resp_cluster));
+    let mut clients = ["one", "two"].map(|name| ClusterClient::connect(name, &a.resp_cluster));
     // This client sends its next request only after the node has handed over all slots and closed
     // its listeners.
-    let (mut late, door) = (Seeker::connect("late", &a.resp_cluster), c.resp_cluster.clone());
+    let (mut late, address) =
+        (ClusterClient::connect("late", &a.resp_cluster), c.resp_cluster.clone());
     late.count(1);
     assert!(clients.iter().chain([&late]).all(|client| client.has_keys_at(&c)));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            until("the listener is closed", || TcpStream::connect(&door).err());
+            until("the listener is closed", || TcpStream::connect(&address).err());
             late.count(2);
         });
-        count_while_it_leaves(&mut c, &mut clients);
+        count_during_graceful_stop(&mut c, &mut clients);
     });
     assert!(!clients.iter().chain([&late]).any(|client| client.has_keys_at(&c)));
 }
 
 #[test]
-fn a_node_that_stops_says_how_many_resp_connections_it_closed() {
-    for (count, told) in
+fn stopping_node_logs_the_number_of_closed_resp_connections() {
+    for (count, expected) in
         [(0, None), (1, Some("1 RESP connection")), (5, Some("5 RESP connections"))]
     {
         let mut node = Server::start("a", &[]);
         let connect = |address: &str| {
             let mut client = Resp::connect(address);
-            assert_eq!(client.ask("PING"), "+PONG");
+            assert_eq!(client.request("PING"), "+PONG");
             client
         };
         let _counted: Vec<Resp> = (0..count).map(|_| connect(&node.resp)).collect();
         // The count excludes clients that have quit and clients whose protocol can redirect them.
-        assert_eq!(connect(&node.resp).ask("QUIT"), "+OK");
+        assert_eq!(connect(&node.resp).request("QUIT"), "+OK");
         let _others = (connect(&node.resp_cluster), TcpStream::connect(&node.http).unwrap());
         node.signal(Signal::TERM);
-        let (code, said) = node.await_end();
-        let lines = said.lines().filter_map(|line| line.strip_prefix("closed ")?.split(':').next());
-        assert_eq!((code, lines.collect()), (Some(0), Vec::from_iter(told)), "{said}");
+        let (code, log) = node.await_exit();
+        let lines = log.lines().filter_map(|line| line.strip_prefix("closed ")?.split(':').next());
+        assert_eq!((code, lines.collect()), (Some(0), Vec::from_iter(expected)), "{log}");
     }
 }

@@ -6,16 +6,16 @@ use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::Cluster;
 use ringhold_blackbox::trial::{Fault, STALL_MAX, Trial};
 
-use crate::most_of_the_machine;
+use crate::exclusive_cpu;
 
 /// Maximum time that a request waits for a slot's hand-over before it is rejected.
-const HOLD: Duration = Duration::from_secs(1);
+const HAND_OVER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Number of keys, kept low because other tests share the machine.
 const KEYS: usize = 12;
 
 #[test]
-fn what_was_acknowledged_is_read_whichever_node_is_killed_or_frozen() {
-    let _alone = most_of_the_machine();
+fn acknowledged_writes_survive_any_killed_or_frozen_node() {
+    let _exclusive = exclusive_cpu();
     let mut trial = Trial::start(env!("CARGO_BIN_EXE_ringhold"), KEYS, false).unwrap();
     let pause = Fault::Pause(Duration::from_millis(400));
     for (victim, fault) in [(0, Fault::Kill), (1, Fault::Stop), (2, Fault::Kill), (0, pause)] {
@@ -26,24 +26,24 @@ fn what_was_acknowledged_is_read_whichever_node_is_killed_or_frozen() {
 }
 
 #[test]
-fn clusters_of_five_and_of_seven_nodes_become_whole() {
-    let _alone = most_of_the_machine();
+fn five_and_seven_node_clusters_become_healthy() {
+    let _exclusive = exclusive_cpu();
     for count in [5, 7] {
         let program = env!("CARGO_BIN_EXE_ringhold");
-        let whole = Cluster::start(program, None, &vec!["64MiB"; count], Clock::start());
-        drop(whole.unwrap_or_else(|error| panic!("{count}: {error:#}")));
+        let cluster = Cluster::start(program, None, &vec!["64MiB"; count], Clock::start());
+        drop(cluster.unwrap_or_else(|error| panic!("{count}: {error:#}")));
     }
 }
 
 #[test]
-fn a_rebalance_moves_what_it_said_and_no_request_fails() {
-    let _alone = most_of_the_machine();
+fn rebalance_follows_its_plan_without_failed_requests() {
+    let _exclusive = exclusive_cpu();
     let mut trial = Trial::start(env!("CARGO_BIN_EXE_ringhold"), KEYS, false).unwrap();
     for weight in [3, 1] {
         let done = trial.rebalance(weight).unwrap_or_else(|error| panic!("{error:#}"));
-        assert!(done.planned > 0 && done.outcome.answered > 0, "{done:?}");
+        assert!(done.planned > 0 && done.outcome.succeeded > 0, "{done:?}");
         assert_eq!((done.moved, done.left), (done.planned, 0), "{done:?}");
         assert_eq!((done.outcome.refused, done.outcome.failed), (0, 0), "{done:?}");
-        assert!(done.outcome.longest < HOLD, "{done:?}");
+        assert!(done.outcome.longest_stall < HAND_OVER_WAIT_MAX, "{done:?}");
     }
 }

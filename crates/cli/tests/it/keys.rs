@@ -38,9 +38,9 @@ impl Node {
         Self { process, endpoint }
     }
 
-    fn run(&self, words: &[&str]) -> Output {
+    fn run(&self, args: &[&str]) -> Output {
         Command::new(env!("CARGO_BIN_EXE_ringhold"))
-            .args(words)
+            .args(args)
             .env("RINGHOLD_ENDPOINT", &self.endpoint)
             .stdin(Stdio::null())
             .output()
@@ -49,16 +49,16 @@ impl Node {
 
     /// Runs a subcommand and checks its exit code and standard output.
     #[track_caller]
-    fn check(&self, words: &[&str], code: i32, expected: &str) {
-        let output = self.run(words);
+    fn check(&self, args: &[&str], code: i32, expected: &str) {
+        let output = self.run(args);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(
             (output.status.code(), text.as_str()),
             (Some(code), expected),
-            "{words:?}: {told}"
+            "{args:?}: {stderr}"
         );
-        assert_eq!(code == 0, told.is_empty(), "{words:?}: {told}");
+        assert_eq!(code == 0, stderr.is_empty(), "{args:?}: {stderr}");
     }
 }
 
@@ -106,13 +106,13 @@ fn keys_are_read_and_written_from_the_command_line() {
 }
 
 #[test]
-fn a_node_is_loaded_over_http_as_it_was_asked_for() {
+fn bench_over_http_honors_its_flags() {
     let node = Node::start();
     let pid = node.process.id().to_string();
     let flags = "bench --json --connections 4 --keys 300 --preload --warmup 10ms --requests 3000 --zipf 0.99 --value-len 10-3000";
-    let mut words: Vec<&str> = flags.split(' ').collect();
-    words.extend(["--read-share", "0.7", "--ttl", "1h", "--server-pid", &pid]);
-    let output = node.run(&words);
+    let mut args: Vec<&str> = flags.split(' ').collect();
+    args.extend(["--read-share", "0.7", "--ttl", "1h", "--server-pid", &pid]);
+    let output = node.run(&args);
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(output.status.success(), "{report}");
     assert_eq!((&report["wrong"], &report["hit_ratio"]), (&0.into(), &1.0.into()), "{report}");
@@ -128,7 +128,7 @@ fn a_node_is_loaded_over_http_as_it_was_asked_for() {
 }
 
 #[test]
-fn namespaces_are_made_and_gone_from_the_command_line() {
+fn namespaces_are_created_and_deleted_from_the_command_line() {
     let node = Node::start();
     node.check(&["ns", "get", "tenant-1.a_b"], 1, "");
     node.check(&["ns", "set", "tenant-1.a_b", "--quota", "1KiB"], 1, "");
@@ -177,13 +177,13 @@ fn settings_are_shown_with_their_origin() {
         .output()
         .unwrap();
     std::fs::remove_file(&file).unwrap();
-    let told = String::from_utf8_lossy(&again.stderr).into_owned();
-    assert!(again.status.success(), "{told}");
+    let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
+    assert!(again.status.success(), "{stderr}");
 }
 
 /// Runs `config --json` with the given flags and environment. Returns each setting's `value` and
 /// `origin`.
-fn shown(flags: &[&str], variables: &[(&str, &str)]) -> serde_json::Value {
+fn config_json(flags: &[&str], variables: &[(&str, &str)]) -> serde_json::Value {
     let output = Command::new(env!("CARGO_BIN_EXE_ringhold"))
         .args(["config", "--json"])
         .args(flags)
@@ -191,13 +191,13 @@ fn shown(flags: &[&str], variables: &[(&str, &str)]) -> serde_json::Value {
         .envs(variables.iter().copied())
         .output()
         .unwrap();
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{flags:?} {variables:?}: {told}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{flags:?} {variables:?}: {stderr}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
 #[test]
-fn a_switch_is_off_when_the_flag_or_the_environment_says_so_whatever_the_file_says() {
+fn boolean_flags_and_environment_override_the_file() {
     let file = std::env::temp_dir().join(format!("ringhold-switch-{}.toml", std::process::id()));
     let path = file.to_str().unwrap();
     let flags = ["--config", path, "--join", "127.0.0.1:1", "--data-dir", "/nowhere"];
@@ -220,7 +220,7 @@ fn a_switch_is_off_when_the_flag_or_the_environment_says_so_whatever_the_file_sa
             let flags: Vec<&str> = flags.iter().copied().chain(flag.map(String::as_str)).collect();
             let variables: Vec<_> =
                 of_environment.iter().map(|value| (variable.as_str(), *value)).collect();
-            let row = &shown(&flags, &variables)[name];
+            let row = &config_json(&flags, &variables)[name];
             assert_eq!(
                 (&row["value"], &row["origin"]),
                 (&value.into(), &origin.into()),
@@ -230,15 +230,18 @@ fn a_switch_is_off_when_the_flag_or_the_environment_says_so_whatever_the_file_sa
     }
     std::fs::remove_file(&file).unwrap();
     let output = ringhold(&["config", "--insecure=maybe"]);
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.code() == Some(2) && told.contains("expected true or false"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(
+        output.status.code() == Some(2) && stderr.contains("expected true or false"),
+        "{stderr}"
+    );
 }
 
 #[test]
-fn nodes_of_one_machine_have_names_of_their_own_and_keep_them() {
+fn default_node_names_are_unique_and_stable() {
     let name = |flags: &str| -> String {
         let flags: Vec<&str> = flags.split_whitespace().collect();
-        let node = shown(&flags, &[])["node"]["value"].as_str().unwrap().to_owned();
+        let node = config_json(&flags, &[])["node"]["value"].as_str().unwrap().to_owned();
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         node.strip_prefix(&format!("{host}-"))
             .expect("the name starts with the host name")
@@ -261,7 +264,7 @@ fn nodes_of_one_machine_have_names_of_their_own_and_keep_them() {
 }
 
 #[test]
-fn a_value_comes_from_standard_input_and_goes_out_as_it_was() {
+fn binary_value_round_trips_through_stdin_and_stdout() {
     let node = Node::start();
     let value: Vec<u8> = (0..300_000_u32).map(|number| (number % 251) as u8).collect();
     let mut set = Command::new(env!("CARGO_BIN_EXE_ringhold"))
@@ -275,15 +278,15 @@ fn a_value_comes_from_standard_input_and_goes_out_as_it_was() {
 }
 
 #[test]
-fn keys_of_any_bytes_are_listed_as_every_subcommand_takes_them() {
+fn listed_binary_keys_are_accepted_by_every_subcommand() {
     let node = Node::start();
     // `node.run` accepts only UTF-8 arguments.
-    let run = |words: &[&[u8]]| {
-        let words = words.iter().map(|word| OsStr::from_bytes(word));
+    let run = |args: &[&[u8]]| {
+        let args = args.iter().map(|word| OsStr::from_bytes(word));
         let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
-        let output = command.args(words).env("RINGHOLD_ENDPOINT", &node.endpoint).output().unwrap();
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{told}");
+        let output = command.args(args).env("RINGHOLD_ENDPOINT", &node.endpoint).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "{stderr}");
         String::from_utf8(output.stdout).unwrap()
     };
     // The last key decodes to the text `base64:a`, which is not valid base64 itself.
@@ -313,10 +316,10 @@ fn keys_of_any_bytes_are_listed_as_every_subcommand_takes_them() {
 }
 
 #[test]
-fn a_node_that_is_not_there_is_told_and_no_outcome_is_made_up() {
-    let run = |words: &[&str], endpoint: &str| {
+fn exit_code_distinguishes_failure_from_unknown_outcome() {
+    let run = |args: &[&str], endpoint: &str| {
         let output = Command::new(env!("CARGO_BIN_EXE_ringhold"))
-            .args(words)
+            .args(args)
             .env("RINGHOLD_ENDPOINT", endpoint)
             .stdin(Stdio::null())
             .output()
@@ -325,16 +328,16 @@ fn a_node_that_is_not_there_is_told_and_no_outcome_is_made_up() {
     };
     // The port was free a moment ago, so nothing listens on it.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let (code, told) = run(&["set", "k", "v"], &format!("http://{free}"));
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("request to"), "{told}");
+    let (code, stderr) = run(&["set", "k", "v"], &format!("http://{free}"));
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("request to"), "{stderr}");
     assert_eq!(run(&["get", "k"], "https://localhost").0, Some(1));
     // This server reads the request and closes. A write's outcome is then unknown, while a read
     // just fails.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("http://{}", silent.local_addr().unwrap());
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", unresponsive.local_addr().unwrap());
     let accept = move || {
-        for stream in silent.incoming().take(2) {
+        for stream in unresponsive.incoming().take(2) {
             let mut stream = stream.unwrap();
             let mut bytes = [0; 64];
             let _len = stream.read(&mut bytes).unwrap();
@@ -345,12 +348,12 @@ fn a_node_that_is_not_there_is_told_and_no_outcome_is_made_up() {
     assert_eq!(run(&["get", "k"], &endpoint).0, Some(1));
 }
 
-fn ringhold(words: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_ringhold")).args(words).env_clear().output().unwrap()
+fn ringhold(args: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_ringhold")).args(args).env_clear().output().unwrap()
 }
 
 #[test]
-fn the_version_is_told() {
+fn version_is_printed_as_text_and_json() {
     let text = String::from_utf8(ringhold(&["version"]).stdout).unwrap();
     assert!(text.starts_with("ringhold 0."), "{text}");
     let json: serde_json::Value =
@@ -372,19 +375,19 @@ fn shells_can_complete_every_subcommand() {
 }
 
 #[test]
-fn a_reader_who_has_seen_enough_is_told_nothing() {
-    for words in [&["completions", "bash"][..], &["version"], &["config"], &["config", "--json"]] {
+fn broken_stdout_pipe_prints_no_error() {
+    for args in [&["completions", "bash"][..], &["version"], &["config"], &["config", "--json"]] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
-        let output = command.args(words).env_clear().stdout(writer).output().unwrap();
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!((output.status.code(), &*told), (Some(1), ""), "{words:?}");
+        let output = command.args(args).env_clear().stdout(writer).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!((output.status.code(), &*stderr), (Some(1), ""), "{args:?}");
     }
 }
 
 #[test]
-fn a_bad_file_is_told_by_name_line_and_valid_values() {
+fn config_file_errors_name_the_file_line_and_valid_values() {
     let path = std::env::temp_dir().join(format!("ringhold-bad-{}.toml", std::process::id()));
     let name = path.display().to_string();
     for (line, part) in [
@@ -410,7 +413,7 @@ fn a_bad_file_is_told_by_name_line_and_valid_values() {
 }
 
 #[test]
-fn too_few_file_descriptors_are_told_and_survived() {
+fn low_open_file_limit_is_reported_and_survived() {
     let serve = format!(
         "ulimit -n 100; exec {} serve --http 127.0.0.1:0 --resp 127.0.0.1:0 --resp-cluster 127.0.0.1:0 \
          --peer 127.0.0.1:0 --memory 64MiB --threads 1",
@@ -434,9 +437,9 @@ fn too_few_file_descriptors_are_told_and_survived() {
     let _node = Node { process, endpoint: String::new() };
     let ping = |client: &mut TcpStream| {
         client.write_all(b"PING\r\n").unwrap();
-        let mut answer = [0; 7];
-        client.read_exact(&mut answer).unwrap();
-        assert_eq!(&answer, b"+PONG\r\n");
+        let mut reply = [0; 7];
+        client.read_exact(&mut reply).unwrap();
+        assert_eq!(&reply, b"+PONG\r\n");
     };
     // Exceed the file limit. The excess connections wait in the listen backlog until others close.
     let mut clients: Vec<TcpStream> =

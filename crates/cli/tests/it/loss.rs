@@ -10,15 +10,15 @@ use crate::cluster::{DEADLINE, Server, three_without_backups, until};
 use crate::resp::{Resp, is_error};
 
 /// Returns a key whose primary is the node called `name`.
-fn key_of(asked: &Server, name: &str) -> String {
-    let is_its = |key: &String| {
+fn key_of(node: &Server, name: &str) -> String {
+    let is_owned = |key: &String| {
         let line = format!("GET /v1/cluster/locate/{key}");
-        let owners = asked.ask_until(&line, "", |status, _| status == 200);
+        let owners = node.request_until(&line, "", |status, _| status == 200);
         serde_json::from_str::<Value>(&owners).unwrap()["primary"]["name"] == name
     };
     (0..100)
         .map(|number| format!("k{number}"))
-        .find(is_its)
+        .find(is_owned)
         .expect("every node owns some of 100 keys")
 }
 
@@ -36,20 +36,20 @@ fn events_after(node: &Server, idx: &Value) -> impl Iterator<Item = (String, Val
 }
 
 #[test]
-fn slots_that_lost_every_copy_are_told_as_events_in_metrics_and_in_info() {
+fn slot_resets_are_reported_in_events_metrics_and_info() {
     let [a, b, mut c] = three_without_backups();
     let (kept, lost) = (key_of(&a, "b"), key_of(&a, "c"));
     [&kept, &lost].into_iter().for_each(|key| a.put(key, "v"));
     let before = a.await_cluster(|_| true);
     let slots = before["nodes"][2]["copies"].as_u64().unwrap();
     // The restart proves that the old process is dead, so the cluster does not wait for it.
-    c.start_again();
-    a.ask_until(&format!("GET /v1/keys/{lost}"), "", |status, _| status == 404);
-    a.ask_until(&format!("GET /v1/keys/{kept}"), "", |_, value| value == "v");
+    c.restart();
+    a.request_until(&format!("GET /v1/keys/{lost}"), "", |status, _| status == 404);
+    a.request_until(&format!("GET /v1/keys/{kept}"), "", |_, value| value == "v");
     for node in [&a, &b] {
         let sample = format!("\nringhold_cluster_slot_resets_total {slots}\n");
-        node.ask_until("GET /metrics", "", |_, metrics| metrics.contains(&sample));
-        let info = Resp::connect(&node.resp).ask("INFO cluster");
+        node.request_until("GET /metrics", "", |_, metrics| metrics.contains(&sample));
+        let info = Resp::connect(&node.resp).request("INFO cluster");
         let field = format!("\r\nringhold_cluster_slot_resets:{slots}\r\n");
         assert!(info.as_str().unwrap().contains(&field), "{info}");
         let newest = node.await_cluster(|_| true)["index"].as_u64();
@@ -61,11 +61,12 @@ fn slots_that_lost_every_copy_are_told_as_events_in_metrics_and_in_info() {
 }
 
 #[test]
-fn the_forced_removal_of_a_node_tells_how_many_slots_are_lost_with_it() {
+fn forced_removal_reports_the_number_of_lost_slots() {
     let [a, _b, c] = three_without_backups();
     let slots = a.await_cluster(|_| true)["nodes"][2]["copies"].clone();
     drop(c);
-    let (status, body) = a.try_ask("DELETE /v1/cluster/nodes/c?mode=dead&force=true", "").unwrap();
+    let (status, body) =
+        a.try_request("DELETE /v1/cluster/nodes/c?mode=dead&force=true", "").unwrap();
     // The loss is reported immediately, although the operation runs until the node's lease expires.
     let operation: Value = serde_json::from_str(&body).unwrap();
     assert_eq!((status / 100, &operation["slots_lost"]), (2, &slots), "{body}");
@@ -86,7 +87,7 @@ fn unread_len(peers: &[String; 2]) -> usize {
 }
 
 #[test]
-fn a_forwarded_write_whose_primary_dies_before_it_answers_is_in_doubt() {
+fn forwarded_write_is_in_doubt_if_the_primary_dies_first() {
     /// Much larger than several seconds of heartbeats.
     const VALUE_LEN: usize = 16 * 1024;
     let [a, _b, c] = three_without_backups();
@@ -98,14 +99,14 @@ fn a_forwarded_write_whose_primary_dies_before_it_answers_is_in_doubt() {
     let (resp, peers) = (a.resp.clone(), [a.peer.clone(), c.peer.clone()]);
     let (key, value) = (&key, &value);
     std::thread::scope(|scope| {
-        let set = scope.spawn(move || Resp::connect(&resp).ask(&format!("SET {key} {value}")));
+        let set = scope.spawn(move || Resp::connect(&resp).request(&format!("SET {key} {value}")));
         scope.spawn(move || {
             until("both writes reach the frozen node", || {
                 (unread_len(&peers) >= 2 * VALUE_LEN).then_some(())
             });
             drop(c);
         });
-        let (status, body) = a.try_ask(&format!("PUT /v1/keys/{key}"), value).unwrap();
+        let (status, body) = a.try_request(&format!("PUT /v1/keys/{key}"), value).unwrap();
         let problem: Value = serde_json::from_str(&body).unwrap();
         assert_eq!((status, &problem["outcome"]), (504, &"unknown".into()), "{body}");
         assert_eq!(problem["retryable"], false, "{body}");

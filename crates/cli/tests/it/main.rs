@@ -25,29 +25,29 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// Acquires a lock that serializes CPU-heavy tests and tests that depend on timely heartbeats. Run
 /// together, the former would starve the latter.
-fn most_of_the_machine() -> MutexGuard<'static, ()> {
+fn exclusive_cpu() -> MutexGuard<'static, ()> {
     static MACHINE: Mutex<()> = Mutex::new(());
     MACHINE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The behavior of the mock server.
 #[derive(Clone, Copy)]
-enum Honesty {
-    Honest,
+enum MockBehavior {
+    Correct,
     /// Corrupts one byte of every thousandth reply.
-    Lying,
+    Corrupting,
     /// Closes each connection after a thousand commands.
-    Leaving,
+    Disconnecting,
 }
 
 /// Starts a mock RESP server for GET and SET, with a separate store per connection. Returns its
 /// address.
-fn serve(honesty: Honesty) -> String {
+fn serve(behavior: MockBehavior) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accept = move || {
         for stream in listener.incoming() {
-            let talk = move || drop(converse(&stream.unwrap(), honesty));
+            let talk = move || drop(serve_connection(&stream.unwrap(), behavior));
             Builder::new().spawn(talk).unwrap();
         }
     };
@@ -55,7 +55,7 @@ fn serve(honesty: Honesty) -> String {
     address
 }
 
-fn converse(stream: &TcpStream, honesty: Honesty) -> std::io::Result<()> {
+fn serve_connection(stream: &TcpStream, behavior: MockBehavior) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let (mut input, mut output) = (BufReader::new(stream), stream);
     let mut store = std::collections::BTreeMap::<Vec<u8>, Vec<u8>>::new();
@@ -64,32 +64,34 @@ fn converse(stream: &TcpStream, honesty: Honesty) -> std::io::Result<()> {
         if input.read_line(&mut line)? == 0 {
             return Ok(());
         }
-        let mut words = Vec::new();
+        let mut args = Vec::new();
         for _ in 0..line[1..].trim().parse().unwrap() {
             line.clear();
             input.read_line(&mut line)?;
             let mut word = vec![0; line[1..].trim().parse::<usize>().unwrap() + 2];
             input.read_exact(&mut word)?;
             word.truncate(word.len() - 2);
-            words.push(word);
+            args.push(word);
         }
-        let mut answer = if words[0] == b"SET" {
-            store.insert(words[1].clone(), words[2].clone());
+        let mut reply = if args[0] == b"SET" {
+            store.insert(args[1].clone(), args[2].clone());
             b"+OK\r\n".to_vec()
-        } else if let Some(value) = store.get(&words[1]) {
+        } else if let Some(value) = store.get(&args[1]) {
             [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
         } else {
             b"$-1\r\n".to_vec()
         };
-        match honesty {
-            Honesty::Lying if count % 1000 == 0 && answer[0] == b'$' && answer.len() > 9 => {
-                let middle = answer.len() / 2;
-                answer[middle] ^= 1;
+        match behavior {
+            MockBehavior::Corrupting
+                if count % 1000 == 0 && reply[0] == b'$' && reply.len() > 9 =>
+            {
+                let middle = reply.len() / 2;
+                reply[middle] ^= 1;
             }
-            Honesty::Leaving if count % 1000 == 0 => return Ok(()),
-            Honesty::Honest | Honesty::Lying | Honesty::Leaving => {}
+            MockBehavior::Disconnecting if count % 1000 == 0 => return Ok(()),
+            MockBehavior::Correct | MockBehavior::Corrupting | MockBehavior::Disconnecting => {}
         }
-        output.write_all(&answer)?;
+        output.write_all(&reply)?;
     }
     Ok(())
 }
@@ -100,8 +102,8 @@ fn bench(flags: &[&str]) -> Output {
 }
 
 /// Runs `ringhold bench` against a mock server and returns the exit code and JSON report.
-fn check(honesty: Honesty, flags: &[&str]) -> (i32, serde_json::Value) {
-    let address = serve(honesty);
+fn check(behavior: MockBehavior, flags: &[&str]) -> (i32, serde_json::Value) {
+    let address = serve(behavior);
     let common = "--protocol resp --connections 1 --keys 500 --preload --warmup 10ms --json";
     let mut all: Vec<&str> = common.split(' ').collect();
     all.extend_from_slice(flags);
@@ -114,8 +116,8 @@ fn check(honesty: Honesty, flags: &[&str]) -> (i32, serde_json::Value) {
 const MIXED: &[&str] = &["--pipeline", "8", "--requests", "5000", "--read-share", "0.8"];
 
 #[test]
-fn an_honest_server_passes() {
-    let (code, report) = check(Honesty::Honest, MIXED);
+fn bench_passes_against_a_correct_server() {
+    let (code, report) = check(MockBehavior::Correct, MIXED);
     assert_eq!(code, 0, "{report}");
     assert_eq!(report["hit_ratio"], 1.0);
     assert!(report["stored"].as_u64().unwrap() > 500);
@@ -123,22 +125,23 @@ fn an_honest_server_passes() {
 }
 
 #[test]
-fn wrong_answers_are_counted_and_fail_the_run() {
-    let (code, report) = check(Honesty::Lying, MIXED);
+fn wrong_replies_are_counted_and_fail_the_run() {
+    let (code, report) = check(MockBehavior::Corrupting, MIXED);
     assert_eq!(code, 1);
     assert!(report["wrong"].as_u64().unwrap() >= 1, "{report}");
 }
 
 #[test]
-fn lost_connections_are_counted_and_opened_again() {
-    let (code, report) = check(Honesty::Leaving, &["--pipeline", "8", "--requests", "5000"]);
+fn lost_connections_are_counted_and_reopened() {
+    let (code, report) =
+        check(MockBehavior::Disconnecting, &["--pipeline", "8", "--requests", "5000"]);
     assert_eq!(code, 1);
     assert!(report["errors"]["unanswered"].as_u64().unwrap() >= 1, "{report}");
     assert!(report["answers"].as_u64().unwrap() >= 5000);
 }
 
 #[test]
-fn a_load_ends_when_the_server_is_gone() {
+fn bench_fails_when_the_server_is_gone() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     Builder::new().name("server".into()).spawn(move || drop(listener.accept())).unwrap();
@@ -149,16 +152,16 @@ fn a_load_ends_when_the_server_is_gone() {
 }
 
 #[test]
-fn the_open_loop_offers_its_rate() {
-    let (code, report) = check(Honesty::Honest, &["--rate", "4000", "--duration", "500ms"]);
+fn open_loop_sends_at_the_requested_rate() {
+    let (code, report) = check(MockBehavior::Correct, &["--rate", "4000", "--duration", "500ms"]);
     assert_eq!(code, 0, "{report}");
     let throughput = report["throughput"].as_f64().unwrap();
     assert!((2000.0..4500.0).contains(&throughput), "{throughput}");
 }
 
 #[test]
-fn a_load_that_is_interrupted_reports_what_it_measured() {
-    let address = serve(Honesty::Honest);
+fn interrupted_bench_still_prints_its_report() {
+    let address = serve(MockBehavior::Correct);
     let mut load = Command::new(env!("CARGO_BIN_EXE_ringhold"))
         .args(["bench", "--protocol", "resp", "--warmup", "10ms", "--json", "--addr", &address])
         .args(["--connections", "1", "--keys", "500", "--preload", "--duration", "1h"])

@@ -6,15 +6,15 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::most_of_the_machine;
+use crate::exclusive_cpu;
 
 /// The `--memory` limit, in bytes.
 const LIMIT: u64 = 64 << 20;
 /// Total amount written, as a multiple of the limit.
-const TIMES: u64 = 5;
+const WRITE_FACTOR: u64 = 5;
 /// Fixed overhead allowed on top of 103 % of the limit, in bytes. The executable's own pages are
 /// excluded, because a test build is larger than a release build.
-const BESIDE: u64 = 8 << 20;
+const OVERHEAD_MAX: u64 = 8 << 20;
 /// Number of requests sent before reading their replies.
 const PIPELINE: usize = 64;
 
@@ -84,7 +84,7 @@ fn write(address: SocketAddr, keys: u64, bytes: u64, len: impl Fn(u64) -> usize)
     let value = "v".repeat(1 << 20);
     let (mut written, mut n) = (0, 0);
     let mut requests = String::new();
-    let mut answers = [0; 5 * PIPELINE];
+    let mut replies = [0; 5 * PIPELINE];
     while written < bytes {
         requests.clear();
         for _ in 0..PIPELINE {
@@ -101,31 +101,31 @@ fn write(address: SocketAddr, keys: u64, bytes: u64, len: impl Fn(u64) -> usize)
             written += u64::try_from(key.len() + value.len()).unwrap();
         }
         stream.write_all(requests.as_bytes()).unwrap();
-        stream.read_exact(&mut answers).unwrap();
-        assert_eq!(answers, *b"+OK\r\n".repeat(PIPELINE), "every write succeeds");
+        stream.read_exact(&mut replies).unwrap();
+        assert_eq!(replies, *b"+OK\r\n".repeat(PIPELINE), "every write succeeds");
     }
 }
 
 /// Writes several times the memory limit and checks the process's peak resident size.
 fn check(keys: u64, len: impl Fn(u64) -> usize) {
     let server = Server::start();
-    write(server.resp, keys, TIMES * LIMIT, len);
+    write(server.resp, keys, WRITE_FACTOR * LIMIT, len);
     let (text, now) = (server.status("RssFile"), server.status("RssAnon"));
     let most = server.status("VmHWM") - text;
-    let allowed = LIMIT + LIMIT * 3 / 100 + BESIDE;
+    let allowed = LIMIT + LIMIT * 3 / 100 + OVERHEAD_MAX;
     assert!(most <= allowed, "peak {most} bytes, current {now}, allowed {allowed}");
     assert!(now > LIMIT * 3 / 4, "the store should be nearly full: {now} bytes");
 }
 
 #[test]
 fn memory_stays_near_its_limit_under_small_writes() {
-    let _alone = most_of_the_machine();
+    let _exclusive = exclusive_cpu();
     check(1_000_000, |n| usize::try_from(n % 200).unwrap());
 }
 
 #[test]
 fn memory_stays_near_its_limit_under_writes_of_every_length() {
-    let _alone = most_of_the_machine();
+    let _exclusive = exclusive_cpu();
     // About one value in three is large enough to be stored in pages.
     check(100_000, |n| {
         let most = if n % 3 == 0 { 60_000 } else { 2000 };

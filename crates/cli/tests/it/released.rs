@@ -32,7 +32,7 @@ fn scratch(name: &str) -> PathBuf {
 
 #[test]
 fn released_flags_routes_fields_metrics_and_commands_exist() {
-    let _machine = crate::most_of_the_machine();
+    let _machine = crate::exclusive_cpu();
     let current = surface::collect(Path::new(EXE));
     for release in releases() {
         let recorded = fs::read_to_string(release.join("surface.txt")).unwrap();

@@ -21,7 +21,7 @@ impl Resp {
     /// Sends an inline command and returns its reply. Status and error replies are strings that
     /// keep their `+` or `-` prefix.
     #[track_caller]
-    pub(crate) fn ask(&mut self, command: &str) -> Value {
+    pub(crate) fn request(&mut self, command: &str) -> Value {
         self.0.get_mut().write_all(format!("{command}\r\n").as_bytes()).unwrap();
         self.reply()
     }

@@ -20,47 +20,47 @@ use ringhold_types::slot::Slot;
 use super::report::{Cost, LoadReport};
 use crate::map::Map;
 use crate::map::balancing::{
-    Alternative, Balancing, Cause, Decision, Figure, Level, Means, Mix, NAMED_MAX, Override, Shift,
-    Tuning,
+    Alternative, Balancing, Cause, DECISION_ITEMS_MAX, Decision, Level, LoadWeights, NodeLevels,
+    Override, SlotMove, Strategy, Tuning,
 };
 use crate::map::slot_set::SlotSet;
 
 /// Fixed-point value that represents the total load of the cluster.
-const WHOLE: u128 = 1_000_000_000_000;
+const TOTAL_LOAD: u128 = 1_000_000_000_000;
 /// Fixed-point precision of a slot's fraction of all operations. The product of a fraction and a
 /// load must fit in 64 bits, because a search computes it about a million times.
-const PART_BITS: u32 = 20;
-const LOAD_MAX: u64 = 1 << (63 - PART_BITS);
+const FRACTION_BITS: u32 = 20;
+const LOAD_MAX: u64 = 1 << (63 - FRACTION_BITS);
 /// Level of a node that has exactly its fair share of the load.
-const FAIR: Level = 1000;
+const FAIR_SHARE: Level = 1000;
 /// Minimum reduction in the busiest node's level that justifies a step.
-const STEP_MIN: Level = 10;
+const STEP_GAIN_MIN: Level = 10;
 /// Minimum additional reduction that justifies moving data.
-const COPIES_MIN: Level = 30;
+const COPY_GAIN_MIN: Level = 30;
 /// Maximum number of steps in one search, and of slots per node that a step considers.
 const STEPS_MAX: usize = 64;
-const LOOKED_AT_MAX: usize = 32;
+const CANDIDATES_MAX: usize = 32;
 /// When forwarding cost is extrapolated, a node is assumed to forward at least one in this many of
 /// the cluster's requests.
-const SENT_ON_PARTS: u64 = 4;
+const FORWARDED_DIVISOR_MAX: u64 = 4;
 /// Level of forwarding load from which a decision lists better client routing as an alternative.
-const ELSEWHERE_MIN: Level = 100;
+const FORWARDING_LEVEL_MIN: Level = 100;
 /// Memory use, in thousandths of the limit, at which data is moved off a node, provided that
-/// another node is lower by `MEMORY_APART`.
+/// another node is lower by `MEMORY_GAP_MIN`.
 const MEMORY_HIGH: Level = 900;
 /// Memory use at which data stops being moved off a node, which may take several decisions.
 /// Stopping earlier would let the node fill up again almost at once.
-const MEMORY_EASED: Level = 800;
-const MEMORY_APART: Level = 150;
+const MEMORY_TARGET: Level = 800;
+const MEMORY_GAP_MIN: Level = 150;
 /// Multiplier of the per-decision slot limit under memory pressure. A full node keeps evicting
 /// entries until data has moved off it.
-const MEMORY_COPIES: u32 = 16;
+const MEMORY_BUDGET_FACTOR: u32 = 16;
 
 /// Returns the memory level from which data is moved off a node. After a memory decision this is
 /// the lower level, so that the work is completed.
 fn memory_high(balancing: &Balancing) -> Level {
     let last = balancing.decisions.last().map(|decision| decision.cause);
-    if last == Some(Cause::Memory) { MEMORY_EASED } else { MEMORY_HIGH }
+    if last == Some(Cause::Memory) { MEMORY_TARGET } else { MEMORY_HIGH }
 }
 
 /// Load and memory use of one data node.
@@ -72,16 +72,16 @@ struct NodeLoad {
     weight: u64,
     load: u64,
     /// Part of `load` spent on forwarding requests to other nodes.
-    elsewhere: u64,
+    forwarding_load: u64,
     /// Estimated forwarding load if the node had no slots and forwarded every request.
-    sent_on: u64,
+    forwarding_load_max: u64,
     used: u64,
     limit: u64,
 }
 
 /// A slot and its cost to its primary.
 #[derive(Clone, Debug)]
-struct Item {
+struct ModelSlot {
     slot: Slot,
     load: u64,
     /// The slot's fraction of all operations, out of `1 << PART_BITS`.
@@ -90,14 +90,14 @@ struct Item {
     /// Node indices, primary first.
     owners: ArrayVec<usize, { REPLICAS_MAX as usize }>,
     /// Whether the slot was moved recently and must not move again.
-    stays: bool,
+    is_pinned: bool,
 }
 
 /// The nodes and slots of a cluster, with their costs.
 #[derive(Clone, Debug)]
 pub struct LoadModel {
-    bearers: Vec<NodeLoad>,
-    items: Vec<Item>,
+    nodes: Vec<NodeLoad>,
+    items: Vec<ModelSlot>,
     weights: u64,
     loads: u64,
     is_busy: bool,
@@ -105,7 +105,7 @@ pub struct LoadModel {
     memory_high: Level,
     tuning: Tuning,
     /// Slots that have a placement override.
-    placed: SlotSet,
+    overridden: SlotSet,
 }
 
 /// Remaining number of slots and bytes that a decision may copy.
@@ -134,7 +134,7 @@ struct Step {
 }
 
 impl LoadModel {
-    /// Builds the model of the live data nodes. Slots in `stay` must not be moved.
+    /// Builds the model of the live data nodes. Slots in `pinned` must not be moved.
     ///
     /// # Errors
     ///
@@ -142,24 +142,30 @@ impl LoadModel {
     pub fn new(
         map: &Map,
         reports: &BTreeMap<Member, &LoadReport>,
-        stay: &SlotSet,
+        pinned: &SlotSet,
     ) -> Result<Self, NodeId> {
         let tuning = map.balancing.tuning;
-        let takers: Vec<_> = map.nodes().filter(|(_, it)| it.is_alive && it.takes_data()).collect();
-        let all: Vec<&LoadReport> = takers
+        let data_nodes: Vec<_> =
+            map.nodes().filter(|(_, it)| it.is_alive && it.is_live_data_node()).collect();
+        let all: Vec<&LoadReport> = data_nodes
             .iter()
             .map(|(id, record)| reports.get(&record.member(*id)).copied().ok_or(*id))
             .collect::<Result<_, _>>()?;
-        let whole = all.iter().fold(Cost::default(), |sum, report| sum.and(report.sum()));
+        let whole = all.iter().fold(Cost::default(), |sum, report| sum.plus(report.sum()));
         let load_of = |cost: Cost| load(tuning.mix, cost, whole);
         let hundredths: Vec<u64> =
-            takers.iter().map(|(_, it)| it.announced.weight.hundredths().into()).collect();
-        let weights = capable(&hundredths, &all);
+            data_nodes.iter().map(|(_, it)| it.announced.weight.hundredths().into()).collect();
+        let weights = effective_weights(&hundredths, &all);
         let operations = |report: &LoadReport| -> u64 {
-            report.slots.iter().map(|told| told.cost.operations).fold(0, u64::saturating_add)
+            report
+                .slots
+                .iter()
+                .map(|slot_cost| slot_cost.cost.operations)
+                .fold(0, u64::saturating_add)
         };
-        let asked = all.iter().map(|report| operations(report)).fold(0, u64::saturating_add).max(1);
-        let bearers: Vec<NodeLoad> = takers
+        let operations_total =
+            all.iter().map(|report| operations(report)).fold(0, u64::saturating_add).max(1);
+        let nodes: Vec<NodeLoad> = data_nodes
             .iter()
             .zip(&all)
             .zip(weights)
@@ -168,13 +174,15 @@ impl LoadModel {
                 zone: Arc::clone(&record.announced.zone),
                 weight,
                 load: load_of(report.sum()),
-                elsewhere: load_of(report.elsewhere),
+                forwarding_load: load_of(report.forwarded),
                 // Extrapolate from the requests forwarded now, assuming that clients send the same
                 // mix to every node. The lower bound guards against too small a sample.
-                sent_on: of(
-                    load_of(report.elsewhere),
-                    asked,
-                    asked.saturating_sub(operations(report)).max(asked / SENT_ON_PARTS),
+                forwarding_load_max: mul_div(
+                    load_of(report.forwarded),
+                    operations_total,
+                    operations_total
+                        .saturating_sub(operations(report))
+                        .max(operations_total / FORWARDED_DIVISOR_MAX),
                 )
                 .min(LOAD_MAX),
                 used: report.used,
@@ -182,46 +190,46 @@ impl LoadModel {
             })
             .collect();
         let index: BTreeMap<Member, usize> =
-            bearers.iter().enumerate().map(|(idx, bearer)| (bearer.member, idx)).collect();
+            nodes.iter().enumerate().map(|(idx, node_load)| (node_load.member, idx)).collect();
         let mut items = Vec::new();
-        for (idx, told) in all
+        for (idx, slot_cost) in all
             .iter()
             .enumerate()
-            .flat_map(|(idx, report)| report.slots.iter().map(move |told| (idx, told)))
+            .flat_map(|(idx, report)| report.slots.iter().map(move |slot_cost| (idx, slot_cost)))
         {
-            let config = map.slot(told.slot);
+            let config = map.slot(slot_cost.slot);
             let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
             let others = others.filter_map(|member| index.get(member).copied());
             // The report may list a slot that has been handed over since.
-            if config.primary == Some(bearers[idx].member) {
-                items.push(Item {
-                    slot: told.slot,
-                    load: load_of(told.cost),
-                    part: of(told.cost.operations, 1 << PART_BITS, asked),
-                    len: told.len,
+            if config.primary == Some(nodes[idx].member) {
+                items.push(ModelSlot {
+                    slot: slot_cost.slot,
+                    load: load_of(slot_cost.cost),
+                    part: mul_div(slot_cost.cost.operations, 1 << FRACTION_BITS, operations_total),
+                    len: slot_cost.len,
                     owners: std::iter::once(idx).chain(others).take(REPLICAS_MAX.into()).collect(),
-                    stays: stay.contains(told.slot),
+                    is_pinned: pinned.contains(slot_cost.slot),
                 });
             }
         }
-        let mut placed = SlotSet::default();
-        map.balancing.overrides.iter().for_each(|of| placed.extend(&of.slots));
+        let mut overridden = SlotSet::default();
+        map.balancing.overrides.iter().for_each(|of| overridden.extend(&of.slots));
         let most = u64::from(tuning.busy_min).saturating_mul(1_000_000);
         Ok(Self {
-            weights: bearers.iter().map(|bearer| bearer.weight).sum::<u64>().max(1),
-            loads: bearers.iter().map(|bearer| bearer.load).sum::<u64>().max(1),
+            weights: nodes.iter().map(|node_load| node_load.weight).sum::<u64>().max(1),
+            loads: nodes.iter().map(|node_load| node_load.load).sum::<u64>().max(1),
             is_busy: all.iter().any(|report| report.sum().cpu >= most),
             memory_high: memory_high(&map.balancing),
-            bearers,
+            nodes,
             items,
             tuning,
-            placed,
+            overridden,
         })
     }
 
     /// Returns the load level of each node.
     pub fn levels(&self) -> impl Iterator<Item = (NodeId, Level)> + '_ {
-        (0..self.bearers.len()).map(|idx| (self.bearers[idx].member.node, self.level(idx)))
+        (0..self.nodes.len()).map(|idx| (self.nodes[idx].member.node, self.level(idx)))
     }
 
     /// Returns the load of `slot` in thousandths of its primary's fair share.
@@ -239,20 +247,20 @@ impl LoadModel {
 
     /// Returns the load level of the busiest node.
     #[must_use]
-    pub fn top(&self) -> Level {
+    pub fn load_level_max(&self) -> Level {
         self.level_by(Cause::Load)
     }
 
     /// Returns the highest load level or memory level of any node, depending on `cause`.
     #[must_use]
     pub fn level_by(&self, cause: Cause) -> Level {
-        (0..self.bearers.len()).map(|idx| self.level_of_node(cause, idx)).max().unwrap_or_default()
+        (0..self.nodes.len()).map(|idx| self.level_of_node(cause, idx)).max().unwrap_or_default()
     }
 
     fn level_of_node(&self, cause: Cause, idx: usize) -> Level {
         match cause {
             Cause::Load => self.level(idx),
-            Cause::Memory => self.fullness(idx),
+            Cause::Memory => self.memory_level(idx),
         }
     }
 
@@ -264,33 +272,33 @@ impl LoadModel {
 
     /// Returns the current reasons to rebalance, most urgent first.
     pub fn causes(&self) -> impl Iterator<Item = Cause> {
-        let is_full = self.crowded(self.memory_high).is_some();
+        let is_full = self.memory_imbalance(self.memory_high).is_some();
         let memory = is_full.then_some(Cause::Memory);
         memory.into_iter().chain(self.is_uneven().then_some(Cause::Load))
     }
 
     fn is_uneven(&self) -> bool {
-        self.is_busy && self.top() >= self.tuning.threshold
+        self.is_busy && self.load_level_max() >= self.tuning.threshold
     }
 
     /// Searches for the best rebalancing plan and returns it with the placement overrides that
     /// carry it out. `number` and `at_ms` are recorded in the decision.
     #[must_use]
     pub fn decide(&self, cause: Cause, (number, at_ms): (u64, u64)) -> (Decision, Vec<Override>) {
-        let outcome = |scales: &Self, means| Alternative {
-            means,
-            level: scales.level_by(cause),
-            len: scales.moved_from(self).map(|(_, now)| now.len).sum(),
+        let outcome = |model: &Self, means| Alternative {
+            strategy: means,
+            level: model.level_by(cause),
+            len: model.moved_from(self).map(|(_, now)| now.len).sum(),
         };
-        let mut refused = vec![outcome(self, Means::Nothing)];
-        let (mut chosen, mut means) = (self.clone(), Means::HandOvers);
+        let mut rejected = vec![outcome(self, Strategy::Nothing)];
+        let (mut chosen, mut means) = (self.clone(), Strategy::HandOvers);
         if cause == Cause::Memory {
-            (chosen, means) = (self.relieved(), Means::Copies);
+            (chosen, means) = (self.with_memory_rebalanced(), Strategy::Copies);
             if chosen.moved_from(self).next().is_none() {
                 if self.is_uneven() {
                     return self.decide(Cause::Load, (number, at_ms));
                 }
-                means = Means::Nothing;
+                means = Strategy::Nothing;
             }
         } else {
             chosen.hand_over();
@@ -298,85 +306,86 @@ impl LoadModel {
             let mut copied = chosen.clone();
             let left = copied.copy(self.budget(1));
             copied.improve(left);
-            if copied.excess() + COPIES_MIN <= chosen.excess() {
-                refused.push(outcome(&chosen, Means::HandOvers));
-                (chosen, means) = (copied, Means::Copies);
+            if copied.excess() + COPY_GAIN_MIN <= chosen.excess() {
+                rejected.push(outcome(&chosen, Strategy::HandOvers));
+                (chosen, means) = (copied, Strategy::Copies);
             } else if copied.excess() < chosen.excess() {
-                refused.push(outcome(&copied, Means::Copies));
+                rejected.push(outcome(&copied, Strategy::Copies));
             }
-            if chosen.excess() + STEP_MIN > self.excess() {
-                (chosen, means) = (self.clone(), Means::Nothing);
+            if chosen.excess() + STEP_GAIN_MIN > self.excess() {
+                (chosen, means) = (self.clone(), Strategy::Nothing);
             }
         }
-        refused.retain(|refused| refused.means != means);
-        let shifts = chosen.shifts(self);
-        let fullest = (0..self.bearers.len()).max_by_key(|&idx| self.level_of_node(cause, idx));
+        rejected.retain(|rejected| rejected.strategy != means);
+        let moves = chosen.moves(self);
+        let fullest = (0..self.nodes.len()).max_by_key(|&idx| self.level_of_node(cause, idx));
         if let Some(idx) = fullest.filter(|_| cause == Cause::Load) {
-            let elsewhere = self.bearers[idx].elsewhere;
-            if self.level_with(idx, elsewhere) >= ELSEWHERE_MIN {
-                let level = self.level_less(idx, elsewhere);
-                refused.push(Alternative { means: Means::Clients, level, len: 0 });
+            let forwarding_load = self.nodes[idx].forwarding_load;
+            if self.level_with(idx, forwarding_load) >= FORWARDING_LEVEL_MIN {
+                let level = self.level_less(idx, forwarding_load);
+                rejected.push(Alternative { strategy: Strategy::Clients, level, len: 0 });
             }
         }
-        let is_named = |node: NodeId| shifts.iter().any(|it| it.from == node || it.to == node);
-        let figures = (0..self.bearers.len())
-            .filter(|idx| Some(*idx) == fullest || is_named(self.bearers[*idx].member.node));
-        let figure = |idx: usize| Figure {
-            node: self.bearers[idx].member.node,
+        let is_named = |node: NodeId| moves.iter().any(|it| it.from == node || it.to == node);
+        let figures = (0..self.nodes.len())
+            .filter(|idx| Some(*idx) == fullest || is_named(self.nodes[*idx].member.node));
+        let figure = |idx: usize| NodeLevels {
+            node: self.nodes[idx].member.node,
             before: self.level_of_node(cause, idx),
             predicted: chosen.level_of_node(cause, idx),
         };
-        let overrides = chosen.overrides(self, &shifts);
+        let overrides = chosen.overrides(self, &moves);
         let decision = Decision {
             number,
             at_ms,
             cause,
-            figures: figures.map(figure).take(NAMED_MAX).collect(),
-            heaviest: chosen.obstacle(cause),
+            node_levels: figures.map(figure).take(DECISION_ITEMS_MAX).collect(),
+            heaviest: chosen.dominant_slot(cause),
             outcome: None,
             chosen: outcome(&chosen, means),
-            refused,
-            shifts,
+            rejected,
+            moves,
         };
         (decision, overrides)
     }
 
     /// Returns the level that node `idx` would have with `load`, given its weight.
     fn level_with(&self, idx: usize, load: u64) -> Level {
-        let (all, weight) = (u128::from(self.loads), u128::from(self.bearers[idx].weight));
-        let level = u128::from(load) * u128::from(self.weights) * u128::from(FAIR) / (all * weight);
+        let (all, weight) = (u128::from(self.loads), u128::from(self.nodes[idx].weight));
+        let level =
+            u128::from(load) * u128::from(self.weights) * u128::from(FAIR_SHARE) / (all * weight);
         Level::try_from(level).unwrap_or(Level::MAX)
     }
 
     fn level(&self, idx: usize) -> Level {
-        self.level_with(idx, self.bearers[idx].load)
+        self.level_with(idx, self.nodes[idx].load)
     }
 
     /// Returns the extra load that node `idx` has as the slot's primary, compared with forwarding
     /// the slot's requests.
     fn cost(&self, item: usize, idx: usize) -> u64 {
-        let Item { load, part, .. } = self.items[item];
-        load.saturating_sub((self.bearers[idx].sent_on * part) >> PART_BITS)
+        let ModelSlot { load, part, .. } = self.items[item];
+        load.saturating_sub((self.nodes[idx].forwarding_load_max * part) >> FRACTION_BITS)
     }
 
     fn level_less(&self, idx: usize, load: u64) -> Level {
-        self.level_with(idx, self.bearers[idx].load.saturating_sub(load))
+        self.level_with(idx, self.nodes[idx].load.saturating_sub(load))
     }
 
     fn level_more(&self, idx: usize, load: u64) -> Level {
-        self.level_with(idx, self.bearers[idx].load.saturating_add(load))
+        self.level_with(idx, self.nodes[idx].load.saturating_add(load))
     }
 
     /// Returns the memory use of node `idx`, in thousandths of its limit.
-    fn fullness(&self, idx: usize) -> Level {
-        let NodeLoad { used, limit, .. } = self.bearers[idx];
-        let level = u128::from(used) * u128::from(FAIR) / u128::from(limit);
+    fn memory_level(&self, idx: usize) -> Level {
+        let NodeLoad { used, limit, .. } = self.nodes[idx];
+        let level = u128::from(used) * u128::from(FAIR_SHARE) / u128::from(limit);
         Level::try_from(level).unwrap_or(Level::MAX)
     }
 
     /// Returns the busiest node outside `done`, if it is above the target level.
     fn busiest(&self, done: &BTreeSet<usize>) -> Option<usize> {
-        let left = (0..self.bearers.len()).filter(|idx| !done.contains(idx));
+        let left = (0..self.nodes.len()).filter(|idx| !done.contains(idx));
         left.max_by_key(|&idx| self.level(idx)).filter(|&idx| self.level(idx) > self.tuning.goal)
     }
 
@@ -384,7 +393,7 @@ impl LoadModel {
     /// cost.
     fn movable(&self, idx: usize) -> Vec<(Reverse<u64>, usize)> {
         let items = self.items.iter().enumerate();
-        let its = items.filter(|(_, it)| it.owners.first() == Some(&idx) && !it.stays);
+        let its = items.filter(|(_, it)| it.owners.first() == Some(&idx) && !it.is_pinned);
         let costs = its.map(|(item, _)| (Reverse(self.cost(item, idx)), item));
         costs.filter(|(Reverse(cost), _)| *cost > 0).collect()
     }
@@ -398,20 +407,20 @@ impl LoadModel {
 
     /// Makes `to` the slot's primary. If `to` is not already a backup, it replaces the old primary
     /// as an owner.
-    fn give(&mut self, item: usize, to: usize) {
+    fn set_primary(&mut self, item: usize, to: usize) {
         let from = self.items[item].owners[0];
         let (less, more) = (self.cost(item, from), self.cost(item, to));
-        let Item { owners, len, .. } = &mut self.items[item];
+        let ModelSlot { owners, len, .. } = &mut self.items[item];
         match owners.iter().position(|owner| *owner == to) {
             Some(at) => owners.swap(0, at),
             None => {
                 owners[0] = to;
-                self.bearers[to].used += *len;
-                self.bearers[from].used = self.bearers[from].used.saturating_sub(*len);
+                self.nodes[to].used += *len;
+                self.nodes[from].used = self.nodes[from].used.saturating_sub(*len);
             }
         }
-        self.bearers[from].load = self.bearers[from].load.saturating_sub(less);
-        self.bearers[to].load += more;
+        self.nodes[from].load = self.nodes[from].load.saturating_sub(less);
+        self.nodes[to].load += more;
     }
 
     /// Hands over slots from overloaded primaries to backups that are below their share.
@@ -421,7 +430,7 @@ impl LoadModel {
             done.insert(from);
             for item in self.heaviest(from) {
                 let backups: Vec<usize> = self.items[item].owners.iter().skip(1).copied().collect();
-                if !self.fill_up(item, backups.into_iter()) {
+                if !self.try_offload(item, backups.into_iter()) {
                     break;
                 }
             }
@@ -442,9 +451,10 @@ impl LoadModel {
                 if len > left.len {
                     continue;
                 }
-                let places = (0..self.bearers.len()).filter(|&to| self.has_place(item, 0, to));
+                let places =
+                    (0..self.nodes.len()).filter(|&to| self.can_replace_owner(item, 0, to));
                 let places: Vec<usize> = places.collect();
-                if !self.fill_up(item, places.into_iter()) {
+                if !self.try_offload(item, places.into_iter()) {
                     break;
                 }
                 if self.items[item].owners[0] != from {
@@ -458,16 +468,16 @@ impl LoadModel {
     /// Moves a slot to the least loaded of `others`, unless that would put the new primary above
     /// its share or the old primary below its share. Returns false, without moving it, if the old
     /// primary has already reached the target level.
-    fn fill_up(&mut self, item: usize, others: impl Iterator<Item = usize>) -> bool {
+    fn try_offload(&mut self, item: usize, others: impl Iterator<Item = usize>) -> bool {
         let from = self.items[item].owners[0];
         if self.level(from) <= self.tuning.goal {
             return false;
         }
         let after = |to: usize| self.level_more(to, self.cost(item, to));
         let left = self.level_less(from, self.cost(item, from));
-        let fits = |&to: &usize| after(to) <= FAIR && left >= FAIR;
+        let fits = |&to: &usize| after(to) <= FAIR_SHARE && left >= FAIR_SHARE;
         if let Some(to) = others.min_by_key(|&to| after(to)).filter(fits) {
-            self.give(item, to);
+            self.set_primary(item, to);
         }
         true
     }
@@ -480,16 +490,16 @@ impl LoadModel {
             let Some(from) = self.busiest(&done) else { return };
             let step = self.steps(from, (left.slots > 0).then_some(left.len)).min();
             let level = self.level(from);
-            let Some(step) = step.filter(|step| step.level + STEP_MIN <= level) else {
+            let Some(step) = step.filter(|step| step.level + STEP_GAIN_MIN <= level) else {
                 done.insert(from);
                 continue;
             };
             if !self.items[step.item].owners.contains(&step.to) {
                 left.take(self.items[step.item].len);
             }
-            self.give(step.item, step.to);
+            self.set_primary(step.item, step.to);
             if let Some((next, to)) = step.next {
-                self.give(next, to);
+                self.set_primary(next, to);
             }
         }
     }
@@ -505,8 +515,8 @@ impl LoadModel {
     fn steps(&self, from: usize, len_max: Option<u64>) -> impl Iterator<Item = Step> {
         let mut steps = Vec::new();
         let mut of_others: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        for item in self.heaviest(from).into_iter().take(LOOKED_AT_MAX) {
-            let Item { len, owners, .. } = &self.items[item];
+        for item in self.heaviest(from).into_iter().take(CANDIDATES_MAX) {
+            let ModelSlot { len, owners, .. } = &self.items[item];
             let given = self.cost(item, from);
             let after = |to: usize| {
                 self.level_less(from, given).max(self.level_more(to, self.cost(item, to)))
@@ -516,7 +526,7 @@ impl LoadModel {
                 let taken = self.cost(item, to);
                 let others = of_others.entry(to).or_insert_with(|| self.heaviest(to));
                 let others = others.iter().filter(|&&next| self.cost(next, to) < taken);
-                for &next in others.take(LOOKED_AT_MAX) {
+                for &next in others.take(CANDIDATES_MAX) {
                     let level = self.level_more(to, taken - self.cost(next, to));
                     for &third in self.items[next].owners.iter().skip(1) {
                         let more = self.cost(next, third);
@@ -529,8 +539,8 @@ impl LoadModel {
                     }
                 }
             }
-            for to in (0..self.bearers.len()).filter(|_| len_max.is_some_and(|max| *len <= max)) {
-                if self.has_place(item, 0, to) {
+            for to in (0..self.nodes.len()).filter(|_| len_max.is_some_and(|max| *len <= max)) {
+                if self.can_replace_owner(item, 0, to) {
                     steps.push(Step { level: after(to), item, to, next: None });
                 }
             }
@@ -540,82 +550,87 @@ impl LoadModel {
 
     /// Returns whether `to` can replace the owner at position `at`: it must have enough free
     /// memory, and the move must not newly put two replicas in one zone.
-    fn has_place(&self, item: usize, at: usize, to: usize) -> bool {
-        let Item { owners, len, .. } = &self.items[item];
-        let zone_of = |idx: usize| &self.bearers[idx].zone;
+    fn can_replace_owner(&self, item: usize, at: usize, to: usize) -> bool {
+        let ModelSlot { owners, len, .. } = &self.items[item];
+        let zone_of = |idx: usize| &self.nodes[idx].zone;
         let mut others = owners.iter().filter(|&&owner| owner != owners[at]);
         let has_zone = zone_of(owners[at]) == zone_of(to)
             || others.all(|&owner| zone_of(owner) != zone_of(to));
-        let NodeLoad { used, limit, .. } = self.bearers[to];
-        let has_room = used.saturating_add(*len) <= limit / 1000 * u64::from(MEMORY_HIGH);
-        !owners.contains(&to) && has_zone && has_room
+        let NodeLoad { used, limit, .. } = self.nodes[to];
+        let has_memory = used.saturating_add(*len) <= limit / 1000 * u64::from(MEMORY_HIGH);
+        !owners.contains(&to) && has_zone && has_memory
     }
 
     /// Returns the fullest and the emptiest node, if the fullest has reached memory level `from`
     /// and the emptiest is sufficiently lower.
-    fn crowded(&self, from: Level) -> Option<(usize, usize)> {
-        let nodes = || 0..self.bearers.len();
-        let full = nodes().max_by_key(|&idx| self.fullness(idx))?;
-        let free = nodes().min_by_key(|&idx| self.fullness(idx))?;
-        let most = self.fullness(full);
-        (most >= from && self.fullness(free) + MEMORY_APART <= most).then_some((full, free))
+    fn memory_imbalance(&self, from: Level) -> Option<(usize, usize)> {
+        let nodes = || 0..self.nodes.len();
+        let full = nodes().max_by_key(|&idx| self.memory_level(idx))?;
+        let free = nodes().min_by_key(|&idx| self.memory_level(idx))?;
+        let most = self.memory_level(full);
+        (most >= from && self.memory_level(free) + MEMORY_GAP_MIN <= most).then_some((full, free))
     }
 
     /// Returns the model after moving the largest slots from the fullest node to the emptiest.
     /// Backup replicas move first, because they take no request load with them.
-    fn relieved(&self) -> Self {
-        let mut scales = self.clone();
-        let mut left = self.budget(MEMORY_COPIES);
-        while let Some((full, free)) = scales.crowded(MEMORY_EASED).filter(|_| left.slots > 0) {
+    fn with_memory_rebalanced(&self) -> Self {
+        let mut model = self.clone();
+        let mut left = self.budget(MEMORY_BUDGET_FACTOR);
+        while let Some((full, free)) =
+            model.memory_imbalance(MEMORY_TARGET).filter(|_| left.slots > 0)
+        {
             let place = |item: usize| {
-                let Item { owners, len, stays, .. } = &scales.items[item];
+                let ModelSlot { owners, len, is_pinned, .. } = &model.items[item];
                 let at = owners.iter().position(|owner| *owner == full)?;
-                let may_go = !stays && *len > 0 && scales.has_place(item, at, free);
+                let may_go = !is_pinned && *len > 0 && model.can_replace_owner(item, at, free);
                 may_go.then_some((at == 0, Reverse(*len), item))
             };
-            let mut places: Vec<_> = (0..scales.items.len()).filter_map(place).collect();
+            let mut places: Vec<_> = (0..model.items.len()).filter_map(place).collect();
             places.sort_unstable();
             let before = left.slots;
             for (is_primary, Reverse(len), item) in places {
-                if left.slots == 0 || scales.crowded(MEMORY_EASED) != Some((full, free)) {
+                if left.slots == 0 || model.memory_imbalance(MEMORY_TARGET) != Some((full, free)) {
                     break;
                 }
-                if len > left.len || !scales.has_place(item, 0, free) && is_primary {
+                if len > left.len || !model.can_replace_owner(item, 0, free) && is_primary {
                     continue;
                 }
                 if is_primary {
-                    scales.give(item, free);
+                    model.set_primary(item, free);
                 } else {
-                    let others = scales.items[item].owners.iter_mut();
+                    let others = model.items[item].owners.iter_mut();
                     others.filter(|owner| **owner == full).for_each(|owner| *owner = free);
-                    scales.bearers[free].used += len;
-                    scales.bearers[full].used = scales.bearers[full].used.saturating_sub(len);
+                    model.nodes[free].used += len;
+                    model.nodes[full].used = model.nodes[full].used.saturating_sub(len);
                 }
-                scales.items[item].stays = true;
+                model.items[item].is_pinned = true;
                 left.take(len);
             }
             if left.slots == before {
                 break;
             }
         }
-        scales
+        model
     }
 
     /// Returns the slots that have gained an owner since `before`, as (old, new) pairs.
-    fn moved_from<'s>(&'s self, before: &'s Self) -> impl Iterator<Item = (&'s Item, &'s Item)> {
-        let has_moved = |(old, new): &(&Item, &Item)| {
+    fn moved_from<'s>(
+        &'s self,
+        before: &'s Self,
+    ) -> impl Iterator<Item = (&'s ModelSlot, &'s ModelSlot)> {
+        let has_moved = |(old, new): &(&ModelSlot, &ModelSlot)| {
             new.owners.iter().any(|owner| !old.owners.contains(owner))
         };
         before.items.iter().zip(&self.items).filter(has_moved)
     }
 
-    /// Returns the placement overrides that carry out `shifts`. Also clears the overrides of slots
+    /// Returns the placement overrides that carry out `moves`. Also clears the overrides of slots
     /// that no longer receive requests.
-    fn overrides(&self, before: &Self, shifts: &[Shift]) -> Vec<Override> {
+    fn overrides(&self, before: &Self, moves: &[SlotMove]) -> Vec<Override> {
         let mut overrides: BTreeMap<ArrayVec<NodeId, { REPLICAS_MAX as usize }>, SlotSet> =
             BTreeMap::new();
-        let is_shifted = |slot: Slot| shifts.iter().any(|shift| shift.slots.contains(slot));
-        let mut idle = self.placed.clone();
+        let is_shifted = |slot: Slot| moves.iter().any(|slot_move| slot_move.slots.contains(slot));
+        let mut idle = self.overridden.clone();
         for (old, new) in before.items.iter().zip(&self.items) {
             idle.remove(new.slot);
             if old.owners == new.owners || !is_shifted(new.slot) {
@@ -625,7 +640,7 @@ impl LoadModel {
             // If only the primary changes, placement still chooses the backups.
             let named = if is_copied { new.owners.len() } else { 1 };
             let owners = new.owners.iter().take(named);
-            let owners = owners.map(|&owner| self.bearers[owner].member.node).collect();
+            let owners = owners.map(|&owner| self.nodes[owner].member.node).collect();
             overrides.entry(owners).or_default().insert(new.slot);
         }
         if !idle.is_empty() {
@@ -635,44 +650,44 @@ impl LoadModel {
     }
 
     /// Returns the slot moves since `before`, grouped by source and destination.
-    fn shifts(&self, before: &Self) -> Vec<Shift> {
-        let mut shifts: BTreeMap<(NodeId, NodeId, bool), SlotSet> = BTreeMap::new();
-        let node = |idx: usize| self.bearers[idx].member.node;
+    fn moves(&self, before: &Self) -> Vec<SlotMove> {
+        let mut moves: BTreeMap<(NodeId, NodeId, bool), SlotSet> = BTreeMap::new();
+        let node = |idx: usize| self.nodes[idx].member.node;
         for (old, new) in before.items.iter().zip(&self.items) {
-            let come = new.owners.iter().find(|owner| !old.owners.contains(owner));
-            let gone = old.owners.iter().find(|owner| !new.owners.contains(owner));
-            let shift = match come.zip(gone) {
+            let added = new.owners.iter().find(|owner| !old.owners.contains(owner));
+            let removed = old.owners.iter().find(|owner| !new.owners.contains(owner));
+            let slot_move = match added.zip(removed) {
                 Some((&to, &from)) => (node(from), node(to), true),
                 None if old.owners[0] != new.owners[0] => {
                     (node(old.owners[0]), node(new.owners[0]), false)
                 }
                 None => continue,
             };
-            shifts.entry(shift).or_default().insert(new.slot);
+            moves.entry(slot_move).or_default().insert(new.slot);
         }
-        let shift = |((from, to, is_copied), slots)| Shift { from, to, is_copied, slots };
-        shifts.into_iter().map(shift).take(NAMED_MAX).collect()
+        let slot_move = |((from, to, is_copied), slots)| SlotMove { from, to, is_copied, slots };
+        moves.into_iter().map(slot_move).take(DECISION_ITEMS_MAX).collect()
     }
 
     /// Returns the heaviest slot of the busiest node, if that node is still overloaded and the slot
     /// causes at least half of its load.
-    fn obstacle(&self, cause: Cause) -> Option<Slot> {
+    fn dominant_slot(&self, cause: Cause) -> Option<Slot> {
         let busiest = self.busiest(&BTreeSet::new()).filter(|_| cause == Cause::Load)?;
         let its = self.items.iter().filter(|item| item.owners[0] == busiest);
         let most = its.max_by_key(|item| item.load)?;
         let is_too_much = self.level(busiest) >= self.tuning.threshold;
-        (is_too_much && 2 * most.load >= self.bearers[busiest].load).then_some(most.slot)
+        (is_too_much && 2 * most.load >= self.nodes[busiest].load).then_some(most.slot)
     }
 }
 
 /// Returns `amount` × `part` / `whole`, or 0 if `whole` is 0.
-fn of(amount: u64, part: u64, whole: u64) -> u64 {
+fn mul_div(amount: u64, part: u64, whole: u64) -> u64 {
     let product = u128::from(amount) * u128::from(part);
     product.checked_div(u128::from(whole)).map_or(0, |it| u64::try_from(it).unwrap_or(u64::MAX))
 }
 
 /// Returns `cost` as a fixed-point fraction of `whole`, with the metrics weighted by `mix`.
-fn load(mix: Mix, cost: Cost, whole: Cost) -> u64 {
+fn load(mix: LoadWeights, cost: Cost, whole: Cost) -> u64 {
     let measures = [
         (mix.cpu, cost.cpu, whole.cpu),
         (mix.bytes, cost.bytes, whole.bytes),
@@ -680,7 +695,7 @@ fn load(mix: Mix, cost: Cost, whole: Cost) -> u64 {
     ];
     let counted = measures.iter().filter(|(weight, _, whole)| *weight > 0 && *whole > 0);
     let (sum, weights) = counted.fold((0, 0), |(sum, weights), &(weight, part, whole)| {
-        let part = u128::from(part) * WHOLE / u128::from(whole);
+        let part = u128::from(part) * TOTAL_LOAD / u128::from(whole);
         (sum + part * u128::from(weight), weights + u128::from(weight))
     });
     u64::try_from(sum / weights.max(1)).unwrap_or(u64::MAX)
@@ -688,7 +703,7 @@ fn load(mix: Mix, cost: Cost, whole: Cost) -> u64 {
 
 /// Returns the node weights, scaled down for nodes whose CPU capacity per unit of weight is below
 /// the median.
-fn capable(weights: &[u64], reports: &[&LoadReport]) -> Vec<u64> {
+fn effective_weights(weights: &[u64], reports: &[&LoadReport]) -> Vec<u64> {
     let capacity = |(weight, report): (&u64, &&LoadReport)| {
         u64::from(report.capacity) * 1_000_000 / (*weight).max(1)
     };

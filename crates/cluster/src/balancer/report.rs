@@ -20,7 +20,7 @@ encoded_struct!(Cost { cpu, bytes, operations });
 impl Cost {
     /// Returns the saturating sum of two costs.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn plus(self, other: Self) -> Self {
         Self {
             cpu: self.cpu.saturating_add(other.cpu),
             bytes: self.bytes.saturating_add(other.bytes),
@@ -53,20 +53,20 @@ pub struct LoadReport {
     /// Memory limit for entries, in bytes.
     pub limit: u64,
     /// Cost of requests that touch no slot or only other members' slots.
-    pub rest: Cost,
-    /// Part of `rest` spent on forwarding requests to other members.
-    pub elsewhere: Cost,
+    pub unattributed: Cost,
+    /// Part of `unattributed` spent on forwarding requests to other members.
+    pub forwarded: Cost,
     /// Slots with a nonzero cost that this member is the primary of, in ascending order.
     pub slots: Vec<SlotCost>,
 }
 
-encoded_struct!(LoadReport { at_ms, capacity, used, limit, rest, elsewhere, slots });
+encoded_struct!(LoadReport { at_ms, capacity, used, limit, unattributed, forwarded, slots });
 
 impl LoadReport {
     /// Returns the total cost of the member's requests.
     #[must_use]
     pub fn sum(&self) -> Cost {
-        self.slots.iter().fold(self.rest, |sum, of| sum.and(of.cost))
+        self.slots.iter().fold(self.unattributed, |sum, of| sum.plus(of.cost))
     }
 
     /// Returns whether the report is sorted and claims at most twice the available CPU. A clock

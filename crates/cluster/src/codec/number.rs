@@ -4,7 +4,7 @@
 use super::{Malformed, Reader};
 
 /// The continuation bit of each byte.
-const MORE: u64 = 0x8080_8080_8080_8080;
+const CONTINUATION_BITS: u64 = 0x8080_8080_8080_8080;
 
 /// Appends an integer of more than seven bits.
 #[inline(never)]
@@ -12,10 +12,10 @@ pub(super) fn encode_long(value: u64, out: &mut Vec<u8>) {
     let bits = u64::BITS - value.leading_zeros();
     let len = bits.div_ceil(7);
     if len > 8 {
-        return encode_any(value, out);
+        return encode_bytewise(value, out);
     }
     // Set the continuation bit in every byte except the last.
-    let more = MORE & !(u64::MAX << (8 * (len - 1)));
+    let more = CONTINUATION_BITS & !(u64::MAX << (8 * (len - 1)));
     let end = out.len() + len as usize;
     out.extend_from_slice(&(spread(value) | more).to_le_bytes());
     out.truncate(end);
@@ -24,11 +24,11 @@ pub(super) fn encode_long(value: u64, out: &mut Vec<u8>) {
 /// Decodes a multi-byte integer, or fails if the input is not a valid one.
 #[inline(never)]
 pub(super) fn decode_long(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
-    let Some((first, _)) = reader.rest.split_first_chunk() else { return decode_any(reader) };
+    let Some((first, _)) = reader.rest.split_first_chunk() else { return decode_bytewise(reader) };
     let word = u64::from_le_bytes(*first);
-    let ends = !word & MORE;
+    let ends = !word & CONTINUATION_BITS;
     if ends == 0 {
-        return decode_any(reader);
+        return decode_bytewise(reader);
     }
     // Number of bits up to and including the first byte without a continuation bit.
     let bits = ends.trailing_zeros() + 1;
@@ -55,7 +55,7 @@ const fn gather(bytes: u64) -> u64 {
 }
 
 /// Slow path: encodes any integer one byte at a time.
-fn encode_any(value: u64, out: &mut Vec<u8>) {
+fn encode_bytewise(value: u64, out: &mut Vec<u8>) {
     let mut rest = value;
     loop {
         let [low, ..] = rest.to_le_bytes();
@@ -68,7 +68,7 @@ fn encode_any(value: u64, out: &mut Vec<u8>) {
 }
 
 /// Slow path: decodes any input one byte at a time.
-fn decode_any(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
+fn decode_bytewise(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     let mut value = 0u64;
     for shift in (0..u64::BITS).step_by(7) {
         let [byte] = reader.array()?;
@@ -90,7 +90,7 @@ mod tests {
     use crate::codec::{Decode, Encode};
 
     #[test]
-    fn numbers_are_the_same_eight_bytes_at_a_time_and_one_by_one() {
+    fn fast_path_matches_bytewise_encoding() {
         let near = |bits: u32| {
             let power = 1u64 << bits;
             [power - 1, power, power + 1, power | 0x55, power.wrapping_mul(0x9E37_79B9_7F4A_7C15)]
@@ -98,30 +98,30 @@ mod tests {
         for value in (0..u64::BITS).flat_map(near).chain([0, u64::MAX]) {
             let (mut bytes, mut plain) = (vec![7], Vec::new());
             value.encode(&mut bytes);
-            encode_any(value, &mut plain);
+            encode_bytewise(value, &mut plain);
             assert_eq!(bytes[1..], plain, "{value}");
-            for behind in 0..9 {
+            for trailing_len in 0..9 {
                 let mut all = plain.clone();
-                all.resize(plain.len() + behind, 0xFF);
+                all.resize(plain.len() + trailing_len, 0xFF);
                 let mut reader = Reader::new(&all);
                 assert_eq!(u64::decode(&mut reader), Ok(value));
-                assert_eq!(reader.len(), behind, "the bytes after {value} stay unread");
+                assert_eq!(reader.len(), trailing_len, "the bytes after {value} stay unread");
             }
         }
     }
 
     #[test]
-    fn bytes_that_are_no_number_are_refused_however_many_follow() {
-        let zeros_behind = |len: usize| [&vec![0x81; len][..], &[0]].concat();
-        let long = (1..12).map(zeros_behind).chain([vec![0xFF; 10], vec![0x80; 9]]);
+    fn invalid_integers_are_rejected_with_any_trailing_bytes() {
+        let overlong = |len: usize| [&vec![0x81; len][..], &[0]].concat();
+        let long = (1..12).map(overlong).chain([vec![0xFF; 10], vec![0x80; 9]]);
         for bytes in long.chain([vec![0x80], vec![], [&[0xFF; 9][..], &[2]].concat()]) {
-            for behind in [0, 1, 8] {
+            for trailing_len in [0, 1, 8] {
                 let mut all = bytes.clone();
-                all.resize(bytes.len() + behind, 0x80);
+                all.resize(bytes.len() + trailing_len, 0x80);
                 let (mut reader, mut plain) = (Reader::new(&all), Reader::new(&all));
                 let outcome = u64::decode(&mut reader);
                 assert!(outcome.is_err(), "{all:?}");
-                assert_eq!(outcome, decode_any(&mut plain), "{all:?}");
+                assert_eq!(outcome, decode_bytewise(&mut plain), "{all:?}");
             }
         }
     }

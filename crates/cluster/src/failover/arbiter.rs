@@ -46,15 +46,15 @@ pub struct Arbiter {
     /// The leader's own member.
     own: Member,
     elected_at: Instant,
-    told: BTreeMap<Member, Told>,
+    reported: BTreeMap<Member, LastHeartbeat>,
     holds: BTreeMap<(Member, Member), Hold>,
 }
 
 /// The arrival time and contents of a member's latest metadata heartbeat.
 #[derive(Clone, Debug)]
-struct Told {
+struct LastHeartbeat {
     at: Instant,
-    unheard: Suspicions,
+    suspicions: Suspicions,
 }
 
 #[derive(Clone, Debug)]
@@ -65,16 +65,16 @@ struct Hold {
     is_tie: bool,
     /// Whether the leader could not hear the suspect when the report arrived. If so, the hold ends
     /// as soon as a second member suspects it.
-    is_unheard: bool,
+    is_suspect_unresponsive: bool,
     /// At most one command of each kind is held; a newer one replaces the older.
     removal: Option<Command>,
-    taking_over: Option<Command>,
+    takeover: Option<Command>,
 }
 
 impl Hold {
     fn keep(&mut self, command: Command) {
         if matches!(command, Command::TakeOver { .. }) {
-            self.taking_over = Some(command);
+            self.takeover = Some(command);
         } else {
             self.removal = Some(command);
         }
@@ -83,7 +83,7 @@ impl Hold {
 
 /// The arbiter's immediate decision on a failure report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ruling {
+pub enum Decision {
     /// The leader should propose the command.
     Grant(Box<Command>),
     /// The report is held until it is decided or [`Arbiter::refused`] is called.
@@ -94,7 +94,7 @@ impl Arbiter {
     /// Creates the arbiter of the member `own`, which was elected leader at `now`.
     #[must_use]
     pub fn new(own: Member, now: Instant) -> Self {
-        Self { own, elected_at: now, told: BTreeMap::new(), holds: BTreeMap::new() }
+        Self { own, elected_at: now, reported: BTreeMap::new(), holds: BTreeMap::new() }
     }
 
     /// Returns the time at which this leader was elected.
@@ -106,12 +106,12 @@ impl Arbiter {
     /// Returns the time of `member`'s last heartbeat, or `None` if none arrived since the election.
     #[must_use]
     pub fn heard_at(&self, member: Member) -> Option<Instant> {
-        self.told.get(&member).map(|told| told.at)
+        self.reported.get(&member).map(|reported| reported.at)
     }
 
     /// Returns whether any failure report awaits a decision.
     #[must_use]
-    pub fn is_judging(&self) -> bool {
+    pub fn has_pending_reports(&self) -> bool {
         !self.holds.is_empty()
     }
 
@@ -123,56 +123,58 @@ impl Arbiter {
 
     /// Records a metadata heartbeat and decides the reports that are due. Appends accepted commands
     /// to `granted`.
-    pub fn hear(
+    pub fn on_heartbeat(
         &mut self,
         now: Instant,
-        (member, unheard): (Member, Suspicions),
+        (member, suspicions): (Member, Suspicions),
         map: &Map,
         granted: &mut Vec<Command>,
     ) {
-        self.told.retain(|told, _| map.is_alive(*told));
+        self.reported.retain(|reported, _| map.is_alive(*reported));
         if !map.is_alive(member) {
             return;
         }
-        self.told.insert(member, Told { at: now, unheard });
+        self.reported.insert(member, LastHeartbeat { at: now, suspicions });
         let due: Vec<(Member, Member)> = self
             .holds
             .iter()
             .filter(|((by, _), hold)| *by == member && now >= hold.until)
             .map(|(pair, _)| *pair)
             .collect();
-        for (by, accused) in due {
-            let still =
-                self.told.get(&by).is_some_and(|told| told.unheard.suspects.contains(&accused));
-            if still || without(Rule::AccusationLapse) {
-                self.judge(now, (by, accused), map, granted);
+        for (by, suspect) in due {
+            let is_still_suspected = self
+                .reported
+                .get(&by)
+                .is_some_and(|reported| reported.suspicions.suspects.contains(&suspect));
+            if is_still_suspected || without(Rule::AccusationLapse) {
+                self.decide(now, (by, suspect), map, granted);
             } else {
                 mark("accusation.taken-back");
-                self.holds.remove(&(by, accused));
+                self.holds.remove(&(by, suspect));
             }
         }
-        self.judge_seconded(now, map, granted);
+        self.decide_seconded(now, map, granted);
     }
 
-    /// Handles a failure report: `by` proposes `command` because it suspects `accused`.
-    pub fn accuse(
+    /// Handles a failure report: `by` proposes `command` because it suspects `suspect`.
+    pub fn report_failure(
         &mut self,
         now: Instant,
-        (by, accused): (Member, Member),
+        (by, suspect): (Member, Member),
         command: Command,
         map: &Map,
-    ) -> Ruling {
-        if !map.is_alive(accused) {
-            return Ruling::Grant(Box::new(command));
+    ) -> Decision {
+        if !map.is_alive(suspect) {
+            return Decision::Grant(Box::new(command));
         }
-        if let Some(hold) = self.holds.get_mut(&(by, accused)) {
+        if let Some(hold) = self.holds.get_mut(&(by, suspect)) {
             hold.keep(command);
-            return Ruling::Hold;
+            return Decision::Hold;
         }
-        let is_heard = self.is_fresh(now, accused);
+        let is_heard = self.is_fresh(now, suspect);
         let is_mine = by == self.own && !without(Rule::LeaderHold);
         let is_new = now.since(self.elected_at) < FRESH && !without(Rule::ElectionHold);
-        let has_witness = || neighbors::peers(map, accused).iter().any(|&member| member != by);
+        let has_witness = || neighbors::peers(map, suspect).iter().any(|&member| member != by);
         let is_held = is_heard || (is_mine || is_new) && has_witness();
         if !is_held {
             mark(if is_mine || is_new {
@@ -180,7 +182,7 @@ impl Arbiter {
             } else {
                 "accusation.of-unheard"
             });
-            return Ruling::Grant(Box::new(command));
+            return Decision::Grant(Box::new(command));
         }
         mark(match (is_heard, is_mine) {
             (true, _) => "accusation.held",
@@ -191,18 +193,18 @@ impl Arbiter {
             began: now,
             until: now.after(HOLD),
             is_tie: false,
-            is_unheard: !is_heard,
+            is_suspect_unresponsive: !is_heard,
             removal: None,
-            taking_over: None,
+            takeover: None,
         };
         hold.keep(command);
-        self.holds.insert((by, accused), hold);
-        Ruling::Hold
+        self.holds.insert((by, suspect), hold);
+        Decision::Hold
     }
 
-    /// Accepts all held reports about `accused`, whose process is gone: it refused a connection.
-    pub fn refused(&mut self, accused: Member, granted: &mut Vec<Command>) {
-        let pairs: Vec<_> = self.holds.keys().filter(|pair| pair.1 == accused).copied().collect();
+    /// Accepts all held reports about `suspect`, whose process is gone: it refused a connection.
+    pub fn refused(&mut self, suspect: Member, granted: &mut Vec<Command>) {
+        let pairs: Vec<_> = self.holds.keys().filter(|pair| pair.1 == suspect).copied().collect();
         for pair in pairs {
             mark("accusation.of-refused");
             self.grant(pair, granted);
@@ -223,75 +225,81 @@ impl Arbiter {
             }
             is_kept
         });
-        self.judge_seconded(now, map, granted);
+        self.decide_seconded(now, map, granted);
     }
 
     /// Returns the number of members that count as having lost contact with `member`.
     #[must_use]
-    pub fn missing(&self, now: Instant, member: Member, map: &Map) -> usize {
-        let fresh = |other: Member| self.told.get(&other).filter(|told| now.since(told.at) < FRESH);
+    pub fn lost_contact_count(&self, now: Instant, member: Member, map: &Map) -> usize {
+        let fresh = |other: Member| {
+            self.reported.get(&other).filter(|reported| now.since(reported.at) < FRESH)
+        };
         let others = || map.members().filter(|other| *other != member);
-        let told = others()
-            .filter(|&other| fresh(other).is_some_and(|told| told.unheard.contains(member)))
+        let reported = others()
+            .filter(|&other| {
+                fresh(other).is_some_and(|reported| reported.suspicions.contains(member))
+            })
             .count();
         if member != self.own {
-            return told;
+            return reported;
         }
         // A member that others can hear but the leader cannot counts against the leader, because
         // the fault may be on the leader's side.
         let unheard = others().filter(|&other| fresh(other).is_none()).filter(|&other| {
             let hears_it = |witness: &Member| {
                 *witness != member
-                    && fresh(*witness).is_some_and(|told| !told.unheard.contains(other))
+                    && fresh(*witness).is_some_and(|reported| !reported.suspicions.contains(other))
             };
             // Usually no member hears it, so this cheap test avoids computing its peers.
             map.members().any(|witness| hears_it(&witness))
                 && neighbors::peers(map, other).iter().any(hears_it)
         });
-        told + unheard.count()
+        reported + unheard.count()
     }
 
     /// Decides the reports whose suspect the leader cannot hear and a second member also suspects.
-    fn judge_seconded(&mut self, now: Instant, map: &Map, granted: &mut Vec<Command>) {
+    fn decide_seconded(&mut self, now: Instant, map: &Map, granted: &mut Vec<Command>) {
         let unheard: Vec<_> = self
             .holds
             .iter()
-            .filter(|((_, accused), hold)| hold.is_unheard && !self.is_fresh(now, *accused))
+            .filter(|((_, suspect), hold)| {
+                hold.is_suspect_unresponsive && !self.is_fresh(now, *suspect)
+            })
             .map(|(pair, _)| *pair)
             .collect();
-        for (by, accused) in unheard {
-            let is_seconded = self.told.iter().any(|(&member, told)| {
+        for (by, suspect) in unheard {
+            let is_seconded = self.reported.iter().any(|(&member, reported)| {
                 member != by
-                    && member != accused
-                    && now.since(told.at) < FRESH
-                    && told.unheard.suspects.contains(&accused)
+                    && member != suspect
+                    && now.since(reported.at) < FRESH
+                    && reported.suspicions.suspects.contains(&suspect)
             });
             if is_seconded {
                 mark("accusation.seconded");
-                self.judge(now, (by, accused), map, granted);
+                self.decide(now, (by, suspect), map, granted);
             }
         }
     }
 
-    fn judge(
+    fn decide(
         &mut self,
         now: Instant,
-        (by, accused): (Member, Member),
+        (by, suspect): (Member, Member),
         map: &Map,
         granted: &mut Vec<Command>,
     ) {
-        let against_accused = self.missing(now, accused, map);
-        let against_accuser = self.missing(now, by, map);
-        let counter_began = self.holds.get(&(accused, by)).map(|counter| counter.began);
-        let Some(hold) = self.holds.get_mut(&(by, accused)) else { return };
-        match against_accused.cmp(&against_accuser) {
+        let against_suspect = self.lost_contact_count(now, suspect, map);
+        let against_reporter = self.lost_contact_count(now, by, map);
+        let counter_began = self.holds.get(&(suspect, by)).map(|counter| counter.began);
+        let Some(hold) = self.holds.get_mut(&(by, suspect)) else { return };
+        match against_suspect.cmp(&against_reporter) {
             std::cmp::Ordering::Greater => {
                 mark("accusation.won");
-                self.convict((by, accused), granted);
+                self.uphold((by, suspect), granted);
             }
             std::cmp::Ordering::Less => {
                 mark("accusation.lost");
-                self.holds.remove(&(by, accused));
+                self.holds.remove(&(by, suspect));
             }
             std::cmp::Ordering::Equal if !hold.is_tie => {
                 mark("accusation.tie");
@@ -302,10 +310,10 @@ impl Arbiter {
             std::cmp::Ordering::Equal => {
                 if counter_began.is_none_or(|began| hold.began <= began) {
                     mark("accusation.first-of-tie");
-                    self.convict((by, accused), granted);
+                    self.uphold((by, suspect), granted);
                 } else {
                     mark("accusation.second-of-tie");
-                    self.holds.remove(&(by, accused));
+                    self.holds.remove(&(by, suspect));
                 }
             }
         }
@@ -314,14 +322,14 @@ impl Arbiter {
     /// Accepts a report after the count and drops the suspect's own reports. The member that takes
     /// over the suspect's slots soon stops exchanging heartbeats with it and could no longer count
     /// against it.
-    fn convict(&mut self, (by, accused): (Member, Member), granted: &mut Vec<Command>) {
-        self.grant((by, accused), granted);
-        self.holds.retain(|(other, _), _| *other != accused);
+    fn uphold(&mut self, (by, suspect): (Member, Member), granted: &mut Vec<Command>) {
+        self.grant((by, suspect), granted);
+        self.holds.retain(|(other, _), _| *other != suspect);
     }
 
     fn grant(&mut self, pair: (Member, Member), granted: &mut Vec<Command>) {
         if let Some(hold) = self.holds.remove(&pair) {
-            granted.extend(hold.removal.into_iter().chain(hold.taking_over));
+            granted.extend(hold.removal.into_iter().chain(hold.takeover));
         }
     }
 }

@@ -14,22 +14,22 @@ use crate::testing::mutants::{Rule, without};
 use crate::timing::META_DEAD;
 
 /// If the leader's own tick is delayed by more than this, every member's timeout restarts.
-const LATE: Duration = META_DEAD.checked_div(4).expect("the divisor is not zero");
+const TICK_DELAY_MAX: Duration = META_DEAD.checked_div(4).expect("the divisor is not zero");
 
 /// How long a claim on a member's name stays valid. A process that waits to register under the name
 /// retries much more often than this.
-const CLAIM_LASTS: Duration = Duration::from_secs(1);
+const CLAIM_TTL: Duration = Duration::from_secs(1);
 
 /// Tracks how long each member has been unresponsive.
 #[derive(Debug)]
-pub(crate) struct Deaths {
+pub(crate) struct DeadNodeDetector {
     /// The earliest time from which timeouts count: the election or the last delayed tick.
     from: Instant,
     ticked_at: Instant,
     /// When each member first appeared in the map.
     known: BTreeMap<Member, Instant>,
     /// The last time at which too many members were unresponsive at once.
-    many_at: Option<Instant>,
+    mass_failure_at: Option<Instant>,
     /// When another process last tried to register under each member's name.
     claimed_at: BTreeMap<Member, Instant>,
     /// Members that have been unresponsive for [`META_DEAD`] but that only an operator may declare
@@ -37,13 +37,13 @@ pub(crate) struct Deaths {
     pub(crate) undeclared: Vec<Member>,
 }
 
-impl Deaths {
+impl DeadNodeDetector {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             from: now,
             ticked_at: now,
             known: BTreeMap::new(),
-            many_at: None,
+            mass_failure_at: None,
             claimed_at: BTreeMap::new(),
             undeclared: Vec::new(),
         }
@@ -56,12 +56,12 @@ impl Deaths {
 
     /// Updates the timers. Must be called before `declare`.
     pub(crate) fn tick(&mut self, now: Instant, map: &Map) {
-        if now.since(self.ticked_at) > LATE && !without(Rule::LateLeader) {
+        if now.since(self.ticked_at) > TICK_DELAY_MAX && !without(Rule::LateLeader) {
             self.from = now;
         }
         self.ticked_at = now;
         self.known.retain(|member, _| map.is_alive(*member));
-        self.claimed_at.retain(|_, at| now.since(*at) < CLAIM_LASTS);
+        self.claimed_at.retain(|_, at| now.since(*at) < CLAIM_TTL);
         for member in map.members() {
             let known = if without(Rule::ClocksAfresh) { Instant(0) } else { now };
             self.known.entry(member).or_insert(known);
@@ -82,12 +82,12 @@ impl Deaths {
             heard(member).unwrap_or_default().max(self.from).max(known)
         };
         let live: Vec<Member> = map.members().collect();
-        let silent_max = (live.len() / 3).max(1);
+        let unresponsive_max = (live.len() / 3).max(1);
         let mut is_stuck = false;
         let (mut dead, mut undeclared) = (Vec::new(), Vec::new());
         for &member in &live {
-            let silent_since = since(member);
-            if now.since(silent_since) <= META_DEAD {
+            let unresponsive_since = since(member);
+            if now.since(unresponsive_since) <= META_DEAD {
                 continue;
             }
             if !map.is_leased(member) {
@@ -99,10 +99,10 @@ impl Deaths {
             let together = live.iter().filter(|&&other| {
                 let other_since = since(other);
                 now.since(other_since) > FRESH
-                    && other_since.after(META_DEAD) > silent_since
+                    && other_since.after(META_DEAD) > unresponsive_since
                     && !self.claimed_at.contains_key(&other)
             });
-            if together.count() > silent_max && !without(Rule::ManySilent) {
+            if together.count() > unresponsive_max && !without(Rule::ManySilent) {
                 is_stuck = true;
                 undeclared.push(member);
             } else {
@@ -112,10 +112,10 @@ impl Deaths {
         self.undeclared = undeclared;
         if is_stuck {
             mark("death.too-many");
-            self.many_at = Some(now);
+            self.mass_failure_at = Some(now);
         }
-        let has_rested = self.many_at.is_none_or(|at| now.since(at) > META_DEAD);
-        if has_rested || without(Rule::SilenceAfresh) {
+        let is_past_mass_failure = self.mass_failure_at.is_none_or(|at| now.since(at) > META_DEAD);
+        if is_past_mass_failure || without(Rule::SilenceAfresh) {
             let declared = dead.into_iter().map(|member| {
                 mark("death.declared");
                 Command::DeclareDead { member, term: Some(term) }

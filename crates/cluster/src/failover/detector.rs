@@ -28,25 +28,25 @@ pub const DETECT: Duration = Duration::from_millis(500);
 const SENT_MAX: usize = 64;
 /// A longer gap between ticks means that this node stalled. It then suspects no peer of a timeout
 /// for two heartbeat periods.
-const LATE: Duration = Duration::from_millis(125);
+const TICK_DELAY_MAX: Duration = Duration::from_millis(125);
 
 const _: () =
     assert!(GRANT.as_micros() * 1000 >= LEASE.as_micros() * (1000 + 2 * DRIFT_THOUSANDTHS));
 
 /// A heartbeat request or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beat {
+pub enum HeartbeatMessage {
     /// A heartbeat request.
-    Ask {
+    Request {
         /// The heartbeat's sequence number.
         id: u64,
         /// The map index that the sender has applied.
         idx: MapIdx,
         /// Whether the sender is almost out of memory for backup data.
-        is_short: bool,
+        is_low_on_memory: bool,
     },
     /// The reply to a heartbeat, which grants a read lease.
-    Answer {
+    Reply {
         /// The `id` of the request.
         id: u64,
         /// The map index that the sender has applied, read after it extended the grant.
@@ -54,7 +54,7 @@ pub enum Beat {
     },
 }
 
-crate::codec::encoded_enum!(Beat, "heartbeat" { 0 => Ask { id, idx, is_short }, 1 => Answer { id, idx } });
+crate::codec::encoded_enum!(HeartbeatMessage, "heartbeat" { 0 => Request { id, idx, is_low_on_memory }, 1 => Reply { id, idx } });
 
 /// The action that the caller must take after a heartbeat message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,9 +62,9 @@ pub enum Reaction {
     /// Do nothing.
     None,
     /// Send this reply to the peer.
-    Answer(Beat),
+    Reply(HeartbeatMessage),
     /// Request the peer's map, which is newer.
-    AskMap,
+    RequestMap,
 }
 
 /// One node's heartbeat and failure detection state.
@@ -89,7 +89,7 @@ struct Peer {
     /// When any message last arrived from the peer.
     heard_at: Instant,
     /// The send time of the latest heartbeat to which the peer replied.
-    answered_at: Instant,
+    replied_at: Instant,
     /// Whether the peer's process is gone: a connection was reset and the reconnect was refused.
     is_refused: bool,
 }
@@ -115,7 +115,7 @@ impl Heartbeats {
         self.peers.retain(|_, peer| members.contains(&peer.member));
         let since = if without(Rule::ClocksAfresh) { Instant(0) } else { now };
         for &member in members {
-            let new = Peer { member, heard_at: since, answered_at: since, is_refused: false };
+            let new = Peer { member, heard_at: since, replied_at: since, is_refused: false };
             self.peers.entry(member.node).or_insert(new);
         }
         self.parked.retain(|(member, ..)| members.contains(member));
@@ -127,12 +127,16 @@ impl Heartbeats {
     }
 
     /// Returns the heartbeat to send to every peer, if one is due. `idx` is the applied map index,
-    /// and `is_short` is whether this node is almost out of memory for backup data.
+    /// and `is_low_on_memory` is whether this node is almost out of memory for backup data.
     ///
     /// Call this every 10 ms, and only while all shards make progress, so that a hung node loses
     /// its leases.
-    pub fn tick(&mut self, now: Instant, (idx, is_short): (MapIdx, bool)) -> Option<Beat> {
-        if now.since(self.ticked_at) > LATE {
+    pub fn tick(
+        &mut self,
+        now: Instant,
+        (idx, is_low_on_memory): (MapIdx, bool),
+    ) -> Option<HeartbeatMessage> {
+        if now.since(self.ticked_at) > TICK_DELAY_MAX {
             // This node stalled, so messages from peers may still be unread in its sockets.
             self.grace_until = self.grace_until.max(now.after(2 * HEARTBEAT_PERIOD));
         }
@@ -146,12 +150,12 @@ impl Heartbeats {
         if self.sent.len() > SENT_MAX {
             self.sent.pop_front();
         }
-        Some(Beat::Ask { id: self.id, idx, is_short })
+        Some(HeartbeatMessage::Request { id: self.id, idx, is_low_on_memory })
     }
 
     /// Forgets all outstanding heartbeats after this node's clock paused or jumped. A reply to one
     /// of them would grant a lease that is older than it appears.
-    pub fn distrust(&mut self) {
+    pub fn discard_outstanding(&mut self) {
         self.sent.clear();
         self.parked.clear();
         self.sent_at = None;
@@ -178,36 +182,37 @@ impl Heartbeats {
     pub fn receive(
         &mut self,
         now: Instant,
-        (from, beat): (Member, Beat),
+        (from, heartbeat): (Member, HeartbeatMessage),
         leases: &Leases,
         applied: impl Fn() -> MapIdx,
     ) -> Reaction {
         self.heard(now, from);
-        let (Beat::Ask { idx, .. } | Beat::Answer { idx, .. }) = beat;
+        let (HeartbeatMessage::Request { idx, .. } | HeartbeatMessage::Reply { idx, .. }) =
+            heartbeat;
         leases.note_applied(from, idx);
-        match beat {
-            Beat::Ask { id, idx, is_short } => {
-                leases.note_short(from, is_short);
+        match heartbeat {
+            HeartbeatMessage::Request { id, idx, is_low_on_memory } => {
+                leases.set_low_on_memory(from, is_low_on_memory);
                 // Extend the grant before reading the index. A map applied in between then either
                 // includes this grant in its fence or is reported to the sender.
                 if !leases.grant(from, now.after(GRANT)) {
-                    return if idx > applied() { Reaction::AskMap } else { Reaction::None };
+                    return if idx > applied() { Reaction::RequestMap } else { Reaction::None };
                 }
-                Reaction::Answer(Beat::Answer { id, idx: applied() })
+                Reaction::Reply(HeartbeatMessage::Reply { id, idx: applied() })
             }
-            Beat::Answer { id, idx } => {
+            HeartbeatMessage::Reply { id, idx } => {
                 let sent = self.sent.iter().find(|(known, _)| *known == id);
                 let Some(&(_, sent_at)) = sent else { return Reaction::None };
                 let peer = self.peers.get_mut(&from.node).filter(|peer| peer.member == from);
                 let Some(peer) = peer else { return Reaction::None };
-                peer.answered_at = peer.answered_at.max(sent_at);
+                peer.replied_at = peer.replied_at.max(sent_at);
                 if idx <= applied() || without(Rule::LeaseIdx) {
                     leases.hold(from, sent_at.after(LEASE));
                     return Reaction::None;
                 }
                 self.parked.retain(|(member, ..)| *member != from);
                 self.parked.push((from, sent_at, idx));
-                Reaction::AskMap
+                Reaction::RequestMap
             }
         }
     }
@@ -227,19 +232,19 @@ impl Heartbeats {
     #[must_use]
     pub fn is_suspect(&self, now: Instant, member: Member) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
-        peer.is_some_and(|peer| self.is_missed(now, peer))
+        peer.is_some_and(|peer| self.has_failed(now, peer))
     }
 
-    fn is_missed(&self, now: Instant, peer: &Peer) -> bool {
-        let is_silent = now > self.grace_until
+    fn has_failed(&self, now: Instant, peer: &Peer) -> bool {
+        let is_unresponsive = now > self.grace_until
             && (now.since(peer.heard_at) > DETECT
-                || now.since(peer.answered_at) > DETECT + 2 * HEARTBEAT_PERIOD
+                || now.since(peer.replied_at) > DETECT + 2 * HEARTBEAT_PERIOD
                     && !without(Rule::RoundTrip));
-        peer.is_refused || is_silent
+        peer.is_refused || is_unresponsive
     }
 
     /// Returns the peers that are suspected to be dead.
     pub fn suspects(&self, now: Instant) -> impl Iterator<Item = Member> + '_ {
-        self.peers.values().filter(move |peer| self.is_missed(now, peer)).map(|peer| peer.member)
+        self.peers.values().filter(move |peer| self.has_failed(now, peer)).map(|peer| peer.member)
     }
 }

@@ -13,7 +13,7 @@ use crate::map::{Map, SlotConfig};
 
 /// Number of neighbors on each side. With four, all members of a cluster of up to nine monitor each
 /// other, including those in the same zone, which share no slots.
-const NEIGHBOURS: usize = 4;
+const NEIGHBORS: usize = 4;
 
 /// Returns the heartbeat peers of `member`, or an empty set if it is not alive. Visits each
 /// distinct slot configuration at most once, and stops early when all members are peers.
@@ -22,7 +22,7 @@ pub fn peers(map: &Map, member: Member) -> BTreeSet<Member> {
     let members: Vec<Member> = map.members().collect();
     let mut are_peers = vec![false; members.len()];
     let Ok(own) = members.binary_search(&member) else { return BTreeSet::new() };
-    for distance in 0..members.len().min(NEIGHBOURS + 1) {
+    for distance in 0..members.len().min(NEIGHBORS + 1) {
         are_peers[(own + distance) % members.len()] = true;
         are_peers[(own + members.len() - distance) % members.len()] = true;
     }
@@ -43,5 +43,5 @@ pub fn peers(map: &Map, member: Member) -> BTreeSet<Member> {
 
 /// Returns a slot's in-sync members and transfer targets.
 fn holders(config: &SlotConfig) -> impl Iterator<Item = Member> {
-    config.isr.iter().copied().chain(config.filling.iter().map(|filling| filling.member))
+    config.isr.iter().copied().chain(config.transfer_targets.iter().map(|filling| filling.member))
 }

@@ -17,13 +17,13 @@ use crate::timing::HEARTBEAT_PERIOD;
 
 /// A member may report a suspected failure only if the metadata leader has replied to a message
 /// that the member sent less than this long ago.
-pub const RIGHT: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
+pub const REPORT_WINDOW: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
 /// Interval at which a proposal is repeated until its effect appears in the map, in addition to the
 /// latency of the last proposal.
-pub const REPEAT: Duration = Duration::from_millis(20);
+pub const PROPOSAL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Before it proposes a takeover, a backup waits this long for each backup that precedes it in the
 /// in-sync set.
-pub const RANK: Duration = Duration::from_millis(60);
+pub const RANK_DELAY: Duration = Duration::from_millis(60);
 
 /// One member's state for reporting failed peers.
 #[derive(Debug, Default)]
@@ -31,65 +31,66 @@ pub struct FailoverProposer {
     /// Members that are suspected or dead.
     suspects: BTreeMap<Member, Suspect>,
     /// A map index, and the dead members that share a slot with this member in that map.
-    gone: (MapIdx, BTreeSet<Member>),
+    dead_peers: (MapIdx, BTreeSet<Member>),
 }
 
 #[derive(Clone, Debug)]
 struct Suspect {
     since: Instant,
-    accused_at: Option<Instant>,
-    /// Cached commands against the suspect, with the map index and the number of elapsed [`RANK`]
+    reported_at: Option<Instant>,
+    /// Cached commands against the suspect, with the map index and the number of elapsed [`RANK_DELAY`]
     /// intervals for which they were built.
-    made: Option<(MapIdx, u128, Vec<Command>)>,
+    cached: Option<(MapIdx, u128, Vec<Command>)>,
 }
 
 impl FailoverProposer {
     /// Returns the commands that `me` should propose now, each paired with the member that it
-    /// reports. Members in `suspects` are reported only before `right_until`. Members that the map
+    /// reports. Members in `suspects` are reported only before `may_report_until`. Members that the map
     /// shows as dead are reported at any time.
-    pub fn accuse(
+    pub fn report_failures(
         &mut self,
         now: Instant,
         (me, map): (Member, &Map),
         suspects: impl Iterator<Item = Member>,
-        right_until: Instant,
+        may_report_until: Instant,
     ) -> Vec<(Member, Command)> {
-        if self.gone.0 != map.idx {
-            self.gone = (map.idx, gone(me, map));
+        if self.dead_peers.0 != map.idx {
+            self.dead_peers = (map.idx, dead_peers(me, map));
         }
-        let all: BTreeSet<Member> = suspects.chain(self.gone.1.iter().copied()).collect();
+        let all: BTreeSet<Member> = suspects.chain(self.dead_peers.1.iter().copied()).collect();
         self.suspects.retain(|member, _| all.contains(member));
         let mut commands = Vec::new();
         for member in all {
-            let new = Suspect { since: now, accused_at: None, made: None };
+            let new = Suspect { since: now, reported_at: None, cached: None };
             let suspect = self.suspects.entry(member).or_insert(new);
-            let is_due = suspect.accused_at.is_none_or(|at| now.since(at) >= REPEAT);
+            let is_due =
+                suspect.reported_at.is_none_or(|at| now.since(at) >= PROPOSAL_RETRY_INTERVAL);
             if !is_due {
                 continue;
             }
             if !map.is_alive(member) {
                 mark("accusation.of-dead");
-            } else if now >= right_until && !without(Rule::RightToAccuse) {
+            } else if now >= may_report_until && !without(Rule::RightToAccuse) {
                 mark("accusation.without-right");
                 continue;
             }
-            suspect.accused_at = Some(now);
+            suspect.reported_at = Some(now);
             // After `ISR_MAX` intervals every rank is eligible, so the cached commands stay valid.
-            let turns =
-                (now.since(suspect.since).as_nanos() / RANK.as_nanos()).min(ISR_MAX as u128);
-            let made = suspect.made.take().filter(|made| (made.0, made.1) == (map.idx, turns));
-            let (_, _, made) =
-                suspect.made.insert(made.unwrap_or_else(|| {
-                    (map.idx, turns, commands_against(me, (map, member), turns))
-                }));
-            commands.extend(made.iter().map(|command| (member, command.clone())));
+            let intervals =
+                (now.since(suspect.since).as_nanos() / RANK_DELAY.as_nanos()).min(ISR_MAX as u128);
+            let cached =
+                suspect.cached.take().filter(|cached| (cached.0, cached.1) == (map.idx, intervals));
+            let (_, _, cached) = suspect.cached.insert(cached.unwrap_or_else(|| {
+                (map.idx, intervals, commands_against(me, (map, member), intervals))
+            }));
+            commands.extend(cached.iter().map(|command| (member, command.clone())));
         }
         commands
     }
 }
 
 /// Returns the dead members that share a slot with `me`.
-fn gone(me: Member, map: &Map) -> BTreeSet<Member> {
+fn dead_peers(me: Member, map: &Map) -> BTreeSet<Member> {
     let live: Vec<Member> = map.members().collect();
     let mine = map.configs().filter(|(config, _)| config.isr.contains(&me));
     let holders = mine.flat_map(|(config, _)| config.isr.iter().copied());
@@ -97,22 +98,23 @@ fn gone(me: Member, map: &Map) -> BTreeSet<Member> {
 }
 
 /// Returns the removal and takeover commands of `me` against `suspect`, which has been suspected
-/// for `turns` intervals of [`RANK`].
-fn commands_against(me: Member, (map, suspect): (&Map, Member), turns: u128) -> Vec<Command> {
-    let led = map.slots_where(|config| config.primary == Some(me) && config.isr.contains(&suspect));
-    let followed = map.slots_where(|config| {
+/// for `intervals` intervals of [`RANK_DELAY`].
+fn commands_against(me: Member, (map, suspect): (&Map, Member), intervals: u128) -> Vec<Command> {
+    let as_primary =
+        map.slots_where(|config| config.primary == Some(me) && config.isr.contains(&suspect));
+    let as_backup = map.slots_where(|config| {
         let others = config.isr.iter().filter(|member| **member != suspect);
         let rank = others.take_while(|member| **member != me).count();
-        config.primary == Some(suspect) && config.isr.contains(&me) && turns >= rank as u128
+        config.primary == Some(suspect) && config.isr.contains(&me) && intervals >= rank as u128
     });
     let batch = |slots| Batch { slots, as_of: map.idx };
-    let removal = (!led.is_empty()).then(|| Command::RemoveReplica {
-        batch: batch(led),
+    let removal = (!as_primary.is_empty()).then(|| Command::RemoveReplica {
+        batch: batch(as_primary),
         by: me,
         victim: suspect,
         is_planned: false,
     });
-    let taking_over =
-        (!followed.is_empty()).then(|| Command::TakeOver { batch: batch(followed), by: me });
-    removal.into_iter().chain(taking_over).collect()
+    let takeover =
+        (!as_backup.is_empty()).then(|| Command::TakeOver { batch: batch(as_backup), by: me });
+    removal.into_iter().chain(takeover).collect()
 }

@@ -15,35 +15,36 @@ use crate::map::Map;
 /// Actual placement also equalizes shares and avoids moving replicas. This function builds a ring,
 /// so do not call it on a hot path.
 #[must_use]
-pub fn natural(map: &Map, slot: Slot) -> Vec<Member> {
-    let takers: Vec<_> =
-        map.nodes().filter(|(_, record)| record.is_alive && record.takes_data()).collect();
-    let nodes: Vec<Node<'_>> = takers.iter().map(|(_, record)| ring_node(record)).collect();
+pub fn ring_owners(map: &Map, slot: Slot) -> Vec<Member> {
+    let data_nodes: Vec<_> =
+        map.nodes().filter(|(_, record)| record.is_alive && record.is_live_data_node()).collect();
+    let nodes: Vec<Node<'_>> = data_nodes.iter().map(|(_, record)| ring_node(record)).collect();
     let owners = natural_owners(&nodes, map.settings.replicas, slot).unwrap_or_default();
-    let takers = owners.iter().filter_map(|node| takers.get(node.index()));
-    takers.map(|(id, record)| record.member(*id)).collect()
+    let data_nodes = owners.iter().filter_map(|node| data_nodes.get(node.index()));
+    data_nodes.map(|(id, record)| record.member(*id)).collect()
 }
 
-/// Returns a human-readable explanation of the placement of `slot`, given its [`natural`] owners.
+/// Returns a human-readable explanation of the placement of `slot`, given its [`ring_owners`] owners.
 #[must_use]
-pub fn reason(map: &Map, slot: Slot, natural: &[Member]) -> String {
+pub fn reason(map: &Map, slot: Slot, ring_owners: &[Member]) -> String {
     let config = map.slot(slot);
     let name = |member: &Member| {
         map.node(member.node).map_or_else(String::new, |record| record.name.as_str().to_owned())
     };
     let names = |members: &[Member]| members.iter().map(name).collect::<Vec<_>>().join(" and ");
-    let coming: Vec<Member> = config.filling.iter().map(|filling| filling.member).collect();
-    let passed: Vec<Member> =
-        natural.iter().filter(|member| !config.isr.contains(member)).copied().collect();
-    let first = natural.first().filter(|first| config.primary != Some(**first));
+    let syncing: Vec<Member> =
+        config.transfer_targets.iter().map(|filling| filling.member).collect();
+    let skipped: Vec<Member> =
+        ring_owners.iter().filter(|member| !config.isr.contains(member)).copied().collect();
+    let first = ring_owners.first().filter(|first| config.primary != Some(**first));
     if !config.isr.iter().any(|member| map.is_alive(*member)) {
         "no node with a replica is alive".to_owned()
     } else if !map.balancing.owners_of(slot).is_empty() {
         "moved by the balancer because of load or memory use".to_owned()
-    } else if !coming.is_empty() {
-        format!("a replica is being synced to {}", names(&coming))
-    } else if !passed.is_empty() {
-        let names = names(&passed);
+    } else if !syncing.is_empty() {
+        format!("a replica is being synced to {}", names(&syncing))
+    } else if !skipped.is_empty() {
+        let names = names(&skipped);
         format!("next on the ring: {names}; overridden to equalize shares or avoid moving replicas")
     } else if let Some(first) = first {
         let name = name(first);

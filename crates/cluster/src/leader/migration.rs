@@ -10,16 +10,16 @@ use std::sync::Arc;
 use arrayvec::ArrayVec;
 use ringhold_ring::node::Node;
 use ringhold_ring::owners::{NodeIdx, Owners};
-use ringhold_ring::placement::{Override, Placement, Request, place_some};
+use ringhold_ring::placement::{Override, Placement, Request, place_first_slots};
 use ringhold_types::id::Member;
 use ringhold_types::limits::REPLICAS_MAX;
 use ringhold_types::slot::Slot;
 
-use super::{Groups, LeadOut, MigrationOrder};
+use super::{Groups, LeaderOutput, MigrationOrder};
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeRecord;
-use crate::map::{FILLING_MAX, Map, SlotConfig};
-use crate::replication::Want;
+use crate::map::{Map, SlotConfig, TRANSFER_TARGETS_MAX};
+use crate::replication::MigrationStep;
 
 /// The current migration plan.
 ///
@@ -27,50 +27,50 @@ use crate::replication::Want;
 /// current owners, which change as soon as slots start to move, so running it again halfway could
 /// redirect them.
 #[derive(Debug)]
-pub(super) struct Owning {
+pub(super) struct MigrationPlan {
     /// The map that the plan is based on.
     map: Map,
     /// Members that may own slots in this plan. Empty if there is no plan yet.
     eligible: Vec<Member>,
     /// Target owners of each slot.
-    goal: Vec<Wanted>,
+    targets: Vec<TargetOwners>,
     /// The next step of each slot, and the slots grouped by step.
     steps: Vec<Option<Step>>,
     groups: Groups<Step>,
     /// The steps as commands and orders. They are repeated until the map changes.
     commands: Vec<Command>,
-    wishes: Vec<MigrationOrder>,
+    orders: Vec<MigrationOrder>,
 }
 
-impl Default for Owning {
+impl Default for MigrationPlan {
     /// Creates an empty plan.
     fn default() -> Self {
         Self {
             map: Map::unknown(),
             eligible: Vec::new(),
-            goal: Vec::new(),
+            targets: Vec::new(),
             steps: Vec::new(),
             groups: Groups::default(),
             commands: Vec::new(),
-            wishes: Vec::new(),
+            orders: Vec::new(),
         }
     }
 }
 
-impl Owning {
+impl MigrationPlan {
     /// Updates the plan and emits the commands and orders that move slots toward their target
     /// owners.
-    pub(super) fn look(
+    pub(super) fn poll(
         &mut self,
         (map, term): (&Map, u64),
-        is_there: impl Fn(Member) -> bool,
-        out: &mut LeadOut,
+        is_present: impl Fn(Member) -> bool,
+        out: &mut LeaderOutput,
     ) {
         let eligible: Vec<Member> = map
             .nodes()
-            .filter(|(_, record)| record.takes_data())
+            .filter(|(_, record)| record.is_live_data_node())
             .map(|(id, record)| record.member(id))
-            .filter(|&member| is_there(member))
+            .filter(|&member| is_present(member))
             .collect();
         if eligible.is_empty() {
             return;
@@ -79,7 +79,7 @@ impl Owning {
             && map.configs().all(|(config, _)| {
                 config.isr[..] == [only]
                     && config.primary == Some(only)
-                    && config.filling.is_empty()
+                    && config.transfer_targets.is_empty()
             })
         {
             // A single node already owns every slot, so drop the plan, which takes two megabytes.
@@ -92,54 +92,54 @@ impl Owning {
             || map.settings != self.map.settings
             || map.nodes != self.map.nodes;
         if is_new {
-            self.goal = wanted(map, &eligible);
+            self.targets = target_owners(map, &eligible);
             self.eligible = eligible;
             self.groups.clear();
-            self.steps = vec![None; self.goal.len()];
-            Slot::all().take(self.goal.len()).for_each(|slot| self.take_step(map, slot));
+            self.steps = vec![None; self.targets.len()];
+            Slot::all().take(self.targets.len()).for_each(|slot| self.update_step(map, slot));
         } else {
             let older = self.map.clone();
             // Update only the slots that the balancer moved, without running placement again.
             if !Arc::ptr_eq(&map.balancing, &older.balancing) {
                 for slot in map.balancing.changed_since(&older.balancing).iter() {
-                    self.override_goal(map, slot);
-                    self.take_step(map, slot);
+                    self.apply_override(map, slot);
+                    self.update_step(map, slot);
                 }
             }
-            map.changed_since(&older).for_each(|slot| self.take_step(map, slot));
+            map.changed_since(&older).for_each(|slot| self.update_step(map, slot));
         }
         if is_new || map.idx != self.map.idx {
             self.map = map.clone();
-            self.say((map, term));
+            self.rebuild_output((map, term));
         }
         out.commands.extend(self.commands.iter().cloned());
-        out.wishes.extend(self.wishes.iter().cloned());
+        out.orders.extend(self.orders.iter().cloned());
     }
 
     /// Puts the balancer's chosen owners first in a slot's target. The previous target owners fill
     /// the remaining positions.
-    fn override_goal(&mut self, map: &Map, slot: Slot) {
-        let Some(wanted) = self.goal.get_mut(slot.index()) else { return };
+    fn apply_override(&mut self, map: &Map, slot: Slot) {
+        let Some(target_owners) = self.targets.get_mut(slot.index()) else { return };
         let named = map.balancing.owners_of(slot).iter();
         let named = named.filter_map(|node| {
             let member = map.node(*node)?.member(*node);
             self.eligible.contains(&member).then_some(member)
         });
-        let mut owners: Wanted = named.take(wanted.len()).collect();
-        let others = wanted.iter().copied().filter(|member| !owners.contains(member));
-        let others: Wanted = others.collect();
-        owners.extend(others.into_iter().take(wanted.len().saturating_sub(owners.len())));
-        *wanted = owners;
+        let mut owners: TargetOwners = named.take(target_owners.len()).collect();
+        let others = target_owners.iter().copied().filter(|member| !owners.contains(member));
+        let others: TargetOwners = others.collect();
+        owners.extend(others.into_iter().take(target_owners.len().saturating_sub(owners.len())));
+        *target_owners = owners;
     }
 
     /// Recomputes the next step of a slot.
-    fn take_step(&mut self, map: &Map, slot: Slot) {
-        let Some((wanted, before)) =
-            self.goal.get(slot.index()).zip(self.steps.get_mut(slot.index()))
+    fn update_step(&mut self, map: &Map, slot: Slot) {
+        let Some((target_owners, before)) =
+            self.targets.get(slot.index()).zip(self.steps.get_mut(slot.index()))
         else {
             return;
         };
-        let next = step(map, map.slot(slot), wanted);
+        let next = step(map, map.slot(slot), target_owners);
         if *before == next {
             return;
         }
@@ -155,32 +155,32 @@ impl Owning {
     }
 
     /// Rebuilds the commands and orders from the grouped steps.
-    fn say(&mut self, (map, term): (&Map, u64)) {
+    fn rebuild_output(&mut self, (map, term): (&Map, u64)) {
         self.groups.retain(|_, slots| !slots.is_empty());
         self.commands.clear();
-        self.wishes.clear();
-        let is_being_filled = |member: Member| {
+        self.orders.clear();
+        let is_syncing = |member: Member| {
             map.configs().any(|(config, _)| config.transfer_id_of(member).is_some())
         };
         for (step, slots) in &self.groups {
             // Requests for a slot wait during its hand-over, which is slow if the recipient is
             // still syncing other slots. Postpone the hand-over in that case, unless the primary is
             // leaving.
-            if let Step::Wish(primary, Want::HandOver { to }) = step
+            if let Step::Order(primary, MigrationStep::HandOver { to }) = step
                 && self.eligible.contains(primary)
-                && is_being_filled(*to)
+                && is_syncing(*to)
             {
                 continue;
             }
             let batch = Batch { slots: slots.clone(), as_of: map.idx };
             match step {
                 Step::Reset(to) => self.commands.push(Command::Reset { batch, to: *to, term }),
-                Step::Fill(members) => {
+                Step::Sync(members) => {
                     let members = members.to_vec();
-                    self.commands.push(Command::SetFilling { batch, members, term });
+                    self.commands.push(Command::SetTransferTargets { batch, members, term });
                 }
-                Step::Wish(primary, want) => {
-                    self.wishes.push(MigrationOrder { primary: *primary, want: *want, batch });
+                Step::Order(primary, action) => {
+                    self.orders.push(MigrationOrder { primary: *primary, action: *action, batch });
                 }
             }
         }
@@ -188,7 +188,7 @@ impl Owning {
 }
 
 /// The target owners of a slot, primary first.
-pub(super) type Wanted = ArrayVec<Member, { REPLICAS_MAX as usize }>;
+pub(super) type TargetOwners = ArrayVec<Member, { REPLICAS_MAX as usize }>;
 
 /// The next migration step of a slot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -196,33 +196,34 @@ pub(super) enum Step {
     /// Reset the slot to empty on this member.
     Reset(Member),
     /// Sync the slot to these members, in sorted order.
-    Fill(ArrayVec<Member, FILLING_MAX>),
+    Sync(ArrayVec<Member, TRANSFER_TARGETS_MAX>),
     /// Send this order to the slot's primary.
-    Wish(Member, Want),
+    Order(Member, MigrationStep),
 }
 
-pub(super) fn step(map: &Map, config: &SlotConfig, wanted: &[Member]) -> Option<Step> {
-    let &first = wanted.first()?;
+pub(super) fn step(map: &Map, config: &SlotConfig, target_owners: &[Member]) -> Option<Step> {
+    let &first = target_owners.first()?;
     if config.isr.iter().all(|&member| !map.is_alive(member)) {
         return Some(Step::Reset(first));
     }
-    let missing = wanted.iter().copied().filter(|member| !config.isr.contains(member));
-    let mut filling: ArrayVec<Member, FILLING_MAX> = missing.take(FILLING_MAX).collect();
-    let is_set = filling.len() == config.filling.len()
-        && filling.iter().all(|&member| config.transfer_id_of(member).is_some());
+    let missing = target_owners.iter().copied().filter(|member| !config.isr.contains(member));
+    let mut transfer_targets: ArrayVec<Member, TRANSFER_TARGETS_MAX> =
+        missing.take(TRANSFER_TARGETS_MAX).collect();
+    let is_set = transfer_targets.len() == config.transfer_targets.len()
+        && transfer_targets.iter().all(|&member| config.transfer_id_of(member).is_some());
     if !is_set {
-        filling.sort_unstable();
-        return Some(Step::Fill(filling));
+        transfer_targets.sort_unstable();
+        return Some(Step::Sync(transfer_targets));
     }
     let primary = config.primary.filter(|&primary| map.is_alive(primary))?;
-    if !filling.is_empty() {
+    if !transfer_targets.is_empty() {
         return None;
     }
     if primary != first {
-        return Some(Step::Wish(primary, Want::HandOver { to: first }));
+        return Some(Step::Order(primary, MigrationStep::HandOver { to: first }));
     }
-    let victim = config.isr.iter().copied().find(|member| !wanted.contains(member))?;
-    Some(Step::Wish(primary, Want::Remove { victim }))
+    let victim = config.isr.iter().copied().find(|member| !target_owners.contains(member))?;
+    Some(Step::Order(primary, MigrationStep::Remove { victim }))
 }
 
 /// Converts a node record to a ring node that is eligible to own slots.
@@ -236,7 +237,7 @@ pub(super) fn ring_node(record: &NodeRecord) -> Node<'_> {
 }
 
 /// Runs placement from the current owners and returns the target owners of every slot.
-pub(super) fn wanted(map: &Map, eligible: &[Member]) -> Vec<Wanted> {
+pub(super) fn target_owners(map: &Map, eligible: &[Member]) -> Vec<TargetOwners> {
     let records: Vec<_> = map.nodes().filter(|(_, record)| record.is_alive).collect();
     let members: Vec<Member> = records.iter().map(|(id, record)| record.member(*id)).collect();
     let nodes: Vec<Node<'_>> = records
@@ -256,8 +257,10 @@ pub(super) fn wanted(map: &Map, eligible: &[Member]) -> Vec<Wanted> {
         .map(|slot| {
             let config = map.slot(slot);
             let primary = config.primary.filter(|primary| config.isr.contains(primary));
-            let filling = config.filling.iter().map(|filling| filling.member);
-            let holders = primary.into_iter().chain(config.isr.iter().copied()).chain(filling);
+            let transfer_targets =
+                config.transfer_targets.iter().map(|transfer_targets| transfer_targets.member);
+            let holders =
+                primary.into_iter().chain(config.isr.iter().copied()).chain(transfer_targets);
             holders.filter_map(index).collect()
         })
         .collect();
@@ -289,7 +292,7 @@ pub(super) fn wanted(map: &Map, eligible: &[Member]) -> Vec<Wanted> {
         replicas: map.settings.replicas,
         overrides: &overrides,
     };
-    let Ok(Placement { owners, .. }) = place_some(&request) else { return Vec::new() };
+    let Ok(Placement { owners, .. }) = place_first_slots(&request) else { return Vec::new() };
     let named = |owners: &Owners| {
         owners.iter().filter_map(|node| members.get(node.index()).copied()).collect()
     };

@@ -8,14 +8,14 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
-use super::migration::{Wanted, step, wanted};
+use super::migration::{TargetOwners, step, target_owners};
 use crate::map::Map;
 use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
 
 /// Age at which the target is recomputed if the map has changed. The leader may have planned from a
 /// different state.
-const GOAL_AGE_MAX: Duration = Duration::from_secs(1);
+const TARGET_AGE_MAX: Duration = Duration::from_secs(1);
 /// Migration counts as finished once every slot is fully replicated, a leader exists, and the map
 /// has been unchanged for this long. The leader's target can differ because it may not reach a node
 /// that this one reaches.
@@ -23,22 +23,22 @@ const QUIET_MIN: Duration = Duration::from_secs(10);
 
 /// The target owners of every slot.
 #[derive(Clone, Debug)]
-pub struct Goal(Vec<Wanted>);
+pub struct TargetPlacement(Vec<TargetOwners>);
 
-impl Goal {
+impl TargetPlacement {
     /// Computes the target for `map`, assuming that every data node is reachable. This runs
     /// placement for all slots.
     #[must_use]
     pub fn of(map: &Map) -> Self {
-        let takers = map.nodes().filter(|(_, record)| record.takes_data());
-        let eligible: Vec<Member> = takers.map(|(id, record)| record.member(id)).collect();
-        Self(wanted(map, &eligible))
+        let data_nodes = map.nodes().filter(|(_, record)| record.is_live_data_node());
+        let eligible: Vec<Member> = data_nodes.map(|(id, record)| record.member(id)).collect();
+        Self(target_owners(map, &eligible))
     }
 
     /// Returns the target owners of `slot`, primary first.
     #[must_use]
     pub fn owners(&self, slot: Slot) -> &[Member] {
-        self.0.get(slot.index()).map_or(&[], |wanted| wanted)
+        self.0.get(slot.index()).map_or(&[], |target_owners| target_owners)
     }
 
     /// Returns the slots that are not on their target owners in `map`.
@@ -48,8 +48,9 @@ impl Goal {
 
     fn is_moving(&self, map: &Map, slot: Slot) -> bool {
         let config = map.slot(slot);
-        let is_off =
-            |wanted: &Wanted| !config.filling.is_empty() || step(map, config, wanted).is_some();
+        let is_off = |target_owners: &TargetOwners| {
+            !config.transfer_targets.is_empty() || step(map, config, target_owners).is_some()
+        };
         self.0.get(slot.index()).is_some_and(is_off)
     }
 }
@@ -57,11 +58,11 @@ impl Goal {
 /// Tracks the slots that are still migrating, for a caller that waits for completion.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    goal: Goal,
+    target: TargetPlacement,
     /// Index of the map that the target was computed from.
-    goal_idx: MapIdx,
+    target_idx: MapIdx,
     /// Time at which the target was computed.
-    goal_at: Instant,
+    target_at: Instant,
     /// The newest map seen.
     map: Map,
     /// Slots that have not reached their target in `map`.
@@ -74,9 +75,16 @@ impl Progress {
     /// Starts tracking from `map` at time `now`.
     #[must_use]
     pub fn of(now: Instant, map: &Map) -> Self {
-        let goal = Goal::of(map);
-        let moving = goal.moving(map);
-        Self { goal, goal_idx: map.idx, goal_at: now, map: map.clone(), moving, quiet_since: now }
+        let target = TargetPlacement::of(map);
+        let moving = target.moving(map);
+        Self {
+            target,
+            target_idx: map.idx,
+            target_at: now,
+            map: map.clone(),
+            moving,
+            quiet_since: now,
+        }
     }
 
     /// Returns each slot that lacks target replicas in the newest map seen, with the number that it
@@ -84,27 +92,28 @@ impl Progress {
     pub fn missing(&self) -> impl Iterator<Item = (Slot, usize)> {
         let lacking = |slot: Slot| {
             let isr = &self.map.slot(slot).isr;
-            (slot, self.goal.owners(slot).iter().filter(|member| !isr.contains(member)).count())
+            (slot, self.target.owners(slot).iter().filter(|member| !isr.contains(member)).count())
         };
         self.moving.iter().map(lacking).filter(|(_, count)| *count > 0)
     }
 
     /// Returns the number of slots that still have to move, which is 0 when migration has finished.
-    /// `is_led` is whether a quorum of voters is responding.
-    pub fn left(&mut self, now: Instant, map: &Map, is_led: bool) -> usize {
-        if map.idx != self.map.idx || !is_led {
+    /// `has_leader` is whether a quorum of voters is responding.
+    pub fn remaining(&mut self, now: Instant, map: &Map, has_leader: bool) -> usize {
+        if map.idx != self.map.idx || !has_leader {
             self.quiet_since = now;
         }
         // Recomputing the target in the middle of a move could redirect a slot. A move lasts until
         // the old replica has been removed.
         let replicas = usize::from(map.settings.replicas);
-        let is_half_way = map
+        let is_mid_move = map
             .configs()
-            .any(|(config, _)| !config.filling.is_empty() || config.isr.len() > replicas);
-        if self.goal_idx != map.idx && !is_half_way && now.since(self.goal_at) >= GOAL_AGE_MAX {
+            .any(|(config, _)| !config.transfer_targets.is_empty() || config.isr.len() > replicas);
+        if self.target_idx != map.idx && !is_mid_move && now.since(self.target_at) >= TARGET_AGE_MAX
+        {
             *self = Self { quiet_since: self.quiet_since, ..Self::of(now, map) };
         } else {
-            self.follow(map);
+            self.track_changes(map);
         }
         let is_quiet = now.since(self.quiet_since) >= QUIET_MIN;
         if is_quiet && is_complete(map) { 0 } else { self.moving.len() }
@@ -112,14 +121,14 @@ impl Progress {
 
     /// Rechecks only the slots that changed. Checking all of them would take half a millisecond of
     /// CPU time from clients.
-    fn follow(&mut self, map: &Map) {
+    fn track_changes(&mut self, map: &Map) {
         let older = std::mem::replace(&mut self.map, map.clone());
         if map.nodes != older.nodes {
-            self.moving = self.goal.moving(map);
+            self.moving = self.target.moving(map);
             return;
         }
         for slot in map.changed_since(&older) {
-            if self.goal.is_moving(map, slot) {
+            if self.target.is_moving(map, slot) {
                 self.moving.insert(slot);
             } else {
                 self.moving.remove(slot);

@@ -15,14 +15,14 @@ pub const DECISIONS_MAX: usize = 64;
 /// fewest slots is dropped.
 const OVERRIDES_MAX: usize = 1024;
 /// Maximum number of nodes, moves or alternatives listed in one decision.
-pub const NAMED_MAX: usize = 64;
+pub const DECISION_ITEMS_MAX: usize = 64;
 
 /// A node's load in thousandths of its fair share, so that 1000 is exactly fair.
 pub type Level = u32;
 
 /// Weights of the metrics that make up a slot's load. At least one must be nonzero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mix {
+pub struct LoadWeights {
     /// Weight of CPU time.
     pub cpu: u8,
     /// Weight of request and reply bytes.
@@ -31,13 +31,13 @@ pub struct Mix {
     pub operations: u8,
 }
 
-encoded_struct!(Mix { cpu, bytes, operations });
+encoded_struct!(LoadWeights { cpu, bytes, operations });
 
 /// The balancer's thresholds and limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuning {
     /// Whether the balancer is enabled.
-    pub is_on: bool,
+    pub is_enabled: bool,
     /// Load level of a node at which balancing starts.
     pub threshold: Level,
     /// Target level: slots are moved until no node exceeds it. Between 1000 and `threshold`.
@@ -56,16 +56,16 @@ pub struct Tuning {
     /// CPU use, in thousandths of a core, that some node must reach before load is balanced.
     pub busy_min: u32,
     /// Weights of the load metrics.
-    pub mix: Mix,
+    pub mix: LoadWeights,
     /// Reads of one key per second and worker at which a node that does not own the key starts
     /// serving it locally (docs/design/hot-keys.md). 0 disables this.
-    pub spread_from: u32,
+    pub hot_key_reads_min: u32,
     /// Duration of a hot-key lease, 1 to 50 milliseconds. Writes to the key wait at most this long.
-    pub loan_ms: u32,
+    pub hot_key_lease_ms: u32,
 }
 
 encoded_struct!(Tuning {
-    is_on,
+    is_enabled,
     threshold,
     goal,
     hold_s,
@@ -75,14 +75,14 @@ encoded_struct!(Tuning {
     rate,
     busy_min,
     mix,
-    spread_from,
-    loan_ms,
+    hot_key_reads_min,
+    hot_key_lease_ms,
 });
 
 impl Tuning {
     /// The default settings.
-    pub const STANDARD: Self = Self {
-        is_on: true,
+    pub const DEFAULT: Self = Self {
+        is_enabled: true,
         threshold: 1100,
         goal: 1030,
         hold_s: 5,
@@ -91,16 +91,16 @@ impl Tuning {
         copies_max: 256,
         rate: 16 << 20,
         busy_min: 50,
-        mix: Mix { cpu: 1, bytes: 0, operations: 0 },
-        spread_from: 1000,
-        loan_ms: 20,
+        mix: LoadWeights { cpu: 1, bytes: 0, operations: 0 },
+        hot_key_reads_min: 1000,
+        hot_key_lease_ms: 20,
     };
 
     /// Returns whether every setting is within its range.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         const DAY_S: u32 = 86_400;
-        let Mix { cpu, bytes, operations } = self.mix;
+        let LoadWeights { cpu, bytes, operations } = self.mix;
         (1000..=self.threshold).contains(&self.goal)
             && self.threshold <= 100_000
             && self.hold_s <= DAY_S
@@ -108,14 +108,14 @@ impl Tuning {
             && self.cooldown_s <= 900
             && self.copies_max <= 1024
             && self.rate > 0
-            && (1..=HOT_KEY_LEASE_MAX.as_millis()).contains(&self.loan_ms.into())
+            && (1..=HOT_KEY_LEASE_MAX.as_millis()).contains(&self.hot_key_lease_ms.into())
             && cpu | bytes | operations > 0
     }
 }
 
 impl Default for Tuning {
     fn default() -> Self {
-        Self::STANDARD
+        Self::DEFAULT
     }
 }
 
@@ -142,7 +142,7 @@ encoded_enum!(Cause, "cause" { 0 => Load, 1 => Memory });
 
 /// A way to correct an imbalance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Means {
+pub enum Strategy {
     /// Leave all slots where they are.
     Nothing,
     /// Promote backups to primaries, which moves no data.
@@ -154,33 +154,33 @@ pub enum Means {
     Clients,
 }
 
-encoded_enum!(Means, "strategy" { 0 => Nothing, 1 => HandOvers, 2 => Copies, 3 => Clients });
+encoded_enum!(Strategy, "strategy" { 0 => Nothing, 1 => HandOvers, 2 => Copies, 3 => Clients });
 
 /// The predicted result of one strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Alternative {
-    pub means: Means,
+    pub strategy: Strategy,
     /// Predicted level of the most loaded node.
     pub level: Level,
     /// Amount of data that would move, in bytes.
     pub len: u64,
 }
 
-encoded_struct!(Alternative { means, level, len });
+encoded_struct!(Alternative { strategy, level, len });
 
 /// A node's level before a decision and its predicted level afterward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Figure {
+pub struct NodeLevels {
     pub node: NodeId,
     pub before: Level,
     pub predicted: Level,
 }
 
-encoded_struct!(Figure { node, before, predicted });
+encoded_struct!(NodeLevels { node, before, predicted });
 
 /// A set of slots that move from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shift {
+pub struct SlotMove {
     pub from: NodeId,
     pub to: NodeId,
     /// Whether the data must be copied. If not, the destination already has a replica.
@@ -188,7 +188,7 @@ pub struct Shift {
     pub slots: SlotSet,
 }
 
-encoded_struct!(Shift { from, to, is_copied, slots });
+encoded_struct!(SlotMove { from, to, is_copied, slots });
 
 /// A balancer decision and the measurements behind it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,14 +198,14 @@ pub struct Decision {
     /// Time of the decision, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     pub cause: Cause,
-    /// The chosen strategy and its predicted result. [`Means::Nothing`] if no strategy helps.
+    /// The chosen strategy and its predicted result. [`Strategy::Nothing`] if no strategy helps.
     pub chosen: Alternative,
     /// The strategies that were considered and rejected.
-    pub refused: Vec<Alternative>,
+    pub rejected: Vec<Alternative>,
     /// Levels of the nodes involved.
-    pub figures: Vec<Figure>,
+    pub node_levels: Vec<NodeLevels>,
     /// The slots to move.
-    pub shifts: Vec<Shift>,
+    pub moves: Vec<SlotMove>,
     /// The busiest node's heaviest slot, if it prevents balancing. A slot cannot be split.
     pub heaviest: Option<Slot>,
     /// The result, or `None` if it is not known yet.
@@ -241,9 +241,9 @@ encoded_struct!(Decision {
     at_ms,
     cause,
     chosen,
-    refused,
-    figures,
-    shifts,
+    rejected,
+    node_levels,
+    moves,
     heaviest,
     outcome,
 });
@@ -252,25 +252,25 @@ impl Decision {
     /// Returns the level of the most loaded node at the time of the decision.
     #[must_use]
     pub fn before(&self) -> Level {
-        self.figures.iter().map(|figure| figure.before).max().unwrap_or_default()
+        self.node_levels.iter().map(|levels| levels.before).max().unwrap_or_default()
     }
 
     /// Returns whether the decision moves `slot`.
     #[must_use]
     pub fn has_moved(&self, slot: Slot) -> bool {
-        self.shifts.iter().any(|shift| shift.slots.contains(slot))
+        self.moves.iter().any(|slot_move| slot_move.slots.contains(slot))
     }
 
     /// Returns whether the decision involves `node`.
     #[must_use]
-    pub fn names(&self, node: NodeId) -> bool {
-        self.figures.iter().any(|figure| figure.node == node)
+    pub fn involves(&self, node: NodeId) -> bool {
+        self.node_levels.iter().any(|levels| levels.node == node)
     }
 
     fn is_bounded(&self) -> bool {
-        [self.refused.len(), self.figures.len(), self.shifts.len()]
+        [self.rejected.len(), self.node_levels.len(), self.moves.len()]
             .iter()
-            .all(|&len| len <= NAMED_MAX)
+            .all(|&len| len <= DECISION_ITEMS_MAX)
     }
 }
 
@@ -291,8 +291,8 @@ impl Balancing {
     /// decides.
     #[must_use]
     pub fn owners_of(&self, slot: Slot) -> &[NodeId] {
-        let of = self.overrides.iter().find(|of| of.slots.contains(slot));
-        of.map_or(&[], |of| &of.owners)
+        let entry = self.overrides.iter().find(|entry| entry.slots.contains(slot));
+        entry.map_or(&[], |entry| &entry.owners)
     }
 
     /// Returns the slots whose override differs from `older`.
@@ -300,10 +300,10 @@ impl Balancing {
     pub fn changed_since(&self, older: &Self) -> SlotSet {
         let mut changed = SlotSet::default();
         for (one, other) in [(self, older), (older, self)] {
-            for of in &one.overrides {
-                if !other.overrides.contains(of) {
+            for entry in &one.overrides {
+                if !other.overrides.contains(entry) {
                     let differs = |slot: &Slot| self.owners_of(*slot) != older.owners_of(*slot);
-                    changed.extend(&of.slots.iter().filter(differs).collect());
+                    changed.extend(&entry.slots.iter().filter(differs).collect());
                 }
             }
         }
@@ -312,39 +312,40 @@ impl Balancing {
 
     /// Returns the number of the next decision.
     #[must_use]
-    pub fn next(&self) -> u64 {
+    pub fn next_number(&self) -> u64 {
         self.decisions.last().map_or(1, |last| last.number + 1)
     }
 
     /// Overrides the owners of `slots`. An empty `owners` removes the override.
-    pub(crate) fn place(&mut self, slots: &SlotSet, owners: &[NodeId]) {
-        for of in &mut self.overrides {
-            slots.iter().for_each(|slot| of.slots.remove(slot));
+    pub(crate) fn set_override(&mut self, slots: &SlotSet, owners: &[NodeId]) {
+        for entry in &mut self.overrides {
+            slots.iter().for_each(|slot| entry.slots.remove(slot));
         }
-        self.overrides.retain(|of| !of.slots.is_empty());
+        self.overrides.retain(|entry| !entry.slots.is_empty());
         let owners: ArrayVec<NodeId, { REPLICAS_MAX as usize }> =
             owners.iter().copied().take(REPLICAS_MAX.into()).collect();
         if owners.is_empty() || slots.is_empty() {
             return;
         }
-        match self.overrides.binary_search_by(|of| of.owners.cmp(&owners)) {
+        match self.overrides.binary_search_by(|entry| entry.owners.cmp(&owners)) {
             Ok(at) => self.overrides[at].slots.extend(slots),
             Err(at) => self.overrides.insert(at, Override { owners, slots: slots.clone() }),
         }
         if self.overrides.len() > OVERRIDES_MAX {
-            let others = self.overrides.iter().enumerate().filter(|(_, of)| of.slots != *slots);
-            let least = others.min_by_key(|(_, of)| of.slots.len()).map(|(at, _)| at);
+            let others =
+                self.overrides.iter().enumerate().filter(|(_, entry)| entry.slots != *slots);
+            let least = others.min_by_key(|(_, entry)| entry.slots.len()).map(|(at, _)| at);
             least.into_iter().for_each(|at| drop(self.overrides.remove(at)));
         }
     }
 
     /// Appends a decision to the history if it has the next sequence number.
-    pub(crate) fn note(&mut self, decision: &Decision) {
-        if decision.number != self.next() || !decision.is_bounded() {
+    pub(crate) fn record_decision(&mut self, decision: &Decision) {
+        if decision.number != self.next_number() || !decision.is_bounded() {
             return;
         }
         // Of consecutive decisions to do nothing, keep only the latest.
-        let is_nothing = |it: &Decision| it.chosen.means == Means::Nothing;
+        let is_nothing = |it: &Decision| it.chosen.strategy == Strategy::Nothing;
         self.decisions.pop_if(|last| is_nothing(last) && is_nothing(decision));
         if self.decisions.len() >= DECISIONS_MAX {
             self.decisions.remove(0);
@@ -353,7 +354,7 @@ impl Balancing {
     }
 
     /// Records the outcome of a decision, unless it already has one.
-    pub(crate) fn conclude(&mut self, number: u64, outcome: Outcome) {
+    pub(crate) fn record_outcome(&mut self, number: u64, outcome: Outcome) {
         let decision = self.decisions.iter_mut().find(|decision| decision.number == number);
         if let Some(decision) = decision {
             decision.outcome.get_or_insert(outcome);

@@ -22,8 +22,8 @@ use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
 use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
 use crate::map::{
-    AckMode, FILLING_MAX, ISR_MAX, Map, NAMESPACE_NAME_LEN_MAX, NamespaceRecord, Settings,
-    SlotConfig, TransferTarget,
+    AckMode, ISR_MAX, Map, NAMESPACE_NAME_LEN_MAX, NamespaceRecord, Settings, SlotConfig,
+    TRANSFER_TARGETS_MAX, TransferTarget,
 };
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
@@ -80,7 +80,7 @@ pub enum Command {
         /// The primary.
         by: Member,
         /// The member to add.
-        who: Member,
+        target: Member,
         /// The transfer that synced the member.
         transfer_id: MapIdx,
     },
@@ -93,9 +93,9 @@ pub enum Command {
         to: Member,
     },
     /// Sets the members that sync the slots.
-    SetFilling {
+    SetTransferTargets {
         batch: Batch,
-        /// The complete list of transfer targets, at most [`FILLING_MAX`].
+        /// The complete list of transfer targets, at most [`TRANSFER_TARGETS_MAX`].
         members: Vec<Member>,
         /// The Raft term of the leader that chose them.
         term: u64,
@@ -167,9 +167,9 @@ encoded_enum!(Command, "command" {
     2 => DeclareDead { member, term },
     3 => RemoveReplica { batch, by, victim, is_planned },
     4 => TakeOver { batch, by },
-    5 => AddReplica { batch, by, who, transfer_id },
+    5 => AddReplica { batch, by, target, transfer_id },
     6 => HandOver { batch, by, to },
-    7 => SetFilling { batch, members, term },
+    7 => SetTransferTargets { batch, members, term },
     8 => Reset { batch, to, term },
     9 => Resign { batch, by },
     10 => SetNode { node, state, weight },
@@ -198,7 +198,7 @@ impl Command {
             | Self::Leased { by, .. } => Some(*by),
             Self::Register { .. }
             | Self::DeclareDead { .. }
-            | Self::SetFilling { .. }
+            | Self::SetTransferTargets { .. }
             | Self::Reset { .. }
             | Self::SetNode { .. }
             | Self::SetCluster { .. }
@@ -248,10 +248,10 @@ impl Map {
         match command {
             Command::Register { name, after, announced } => self.register(name, *after, announced),
             Command::DeclareDead { member, term: measured } => {
-                let is_of_term = measured.is_none_or(|measured| measured == term);
+                let is_same_term = measured.is_none_or(|measured| measured == term);
                 let is_harmless =
-                    measured.is_none() || self.is_leased(*member) || self.is_empty_handed(*member);
-                if (is_of_term || without(Rule::TermOnDeath))
+                    measured.is_none() || self.is_leased(*member) || self.holds_no_slots(*member);
+                if (is_same_term || without(Rule::TermOnDeath))
                     && is_harmless
                     && self.is_alive(*member)
                 {
@@ -259,60 +259,64 @@ impl Map {
                 }
             }
             Command::RemoveReplica { batch, by, victim, is_planned: _ } => {
-                if self.may_ask(*by) && victim != by {
-                    self.each(batch, |config, _| {
-                        config.primary == Some(*by) && leave(config, *victim)
+                if self.may_request(*by) && victim != by {
+                    self.change_batch(batch, |config, _| {
+                        config.primary == Some(*by) && remove_from_isr(config, *victim)
                     });
                 }
             }
             Command::TakeOver { batch, by } => {
-                if self.may_ask(*by) {
-                    self.each(batch, |config, _| {
-                        let is_due = config.isr.contains(by) && config.primary != Some(*by);
-                        if is_due {
+                if self.may_request(*by) {
+                    self.change_batch(batch, |config, _| {
+                        let is_applicable = config.isr.contains(by) && config.primary != Some(*by);
+                        if is_applicable {
                             if let Some(old) = config.primary {
-                                leave(config, old);
+                                remove_from_isr(config, old);
                             }
                             promote(config, *by, false);
                         }
-                        is_due
+                        is_applicable
                     });
                 }
             }
-            Command::AddReplica { batch, by, who, transfer_id } => {
-                if self.may_ask(*by) && self.is_alive(*who) {
-                    self.each(batch, |config, _| {
-                        let is_due = config.primary == Some(*by)
-                            && config.transfer_id_of(*who) == Some(*transfer_id)
+            Command::AddReplica { batch, by, target, transfer_id } => {
+                if self.may_request(*by) && self.is_alive(*target) {
+                    self.change_batch(batch, |config, _| {
+                        let is_applicable = config.primary == Some(*by)
+                            && config.transfer_id_of(*target) == Some(*transfer_id)
                             && config.isr.len() < ISR_MAX;
-                        if is_due {
-                            config.filling.retain(|filling| filling.member != *who);
-                            config.isr.push(*who);
+                        if is_applicable {
+                            config
+                                .transfer_targets
+                                .retain(|transfer_target| transfer_target.member != *target);
+                            config.isr.push(*target);
                         }
-                        is_due
+                        is_applicable
                     });
                 }
             }
             Command::HandOver { batch, by, to } => {
-                if self.may_ask(*by) && self.is_alive(*to) {
-                    self.each(batch, |config, _| {
-                        let is_due =
+                if self.may_request(*by) && self.is_alive(*to) {
+                    self.change_batch(batch, |config, _| {
+                        let is_applicable =
                             config.primary == Some(*by) && to != by && config.isr.contains(to);
-                        if is_due {
+                        if is_applicable {
                             promote(config, *to, true);
                         }
-                        is_due
+                        is_applicable
                     });
                 }
             }
-            Command::SetFilling { batch, members, term: measured } => {
-                let mut wanted: ArrayVec<Member, FILLING_MAX> = ArrayVec::new();
+            Command::SetTransferTargets { batch, members, term: measured } => {
+                let mut wanted: ArrayVec<Member, TRANSFER_TARGETS_MAX> = ArrayVec::new();
                 let is_valid = members.iter().all(|member| {
                     let is_new = !wanted.contains(member) && self.is_alive(*member);
                     is_new && wanted.try_push(*member).is_ok()
                 });
                 if *measured == term && is_valid {
-                    self.each(batch, |config, idx| fill(config, &wanted, idx));
+                    self.change_batch(batch, |config, idx| {
+                        set_transfer_targets(config, &wanted, idx)
+                    });
                 }
             }
             Command::Reset { batch, to, term: measured } => {
@@ -323,16 +327,16 @@ impl Map {
                             !node.is_alive || node.incarnation != member.incarnation
                         })
                     };
-                    self.each(batch, |config, _| {
-                        let is_due = config.isr.iter().all(is_dead);
-                        if is_due {
+                    self.change_batch(batch, |config, _| {
+                        let is_applicable = config.isr.iter().all(is_dead);
+                        if is_applicable {
                             config.isr.clear();
                             config.isr.push(*to);
-                            config.filling.clear();
+                            config.transfer_targets.clear();
                             config.generation = config.generation.next();
                             promote(config, *to, false);
                         }
-                        is_due
+                        is_applicable
                     });
                 }
             }
@@ -343,20 +347,20 @@ impl Map {
                         .get(&member.node)
                         .is_some_and(|node| node.is_alive && node.incarnation == member.incarnation)
                 };
-                self.each(batch, |config, _| {
-                    let is_due = leave(config, *by);
-                    if is_due {
+                self.change_batch(batch, |config, _| {
+                    let is_applicable = remove_from_isr(config, *by);
+                    if is_applicable {
                         mark("map.resign");
                     }
                     let next = config.isr.iter().copied().find(is_alive);
-                    if is_due
+                    if is_applicable
                         && config.primary == Some(*by)
                         && let Some(next) = next
                     {
                         mark("map.resign-of-primary");
                         promote(config, next, true);
                     }
-                    is_due
+                    is_applicable
                 });
             }
             Command::SetNode { node, state, weight } => {
@@ -394,21 +398,22 @@ impl Map {
                 }
             }
             Command::BalancerRecord { decision, overrides, as_of } => {
-                if decision.number == self.balancing.next() {
+                if decision.number == self.balancing.next_number() {
                     let mut balancing = Balancing::clone(&self.balancing);
                     for Override { owners, slots } in overrides {
-                        let is_as_it_was = |slot: &Slot| self.slot(*slot).ver <= *as_of;
-                        balancing.place(&slots.iter().filter(is_as_it_was).collect(), owners);
+                        let is_unchanged = |slot: &Slot| self.slot(*slot).ver <= *as_of;
+                        balancing
+                            .set_override(&slots.iter().filter(is_unchanged).collect(), owners);
                     }
-                    balancing.note(decision);
+                    balancing.record_decision(decision);
                     self.balancing = Arc::new(balancing);
                 }
             }
             Command::BalancerOutcome { number, outcome } => {
                 if matches!(outcome, Outcome::GivenUp | Outcome::Cancelled) {
-                    self.give_up(*number);
+                    self.abandon_decision(*number);
                 }
-                Arc::make_mut(&mut self.balancing).conclude(*number, *outcome);
+                Arc::make_mut(&mut self.balancing).record_outcome(*number, *outcome);
             }
             Command::SetZone { node, zone } => {
                 if zone.len() <= ZONE_LEN_MAX && self.nodes.contains_key(node) {
@@ -419,18 +424,18 @@ impl Map {
     }
 
     /// Returns whether slot commands from `by` are accepted.
-    fn may_ask(&self, by: Member) -> bool {
+    fn may_request(&self, by: Member) -> bool {
         self.is_alive(by) || without(Rule::ByAlive)
     }
 
     /// Applies `change` to each slot of the batch that is unchanged since `batch.as_of`. `change`
     /// returns whether it modified the configuration.
-    fn each(&mut self, batch: &Batch, change: impl FnMut(&mut SlotConfig, MapIdx) -> bool) {
+    fn change_batch(&mut self, batch: &Batch, change: impl FnMut(&mut SlotConfig, MapIdx) -> bool) {
         self.change_slots((&batch.slots, batch.as_of), change);
     }
 
     fn register(&mut self, name: &NodeName, after: Incarnation, announced: &Announcement) {
-        let known = self.named(name).map(|(id, record)| (id, record.clone()));
+        let known = self.node_by_name(name).map(|(id, record)| (id, record.clone()));
         let last = known.as_ref().map_or(Incarnation(0), |(_, record)| record.incarnation);
         let is_repeated =
             known.as_ref().is_some_and(|(_, record)| record.announced.nonce == announced.nonce);
@@ -439,7 +444,7 @@ impl Map {
             return;
         }
         if known.is_none() {
-            self.forget_dead();
+            self.prune_dead_nodes();
         }
         let id = match &known {
             Some((id, _)) => *id,
@@ -466,15 +471,12 @@ impl Map {
 
     /// Removes the oldest dead nodes beyond `NODES_DEAD_MAX`, so that repeatedly replacing nodes
     /// under new names does not fill the map. A removed node that returns is treated as new.
-    fn forget_dead(&mut self) {
+    fn prune_dead_nodes(&mut self) {
         let dead = self.nodes.iter().filter(|(_, record)| !record.is_alive);
         let dead: Vec<Member> = dead.map(|(&id, record)| record.member(id)).collect();
         let surplus = dead.len().saturating_sub(NODES_DEAD_MAX);
-        for member in dead
-            .into_iter()
-            .filter(|&it| self.is_empty_handed(it))
-            .take(surplus)
-            .collect::<Vec<_>>()
+        for member in
+            dead.into_iter().filter(|&it| self.holds_no_slots(it)).take(surplus).collect::<Vec<_>>()
         {
             Arc::make_mut(&mut self.nodes).remove(&member.node);
         }
@@ -514,7 +516,7 @@ fn database(name: &str) -> Option<NamespaceId> {
 }
 
 /// Removes `member` from the in-sync set and returns whether it was present.
-fn leave(config: &mut SlotConfig, member: Member) -> bool {
+fn remove_from_isr(config: &mut SlotConfig, member: Member) -> bool {
     let before = config.isr.len();
     config.isr.retain(|other| *other != member);
     config.isr.len() < before
@@ -528,15 +530,17 @@ fn promote(config: &mut SlotConfig, member: Member, is_clean: bool) {
 
 /// Sets a slot's transfer targets and returns whether they changed. New targets get transfer id
 /// `idx`, and existing ones keep theirs.
-fn fill(config: &mut SlotConfig, members: &[Member], idx: MapIdx) -> bool {
-    let before = config.filling.clone();
+fn set_transfer_targets(config: &mut SlotConfig, members: &[Member], idx: MapIdx) -> bool {
+    let before = config.transfer_targets.clone();
     if members.iter().any(|member| config.isr.contains(member)) {
         return false;
     }
-    config.filling.clear();
+    config.transfer_targets.clear();
     for &member in members {
-        let known = before.iter().find(|filling| filling.member == member);
-        config.filling.push(known.copied().unwrap_or(TransferTarget { member, transfer_id: idx }));
+        let known = before.iter().find(|transfer_target| transfer_target.member == member);
+        config
+            .transfer_targets
+            .push(known.copied().unwrap_or(TransferTarget { member, transfer_id: idx }));
     }
-    config.filling != before
+    config.transfer_targets != before
 }

@@ -23,7 +23,7 @@ impl NodeCounts {
         let mut nodes = Self::default();
         for (_, record) in map.nodes() {
             nodes.alive += usize::from(record.is_alive);
-            nodes.dead += usize::from(!record.is_alive && !record.state.gives_up());
+            nodes.dead += usize::from(!record.is_alive && !record.state.is_draining());
         }
         nodes
     }
@@ -50,17 +50,17 @@ impl SlotCounts {
     #[must_use]
     pub fn of(map: &Map) -> Self {
         let wanted = usize::from(map.settings.replicas);
-        let data_nodes = map.nodes().filter(|(_, record)| record.is_for_data()).count();
+        let data_nodes = map.nodes().filter(|(_, record)| record.is_data_node()).count();
         let mut slots = Self::default();
         for (config, count) in map.configs() {
             slots.resets += config.generation.0.saturating_sub(1) * u64::from(count);
             let count = usize::from(count);
-            let copies = config.isr.iter().filter(|member| map.is_alive(**member)).count();
+            let replicas = config.isr.iter().filter(|member| map.is_alive(**member)).count();
             let is_served = config.primary.is_some_and(|primary| map.is_alive(primary));
             slots.served += if is_served { count } else { 0 };
-            slots.replicated += if copies >= wanted { count } else { 0 };
-            slots.degraded += if copies < wanted.min(data_nodes) { count } else { 0 };
-            slots.moving += if config.filling.is_empty() { 0 } else { count };
+            slots.replicated += if replicas >= wanted { count } else { 0 };
+            slots.degraded += if replicas < wanted.min(data_nodes) { count } else { 0 };
+            slots.moving += if config.transfer_targets.is_empty() { 0 } else { count };
         }
         slots
     }
@@ -69,12 +69,13 @@ impl SlotCounts {
 /// Returns whether every slot is fully replicated, no sync is in progress, and only data nodes hold
 /// slots.
 pub(crate) fn is_complete(map: &Map) -> bool {
-    let wanted = usize::from(map.settings.replicas).min(map.takers());
-    let is_there = |config: &SlotConfig| config.generation > Generation(0);
-    let has_copies = |config: &SlotConfig| {
-        !is_there(config) || config.filling.is_empty() && config.isr.len() == wanted
+    let wanted = usize::from(map.settings.replicas).min(map.data_node_count());
+    let is_in_use = |config: &SlotConfig| config.generation > Generation(0);
+    let is_replicated = |config: &SlotConfig| {
+        !is_in_use(config) || config.transfer_targets.is_empty() && config.isr.len() == wanted
     };
-    let mut givers = map.nodes().filter(|(_, record)| record.is_alive && !record.takes_data());
-    map.configs().all(|(config, _)| has_copies(config))
-        && givers.all(|(id, record)| map.is_empty_handed(record.member(id)))
+    let mut non_data_nodes =
+        map.nodes().filter(|(_, record)| record.is_alive && !record.is_live_data_node());
+    map.configs().all(|(config, _)| is_replicated(config))
+        && non_data_nodes.all(|(id, record)| map.holds_no_slots(record.member(id)))
 }

@@ -206,7 +206,7 @@ encoded_enum!(NodeState, "node state" { 0 => Standby, 1 => Active, 2 => Draining
 impl NodeState {
     /// Returns whether the node's data must migrate to other nodes.
     #[must_use]
-    pub fn gives_up(self) -> bool {
+    pub fn is_draining(self) -> bool {
         matches!(self, Self::Draining | Self::Leaving)
     }
 }
@@ -230,13 +230,13 @@ encoded_struct!(NodeRecord { name, incarnation, is_alive, state, announced });
 impl NodeRecord {
     /// Returns whether the node is a live data node, to which placement may assign slots.
     #[must_use]
-    pub fn takes_data(&self) -> bool {
-        self.is_alive && self.is_for_data()
+    pub fn is_live_data_node(&self) -> bool {
+        self.is_alive && self.is_data_node()
     }
 
     /// Returns whether the node is configured to hold slots, regardless of whether it is alive.
     #[must_use]
-    pub fn is_for_data(&self) -> bool {
+    pub fn is_data_node(&self) -> bool {
         self.state == NodeState::Active && !self.announced.is_witness
     }
 

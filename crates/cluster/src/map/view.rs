@@ -19,7 +19,7 @@ use crate::timing::META_LEASE;
 
 /// Time without a reply from the metadata leader after which a node considers itself leaderless.
 /// Nodes send the leader a heartbeat every 50 ms, or every 500 ms in a cluster of a thousand nodes.
-pub const LEADERLESS: Duration = Duration::from_secs(1);
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cluster state that a shard acts on.
 #[derive(Clone, Debug)]
@@ -39,23 +39,23 @@ impl View {
         !self.map.settings.is_auto_reset || now < self.leases.meta_until()
     }
 
-    /// Returns whether a leader backed by a quorum replied to this node within [`LEADERLESS`], so
+    /// Returns whether a leader backed by a quorum replied to this node within [`LEADER_TIMEOUT`], so
     /// that map changes can be committed.
     #[must_use]
-    pub fn is_led(&self, now: Instant) -> bool {
-        now.after(META_LEASE - LEADERLESS) < self.leases.meta_until()
+    pub fn has_leader(&self, now: Instant) -> bool {
+        now.after(META_LEASE - LEADER_TIMEOUT) < self.leases.meta_until()
     }
 
     /// Returns whether this node is standalone: no other node holds or may receive a replica, and
     /// writes need no backup.
     #[must_use]
-    pub fn is_alone(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         let is_other = |member| member != self.me;
         let mut nodes = self.map.nodes();
         self.map.settings.insync_min <= 1
-            && !nodes.any(|(id, record)| is_other(record.member(id)) && record.takes_data())
+            && !nodes.any(|(id, record)| is_other(record.member(id)) && record.is_live_data_node())
             && self.map.configs().all(|(config, _)| {
-                config.filling.is_empty() && !config.isr.iter().copied().any(is_other)
+                config.transfer_targets.is_empty() && !config.isr.iter().copied().any(is_other)
             })
     }
 }
@@ -67,7 +67,7 @@ pub struct Leases {
     /// is called.
     is_distrusted: Arc<AtomicBool>,
     /// Number of times that the clock has misbehaved.
-    distrusts: Arc<AtomicU64>,
+    clock_faults: Arc<AtomicU64>,
     meta_until: Deadline,
     peers: BTreeMap<NodeId, Peer>,
 }
@@ -99,7 +99,7 @@ struct Peer {
     /// rely on its lease.
     granted_until: Deadline,
     /// Whether the peer is nearly out of memory for replicas.
-    is_short: Arc<AtomicBool>,
+    is_low_on_memory: Arc<AtomicBool>,
     /// The newest map index that the peer is known to have applied.
     applied: Arc<AtomicU64>,
 }
@@ -108,7 +108,7 @@ impl Leases {
     /// Returns these leases updated for the members of `map`. A lease held from a replaced
     /// incarnation is dropped, and a lease granted to its node is kept.
     #[must_use]
-    pub fn among(&self, map: &Map) -> Self {
+    pub fn for_map(&self, map: &Map) -> Self {
         let mut peers = self.peers.clone();
         for member in map.members() {
             match peers.get_mut(&member.node) {
@@ -118,15 +118,16 @@ impl Leases {
                     (peer.held_until, peer.applied) = Default::default();
                 }
                 None => {
-                    let (held_until, granted_until, is_short, applied) = Default::default();
-                    let peer = Peer { member, held_until, granted_until, is_short, applied };
+                    let (held_until, granted_until, is_low_on_memory, applied) = Default::default();
+                    let peer =
+                        Peer { member, held_until, granted_until, is_low_on_memory, applied };
                     peers.insert(member.node, peer);
                 }
             }
         }
         Self {
             is_distrusted: Arc::clone(&self.is_distrusted),
-            distrusts: Arc::clone(&self.distrusts),
+            clock_faults: Arc::clone(&self.clock_faults),
             meta_until: self.meta_until.clone(),
             peers,
         }
@@ -155,15 +156,15 @@ impl Leases {
 
     /// Returns whether `member` has reported that it is nearly out of memory for replicas.
     #[must_use]
-    pub fn is_short(&self, member: Member) -> bool {
+    pub fn is_low_on_memory(&self, member: Member) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
-        peer.is_some_and(|peer| peer.is_short.load(Ordering::Relaxed))
+        peer.is_some_and(|peer| peer.is_low_on_memory.load(Ordering::Relaxed))
     }
 
     /// Records whether `member` is nearly out of memory for replicas.
-    pub fn note_short(&self, member: Member, is_short: bool) {
+    pub fn set_low_on_memory(&self, member: Member, is_low_on_memory: bool) {
         if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
-            peer.is_short.store(is_short, Ordering::Relaxed);
+            peer.is_low_on_memory.store(is_low_on_memory, Ordering::Relaxed);
         }
     }
 
@@ -191,13 +192,13 @@ impl Leases {
     /// Extends the read lease held from `member` to `until`.
     pub fn hold(&self, member: Member, until: Instant) {
         if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
-            self.earn(&peer.held_until, until);
+            self.acquire(&peer.held_until, until);
         }
     }
 
     /// Extends `lease` unless the clock is distrusted. A concurrent `distrust` sets the flag before
     /// it clears the leases, so at least one side sees the other's write.
-    fn earn(&self, lease: &Deadline, until: Instant) {
+    fn acquire(&self, lease: &Deadline, until: Instant) {
         lease.extend(until);
         if self.is_distrusted() {
             lease.end();
@@ -214,14 +215,14 @@ impl Leases {
 
     /// Extends the metadata lease to `until`.
     pub fn hold_meta(&self, until: Instant) {
-        self.earn(&self.meta_until, until);
+        self.acquire(&self.meta_until, until);
     }
 
     /// Marks the clock as unreliable: ends all held leases and prevents new ones from being
     /// acquired.
     pub fn distrust(&self) {
         self.is_distrusted.store(true, Ordering::SeqCst);
-        self.distrusts.fetch_add(1, Ordering::SeqCst);
+        self.clock_faults.fetch_add(1, Ordering::SeqCst);
         self.meta_until.end();
         self.peers.values().for_each(|peer| peer.held_until.end());
     }
@@ -229,8 +230,8 @@ impl Leases {
     /// Returns the number of calls to [`Leases::distrust`]. Time measured before the latest call is
     /// invalid.
     #[must_use]
-    pub fn distrusts(&self) -> u64 {
-        self.distrusts.load(Ordering::SeqCst)
+    pub fn clock_faults(&self) -> u64 {
+        self.clock_faults.load(Ordering::SeqCst)
     }
 
     /// Returns whether the clock is currently distrusted.

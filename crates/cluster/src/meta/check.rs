@@ -21,7 +21,7 @@ use crate::map::Map;
 
 /// Maximum amount by which a message's term may exceed the local term. Terms grow by one per
 /// election, so a correct peer never comes close.
-pub const TERM_LEAP_MAX: u64 = 1 << 32;
+pub const TERM_JUMP_MAX: u64 = 1 << 32;
 /// Maximum map index and maximum term on disk. No real log comes close, and the limit leaves `raft`
 /// headroom to keep counting.
 pub const NUMBER_MAX: u64 = 1 << 62;
@@ -46,7 +46,7 @@ pub enum Violation {
     /// has not learned of its removal also gets this error, so it does not prove that the sender is
     /// faulty.
     NotMember { from: RaftId },
-    /// The term is more than [`TERM_LEAP_MAX`] ahead, is nonzero in a read request, or is 0 in any
+    /// The term is more than [`TERM_JUMP_MAX`] ahead, is nonzero in a read request, or is 0 in any
     /// other message.
     Term {
         /// The message's term.
@@ -60,7 +60,7 @@ pub enum Violation {
         idx: u64,
     },
     /// The entries do not follow the previous index contiguously.
-    Hole { expected: u64, found: u64 },
+    Gap { expected: u64, found: u64 },
     /// An entry's term is lower than that of the previous entry or higher than that of the message.
     EntryTerm {
         /// The entry's index.
@@ -113,7 +113,7 @@ impl fmt::Display for Violation {
             Self::Start { idx } => {
                 write!(f, "invalid previous index or term in append after index {idx}")
             }
-            Self::Hole { expected, found } => {
+            Self::Gap { expected, found } => {
                 write!(f, "expected entry {expected}, found entry {found}")
             }
             Self::EntryTerm { idx, term } => write!(f, "entry {idx} has invalid term {term}"),
@@ -148,7 +148,7 @@ pub(super) enum Verdict {
 }
 
 /// Decodes the map in `saved` and validates its index.
-pub(super) fn map_of(saved: &SavedMap) -> Option<Map> {
+pub(super) fn decode_map(saved: &SavedMap) -> Option<Map> {
     let map = Map::from_bytes(&saved.map).ok()?;
     (map.idx == MapIdx(saved.idx) && (1..=NUMBER_MAX).contains(&saved.idx)).then_some(map)
 }
@@ -157,7 +157,7 @@ pub(super) fn map_of(saved: &SavedMap) -> Option<Map> {
 pub(super) fn check_entry(entry: &LogEntry) -> Result<(), Malformed> {
     entry.payload.check_len()?;
     match &entry.payload {
-        Payload::Nothing | Payload::Membership { .. } => Ok(()),
+        Payload::NoOp | Payload::Membership { .. } => Ok(()),
         Payload::Commands { bytes } => commands(bytes).map(drop),
     }
 }
@@ -176,7 +176,7 @@ impl MetaLog {
             return Err(Violation::NotMember { from });
         }
         let is_request = matches!(message.body, Body::ReadRequest { .. });
-        let is_near = message.term <= own.saturating_add(TERM_LEAP_MAX);
+        let is_near = message.term <= own.saturating_add(TERM_JUMP_MAX);
         if (message.term == 0) != is_request || !is_near {
             return Err(Violation::Term { term: message.term, own });
         }
@@ -205,8 +205,8 @@ impl MetaLog {
         let last = self.last_idx();
         // A message from an older term may be outdated, and `raft` ignores it.
         let is_current = message.term >= own;
-        let is_leaders = message.term == own && self.leader() == Some(from);
-        let is_answer = message.term == own && self.is_leader();
+        let is_from_leader = message.term == own && self.leader() == Some(from);
+        let is_reply = message.term == own && self.is_leader();
         let is_member = self.membership().contains(from);
         match &message.body {
             Body::Append { idx, log_term, commit: _, entries } => {
@@ -214,39 +214,39 @@ impl MetaLog {
                 Ok(true)
             }
             Body::Appended { idx, commit } => {
-                check_answer(is_answer, last, [*idx, *commit])?;
+                check_reply(is_reply, last, [*idx, *commit])?;
                 Ok(is_member)
             }
-            Body::Refused { idx, hint, hint_term: _, commit } => {
-                check_answer(is_answer, last, [*idx, *hint, *commit])?;
+            Body::AppendRejected { idx, hint, hint_term: _, commit } => {
+                check_reply(is_reply, last, [*idx, *hint, *commit])?;
                 Ok(is_member)
             }
             // An unknown candidate may still be a voter, because the local log may lag behind the
             // change that added it. Only known members may request a transfer vote, which overrides
             // a live leader.
             Body::VoteRequest { kind, .. } => Ok(is_member || *kind != Vote::Transfer),
-            Body::Voted { .. } => Ok(is_member),
+            Body::VoteReply { .. } => Ok(is_member),
             Body::Heartbeat { commit, read: _ } if is_current && *commit > last => {
                 Err(Violation::CommitBeyondLog { commit: *commit, last })
             }
             Body::Heartbeat { .. } | Body::Snapshot { .. } => Ok(true),
-            Body::HeartbeatAnswer { commit, read: _ } => {
-                check_answer(is_answer, last, [*commit])?;
+            Body::HeartbeatReply { commit, read: _ } => {
+                check_reply(is_reply, last, [*commit])?;
                 Ok(is_member)
             }
-            Body::TimeoutNow => Ok(is_leaders),
+            Body::TimeoutNow => Ok(is_from_leader),
             Body::ReadRequest { read } if read.reader != from => {
                 Err(Violation::Reader { reader: read.reader })
             }
-            Body::ReadRequest { .. } => Ok(self.is_leader() && self.has_room_for_read()),
-            Body::ReadAnswer { idx: _, read } if read.reader != self.raft_id => {
+            Body::ReadRequest { .. } => Ok(self.is_leader() && self.can_queue_read()),
+            Body::ReadReply { idx: _, read } if read.reader != self.raft_id => {
                 Err(Violation::Reader { reader: read.reader })
             }
-            Body::ReadAnswer { .. } => Ok(is_leaders),
+            Body::ReadReply { .. } => Ok(is_from_leader),
         }
     }
 
-    pub(super) fn has_room_for_read(&self) -> bool {
+    pub(super) fn can_queue_read(&self) -> bool {
         self.raw.raft.pending_read_count() < READS_MAX
     }
 
@@ -266,9 +266,9 @@ impl MetaLog {
         }
         let mut contradicted = self.contradicts(idx, log_term);
         for entry in &entries.0 {
-            let hole = Violation::Hole { expected: before.saturating_add(1), found: entry.idx };
+            let gap = Violation::Gap { expected: before.saturating_add(1), found: entry.idx };
             if before.checked_add(1) != Some(entry.idx) {
-                return Err(hole);
+                return Err(gap);
             }
             if entry.term < term_before || entry.term > term {
                 return Err(Violation::EntryTerm { idx: entry.idx, term: entry.term });
@@ -297,12 +297,12 @@ impl MetaLog {
         if saved.term == 0 || saved.term > term {
             return Err(Violation::EntryTerm { idx: saved.idx, term: saved.term });
         }
-        if !saved.membership.is_coherent() {
+        if !saved.membership.is_valid() {
             return Err(Violation::Membership);
         }
         let known: &Arc<Map> = self.map();
         let is_ours = |map: &Map| known.idx.0 == 0 || map.cluster == known.cluster;
-        let map = map_of(saved).filter(is_ours).ok_or(Violation::Map { idx: saved.idx })?;
+        let map = decode_map(saved).filter(is_ours).ok_or(Violation::Map { idx: saved.idx })?;
         if term >= self.term() && self.contradicts(saved.idx, saved.term) {
             return Err(Violation::Committed { idx: saved.idx });
         }
@@ -310,11 +310,11 @@ impl MetaLog {
     }
 }
 
-fn check_answer(
-    is_answer: bool,
+fn check_reply(
+    is_reply: bool,
     last: u64,
     idxs: impl IntoIterator<Item = u64>,
 ) -> Result<(), Violation> {
-    let beyond = idxs.into_iter().find(|&idx| is_answer && idx > last);
+    let beyond = idxs.into_iter().find(|&idx| is_reply && idx > last);
     beyond.map_or(Ok(()), |idx| Err(Violation::IndexBeyondLog { idx, last }))
 }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 
-use super::check::{NUMBER_MAX, check_entry, map_of};
+use super::check::{NUMBER_MAX, check_entry, decode_map};
 use super::entry::{LogEntry, SavedMap};
 use super::membership::RaftId;
 use crate::codec::{Decode, Encode, Malformed, encoded_struct};
@@ -76,7 +76,7 @@ encoded_struct!(Header { raft_id, cluster, nonce });
 
 /// Raft hard state: the term, vote and commit index that must survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Hard {
+pub struct PersistentState {
     pub term: u64,
     /// The candidate voted for in `term`, or 0 for none.
     pub vote: RaftId,
@@ -84,9 +84,9 @@ pub struct Hard {
     pub commit: u64,
 }
 
-encoded_struct!(Hard { term, vote, commit });
+encoded_struct!(PersistentState { term, vote, commit });
 
-impl Hard {
+impl PersistentState {
     pub(super) fn from_raft(hard: &HardState) -> Self {
         Self { term: hard.term, vote: RaftId(hard.vote), commit: hard.commit }
     }
@@ -109,7 +109,7 @@ pub struct Saved {
     /// Log entries. An entry at an existing index replaces that entry and all later ones.
     pub entries: Vec<LogEntry>,
     /// The current hard state.
-    pub hard: Hard,
+    pub hard: PersistentState,
 }
 
 encoded_struct!(Saved { map, entries, hard });
@@ -138,12 +138,12 @@ pub struct Expected {
 pub struct DiskError {
     /// Byte offset of the problem in the file.
     pub offset: usize,
-    pub fault: Fault,
+    pub fault: DiskFault,
 }
 
 /// The kind of problem in a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// The file does not start like a metadata log.
     NotALog,
     /// The format version is unsupported.
@@ -153,11 +153,11 @@ pub enum Fault {
     /// The file belongs to another cluster.
     Cluster { found: ClusterId },
     /// A corrupt frame is followed by valid frames.
-    Damaged,
+    Corrupt,
     /// A frame has a valid checksum but cannot be decoded.
     Malformed(Malformed),
     /// A frame is inconsistent with the earlier ones.
-    Incoherent {
+    Inconsistent {
         /// Description of the inconsistency.
         what: &'static str,
     },
@@ -174,22 +174,22 @@ impl fmt::Display for DiskError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "at byte {}: ", self.offset)?;
         match self.fault {
-            Fault::NotALog => f.write_str("not a metadata log file")?,
-            Fault::Version { found } => {
+            DiskFault::NotALog => f.write_str("not a metadata log file")?,
+            DiskFault::Version { found } => {
                 write!(
                     f,
                     "unsupported format version {found} (this build supports {VERSION_MIN} to \
                      {VERSION})"
                 )?;
             }
-            Fault::RaftId { found } => write!(f, "the log belongs to another voter ({found})")?,
-            Fault::Cluster { found } => {
+            DiskFault::RaftId { found } => write!(f, "the log belongs to another voter ({found})")?,
+            DiskFault::Cluster { found } => {
                 write!(f, "the log belongs to another cluster ({:032x})", found.0)?
             }
-            Fault::Damaged => f.write_str("corrupt record followed by valid records")?,
-            Fault::Malformed(cause) => write!(f, "{cause}")?,
-            Fault::Incoherent { what } => write!(f, "{what}")?,
-            Fault::CommitLost { last, commit } => {
+            DiskFault::Corrupt => f.write_str("corrupt record followed by valid records")?,
+            DiskFault::Malformed(cause) => write!(f, "{cause}")?,
+            DiskFault::Inconsistent { what } => write!(f, "{what}")?,
+            DiskFault::CommitLost { last, commit } => {
                 write!(f, "the log is truncated at index {last}, but index {commit} is committed")?;
             }
         }
@@ -205,12 +205,12 @@ impl std::error::Error for DiskError {}
 /// Encodes a complete log file.
 #[must_use]
 pub fn file(header: &Header, saved: &Saved) -> Vec<u8> {
-    let mut out = file_head(header);
+    let mut out = file_header(header);
     append(saved, &mut out);
     out
 }
 
-pub(super) fn file_head(header: &Header) -> Vec<u8> {
+pub(super) fn file_header(header: &Header) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     out.extend_from_slice(&VERSION.to_le_bytes());
     frame(header, &mut out);
@@ -259,55 +259,55 @@ fn has_frame(bytes: &[u8]) -> bool {
 /// [`DiskError`], with the offset and the cause, if the file is unusable.
 pub fn recover(bytes: &[u8], expected: Expected) -> Result<Recovered, DiskError> {
     let at = |offset| move |fault| DiskError { offset, fault };
-    let not_a_log = at(0)(Fault::NotALog);
+    let not_a_log = at(0)(DiskFault::NotALog);
     let rest = bytes.strip_prefix(MAGIC.as_slice()).ok_or(not_a_log)?;
     let (version, rest) = rest.split_first_chunk().ok_or(not_a_log)?;
     let found = u16::from_le_bytes(*version);
     if !(VERSION_MIN..=VERSION).contains(&found) || !found.is_power_of_two() {
-        return Err(at(MAGIC.len())(Fault::Version { found }));
+        return Err(at(MAGIC.len())(DiskFault::Version { found }));
     }
     let mut offset = FILE_HEAD_LEN;
     // The header is written before the file is renamed into place, so it cannot be torn.
-    let head = payload(rest).ok_or_else(|| at(offset)(Fault::NotALog))?;
-    let header = Header::from_bytes(head).map_err(Fault::Malformed).map_err(at(offset))?;
+    let head = payload(rest).ok_or_else(|| at(offset)(DiskFault::NotALog))?;
+    let header = Header::from_bytes(head).map_err(DiskFault::Malformed).map_err(at(offset))?;
     check_header(&header, expected).map_err(at(offset))?;
     offset += FRAME_HEAD_LEN + head.len();
     let (mut saved, mut map): (Option<Saved>, _) = (None, None);
     while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
         let Some(frame) = payload(rest) else {
             if has_frame(&rest[1..]) {
-                return Err(at(offset)(Fault::Damaged));
+                return Err(at(offset)(DiskFault::Corrupt));
             }
             break;
         };
-        let next = Saved::from_bytes(frame).map_err(Fault::Malformed).map_err(at(offset))?;
+        let next = Saved::from_bytes(frame).map_err(DiskFault::Malformed).map_err(at(offset))?;
         match &mut saved {
-            Some(saved) => add(saved, next).map_err(at(offset))?,
+            Some(saved) => merge_record(saved, next).map_err(at(offset))?,
             None => {
-                let (first, its_map) = begin(&header, next).map_err(at(offset))?;
-                (saved, map) = (Some(first), its_map);
+                let (first, initial_map) = read_first_record(&header, next).map_err(at(offset))?;
+                (saved, map) = (Some(first), initial_map);
             }
         }
         offset += FRAME_HEAD_LEN + frame.len();
     }
     // Like the header, the first record is written before the rename.
-    let saved = saved.ok_or_else(|| at(offset)(Fault::NotALog))?;
+    let saved = saved.ok_or_else(|| at(offset)(DiskFault::NotALog))?;
     let (last, commit) = (last_of(&saved), saved.hard.commit);
     if commit > last {
-        return Err(at(offset)(Fault::CommitLost { last, commit }));
+        return Err(at(offset)(DiskFault::CommitLost { last, commit }));
     }
     Ok(Recovered { header, saved, map, len: offset })
 }
 
-fn check_header(header: &Header, expected: Expected) -> Result<(), Fault> {
+fn check_header(header: &Header, expected: Expected) -> Result<(), DiskFault> {
     if header.raft_id.0 == 0 {
-        return Err(Fault::Incoherent { what: "invalid voter id 0" });
+        return Err(DiskFault::Inconsistent { what: "invalid voter id 0" });
     }
     if expected.raft_id.is_some_and(|id| id != header.raft_id) {
-        return Err(Fault::RaftId { found: header.raft_id });
+        return Err(DiskFault::RaftId { found: header.raft_id });
     }
     if expected.cluster.is_some_and(|cluster| cluster != header.cluster) {
-        return Err(Fault::Cluster { found: header.cluster });
+        return Err(DiskFault::Cluster { found: header.cluster });
     }
     Ok(())
 }
@@ -322,67 +322,72 @@ fn last_of(saved: &Saved) -> u64 {
 }
 
 /// Validates the first record of a file and decodes its map.
-fn begin(header: &Header, mut first: Saved) -> Result<(Saved, Option<Arc<Map>>), Fault> {
-    let mut begun = None;
+fn read_first_record(
+    header: &Header,
+    mut first: Saved,
+) -> Result<(Saved, Option<Arc<Map>>), DiskFault> {
+    let mut initial_map = None;
     if let Some(map) = &first.map {
         let what = "invalid initial map";
-        let decoded = map_of(map).ok_or(Fault::Incoherent { what })?;
+        let decoded = decode_map(map).ok_or(DiskFault::Inconsistent { what })?;
         if decoded.cluster != header.cluster {
-            return Err(Fault::Cluster { found: decoded.cluster });
+            return Err(DiskFault::Cluster { found: decoded.cluster });
         }
-        if !map.membership.is_coherent() || map.term == 0 {
-            return Err(Fault::Incoherent {
+        if !map.membership.is_valid() || map.term == 0 {
+            return Err(DiskFault::Inconsistent {
                 what: "invalid membership or term in the initial map",
             });
         }
         if first.hard.commit < map.idx {
-            return Err(Fault::Incoherent { what: "the initial map is beyond the commit index" });
+            return Err(DiskFault::Inconsistent {
+                what: "the initial map is beyond the commit index",
+            });
         }
-        begun = Some(Arc::new(decoded));
+        initial_map = Some(Arc::new(decoded));
     }
     let entries = std::mem::take(&mut first.entries);
     let hard = std::mem::take(&mut first.hard);
     if let Some(map) = &first.map {
         (first.hard.commit, first.hard.term) = (map.idx, map.term);
     }
-    add(&mut first, Saved { map: None, entries, hard })?;
-    Ok((first, begun))
+    merge_record(&mut first, Saved { map: None, entries, hard })?;
+    Ok((first, initial_map))
 }
 
 /// Validates a later record and merges it into `saved`.
-fn add(saved: &mut Saved, next: Saved) -> Result<(), Fault> {
-    let incoherent = |what| Err(Fault::Incoherent { what });
+fn merge_record(saved: &mut Saved, next: Saved) -> Result<(), DiskFault> {
+    let inconsistent = |what| Err(DiskFault::Inconsistent { what });
     if next.map.is_some() {
-        return incoherent("unexpected map after the first record");
+        return inconsistent("unexpected map after the first record");
     }
     let has_changed_vote = next.hard.term == saved.hard.term
         && saved.hard.vote != RaftId(0)
         && next.hard.vote != saved.hard.vote;
     let is_older = next.hard.term < saved.hard.term || next.hard.commit < saved.hard.commit;
     if is_older || has_changed_vote {
-        return incoherent("the term or commit index decreased, or the vote changed");
+        return inconsistent("the term or commit index decreased, or the vote changed");
     }
     if next.hard.term > NUMBER_MAX {
-        return incoherent("term is out of range");
+        return inconsistent("term is out of range");
     }
     if saved.map.is_none() && !next.entries.is_empty() {
-        return incoherent("log entries without an initial map");
+        return inconsistent("log entries without an initial map");
     }
     for entry in next.entries {
         if entry.idx <= saved.hard.commit {
-            return incoherent("a committed entry is overwritten");
+            return inconsistent("a committed entry is overwritten");
         }
         while saved.entries.last().is_some_and(|last| last.idx >= entry.idx) {
             saved.entries.pop();
         }
         let term = saved.entries.last().map_or_else(|| base_of(saved).1, |last| last.term);
         if last_of(saved).checked_add(1) != Some(entry.idx) {
-            return incoherent("gap in the log");
+            return inconsistent("gap in the log");
         }
         if entry.term < term || entry.term > next.hard.term {
-            return incoherent("an entry has an invalid term");
+            return inconsistent("an entry has an invalid term");
         }
-        check_entry(&entry).map_err(Fault::Malformed)?;
+        check_entry(&entry).map_err(DiskFault::Malformed)?;
         saved.entries.push(entry);
     }
     saved.hard = next.hard;

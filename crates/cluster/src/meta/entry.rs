@@ -58,7 +58,7 @@ encoded_struct!(LogEntry { idx, term, payload });
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
     /// The no-op entry that a new leader appends first.
-    Nothing,
+    NoOp,
     /// An encoded list of commands, at most [`ENTRY_LEN_MAX`] bytes.
     Commands { bytes: Bytes },
     /// A change of voters and learners. An empty change leaves a joint configuration.
@@ -68,7 +68,7 @@ pub enum Payload {
     },
 }
 
-encoded_enum!(Payload, "entry" { 0 => Nothing, 1 => Commands { bytes }, 2 => Membership { changes } });
+encoded_enum!(Payload, "entry" { 0 => NoOp, 1 => Commands { bytes }, 2 => Membership { changes } });
 
 /// The entries of one message, limited by [`ENTRIES_MAX`] and [`ENTRIES_LEN_MAX`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl Decode for Entries {
 impl Payload {
     pub(super) fn len(&self) -> usize {
         match self {
-            Self::Nothing | Self::Membership { .. } => 0,
+            Self::NoOp | Self::Membership { .. } => 0,
             Self::Commands { bytes } => bytes.len(),
         }
     }
@@ -111,10 +111,10 @@ impl Payload {
     /// Checks that the payload is within its size limits.
     pub(super) fn check_len(&self) -> Result<(), Malformed> {
         let is_valid = match self {
-            Self::Nothing => true,
-            // An empty payload must be encoded as `Nothing`, so that the encoding is unique.
+            Self::NoOp => true,
+            // An empty payload must be encoded as `NoOp`, so that the encoding is unique.
             Self::Commands { bytes } => (1..=ENTRY_LEN_MAX).contains(&bytes.len()),
-            Self::Membership { changes } => Change::are_plausible(changes),
+            Self::Membership { changes } => Change::are_valid(changes),
         };
         if is_valid { Ok(()) } else { Err(Malformed::OutOfRange { what: "entry length" }) }
     }
@@ -122,7 +122,7 @@ impl Payload {
     /// Returns the encoded commands, which are empty for other payloads.
     pub(super) fn commands(&self) -> Bytes {
         match self {
-            Self::Nothing | Self::Membership { .. } => Bytes::new(),
+            Self::NoOp | Self::Membership { .. } => Bytes::new(),
             Self::Commands { bytes } => bytes.clone(),
         }
     }
@@ -164,7 +164,7 @@ fn changes_from_raft(bytes: &[u8]) -> Vec<Change> {
 impl LogEntry {
     pub(super) fn from_raft(entry: &Entry) -> Self {
         let payload = match entry.get_entry_type() {
-            EntryType::EntryNormal if entry.data.is_empty() => Payload::Nothing,
+            EntryType::EntryNormal if entry.data.is_empty() => Payload::NoOp,
             EntryType::EntryNormal => Payload::Commands { bytes: entry.data.clone() },
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                 Payload::Membership { changes: changes_from_raft(&entry.data) }
@@ -177,7 +177,7 @@ impl LogEntry {
         let mut entry = Entry::default();
         (entry.index, entry.term) = (self.idx, self.term);
         match self.payload {
-            Payload::Nothing => {}
+            Payload::NoOp => {}
             Payload::Commands { bytes } => entry.data = bytes,
             Payload::Membership { changes } => {
                 entry.set_entry_type(EntryType::EntryConfChangeV2);

@@ -82,7 +82,7 @@ pub enum MembershipError {
     /// transfer is in progress. Retry later.
     Busy,
     /// The list of changes is empty, is too long, or names a member twice.
-    Implausible,
+    InvalidChanges,
     /// The node to promote is not a learner. Only a learner, which already has the log, can become
     /// a voter.
     NotLearner { id: RaftId },
@@ -106,7 +106,7 @@ impl fmt::Display for MembershipError {
             Self::Busy => {
                 f.write_str("an earlier membership or leadership change is in progress; try again")
             }
-            Self::Implausible => {
+            Self::InvalidChanges => {
                 f.write_str("the membership change is empty, too long, or names a member twice")
             }
             Self::NotLearner { id } => write!(f, "{id} is not a learner"),

@@ -14,16 +14,16 @@ use super::{Durability, MetaLog};
 use crate::codec::{Decode, Encode};
 use crate::map::command::Command;
 use crate::map::node::{Announcement, NodeName};
-use crate::map::{ClusterId, Founding, Map, Settings};
+use crate::map::{BootstrapParams, ClusterId, Map, Settings};
 
 /// Raft id of the node under test. Its peers have the ids from 2 to `PEERS`.
 const ME: RaftId = RaftId(1);
 const PEERS: u64 = 4;
 
 /// Fuzzer input, consumed one byte at a time. Yields zeros once it is exhausted.
-struct Wishes<'a>(&'a [u8]);
+struct FuzzInput<'a>(&'a [u8]);
 
-impl Wishes<'_> {
+impl FuzzInput<'_> {
     fn byte(&mut self) -> u8 {
         let Some((&first, rest)) = self.0.split_first() else { return 0 };
         self.0 = rest;
@@ -68,9 +68,9 @@ impl Wishes<'_> {
     }
 
     fn payload(&mut self) -> Payload {
-        let settings = Settings { transfer_rate: u64::from(self.byte()), ..Settings::STANDARD };
+        let settings = Settings { transfer_rate: u64::from(self.byte()), ..Settings::DEFAULT };
         match self.byte() % 4 {
-            0 => Payload::Nothing,
+            0 => Payload::NoOp,
             1 => Payload::Commands { bytes: self.0.get(..5).unwrap_or_default().to_vec().into() },
             2 => {
                 let commands = vec![Command::SetCluster { settings }];
@@ -93,8 +93,8 @@ impl Wishes<'_> {
 
     fn entries(&mut self, after: u64, term: u64) -> Entries {
         let count = self.byte() % 5;
-        let entries = (0..u64::from(count)).map(|place| {
-            let idx = after.saturating_add(place + 1);
+        let entries = (0..u64::from(count)).map(|offset| {
+            let idx = after.saturating_add(offset + 1);
             let is_exact = self.byte() < 240;
             let idx = if is_exact { idx } else { self.near(idx) };
             LogEntry {
@@ -123,7 +123,7 @@ impl Wishes<'_> {
             3 => Body::Appended { idx: self.near(last), commit },
             4 => {
                 let (idx, hint) = (self.near(last), self.near(last));
-                Body::Refused { idx, hint, hint_term: self.near(term), commit }
+                Body::AppendRejected { idx, hint, hint_term: self.near(term), commit }
             }
             5 => {
                 let kind = [Vote::Pre, Vote::Real, Vote::Transfer][usize::from(self.byte() % 3)];
@@ -138,7 +138,7 @@ impl Wishes<'_> {
             }
             6 => {
                 let (is_pre, is_granted) = (self.chance(), !self.byte().is_multiple_of(4));
-                Body::Voted { is_pre, is_granted, commit, commit_term: self.near(log.term()) }
+                Body::VoteReply { is_pre, is_granted, commit, commit_term: self.near(log.term()) }
             }
             7 => {
                 let mut map = if log.map().idx.0 > 0 { (**log.map()).clone() } else { map() };
@@ -152,9 +152,9 @@ impl Wishes<'_> {
                 Body::Snapshot { snapshot }
             }
             8 => Body::Heartbeat { commit, read: self.chance().then(|| self.read(ME)) },
-            9 => Body::HeartbeatAnswer { commit, read: self.chance().then(|| self.read(from)) },
+            9 => Body::HeartbeatReply { commit, read: self.chance().then(|| self.read(from)) },
             10 if self.chance() => Body::TimeoutNow,
-            10 => Body::ReadAnswer { idx: commit, read: self.read(ME) },
+            10 => Body::ReadReply { idx: commit, read: self.read(ME) },
             _ => Body::ReadRequest { read: self.read(from) },
         };
         let term = if matches!(body, Body::ReadRequest { .. }) { 0 } else { term };
@@ -163,27 +163,27 @@ impl Wishes<'_> {
 }
 
 fn map() -> Map {
-    let founding = Founding {
+    let params = BootstrapParams {
         cluster: ClusterId(1),
         hash_seed: 1,
-        settings: Settings::STANDARD,
+        settings: Settings::DEFAULT,
         slots: SLOTS,
     };
     let announced = Announcement::of(1, ME.0, "a:1");
-    Map::founded(founding, NodeName::new("a").expect("valid name"), announced)
+    Map::bootstrap(params, NodeName::new("a").expect("valid name"), announced)
 }
 
 /// Creates the node under test, as a bootstrapped leader, a joining node, or one of three voters.
 fn node(kind: u8) -> MetaLog {
     let durability = if kind.is_multiple_of(2) { Durability::Memory } else { Durability::Disk };
     match kind / 2 % 3 {
-        0 => MetaLog::found(ME, 1, durability, map()),
+        0 => MetaLog::bootstrap(ME, 1, durability, map()),
         1 => MetaLog::join(ME, 1, durability),
         _ => {
             let membership =
                 Membership { voters: [1, 2, 3].map(RaftId).to_vec(), ..Membership::default() };
             let map = SavedMap { idx: 1, term: 1, membership, map: map().to_bytes().into() };
-            let hard = disk::Hard { term: 1, vote: RaftId(0), commit: 1 };
+            let hard = disk::PersistentState { term: 1, vote: RaftId(0), commit: 1 };
             let saved = disk::Saved { map: Some(map), entries: Vec::new(), hard };
             let header = disk::Header { raft_id: ME, cluster: ClusterId(1), nonce: 1 };
             let recovered = disk::recover(&disk::file(&header, &saved), Expected::default());
@@ -217,48 +217,48 @@ fn write(log: &mut MetaLog, out: &mut MetaOut, file: &mut Vec<u8>) {
 /// If the node panics or violates an invariant.
 #[must_use]
 pub fn exercise(data: &[u8]) -> usize {
-    let mut wishes = Wishes(data);
-    let mut log = node(wishes.byte());
+    let mut input = FuzzInput(data);
+    let mut log = node(input.byte());
     let (mut out, mut file, mut stepped) = (MetaOut::default(), Vec::new(), 0);
     let peers: Vec<RaftId> = (2..=PEERS).map(RaftId).collect();
     log.admit(&peers);
     log.ready(&mut out);
     write(&mut log, &mut out, &mut file);
-    while !wishes.0.is_empty() {
-        match wishes.byte() % 16 {
-            0 => (0..wishes.byte()).for_each(|_| {
+    while !input.0.is_empty() {
+        match input.byte() % 16 {
+            0 => (0..input.byte()).for_each(|_| {
                 log.tick(&mut out);
                 write(&mut log, &mut out, &mut file);
             }),
             1 => {
-                let settings = Settings { transfer_rate: 7, ..Settings::STANDARD };
+                let settings = Settings { transfer_rate: 7, ..Settings::DEFAULT };
                 let _outcome = log.propose(&[Command::SetCluster { settings }], &mut out);
             }
             2 => {
-                let id = wishes.peer();
+                let id = input.peer();
                 let change =
                     [Change::AddVoter { id }, Change::AddLearner { id }, Change::Remove { id }];
-                let change = change[usize::from(wishes.byte() % 3)];
+                let change = change[usize::from(input.byte() % 3)];
                 let _outcome = log.propose_members(&[change], &mut out);
             }
             3 => {
-                let _outcome = log.transfer(wishes.peer(), &mut out);
+                let _outcome = log.transfer(input.peer(), &mut out);
             }
             4 => log.campaign(&mut out),
-            5 => log.read_index(u64::from(wishes.byte()), &mut out),
-            6 => log.unreachable(wishes.peer(), &mut out),
+            5 => log.read_index(u64::from(input.byte()), &mut out),
+            6 => log.unreachable(input.peer(), &mut out),
             7 => {
-                let len = usize::from(wishes.byte()).min(wishes.0.len());
-                let (bytes, rest) = wishes.0.split_at(len);
-                wishes.0 = rest;
+                let len = usize::from(input.byte()).min(input.0.len());
+                let (bytes, rest) = input.0.split_at(len);
+                input.0 = rest;
                 if let Ok(message) = MetaMessage::from_bytes(bytes) {
                     assert_eq!(message.to_bytes(), bytes, "the encoding is canonical");
                     stepped += usize::from(log.step(message.from, message, &mut out).is_ok());
                 }
             }
             _ => {
-                let from = wishes.peer();
-                let message = wishes.message(&log, from);
+                let from = input.peer();
+                let message = input.message(&log, from);
                 let bytes = message.to_bytes();
                 // A message that fails to decode would never reach the log.
                 if let Ok(message) = MetaMessage::from_bytes(&bytes) {
@@ -290,22 +290,22 @@ impl Encode for Raw<'_> {
 /// If recovery or the started node panics.
 #[must_use]
 pub fn exercise_file(data: &[u8]) -> bool {
-    let mut wishes = Wishes(data);
-    let kind = wishes.byte();
+    let mut input = FuzzInput(data);
+    let kind = input.byte();
     let header = disk::Header { raft_id: ME, cluster: ClusterId(1), nonce: 1 };
-    let hard = disk::Hard { term: 2, vote: ME, commit: 1 };
-    let membership = Membership::of_one(ME);
+    let hard = disk::PersistentState { term: 2, vote: ME, commit: 1 };
+    let membership = Membership::single_voter(ME);
     let saved = SavedMap { idx: 1, term: 1, membership, map: map().to_bytes().into() };
     let first = disk::Saved { map: Some(saved), entries: Vec::new(), hard };
     let mut file = match kind % 4 {
-        0 => wishes.0.to_vec(),
-        1 => disk::file_head(&header),
+        0 => input.0.to_vec(),
+        1 => disk::file_header(&header),
         _ => disk::file(&header, &first),
     };
-    while kind % 4 > 0 && !wishes.0.is_empty() {
-        let len = usize::from(wishes.byte()) + 256 * usize::from(wishes.byte() % 16);
-        let (payload, rest) = wishes.0.split_at(len.min(wishes.0.len()));
-        wishes.0 = rest;
+    while kind % 4 > 0 && !input.0.is_empty() {
+        let len = usize::from(input.byte()) + 256 * usize::from(input.byte() % 16);
+        let (payload, rest) = input.0.split_at(len.min(input.0.len()));
+        input.0 = rest;
         disk::frame(&Raw(payload), &mut file);
     }
     let Ok(recovered) = disk::recover(&file, Expected::default()) else { return false };

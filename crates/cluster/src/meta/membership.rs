@@ -61,7 +61,7 @@ impl Change {
     }
 
     /// Returns whether `changes` has at most `MEMBERS_MAX` items, with distinct nonzero ids.
-    pub(super) fn are_plausible(changes: &[Self]) -> bool {
+    pub(super) fn are_valid(changes: &[Self]) -> bool {
         let ids: BTreeSet<RaftId> = changes.iter().map(Self::id).collect();
         changes.len() <= MEMBERS_MAX && ids.len() == changes.len() && !ids.contains(&RaftId(0))
     }
@@ -85,7 +85,7 @@ encoded_struct!(Membership { voters, learners, outgoing, learners_next });
 impl Membership {
     /// Creates a membership with a single voter.
     #[must_use]
-    pub fn of_one(id: RaftId) -> Self {
+    pub fn single_voter(id: RaftId) -> Self {
         Self { voters: vec![id], ..Self::default() }
     }
 
@@ -117,7 +117,7 @@ impl Membership {
     /// duplicates, no voter is also a learner, `learners_next` has only outgoing voters, and there
     /// are at most [`MEMBERS_MAX`] members.
     #[must_use]
-    pub fn is_coherent(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let lists = [&self.voters, &self.learners, &self.outgoing, &self.learners_next];
         let is_ascending = |list: &[RaftId]| list.windows(2).all(|pair| pair[0] < pair[1]);
         let all: BTreeSet<RaftId> = lists.into_iter().flatten().copied().collect();
@@ -157,13 +157,13 @@ impl Membership {
     }
 
     /// Returns the reason that `leader` may not propose `changes`, or `None` if they are allowed.
-    pub(super) fn objection(&self, leader: RaftId, changes: &[Change]) -> Option<MembershipError> {
-        if changes.is_empty() || !Change::are_plausible(changes) {
-            return Some(MembershipError::Implausible);
+    pub(super) fn rejection(&self, leader: RaftId, changes: &[Change]) -> Option<MembershipError> {
+        if changes.is_empty() || !Change::are_valid(changes) {
+            return Some(MembershipError::InvalidChanges);
         }
         for change in changes {
             let id = change.id();
-            let objection = match change {
+            let rejection = match change {
                 Change::AddVoter { .. } if !self.learners.contains(&id) => {
                     Some(MembershipError::NotLearner { id })
                 }
@@ -178,17 +178,17 @@ impl Membership {
                 }
                 Change::AddVoter { .. } | Change::AddLearner { .. } | Change::Remove { .. } => None,
             };
-            if objection.is_some() {
-                return objection;
+            if rejection.is_some() {
+                return rejection;
             }
         }
-        let is_too_many = !self.has_room_for(changes);
+        let is_too_many = !self.has_capacity_for(changes);
         is_too_many.then_some(MembershipError::TooMany { max: MEMBERS_MAX })
     }
 
     /// Returns whether the current members plus those in `changes` stay within the limit. Departing
     /// members count, because they remain during the joint phase.
-    pub(super) fn has_room_for(&self, changes: &[Change]) -> bool {
+    pub(super) fn has_capacity_for(&self, changes: &[Change]) -> bool {
         let lists = [&self.voters, &self.learners, &self.outgoing, &self.learners_next];
         let present = lists.into_iter().flatten().copied();
         let together: BTreeSet<RaftId> = present.chain(changes.iter().map(Change::id)).collect();

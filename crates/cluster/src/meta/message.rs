@@ -50,7 +50,7 @@ pub enum Body {
         commit: u64,
     },
     /// A follower rejects an append because it lacks the preceding entry.
-    Refused {
+    AppendRejected {
         /// Index of that preceding entry.
         idx: u64,
         /// An index at which the two logs may match.
@@ -73,7 +73,7 @@ pub enum Body {
         kind: Vote,
     },
     /// A voter's reply to a vote request.
-    Voted {
+    VoteReply {
         /// Whether this replies to a pre-vote.
         is_pre: bool,
         is_granted: bool,
@@ -92,7 +92,7 @@ pub enum Body {
         read: Option<ReadContext>,
     },
     /// A follower's reply to a heartbeat.
-    HeartbeatAnswer {
+    HeartbeatReply {
         /// The follower's commit index.
         commit: u64,
         /// The read that this reply confirms.
@@ -103,7 +103,7 @@ pub enum Body {
     /// A follower requests a read index.
     ReadRequest { read: ReadContext },
     /// The leader's reply to a read request.
-    ReadAnswer {
+    ReadReply {
         /// The commit index at the time of the request.
         idx: u64,
         read: ReadContext,
@@ -113,15 +113,15 @@ pub enum Body {
 encoded_enum!(Body, "Raft message" {
     1 => Append { idx, log_term, commit, entries },
     2 => Appended { idx, commit },
-    3 => Refused { idx, hint, hint_term, commit },
+    3 => AppendRejected { idx, hint, hint_term, commit },
     4 => VoteRequest { idx, log_term, commit, commit_term, kind },
-    5 => Voted { is_pre, is_granted, commit, commit_term },
+    5 => VoteReply { is_pre, is_granted, commit, commit_term },
     6 => Snapshot { snapshot },
     7 => Heartbeat { commit, read },
-    8 => HeartbeatAnswer { commit, read },
+    8 => HeartbeatReply { commit, read },
     9 => TimeoutNow,
     10 => ReadRequest { read },
-    11 => ReadAnswer { idx, read },
+    11 => ReadReply { idx, read },
 });
 
 /// The kind of a vote request.
@@ -195,7 +195,8 @@ impl MetaMessage {
     pub(super) fn from_raft(mut message: Message) -> Option<Self> {
         let (idx, commit, commit_term) = (message.index, message.commit, message.commit_term);
         let read = ReadContext::from_raft(&message.context);
-        let asked = message.entries.first().and_then(|entry| ReadContext::from_raft(&entry.data));
+        let requested_read =
+            message.entries.first().and_then(|entry| ReadContext::from_raft(&entry.data));
         let kind = message.get_msg_type();
         let body = match kind {
             MessageType::MsgAppend => Body::Append {
@@ -204,7 +205,7 @@ impl MetaMessage {
                 commit,
                 entries: Entries(message.entries.iter().map(LogEntry::from_raft).collect()),
             },
-            MessageType::MsgAppendResponse if message.reject => Body::Refused {
+            MessageType::MsgAppendResponse if message.reject => Body::AppendRejected {
                 idx,
                 hint: message.reject_hint,
                 hint_term: message.log_term,
@@ -226,16 +227,16 @@ impl MetaMessage {
             },
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
                 let is_pre = kind == MessageType::MsgRequestPreVoteResponse;
-                Body::Voted { is_pre, is_granted: !message.reject, commit, commit_term }
+                Body::VoteReply { is_pre, is_granted: !message.reject, commit, commit_term }
             }
             MessageType::MsgSnapshot => {
                 Body::Snapshot { snapshot: SavedMap::from_raft(message.take_snapshot()) }
             }
             MessageType::MsgHeartbeat => Body::Heartbeat { commit, read },
-            MessageType::MsgHeartbeatResponse => Body::HeartbeatAnswer { commit, read },
+            MessageType::MsgHeartbeatResponse => Body::HeartbeatReply { commit, read },
             MessageType::MsgTimeoutNow => Body::TimeoutNow,
-            MessageType::MsgReadIndex => Body::ReadRequest { read: asked? },
-            MessageType::MsgReadIndexResp => Body::ReadAnswer { idx, read: asked? },
+            MessageType::MsgReadIndex => Body::ReadRequest { read: requested_read? },
+            MessageType::MsgReadIndexResp => Body::ReadReply { idx, read: requested_read? },
             MessageType::MsgHup
             | MessageType::MsgBeat
             | MessageType::MsgPropose
@@ -263,7 +264,7 @@ impl MetaMessage {
                 (message.index, message.commit) = (idx, commit);
                 MessageType::MsgAppendResponse
             }
-            Body::Refused { idx, hint, hint_term, commit } => {
+            Body::AppendRejected { idx, hint, hint_term, commit } => {
                 (message.index, message.commit) = (idx, commit);
                 (message.reject, message.reject_hint) = (true, hint);
                 message.log_term = hint_term;
@@ -281,7 +282,7 @@ impl MetaMessage {
                     }
                 }
             }
-            Body::Voted { is_pre, is_granted, commit, commit_term } => {
+            Body::VoteReply { is_pre, is_granted, commit, commit_term } => {
                 (message.commit, message.commit_term) = (commit, commit_term);
                 message.reject = !is_granted;
                 if is_pre {
@@ -299,7 +300,7 @@ impl MetaMessage {
                 message.context = read.map(ReadContext::to_raft).unwrap_or_default().into();
                 MessageType::MsgHeartbeat
             }
-            Body::HeartbeatAnswer { commit, read } => {
+            Body::HeartbeatReply { commit, read } => {
                 message.commit = commit;
                 message.context = read.map(ReadContext::to_raft).unwrap_or_default().into();
                 MessageType::MsgHeartbeatResponse
@@ -309,7 +310,7 @@ impl MetaMessage {
                 message.set_entries(vec![read_entry(read)].into());
                 MessageType::MsgReadIndex
             }
-            Body::ReadAnswer { idx, read } => {
+            Body::ReadReply { idx, read } => {
                 message.index = idx;
                 message.set_entries(vec![read_entry(read)].into());
                 MessageType::MsgReadIndexResp

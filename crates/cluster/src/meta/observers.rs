@@ -43,7 +43,7 @@ pub enum Observed {
     /// The entry was next in sequence and has been applied.
     Applied { commands: Vec<Command> },
     /// The map already includes the entry.
-    Known,
+    AlreadyApplied,
     /// Earlier entries are missing. The observer must request the entries after `have`, or a
     /// snapshot.
     Gap {
@@ -61,7 +61,7 @@ pub enum Observed {
 /// until the node can decode the entry or receives a snapshot.
 pub fn observe(map: &mut Arc<Map>, committed: &Committed) -> Result<Observed, Malformed> {
     if committed.idx <= map.idx {
-        return Ok(Observed::Known);
+        return Ok(Observed::AlreadyApplied);
     }
     if map.idx.0.checked_add(1) != Some(committed.idx.0) || map.idx.0 == 0 {
         return Ok(Observed::Gap { have: map.idx });
@@ -73,7 +73,7 @@ pub fn observe(map: &mut Arc<Map>, committed: &Committed) -> Result<Observed, Ma
 
 /// The updates that bring an observer's map up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Since {
+pub enum CatchUp {
     /// The missing entries, in order. Empty if the observer is up to date.
     Entries(Vec<Committed>),
     /// The whole map, because the missing entries are no longer kept.
@@ -105,15 +105,15 @@ impl History {
 
     /// Returns the updates needed by an observer whose map is at `idx`. `map` is the current map.
     #[must_use]
-    pub fn since(&self, idx: MapIdx, map: &Arc<Map>) -> Since {
+    pub fn since(&self, idx: MapIdx, map: &Arc<Map>) -> CatchUp {
         if idx >= map.idx {
-            return Since::Entries(Vec::new());
+            return CatchUp::Entries(Vec::new());
         }
         let known = self.entries.iter().skip_while(|entry| entry.idx <= idx);
         let entries: Vec<Committed> = known.cloned().collect();
         match entries.first() {
-            Some(first) if first.idx.0 == idx.0 + 1 && idx.0 > 0 => Since::Entries(entries),
-            Some(_) | None => Since::Map(Arc::clone(map)),
+            Some(first) if first.idx.0 == idx.0 + 1 && idx.0 > 0 => CatchUp::Entries(entries),
+            Some(_) | None => CatchUp::Map(Arc::clone(map)),
         }
     }
 

@@ -9,7 +9,7 @@ use raft::eraftpb::{Entry, Message};
 use raft::{Ready, StateRole};
 use ringhold_types::id::MapIdx;
 
-use super::disk::{Hard, Saved};
+use super::disk::{PersistentState, Saved};
 use super::entry::{LogEntry, Payload, SavedMap, change_to_raft};
 use super::membership::{Change, Membership, RaftId};
 use super::message::{MetaMessage, ReadContext};
@@ -32,7 +32,7 @@ pub(super) struct Pending {
 
 impl MetaLog {
     /// Appends all pending actions to `out`. Every method that takes an input calls this itself.
-    /// Call it directly once after [`MetaLog::found`], [`MetaLog::join`] or [`MetaLog::recover`].
+    /// Call it directly once after [`MetaLog::bootstrap`], [`MetaLog::join`] or [`MetaLog::recover`].
     ///
     /// # Panics
     ///
@@ -44,25 +44,25 @@ impl MetaLog {
         }
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
-            let mut at_once = ready.take_messages();
+            let mut immediate = ready.take_messages();
             let mut held = ready.take_persisted_messages();
             let hard = self.hard();
             if self.durability == Durability::Disk && ready.must_sync() {
                 // A sole voter becomes leader in the same step that starts its term. Hold its
                 // messages too, so that none carries a term that a crash could lose.
                 if (hard.0, hard.1) != (self.persisted_hard.0, self.persisted_hard.1) {
-                    held.append(&mut at_once);
+                    held.append(&mut immediate);
                 }
-                send(at_once, out);
+                send(immediate, out);
                 out.persist = Some(self.persist(&ready));
                 self.pending = Some(Pending { ready, held, hard });
                 break;
             }
-            send(at_once, out);
+            send(immediate, out);
             send(held, out);
             self.finish(ready, out);
         }
-        self.draw_timeout();
+        self.set_election_timeout();
     }
 
     /// Reports that the write in [`MetaOut::persist`] is durable. Appends the actions that depended
@@ -85,9 +85,9 @@ impl MetaLog {
     fn commit_too_early(&mut self) {
         if self.is_leader() {
             let raft = &mut self.raw.raft;
-            let of_majority = raft.mut_prs().maximal_committed_index().0;
+            let quorum_idx = raft.mut_prs().maximal_committed_index().0;
             let last = raft.raft_log.last_index();
-            raft.raft_log.commit_to(if without(Rule::CommitQuorum) { last } else { of_majority });
+            raft.raft_log.commit_to(if without(Rule::CommitQuorum) { last } else { quorum_idx });
         }
     }
 
@@ -100,7 +100,7 @@ impl MetaLog {
     /// the next record.
     fn persist(&mut self, ready: &Ready) -> Persist {
         let entries: Vec<LogEntry> = ready.entries().iter().map(LogEntry::from_raft).collect();
-        let mut hard = Hard::from_raft(&self.raw.raft.hard_state());
+        let mut hard = PersistentState::from_raft(&self.raw.raft.hard_state());
         if without(Rule::VoteOnDisk) {
             hard.vote = RaftId(0);
         }
@@ -173,7 +173,7 @@ impl MetaLog {
 
     fn change_members(&mut self, changes: &[Change], out: &mut MetaOut) {
         // Every node skips an invalid change in the same way.
-        if !self.membership().has_room_for(changes) {
+        if !self.membership().has_capacity_for(changes) {
             return;
         }
         let outcome = self.raw.apply_conf_change(&change_to_raft(changes));

@@ -62,8 +62,8 @@ impl MetaLog {
         if self.raw.raft.has_pending_conf() || self.membership().is_joint() {
             return Err(MembershipError::Busy);
         }
-        if let Some(objection) = self.membership().objection(self.raft_id, changes) {
-            return Err(objection);
+        if let Some(rejection) = self.membership().rejection(self.raft_id, changes) {
+            return Err(rejection);
         }
         let change = change_to_raft(changes);
         let outcome = self.raw.propose_conf_change(Vec::new(), change);
@@ -130,7 +130,7 @@ impl MetaLog {
     /// If records are being written.
     pub fn read_index(&mut self, context: u64, out: &mut MetaOut) {
         self.assert_idle();
-        if self.has_room_for_read() {
+        if self.can_queue_read() {
             let read = ReadContext { reader: self.raft_id, context };
             self.raw.read_index(read.to_raft());
         }

@@ -15,22 +15,22 @@ use super::membership::Membership;
 use crate::codec::Encode;
 use crate::map::Map;
 
-/// Number of entries above which the log is compacted to [`TAIL_ENTRIES`].
+/// Number of entries above which the log is compacted to [`RETAINED_ENTRIES`].
 pub const LOG_ENTRIES_MAX: usize = 8192;
-/// Size in bytes above which the log is compacted to [`TAIL_LEN`].
+/// Size in bytes above which the log is compacted to [`RETAINED_LEN`].
 pub const LOG_LEN_MAX: usize = 8 << 20;
 /// Number of entries that compaction keeps for slow followers. A follower that is further behind
 /// gets a snapshot.
-pub const TAIL_ENTRIES: usize = 2048;
+pub const RETAINED_ENTRIES: usize = 2048;
 /// Number of bytes that compaction keeps for slow followers.
-pub const TAIL_LEN: usize = 2 << 20;
+pub const RETAINED_LEN: usize = 2 << 20;
 /// Maximum number of entries returned to `raft` per call. It calls again for the rest.
 const READ_ENTRIES_MAX: usize = 4096;
 /// Approximate memory overhead per entry, in bytes.
 const ENTRY_OVERHEAD: usize = 64;
 
-const _: () = assert!(TAIL_ENTRIES < LOG_ENTRIES_MAX, "compaction must free some entries");
-const _: () = assert!(TAIL_LEN < LOG_LEN_MAX, "compaction must free some bytes");
+const _: () = assert!(RETAINED_ENTRIES < LOG_ENTRIES_MAX, "compaction must free some entries");
+const _: () = assert!(RETAINED_LEN < LOG_LEN_MAX, "compaction must free some bytes");
 
 #[derive(Debug)]
 pub(super) struct Store {
@@ -95,7 +95,7 @@ impl Store {
         if self.entries.len() <= LOG_ENTRIES_MAX && self.len <= LOG_LEN_MAX {
             return;
         }
-        while self.entries.len() > TAIL_ENTRIES || self.len > TAIL_LEN {
+        while self.entries.len() > RETAINED_ENTRIES || self.len > RETAINED_LEN {
             let is_applied = |entry: &Entry| entry.index <= self.map.idx.0;
             if !self.entries.front().is_some_and(is_applied) {
                 return;
@@ -121,8 +121,9 @@ impl Store {
 
     fn at(&self, idx: u64) -> Option<&Entry> {
         let back = self.last().checked_sub(idx)?;
-        let place = self.entries.len().checked_sub(1)?.checked_sub(usize::try_from(back).ok()?)?;
-        self.entries.get(place)
+        let position =
+            self.entries.len().checked_sub(1)?.checked_sub(usize::try_from(back).ok()?)?;
+        self.entries.get(position)
     }
 
     pub(super) fn check_invariants(&self) {

@@ -4,7 +4,7 @@
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
-use super::replica::{Needs, Phase, Role};
+use super::replica::{Phase, RequiredSet, Role};
 use super::{Admission, LAG_LEN_MAX, LAG_MAX, Replicas};
 use crate::testing::mutants::{Rule, without};
 
@@ -22,14 +22,14 @@ impl Replicas {
             let primary = self.view.map.slot(slot).primary;
             return Err(Admission::Elsewhere(primary.filter(|member| *member != self.view.me)));
         };
-        let is_full = replica.is_tail_full() || self.tails.own >= self.tails_len_max;
+        let is_full = replica.is_log_full() || self.log_sizes.own >= self.logs_len_max;
         let is_ready = phase == Phase::Serving && self.has_meta_lease(now);
-        if !is_ready || is_full || self.loans.has(slot, now) {
+        if !is_ready || is_full || self.hot_key_leases.is_leased(slot, now) {
             return Err(Admission::Held);
         }
         let insync_min = usize::from(self.view.map.settings.insync_min);
         if insync_min > 1 && self.view.map.slot(slot).isr.len() < insync_min {
-            return Err(Admission::TooFewCopies);
+            return Err(Admission::TooFewReplicas);
         }
         Ok(())
     }
@@ -62,7 +62,7 @@ impl Replicas {
     pub fn may_read(&self, slot: Slot, now: Instant) -> Result<(), Admission> {
         self.may_serve(slot, now)?;
         let holds = |member| now < self.view.leases.held_until(member);
-        if self.requires(slot).all(holds) || without(Rule::ReadLease) {
+        if self.required_members(slot).all(holds) || without(Rule::ReadLease) {
             Ok(())
         } else {
             Err(Admission::Held)
@@ -74,11 +74,12 @@ impl Replicas {
     /// [`Replicas::append`].
     #[inline]
     #[must_use]
-    pub fn may_tell(&self, slot: Slot, now: Instant, key: u64) -> bool {
+    pub fn may_reply_now(&self, slot: Slot, now: Instant, key: u64) -> bool {
         let replica = self.replica(slot);
         // Fast path for the common case: one backup and nothing uncommitted.
-        if let (Role::Primary(Phase::Serving), Needs::One(member)) = (replica.role, replica.needs)
-            && replica.commit == replica.tail.last().seq
+        if let (Role::Primary(Phase::Serving), RequiredSet::One(member)) =
+            (replica.role, replica.required_set)
+            && replica.commit == replica.log.last().seq
             && now < self.view.leases.held_until(member)
             && self.has_meta_lease(now)
         {
@@ -96,13 +97,13 @@ impl Replicas {
         let followers = replica.primary.iter().flat_map(|primary| &primary.followers);
         let mut timed = followers
             .filter(|follower| required.contains(&follower.member))
-            .filter_map(|follower| follower.timed.map(|_| follower.owes_since));
-        replica.tail.len() > LAG_LEN_MAX || timed.any(|at| now.since(at) > LAG_MAX)
+            .filter_map(|follower| follower.latency_sample.map(|_| follower.unacked_since));
+        replica.log.len() > LAG_LEN_MAX || timed.any(|at| now.since(at) > LAG_MAX)
     }
 
     /// Returns whether any member that must acknowledge writes to `slot` is almost out of memory.
     #[must_use]
-    pub fn is_short_of_room(&self, slot: Slot) -> bool {
-        self.requires(slot).any(|member| self.view.leases.is_short(member))
+    pub fn is_backup_low_on_memory(&self, slot: Slot) -> bool {
+        self.required_members(slot).any(|member| self.view.leases.is_low_on_memory(member))
     }
 }

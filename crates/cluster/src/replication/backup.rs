@@ -7,7 +7,7 @@ use ringhold_types::time::Instant;
 
 use super::log::TOUCHES_ALL;
 use super::replica::Role;
-use super::{FULL_MAX, Kept, Outbox, Refused, Replicas, SlotStore};
+use super::{ApplyError, OUT_OF_MEMORY_TIMEOUT, Outbox, Replicas, SlotStore, StoreRole};
 use crate::map::SlotConfig;
 use crate::replication::effect_buffer::EffectBytes;
 use crate::replication::message::{Body, Message, Operations, Position, Stamp};
@@ -29,7 +29,7 @@ pub(super) struct Session {
 
 /// The fields of a `Replicate` message other than its operations.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Head {
+pub(super) struct ReplicateHeader {
     pub(super) epoch: Epoch,
     pub(super) sid: u64,
     pub(super) prev: Position,
@@ -51,7 +51,7 @@ impl Replicas {
         let was_primary = self.replica(slot).primary.is_some();
         if was_primary && config.epoch >= self.replica(slot).promised {
             self.step_down(slot, out);
-            store.set_kept(slot, Kept::Backup);
+            store.set_role(slot, StoreRole::Backup);
         }
         if !without(Rule::Sealing) {
             // Seal the replica: it acknowledges nothing from older epochs from now on.
@@ -64,10 +64,10 @@ impl Replicas {
         }
         let transfer_id = replica.transfer_id;
         let is_in_sync = config.isr.contains(&me);
-        let is_being_filled = config
+        let is_transfer_target = config
             .transfer_id_of(me)
             .is_some_and(|current| current == transfer_id || without(Rule::Stints));
-        if !is_in_sync && !is_being_filled {
+        if !is_in_sync && !is_transfer_target {
             if replica.role != Role::Idle {
                 self.become_idle(slot, store);
             }
@@ -75,7 +75,7 @@ impl Replicas {
             && replica.generation == config.generation
             && replica.role != Role::Backup
         {
-            self.void(slot, "A5", store, out);
+            self.invalidate(slot, "A5", store, out);
         }
     }
 
@@ -84,12 +84,12 @@ impl Replicas {
         let replica = self.replica_mut(slot);
         replica.role = Role::Idle;
         replica.follows = None;
-        replica.forget();
+        replica.clear_log();
         store.clear(slot);
-        store.set_kept(slot, Kept::Nothing);
+        store.set_role(slot, StoreRole::Nothing);
     }
 
-    fn say_stale(&self, (slot, to): (Slot, Member), out: &mut Outbox) {
+    fn send_stale(&self, (slot, to): (Slot, Member), out: &mut Outbox) {
         let body = Body::Stale { promised: self.replica(slot).promised };
         out.messages.push((to, Message { slot, body }));
     }
@@ -104,7 +104,7 @@ impl Replicas {
     ) {
         let replica = self.replica(slot);
         if session.epoch < replica.promised {
-            return self.say_stale((slot, from), out);
+            return self.send_stale((slot, from), out);
         }
         let is_same = session.epoch == replica.promised && replica.follows == Some(from);
         if is_same && session.sid < replica.sid || session.generation != replica.generation {
@@ -115,7 +115,7 @@ impl Replicas {
         if session.epoch > replica.promised {
             if replica.primary.is_some() {
                 self.step_down(slot, out);
-                store.set_kept(slot, Kept::Backup);
+                store.set_role(slot, StoreRole::Backup);
             }
             // The local map does not show this primary yet. The previous one is therefore unknown,
             // and the fence must cover the leases granted to every node.
@@ -138,7 +138,7 @@ impl Replicas {
         replica.sid = session.sid;
         replica.auth_ver = replica.auth_ver.max(session.ver);
         let body =
-            Body::SyncAck { epoch: session.epoch, sid: session.sid, last: replica.tail.last() };
+            Body::SyncAck { epoch: session.epoch, sid: session.sid, last: replica.log.last() };
         out.messages.push((from, Message { slot, body }));
     }
 
@@ -151,20 +151,20 @@ impl Replicas {
         out: &mut Outbox,
     ) {
         let replica = self.replica(slot);
-        let is_asked = epoch == replica.promised
+        let is_valid_request = epoch == replica.promised
             && replica.follows == Some(from)
             && replica.sid == sid
             && replica.role == Role::Backup
-            && first <= replica.tail.last().seq;
+            && first <= replica.log.last().seq;
         // A request at or below the commit is either stale or from a primary that lacks committed
         // operations. That primary detects the violation itself.
-        if !is_asked || first <= replica.commit {
+        if !is_valid_request || first <= replica.commit {
             return;
         }
-        if first <= replica.tail.base().seq {
-            return self.void(slot, "A4", store, out);
+        if first <= replica.log.base().seq {
+            return self.invalidate(slot, "A4", store, out);
         }
-        let operations = replica.tail.after(first.before(), FETCHED_LEN_MAX);
+        let operations = replica.log.after(first.previous(), FETCHED_LEN_MAX);
         let body = Body::Fetched { epoch, sid, from: first, operations };
         out.messages.push((from, Message { slot, body }));
     }
@@ -174,14 +174,14 @@ impl Replicas {
         &mut self,
         now: Instant,
         (slot, from): (Slot, Member),
-        (head, operations): (Head, &Operations),
+        (header, operations): (ReplicateHeader, &Operations),
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
         let replica = self.replica(slot);
-        let Head { epoch, sid, prev, commit, stamp } = head;
+        let ReplicateHeader { epoch, sid, prev, commit, stamp } = header;
         if epoch < replica.promised && !without(Rule::Sealing) {
-            return self.say_stale((slot, from), out);
+            return self.send_stale((slot, from), out);
         }
         let is_ours = replica.follows == Some(from) && replica.sid == sid
             || without(Rule::SessionIds)
@@ -189,7 +189,7 @@ impl Replicas {
         if epoch > replica.promised || replica.role != Role::Backup || !is_ours {
             return;
         }
-        let last = replica.tail.last().seq;
+        let last = replica.log.last().seq;
         if prev.seq > last && replica.full_since.is_some() {
             // The gap is due to lack of memory. Wait for the primary's timed retransmission, when
             // memory may be available.
@@ -199,23 +199,24 @@ impl Replicas {
             let body = Body::Gap { epoch, sid, last };
             return out.messages.push((from, Message { slot, body }));
         }
-        if prev.seq >= replica.tail.base().seq && replica.tail.at(prev.seq) != Some(prev) {
-            return self.void(slot, "A1", store, out);
+        if prev.seq >= replica.log.base().seq && replica.log.at(prev.seq) != Some(prev) {
+            return self.invalidate(slot, "A1", store, out);
         }
-        let is_any = !operations.is_empty();
-        if !self.take_operations(now, (slot, prev.seq), (operations, commit), store, out) {
+        let has_operations = !operations.is_empty();
+        if !self.apply_operations(now, (slot, prev.seq), (operations, commit), store, out) {
             return;
         }
         store.observe(slot, stamp);
         let (replica, spares) = self.replica_with_spares(slot);
-        let last = replica.tail.last().seq;
+        let last = replica.log.last().seq;
         replica.commit = replica.commit.max(commit.min(last));
         replica.trim(spares);
-        let is_over = replica.full_since.is_some_and(|since| now.since(since) >= FULL_MAX);
-        let body = if is_over {
+        let is_timed_out =
+            replica.full_since.is_some_and(|since| now.since(since) >= OUT_OF_MEMORY_TIMEOUT);
+        let body = if is_timed_out {
             mark("room.backup-gives-up");
             Body::GaveUp { sid }
-        } else if !is_any {
+        } else if !has_operations {
             // A message that only announces the commit needs no acknowledgment.
             return;
         } else {
@@ -226,7 +227,7 @@ impl Replicas {
 
     /// Applies those operations after `before` that this replica lacks. Returns false if the
     /// replica became invalid.
-    fn take_operations(
+    fn apply_operations(
         &mut self,
         now: Instant,
         (slot, before): (Slot, Seq),
@@ -238,26 +239,26 @@ impl Replicas {
         for operation in operations {
             seq = seq.next();
             let (replica, spares) = self.replica_with_spares(slot);
-            if seq <= replica.tail.last().seq {
-                let known = replica.tail.operation(seq);
+            if seq <= replica.log.last().seq {
+                let known = replica.log.operation(seq);
                 if known.is_some_and(|known| known != operation) {
-                    self.void(slot, "A1", store, out);
+                    self.invalidate(slot, "A1", store, out);
                     return false;
                 }
                 continue;
             }
             match store.apply(slot, &operation.effect) {
                 Ok(()) => {
-                    replica.tail.follow(operation, commit, spares);
+                    replica.log.push_replicated(operation, commit, spares);
                     replica.full_since = None;
                 }
-                Err(Refused::NoRoom) => {
+                Err(ApplyError::OutOfMemory) => {
                     mark("room.backup-full");
                     replica.full_since.get_or_insert(now);
                     return true;
                 }
-                Err(Refused::Malformed) => {
-                    self.void(slot, "A1", store, out);
+                Err(ApplyError::Malformed) => {
+                    self.invalidate(slot, "A1", store, out);
                     return false;
                 }
             }
@@ -279,7 +280,7 @@ impl Replicas {
         let is_in_sync = config.ver >= session.ver && config.isr.contains(&self.view.me);
         let replica = self.replica(slot);
         if session.epoch < replica.promised {
-            return self.say_stale((slot, from), out);
+            return self.send_stale((slot, from), out);
         }
         let is_old = session.epoch == replica.promised
             && replica.follows == Some(from)
@@ -288,8 +289,8 @@ impl Replicas {
             return;
         }
         let replica = self.replica_mut(slot);
-        replica.forget();
-        replica.is_void = false;
+        replica.clear_log();
+        replica.is_invalid = false;
         replica.generation = session.generation;
         replica.promised = session.epoch;
         replica.auth_ver = replica.auth_ver.max(session.ver);
@@ -297,9 +298,9 @@ impl Replicas {
         replica.follows = Some(from);
         replica.sid = session.sid;
         replica.parts = 0;
-        replica.role = Role::Filling;
+        replica.role = Role::Syncing;
         store.clear(slot);
-        store.set_kept(slot, Kept::Backup);
+        store.set_role(slot, StoreRole::Backup);
     }
 
     /// Handles `TransferPart`: applies the next part of the slot's data.
@@ -337,11 +338,11 @@ impl Replicas {
         let (slot, from) = at;
         store.observe(slot, stamp);
         let (replica, spares) = self.replica_with_spares(slot);
-        replica.tail.reset(base);
+        replica.log.reset(base);
         replica.commit = base.seq;
-        tail.iter().for_each(|it| replica.tail.push(it.apart(), TOUCHES_ALL, spares));
+        tail.iter().for_each(|it| replica.log.push(it.detached(), TOUCHES_ALL, spares));
         replica.role = Role::Backup;
-        let (epoch, seq) = (replica.promised, replica.tail.last().seq);
+        let (epoch, seq) = (replica.promised, replica.log.last().seq);
         let body = Body::Ack { epoch, sid: part.0, seq };
         out.messages.push((from, Message { slot, body }));
     }
@@ -355,7 +356,7 @@ impl Replicas {
         store: &mut impl SlotStore,
     ) -> bool {
         let replica = self.replica_mut(slot);
-        if (replica.role, replica.follows, replica.sid) != (Role::Filling, Some(from), sid) {
+        if (replica.role, replica.follows, replica.sid) != (Role::Syncing, Some(from), sid) {
             return false;
         }
         replica.parts += 1;

@@ -9,7 +9,7 @@ use ringhold_types::prefetch::{prefetch, prefetch_lines};
 use crate::codec::{Decode, Encode, Malformed, Reader};
 
 /// Initial buffer capacity in bytes, enough for most operations.
-const LEN_USUAL: usize = 256;
+const CAPACITY_DEFAULT: usize = 256;
 /// Size in bytes of the largest effect whose buffer is reused.
 const SPARE_LEN_MAX: u32 = 2048;
 /// Maximum number of pooled buffers per shard.
@@ -34,7 +34,7 @@ impl EffectBytes {
     /// Returns the same bytes, copied if they are only part of a larger buffer. Use this before
     /// retaining an effect, so that it does not keep a whole frame alive.
     #[must_use]
-    pub fn apart(&self) -> Self {
+    pub fn detached(&self) -> Self {
         if self.len() == self.buffer.len() { self.clone() } else { self[..].into() }
     }
 }
@@ -89,7 +89,7 @@ impl Decode for EffectBytes {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let len = u32::from_le_bytes(reader.array()?);
         let bytes = reader.take(usize::try_from(len).map_err(|_| Malformed::Truncated)?)?;
-        let Some((buffer, to)) = reader.place() else { return Ok(bytes.into()) };
+        let Some((buffer, to)) = reader.shared_position() else { return Ok(bytes.into()) };
         let place =
             |at: usize| u32::try_from(at).map_err(|_| Malformed::OutOfRange { what: "frame" });
         Ok(Self { buffer: Arc::clone(buffer), from: place(to - bytes.len())?, to: place(to)? })
@@ -107,7 +107,7 @@ pub struct EffectBuffer {
 
 impl Default for EffectBuffer {
     fn default() -> Self {
-        Self::with_capacity(LEN_USUAL)
+        Self::with_capacity(CAPACITY_DEFAULT)
     }
 }
 
@@ -159,7 +159,7 @@ impl BufferPool {
     /// waits for all writes made under it to reach the cache, so a cache miss on the buffer would
     /// prolong the critical section.
     #[inline]
-    pub(crate) fn fetch(&self) {
+    pub(crate) fn prefetch_next(&self) {
         let mut next = self.0.iter().rev();
         if let Some(first) = next.next().and_then(|effect| effect.buffer.first()) {
             prefetch_lines::<4>(first);
@@ -171,7 +171,7 @@ impl BufferPool {
 
     /// Adds a finished effect's buffer to the pool, unless the buffer is large or the pool is full.
     #[inline]
-    pub fn keep(&mut self, effect: EffectBytes) {
+    pub fn recycle(&mut self, effect: EffectBytes) {
         if self.0.len() < SPARES_MAX && effect.to <= SPARE_LEN_MAX {
             self.0.push(effect);
         }
@@ -183,26 +183,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_of_a_frame_share_it_until_one_is_kept() {
+    fn effects_share_their_frame_until_detached() {
         let mut frame = Vec::new();
         for text in [&b"first"[..], b"second"] {
             EffectBytes::from(text).encode(&mut frame);
         }
         let frame = Arc::new(frame);
-        let mut reader = Reader::of_buffer(&frame, 0..frame.len());
+        let mut reader = Reader::from_shared(&frame, 0..frame.len());
         let [first, second] =
             [(); 2].map(|()| EffectBytes::decode(&mut reader).expect("the frame is complete"));
         assert!(reader.is_empty());
         assert_eq!((&first[..], &second[..]), (&b"first"[..], &b"second"[..]));
         assert_eq!(Arc::strong_count(&frame), 3);
-        let kept = second.apart();
+        let kept = second.detached();
         drop((first, second));
         assert_eq!(Arc::strong_count(&frame), 1, "the frame is released with its last effect");
         assert_eq!(&kept[..], b"second");
     }
 
     #[test]
-    fn a_buffer_is_used_again_once_nobody_has_it() {
+    fn buffer_is_reused_once_it_is_unshared() {
         let mut pool = BufferPool::default();
         let write = |pool: &mut BufferPool, byte: u8| {
             let mut buffer = pool.take();
@@ -212,10 +212,10 @@ mod tests {
         let first = write(&mut pool, 1);
         let other = first.clone();
         let place = first.as_ptr();
-        pool.keep(first);
+        pool.recycle(first);
         let second = write(&mut pool, 2);
         assert_ne!(second.as_ptr(), place, "a shared buffer is not reused");
-        pool.keep(other);
+        pool.recycle(other);
         let again = write(&mut pool, 3);
         assert_eq!((again.as_ptr(), &again[..]), (place, &[3][..]));
     }

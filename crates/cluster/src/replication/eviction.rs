@@ -13,7 +13,7 @@ impl Replicas {
     pub fn may_remove(&self, slot: Slot, now: Instant) -> bool {
         let is_serving = match self.replica(slot).role {
             Role::Primary(phase) => phase == Phase::Serving || without(Rule::EvictionPhase),
-            Role::Idle | Role::Filling | Role::Backup => false,
+            Role::Idle | Role::Syncing | Role::Backup => false,
         };
         is_serving && self.has_meta_lease(now)
     }
@@ -22,6 +22,6 @@ impl Replicas {
     /// reads under a hot-key lease on the slot.
     #[must_use]
     pub fn may_evict(&self, slot: Slot, now: Instant) -> bool {
-        self.may_remove(slot, now) && !self.loans.has(slot, now)
+        self.may_remove(slot, now) && !self.hot_key_leases.is_leased(slot, now)
     }
 }

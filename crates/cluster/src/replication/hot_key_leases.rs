@@ -17,34 +17,35 @@ use crate::testing::mutants::{Rule, without};
 use crate::timing::{DRIFT_THOUSANDTHS, HOT_KEY_LEASE_MAX};
 
 /// Maximum duration of a hot-key lease as measured by the primary or its successor.
-pub(super) const LENT_MAX: Duration = lent(HOT_KEY_LEASE_MAX);
+pub(super) const GRANTED_MAX: Duration = with_drift_margin(HOT_KEY_LEASE_MAX);
 /// How long after a recalled lease ends the waiting writes have to retry before new leases are
 /// granted.
-const RECALLED: Duration = Duration::from_millis(50);
+const RECALL_GRACE: Duration = Duration::from_millis(50);
 /// How long a slot walk suspends new leases. The duration is fixed because the end of a walk is not
 /// reported.
-const TOUR: Duration = Duration::from_secs(1);
+const SLOT_WALK_SUSPENSION: Duration = Duration::from_secs(1);
 
 /// Returns the duration of a lease on the grantor's clock, which may run faster than the holder's.
-const fn lent(loan: Duration) -> Duration {
-    loan.saturating_add(loan.saturating_mul(2).checked_div(25).expect("the divisor is not zero"))
+const fn with_drift_margin(lease: Duration) -> Duration {
+    lease.saturating_add(lease.saturating_mul(2).checked_div(25).expect("the divisor is not zero"))
 }
 
 const _: () = assert!(
-    LENT_MAX.as_micros() * 1000 >= HOT_KEY_LEASE_MAX.as_micros() * (1000 + 2 * DRIFT_THOUSANDTHS)
+    GRANTED_MAX.as_micros() * 1000
+        >= HOT_KEY_LEASE_MAX.as_micros() * (1000 + 2 * DRIFT_THOUSANDTHS)
 );
 
 /// The hot-key leases that a shard has granted.
 #[derive(Debug, Default)]
 pub(super) struct HotKeyLeases {
     /// The slots with a lease. There are few at any time.
-    of: BTreeMap<Slot, Loan>,
+    by_slot: BTreeMap<Slot, Lease>,
     /// No lease is granted before this time.
     suspended_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Loan {
+struct Lease {
     until: Instant,
     /// Number of writes that are waiting for the lease to end.
     waiting: u32,
@@ -55,25 +56,25 @@ struct Loan {
 impl HotKeyLeases {
     /// Returns whether `slot` has an active lease.
     #[inline]
-    pub(super) fn has(&self, slot: Slot, now: Instant) -> bool {
-        !self.of.is_empty()
-            && self.of.get(&slot).is_some_and(|loan| now <= loan.until)
+    pub(super) fn is_leased(&self, slot: Slot, now: Instant) -> bool {
+        !self.by_slot.is_empty()
+            && self.by_slot.get(&slot).is_some_and(|lease| now <= lease.until)
             && !without(Rule::Loans)
     }
 
     /// Records a write to `slot`, which reduces the number of waiting writes by one.
     #[inline]
-    pub(super) fn written(&mut self, slot: Slot) {
-        if !self.of.is_empty()
-            && let Some(loan) = self.of.get_mut(&slot)
+    pub(super) fn note_write(&mut self, slot: Slot) {
+        if !self.by_slot.is_empty()
+            && let Some(lease) = self.by_slot.get_mut(&slot)
         {
-            loan.waiting = loan.waiting.saturating_sub(1);
+            lease.waiting = lease.waiting.saturating_sub(1);
         }
     }
 
     /// Removes expired leases.
     pub(super) fn tick(&mut self, now: Instant) {
-        self.of.retain(|_, loan| now <= loan.until.max(loan.recalled_until));
+        self.by_slot.retain(|_, lease| now <= lease.until.max(lease.recalled_until));
     }
 }
 
@@ -81,36 +82,36 @@ impl Replicas {
     /// Grants a lease on the result of a read of `slot` at `now`. Returns its duration, which the
     /// requester counts on its own clock from when it sent the request, or `None` if no lease can
     /// be granted now.
-    pub fn lend(&mut self, slot: Slot, now: Instant) -> Option<Duration> {
-        let loan_ms = self.view.map.balancing.tuning.loan_ms;
+    pub fn grant_hot_key_lease(&mut self, slot: Slot, now: Instant) -> Option<Duration> {
+        let loan_ms = self.view.map.balancing.tuning.hot_key_lease_ms;
         let length = Duration::from_millis(loan_ms.into()).min(HOT_KEY_LEASE_MAX);
-        let until = now.after(lent(length));
+        let until = now.after(with_drift_margin(length));
         self.may_read(slot, until).ok()?;
-        if now < self.loans.suspended_until {
+        if now < self.hot_key_leases.suspended_until {
             return None;
         }
-        let loan = self.loans.of.entry(slot).or_default();
-        if loan.waiting > 0 && now < loan.recalled_until {
+        let lease = self.hot_key_leases.by_slot.entry(slot).or_default();
+        if lease.waiting > 0 && now < lease.recalled_until {
             return None;
         }
-        loan.until = loan.until.max(until);
+        lease.until = lease.until.max(until);
         mark("loan.given");
         Some(length)
     }
 
     /// Stops granting leases on `slot` until all waiting writes have run. `is_new` is true if the
     /// caller's write was not already waiting.
-    pub fn recall(&mut self, slot: Slot, now: Instant, is_new: bool) {
-        let Some(loan) = self.loans.of.get_mut(&slot) else { return };
+    pub fn recall_hot_key_leases(&mut self, slot: Slot, now: Instant, is_new: bool) {
+        let Some(lease) = self.hot_key_leases.by_slot.get_mut(&slot) else { return };
         // A retried write counts again if the count is zero: it was never counted, or another write
         // decremented the count in its place.
-        loan.waiting += u32::from(is_new || loan.waiting == 0);
-        loan.recalled_until = loan.until.max(now).after(RECALLED);
+        lease.waiting += u32::from(is_new || lease.waiting == 0);
+        lease.recalled_until = lease.until.max(now).after(RECALL_GRACE);
         mark("loan.recalled");
     }
 
     /// Suspends new leases while a command walks all slots.
-    pub fn suspend_loans(&mut self, now: Instant) {
-        self.loans.suspended_until = now.after(TOUR);
+    pub fn suspend_hot_key_leases(&mut self, now: Instant) {
+        self.hot_key_leases.suspended_until = now.after(SLOT_WALK_SUSPENSION);
     }
 }

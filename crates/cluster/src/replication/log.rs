@@ -34,17 +34,17 @@ pub(super) struct Spares {
 impl Spares {
     /// Prefetches the allocations that will be taken next.
     #[inline]
-    pub(super) fn fetch(&self) {
+    pub(super) fn prefetch(&self) {
         if let Some(pending) = self.pendings.last() {
-            pending.fetch();
+            pending.prefetch();
         }
-        self.buffers.fetch();
+        self.buffers.prefetch_next();
     }
 }
 
 /// A reply that waits until `gate` is committed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Gated {
+pub(super) struct GatedReply {
     pub(super) gate: Seq,
     pub(super) ticket: Ticket,
     pub(super) is_write: bool,
@@ -52,7 +52,7 @@ pub(super) struct Gated {
 
 /// A retained operation and the hash of the key that it touched (see [`super::Replicas::append`]).
 #[derive(Debug)]
-struct Kept {
+struct LogEntry {
     operation: Operation,
     touched: u64,
 }
@@ -61,18 +61,18 @@ struct Kept {
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(super) struct Pending {
-    operations: Queue<Kept>,
+    operations: Queue<LogEntry>,
     /// Total size of the effects in bytes.
     len: usize,
     /// The primary's stamp after the last operation.
     stamp: Stamp,
     /// Waiting replies, sorted by gate.
-    gated: Queue<Gated>,
+    gated: Queue<GatedReply>,
 }
 
 impl Pending {
     #[inline]
-    fn fetch(&self) {
+    fn prefetch(&self) {
         prefetch_lines::<{ size_of::<Self>() / align_of::<Self>() }>(self);
     }
 }
@@ -88,8 +88,8 @@ pub(super) struct SlotLog {
 impl SlotLog {
     /// Prefetches the log's storage. Returns false if the log is empty.
     #[inline]
-    pub(super) fn fetch(&self) -> bool {
-        self.pending.as_deref().inspect(|pending| pending.fetch()).is_some()
+    pub(super) fn prefetch(&self) -> bool {
+        self.pending.as_deref().inspect(|pending| pending.prefetch()).is_some()
     }
 
     /// Returns the position just before the first retained operation.
@@ -116,8 +116,8 @@ impl SlotLog {
 
     /// Returns operation `seq` if it is retained.
     pub(super) fn operation(&self, seq: Seq) -> Option<&Operation> {
-        let kept = self.pending.as_ref()?.operations.get(self.index(seq)?);
-        kept.map(|kept| &kept.operation)
+        let entry = self.pending.as_ref()?.operations.get(self.index(seq)?);
+        entry.map(|entry| &entry.operation)
     }
 
     fn index(&self, seq: Seq) -> Option<usize> {
@@ -137,7 +137,7 @@ impl SlotLog {
             return Operations::from_buf([last.operation.clone()]);
         }
         let mut len = 0;
-        let operations = pending.operations.iter().map(|kept| &kept.operation);
+        let operations = pending.operations.iter().map(|entry| &entry.operation);
         let within = operations.skip(first).take_while(|operation| {
             let is_first = len == 0;
             len += operation.effect.len();
@@ -151,29 +151,34 @@ impl SlotLog {
     pub(super) fn push(&mut self, operation: Operation, touched: u64, spares: &mut Spares) {
         let pending = self.pending.get_or_insert_with(|| spares.pendings.pop().unwrap_or_default());
         pending.len += operation.effect.len();
-        pending.operations.push_back(Kept { operation, touched });
+        pending.operations.push_back(LogEntry { operation, touched });
     }
 
     /// Appends an operation received from the primary. If the log is empty and the operation is
     /// already committed, only the base advances.
-    pub(super) fn follow(&mut self, operation: &Operation, commit: Seq, spares: &mut Spares) {
+    pub(super) fn push_replicated(
+        &mut self,
+        operation: &Operation,
+        commit: Seq,
+        spares: &mut Spares,
+    ) {
         let seq = self.base.seq.next();
         if self.pending.is_none() && seq <= commit {
             self.base = Position { epoch: operation.epoch, seq };
         } else {
-            self.push(operation.apart(), TOUCHES_ALL, spares);
+            self.push(operation.detached(), TOUCHES_ALL, spares);
         }
     }
 
     /// Discards the operations up to and including `seq`.
     pub(super) fn trim(&mut self, seq: Seq, spares: &mut Spares) {
         let Some(pending) = &mut self.pending else { return };
-        while let Some(Kept { operation, .. }) =
+        while let Some(LogEntry { operation, .. }) =
             pending.operations.pop_front_if(|_| self.base.seq < seq)
         {
             pending.len -= operation.effect.len();
             self.base = Position { epoch: operation.epoch, seq: self.base.seq.next() };
-            spares.buffers.keep(operation.effect);
+            spares.buffers.recycle(operation.effect);
         }
         if pending.operations.is_empty() && pending.gated.is_empty() {
             pending.stamp = Stamp::default();
@@ -191,8 +196,9 @@ impl SlotLog {
     pub(super) fn last_touching(&self, keys: &[u64]) -> Option<Seq> {
         let operations = &self.pending.as_ref()?.operations;
         let is_any = keys.contains(&TOUCHES_ALL);
-        let touches =
-            |kept: &Kept| is_any || kept.touched == TOUCHES_ALL || keys.contains(&kept.touched);
+        let touches = |entry: &LogEntry| {
+            is_any || entry.touched == TOUCHES_ALL || keys.contains(&entry.touched)
+        };
         let later = operations.iter().rev().position(touches)?;
         Some(Seq(self.base.seq.0 + (operations.len() - later) as u64))
     }
@@ -221,13 +227,13 @@ impl SlotLog {
     }
 
     /// Queues a reply until its gate, which must be a retained operation, is committed.
-    pub(super) fn wait(&mut self, reply: Gated) {
+    pub(super) fn wait(&mut self, reply: GatedReply) {
         let Some(Pending { gated, .. }) = self.pending.as_deref_mut() else {
             unreachable!("a reply waits only for a retained operation")
         };
         // Keep the queue sorted by gate: a read may wait for an older operation than the newest
         // write.
-        gated.insert_behind(reply, |other| other.gate <= reply.gate);
+        gated.insert_sorted(reply, |other| other.gate <= reply.gate);
     }
 
     /// Returns whether any reply is waiting.
@@ -246,13 +252,13 @@ impl SlotLog {
     }
 
     /// Removes and returns the first waiting reply if its gate is at most `commit`.
-    pub(super) fn release(&mut self, commit: Seq) -> Option<Gated> {
+    pub(super) fn release(&mut self, commit: Seq) -> Option<GatedReply> {
         let pending = self.pending.as_mut()?;
         pending.gated.pop_front_if(|reply| reply.gate <= commit)
     }
 
     /// Removes a waiting reply. Returns whether it was found.
-    pub(super) fn give_up(&mut self, ticket: Ticket) -> bool {
+    pub(super) fn cancel_wait(&mut self, ticket: Ticket) -> bool {
         let Some(pending) = &mut self.pending else { return false };
         let before = pending.gated.len();
         pending.gated.retain(|gated| gated.ticket != ticket);

@@ -1,7 +1,7 @@
 //! Messages between a slot's primary and its backups (docs/design/replication.md).
 //!
 //! Each message concerns one slot and travels between two members. State transfer messages
-//! ([`Body::fills`]) use one ordered stream, and all other messages use another.
+//! ([`Body::is_transfer`]) use one ordered stream, and all other messages use another.
 
 use ringhold_types::entry::Version;
 use ringhold_types::id::{Epoch, Generation, MapIdx, NamespaceId, Seq};
@@ -34,10 +34,10 @@ pub struct Operation {
 encoded_struct!(Operation { epoch, effect });
 
 impl Operation {
-    /// Returns a clone that does not keep the received frame alive. See [`EffectBytes::apart`].
+    /// Returns a clone that does not keep the received frame alive. See [`EffectBytes::detached`].
     #[must_use]
-    pub fn apart(&self) -> Self {
-        Self { epoch: self.epoch, effect: self.effect.apart() }
+    pub fn detached(&self) -> Self {
+        Self { epoch: self.epoch, effect: self.effect.detached() }
     }
 }
 
@@ -70,7 +70,7 @@ encoded_struct!(Stamp { clock_us, version });
 
 /// Identifies one version of an entry. No later value of the same key has the same version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct EntryVersion {
     /// The namespace that contains the entry.
     pub namespace: NamespaceId,
     /// The hash of the key, computed with the cluster's seed.
@@ -79,7 +79,7 @@ pub struct Written {
     pub version: Version,
 }
 
-encoded_struct!(Written { namespace, hash, version });
+encoded_struct!(EntryVersion { namespace, hash, version });
 
 /// A replication message about one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -303,7 +303,7 @@ pub enum Body {
     /// when its memory is full and backup data takes more than its share.
     Room {
         /// The candidates for eviction.
-        entries: Vec<Written>,
+        entries: Vec<EntryVersion>,
     },
 }
 
@@ -311,7 +311,7 @@ impl Body {
     /// Returns whether this is a state transfer message. Transfers are bulky and use their own
     /// stream, so that other messages never wait behind them.
     #[must_use]
-    pub const fn fills(&self) -> bool {
+    pub const fn is_transfer(&self) -> bool {
         matches!(
             self,
             Self::TransferStart { .. } | Self::TransferPart { .. } | Self::TransferDone { .. }
@@ -351,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_every_write_takes_is_read_as_it_was_written() {
+    fn fixed_width_and_general_encodings_round_trip() {
         let operation = |epoch| Operation { epoch: Epoch(epoch), effect: vec![7; 200].into() };
         let replicate = |epoch, operations: Operations| Body::Replicate {
             epoch: Epoch(epoch),

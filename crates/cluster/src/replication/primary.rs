@@ -7,13 +7,13 @@ use ringhold_types::id::{Epoch, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
-use super::hot_key_leases::LENT_MAX;
-use super::log::{Gated, TOUCHES_ALL};
-use super::replica::{Follower, Needs, Phase, Role};
+use super::hot_key_leases::GRANTED_MAX;
+use super::log::{GatedReply, TOUCHES_ALL};
+use super::replica::{Follower, Phase, RequiredSet, Role};
 use super::slow_backups::LATE;
 use super::{
-    Event, Executed, Kept, Outbox, RESEND_AFTER, Refused, Release, Replicas, Required, SlotStore,
-    Ticket, Want,
+    ApplyError, Event, Executed, MigrationStep, Outbox, RESEND_AFTER, Release, Replicas, Required,
+    SlotStore, StoreRole, Ticket,
 };
 use crate::map::SlotConfig;
 use crate::replication::message::{Body, Message, Operation, Operations, Position};
@@ -39,15 +39,15 @@ impl Replicas {
             && let Some(primary) = &mut self.replica_mut(slot).primary
         {
             primary.pending_add.clear();
-            primary.want = None;
+            primary.migration_step = None;
         }
-        self.note_needs(slot);
+        self.cache_required(slot);
         if config.epoch != old.epoch {
             self.raise_fence(now, slot, (old, config));
         }
         let me = self.view.me;
         let is_in_sync = config.isr.contains(&me);
-        if self.replica(slot).is_void {
+        if self.replica(slot).is_invalid {
             let is_reset = config.generation != self.replica(slot).generation;
             // Promising the epoch keeps this member from becoming its primary. An invalid replica
             // may become primary only when the slot is reset to it.
@@ -58,12 +58,12 @@ impl Replicas {
                 self.wake(slot);
                 return;
             }
-            self.replica_mut(slot).is_void = false;
+            self.replica_mut(slot).is_invalid = false;
         }
         if config.primary == Some(me) && config.epoch > self.replica(slot).promised {
             self.become_primary(now, slot, config, store, out);
         } else if config.primary == Some(me) && self.replica(slot).primary.is_some() {
-            self.go_on_as_primary(now, slot, config, store, out);
+            self.continue_as_primary(now, slot, config, store, out);
         } else {
             self.follow_map(slot, config, store, out);
         }
@@ -75,15 +75,15 @@ impl Replicas {
         let leases = &self.view.leases;
         let is_one_step = config.epoch == old.epoch.next();
         let is_proven = old.primary.is_none_or(|primary| self.view.map.is_proven_dead(primary));
-        let (until, arm) = match old.primary {
+        let (until, coverage_label) = match old.primary {
             _ if !is_one_step => (leases.granted_until_max(), "fence.steps-unseen"),
             _ if config.is_clean => (Instant(0), "fence.clean"),
             Some(primary) if !is_proven => (leases.granted_until(primary.node), "fence.granted"),
             // Hot-key leases can briefly outlive the primary that granted them.
-            _ => (now.after(LENT_MAX), "fence.proven-dead"),
+            _ => (now.after(GRANTED_MAX), "fence.proven-dead"),
         };
         if config.primary == Some(self.view.me) {
-            mark(arm);
+            mark(coverage_label);
         }
         let replica = self.replica_mut(slot);
         replica.fence_until = replica.fence_until.max(until);
@@ -100,13 +100,13 @@ impl Replicas {
         self.step_down(slot, out);
         let is_reset = self.replica(slot).generation != config.generation;
         if is_reset {
-            self.replica_mut(slot).forget();
+            self.replica_mut(slot).clear_log();
             self.replica_mut(slot).generation = config.generation;
             store.clear(slot);
         } else if self.replica(slot).role != Role::Backup {
             // A5: the map lists this member as in sync, but it does not hold the data.
             self.promise(slot, config.epoch);
-            return self.void(slot, "A5", store, out);
+            return self.invalidate(slot, "A5", store, out);
         }
         let replica = self.replica_mut(slot);
         replica.promised = config.epoch;
@@ -114,8 +114,8 @@ impl Replicas {
         replica.full_since = None;
         replica.role = Role::Primary(Phase::Fence);
         replica.primary = Some(Box::default());
-        self.note_needs(slot);
-        store.set_kept(slot, Kept::Primary);
+        self.cache_required(slot);
+        store.set_role(slot, StoreRole::Primary);
         self.wake(slot);
         self.advance(now, slot, store, out);
     }
@@ -129,7 +129,7 @@ impl Replicas {
         slots.filter(move |&slot| self.may_read(slot, now).is_ok())
     }
 
-    fn go_on_as_primary(
+    fn continue_as_primary(
         &mut self,
         now: Instant,
         slot: Slot,
@@ -177,10 +177,10 @@ impl Replicas {
             return;
         }
         replica.role = Role::Backup;
-        replica.needs = Needs::ByMap;
+        replica.required_set = RequiredSet::ByMap;
         replica.follows = None;
-        while let Some(gated) = replica.tail.release(Seq(u64::MAX)) {
-            let release = when_deposed(gated.is_write);
+        while let Some(gated) = replica.log.release(Seq(u64::MAX)) {
+            let release = release_on_step_down(gated.is_write);
             out.events.push(Event::Release { ticket: gated.ticket, release });
         }
         out.events.push(Event::Deposed { slot });
@@ -208,7 +208,7 @@ impl Replicas {
         }
         let required = self.required(slot);
         let (replica, spares) = self.replica_with_spares(slot);
-        let last = replica.tail.last().seq;
+        let last = replica.log.last().seq;
         let Some(primary) = &replica.primary else { return };
         let is_equal = |member: &Member| {
             let follower = primary.followers.iter().find(|follower| follower.member == *member);
@@ -220,7 +220,7 @@ impl Replicas {
             replica.role = Role::Primary(Phase::Serving);
             replica.commit = last;
             replica.trim(spares);
-            store.set_kept(slot, Kept::Primary);
+            store.set_role(slot, StoreRole::Primary);
             out.events.push(Event::Ready { slot });
         }
     }
@@ -236,12 +236,12 @@ impl Replicas {
             transfer_id: MapIdx(0),
             next: commit.next(),
             matched: commit,
-            told: Seq(0),
+            commit_sent: Seq(0),
             is_synced: false,
             sent_at: now,
-            answered_at: now,
-            timed: None,
-            owes_since: now,
+            replied_at: now,
+            latency_sample: None,
+            unacked_since: now,
         });
         self.send_sync(slot, (member, sid), out);
     }
@@ -256,12 +256,12 @@ impl Replicas {
     /// Returns whether this primary has a backup or a transfer target for `slot`. Without either,
     /// executed operations need not be appended.
     #[must_use]
-    pub fn is_followed(&self, slot: Slot) -> bool {
+    pub fn has_followers(&self, slot: Slot) -> bool {
         let replica = self.replica(slot);
         let Some(primary) = &replica.primary else { return false };
         !primary.followers.is_empty()
             || !primary.transfers.is_empty()
-            || replica.needs != Needs::Nobody
+            || replica.required_set != RequiredSet::Empty
     }
 
     /// Appends an operation that the primary has executed and applied to the store. The next
@@ -271,34 +271,34 @@ impl Replicas {
     ///
     /// Panics if this member is not the slot's primary.
     pub fn append(&mut self, slot: Slot, executed: Executed, out: &mut Outbox) -> Seq {
-        let tail = self.tail_of(slot);
+        let tail = self.log_size_of(slot);
         let (replica, spares) = self.replica_with_spares(slot);
         let epoch = replica.promised;
         let effect = executed.effect;
         let primary = replica.primary.as_mut().expect("only a primary appends operations");
-        let is_alone = replica.needs == Needs::Nobody;
+        let is_sole_replica = replica.required_set == RequiredSet::Empty;
         if primary.is_changing {
-            primary.send_to_filling(slot, &effect, out);
+            primary.send_to_transfer_targets(slot, &effect, out);
         }
-        let is_kept = !is_alone || !primary.followers.is_empty();
-        let seq = replica.tail.last().seq.next();
+        let is_kept = !is_sole_replica || !primary.followers.is_empty();
+        let seq = replica.log.last().seq.next();
         let operation = Operation { epoch, effect };
-        replica.tail.push(operation, executed.touched, spares);
-        replica.tail.set_stamp(executed.stamp);
-        spares.fetch();
-        if is_alone {
+        replica.log.push(operation, executed.touched, spares);
+        replica.log.set_stamp(executed.stamp);
+        spares.prefetch();
+        if is_sole_replica {
             // No member is required, so commit at once. Transfer targets are not waited for.
             replica.commit = seq;
             replica.trim(spares);
         }
-        self.loans.written(slot);
-        self.count_tail(slot, tail, out);
+        self.hot_key_leases.note_write(slot);
+        self.update_log_sizes(slot, tail, out);
         if is_kept {
             let idx = self.index(slot);
             if !std::mem::replace(&mut self.slots[idx].is_unsent, true) {
                 self.unsent.push(idx);
             }
-            self.agenda.await_answer(idx);
+            self.scheduler.await_reply(idx);
         }
         seq
     }
@@ -320,10 +320,10 @@ impl Replicas {
     #[must_use]
     pub fn gate(&self, slot: Slot, keys: &[u64]) -> Option<Seq> {
         let replica = self.replica(slot);
-        if replica.commit == replica.tail.last().seq || without(Rule::OutputGate) {
+        if replica.commit == replica.log.last().seq || without(Rule::OutputGate) {
             return None;
         }
-        replica.tail.last_touching(keys).filter(|&seq| seq > replica.commit)
+        replica.log.last_touching(keys).filter(|&seq| seq > replica.commit)
     }
 
     /// Queues a reply until `gate` is committed. [`Event::Release`] reports the outcome,
@@ -340,50 +340,50 @@ impl Replicas {
             Some(_) if gate <= replica.commit || without(Rule::OutputGate) => {
                 out.events.push(Event::Release { ticket, release: Release::Done });
             }
-            Some(_) if gate <= replica.tail.last().seq => {
-                replica.tail.wait(Gated { gate, ticket, is_write });
-                self.agenda.await_answer(self.index(slot));
+            Some(_) if gate <= replica.log.last().seq => {
+                replica.log.wait(GatedReply { gate, ticket, is_write });
+                self.scheduler.await_reply(self.index(slot));
             }
             // This member has stepped down since the gate was read, so the operation committed at
             // that position may be another primary's.
             Some(_) | None => {
-                let release = when_deposed(is_write);
+                let release = release_on_step_down(is_write);
                 out.events.push(Event::Release { ticket, release });
             }
         }
     }
 
     /// Removes a waiting reply that has timed out. Returns whether it was still queued.
-    pub fn give_up(&mut self, slot: Slot, ticket: Ticket) -> bool {
-        self.replica_mut(slot).tail.give_up(ticket)
+    pub fn cancel_wait(&mut self, slot: Slot, ticket: Ticket) -> bool {
+        self.replica_mut(slot).log.cancel_wait(ticket)
     }
 
     /// Sends each synced follower the operations that it has not been sent yet.
     pub(super) fn send_operations(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         let replica = self.replica_mut(slot);
-        let (epoch, last) = (replica.promised, replica.tail.last().seq);
+        let (epoch, last) = (replica.promised, replica.log.last().seq);
         let Some(primary) = &mut replica.primary else { return };
         for follower in primary.followers.iter_mut().filter(|follower| follower.is_synced) {
             while follower.next <= last {
-                let before = follower.next.before();
-                let Some(prev) = replica.tail.at(before) else { break };
-                let operations = replica.tail.after(before, MESSAGE_LEN_MAX);
+                let before = follower.next.previous();
+                let Some(prev) = replica.log.at(before) else { break };
+                let operations = replica.log.after(before, MESSAGE_LEN_MAX);
                 follower.next = Seq(follower.next.0 + operations.len() as u64);
                 // Operations are committed as soon as the only required backup has them. Saying so
                 // in this message saves a separate commit message.
-                let is_sole = replica.needs == Needs::One(follower.member);
-                let commit = if is_sole { follower.next.before() } else { replica.commit };
-                follower.told = commit;
+                let is_sole = replica.required_set == RequiredSet::One(follower.member);
+                let commit = if is_sole { follower.next.previous() } else { replica.commit };
+                follower.commit_sent = commit;
                 if follower.matched >= before {
                     // Restart the retransmission timer only if no older operation is
                     // unacknowledged.
                     follower.sent_at = now;
                 }
-                if follower.timed.is_none() {
-                    follower.timed = Some((follower.next.before(), now));
-                    follower.owes_since = now;
+                if follower.latency_sample.is_none() {
+                    follower.latency_sample = Some((follower.next.previous(), now));
+                    follower.unacked_since = now;
                 }
-                let (sid, stamp) = (follower.sid, replica.tail.stamp());
+                let (sid, stamp) = (follower.sid, replica.log.stamp());
                 let body = Body::Replicate { epoch, sid, prev, operations, commit, stamp };
                 out.messages.push((follower.member, Message { slot, body }));
             }
@@ -393,9 +393,9 @@ impl Replicas {
     /// Advances the commit to the last operation that every required member has, and releases the
     /// replies that waited for it.
     pub(super) fn try_commit(&mut self, slot: Slot, out: &mut Outbox) {
-        let by_map = match self.replica(slot).needs {
-            Needs::ByMap => self.required(slot),
-            Needs::Nobody | Needs::One(_) => Required::new(),
+        let by_map = match self.replica(slot).required_set {
+            RequiredSet::ByMap => self.required(slot),
+            RequiredSet::Empty | RequiredSet::One(_) => Required::new(),
         };
         let (replica, spares) = self.replica_with_spares(slot);
         if !matches!(replica.role, Role::Primary(Phase::Serving | Phase::Quiesce(_))) {
@@ -408,18 +408,20 @@ impl Replicas {
                 .filter(|follower| follower.is_synced)
                 .map_or(Seq(0), |follower| follower.matched)
         };
-        let last = replica.tail.last().seq;
-        let commit = match replica.needs {
-            Needs::One(member) => matched(&member).min(last),
-            Needs::Nobody | Needs::ByMap => by_map.iter().map(matched).fold(last, Seq::min),
+        let last = replica.log.last().seq;
+        let commit = match replica.required_set {
+            RequiredSet::One(member) => matched(&member).min(last),
+            RequiredSet::Empty | RequiredSet::ByMap => {
+                by_map.iter().map(matched).fold(last, Seq::min)
+            }
         };
         replica.commit = replica.commit.max(commit);
-        let was_full = replica.is_tail_full();
-        while let Some(Gated { ticket, .. }) = replica.tail.release(replica.commit) {
+        let was_full = replica.is_log_full();
+        while let Some(GatedReply { ticket, .. }) = replica.log.release(replica.commit) {
             out.events.push(Event::Release { ticket, release: Release::Done });
         }
         replica.trim(spares);
-        if was_full && !replica.is_tail_full() {
+        if was_full && !replica.is_log_full() {
             out.events.push(Event::Ready { slot });
         }
     }
@@ -437,14 +439,14 @@ impl Replicas {
         if epoch != replica.promised || replica.role != Role::Primary(Phase::Sync) {
             return;
         }
-        let (mine, commit) = (replica.tail.last(), replica.commit);
+        let (mine, commit) = (replica.log.last(), replica.commit);
         let Some(follower) = replica.follower(from, sid).filter(|follower| !follower.is_synced)
         else {
             return;
         };
         if last.seq > mine.seq && !without(Rule::LongestLog) {
             if last.epoch < mine.epoch {
-                return self.void(slot, "A3", store, out);
+                return self.invalidate(slot, "A3", store, out);
             }
             let body = Body::Fetch { epoch, sid, from: mine.seq.next() };
             return out.messages.push((from, Message { slot, body }));
@@ -455,11 +457,11 @@ impl Replicas {
         follower.is_synced = true;
         follower.sent_at = now;
         if last.seq < commit && !without(Rule::LongestLog) {
-            return self.void(slot, "A2", store, out);
+            return self.invalidate(slot, "A2", store, out);
         }
-        let is_equal = self.replica(slot).tail.at(matched) == Some(last);
+        let is_equal = self.replica(slot).log.at(matched) == Some(last);
         if !is_equal && !without(Rule::LongestLog) {
-            return self.void(slot, "A1", store, out);
+            return self.invalidate(slot, "A1", store, out);
         }
         self.send_operations(now, slot, out);
         self.advance(now, slot, store, out);
@@ -478,17 +480,17 @@ impl Replicas {
         let is_expected = epoch == replica.promised
             && replica.role == Role::Primary(Phase::Sync)
             && replica.follower(from, sid).is_some()
-            && first == replica.tail.last().seq.next();
+            && first == replica.log.last().seq.next();
         if !is_expected {
             return;
         }
         for operation in operations {
             let (replica, spares) = self.replica_with_spares(slot);
             match store.apply(slot, &operation.effect) {
-                Ok(()) => replica.tail.push(operation.apart(), TOUCHES_ALL, spares),
+                Ok(()) => replica.log.push(operation.detached(), TOUCHES_ALL, spares),
                 // The rest is fetched again later, when memory may be available.
-                Err(Refused::NoRoom) => break,
-                Err(Refused::Malformed) => return self.void(slot, "A1", store, out),
+                Err(ApplyError::OutOfMemory) => break,
+                Err(ApplyError::Malformed) => return self.invalidate(slot, "A1", store, out),
             }
         }
         self.send_operations(now, slot, out);
@@ -505,7 +507,7 @@ impl Replicas {
         out: &mut Outbox,
     ) {
         let replica = self.replica_mut(slot);
-        let last = replica.tail.last().seq;
+        let last = replica.log.last().seq;
         if epoch != replica.promised || replica.primary.is_none() {
             return;
         }
@@ -519,20 +521,20 @@ impl Replicas {
         if follower.is_synced {
             follower.matched = follower.matched.max(seq.min(last));
         }
-        follower.answered_at = now;
+        follower.replied_at = now;
         let mut took = None;
-        if let Some((_, at)) = follower.timed.filter(|(seq, _)| *seq <= follower.matched) {
+        if let Some((_, at)) = follower.latency_sample.filter(|(seq, _)| *seq <= follower.matched) {
             took = Some(now.since(at));
             // Start the next latency sample, which covers everything sent since the last one began.
-            follower.timed = (follower.matched < last).then_some((last, now));
-            follower.owes_since = at;
+            follower.latency_sample = (follower.matched < last).then_some((last, now));
+            follower.unacked_since = at;
         }
         if follower.matched < last {
             // Restart the retransmission timer for the operations still in flight.
             follower.sent_at = now;
         }
         if let Some(took) = took {
-            self.paces.note(now, from, took);
+            self.ack_latencies.record(now, from, took);
         }
         if is_first {
             self.send_operations(now, slot, out);
@@ -543,7 +545,7 @@ impl Replicas {
             self.advance(now, slot, store, out);
         }
         if !self.has_work(slot) {
-            self.agenda.rest(self.index(slot));
+            self.scheduler.unschedule(self.index(slot));
         }
     }
 
@@ -577,7 +579,7 @@ impl Replicas {
     ) {
         if promised > self.replica(slot).promised && self.replica(slot).primary.is_some() {
             self.step_down(slot, out);
-            store.set_kept(slot, Kept::Backup);
+            store.set_role(slot, StoreRole::Backup);
         }
     }
 
@@ -606,12 +608,12 @@ impl Replicas {
 
     /// Records a migration step that the metadata leader requests for `slot`. Ignores it unless the
     /// slot's configuration still has version `ver`.
-    pub fn want(&mut self, slot: Slot, ver: MapIdx, want: Want) {
+    pub fn request_migration_step(&mut self, slot: Slot, ver: MapIdx, want: MigrationStep) {
         if self.view.map.slot(slot).ver != ver {
             return;
         }
         if let Some(primary) = &mut self.replica_mut(slot).primary {
-            (primary.want, primary.is_changing) = (Some((ver, want)), true);
+            (primary.migration_step, primary.is_changing) = (Some((ver, want)), true);
             self.wake(slot);
         }
     }
@@ -629,14 +631,14 @@ impl Replicas {
             self.forget_suspects(now, slot, out);
         }
         if self.replica(slot).role == Role::Primary(Phase::Sync) {
-            self.ask_again(now, slot, out);
+            self.resend_sync(now, slot, out);
         }
-        self.send_again(now, slot, store, out);
+        self.retransmit(now, slot, store, out);
         self.begin_quiesce(slot);
-        let is_moving = !self.view.map.slot(slot).filling.is_empty()
+        let is_transferring = !self.view.map.slot(slot).transfer_targets.is_empty()
             || !self.replica(slot).transfers().is_empty();
         if let (Role::Primary(Phase::Serving | Phase::Quiesce(_)), true) =
-            (self.replica(slot).role, is_moving)
+            (self.replica(slot).role, is_transferring)
         {
             self.begin_transfers(now, slot, out);
         }
@@ -648,7 +650,7 @@ impl Replicas {
     fn forget_suspects(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         let leases = Arc::clone(&self.view.leases);
         let replica = self.replica_mut(slot);
-        let last = replica.tail.last().seq;
+        let last = replica.log.last().seq;
         let followers = replica.primary.iter_mut().flat_map(|primary| &mut primary.followers);
         for follower in followers.filter(|it| now > leases.held_until(it.member)) {
             follower.matched = last;
@@ -657,7 +659,7 @@ impl Replicas {
     }
 
     /// Opens missing sessions and repeats `Sync` to members that have not replied.
-    fn ask_again(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
+    fn resend_sync(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         for member in self.required(slot) {
             let Some(primary) = &mut self.replica_mut(slot).primary else { return };
             match primary.followers.iter_mut().find(|follower| follower.member == member) {
@@ -676,14 +678,14 @@ impl Replicas {
 
     /// Retransmits unacknowledged operations, and announces the commit to up-to-date followers that
     /// have not received it.
-    fn send_again(&mut self, now: Instant, slot: Slot, store: &impl SlotStore, out: &mut Outbox) {
+    fn retransmit(&mut self, now: Instant, slot: Slot, store: &impl SlotStore, out: &mut Outbox) {
         let replica = self.replica_mut(slot);
-        let (epoch, commit, last) = (replica.promised, replica.commit, replica.tail.last());
+        let (epoch, commit, last) = (replica.promised, replica.commit, replica.log.last());
         let Some(primary) = &mut replica.primary else { return };
         let mut is_behind = false;
         let mut late = None;
         for follower in primary.followers.iter_mut().filter(|follower| follower.is_synced) {
-            if let Some((_, at)) = follower.timed.filter(|(_, at)| now.since(*at) > LATE) {
+            if let Some((_, at)) = follower.latency_sample.filter(|(_, at)| now.since(*at) > LATE) {
                 late = Some((follower.member, now.since(at)));
             }
             if now.since(follower.sent_at) < RESEND_AFTER {
@@ -692,8 +694,8 @@ impl Replicas {
             if follower.matched < last.seq {
                 follower.next = follower.matched.next();
                 is_behind = true;
-            } else if follower.told < commit {
-                follower.told = commit;
+            } else if follower.commit_sent < commit {
+                follower.commit_sent = commit;
                 let (sid, stamp) = (follower.sid, store.stamp(slot));
                 let (prev, operations) = (last, Operations::new());
                 let body = Body::Replicate { epoch, sid, prev, operations, commit, stamp };
@@ -701,7 +703,7 @@ impl Replicas {
             }
         }
         if let Some((member, taken)) = late {
-            self.paces.note(now, member, taken);
+            self.ack_latencies.record(now, member, taken);
         }
         if is_behind {
             self.send_operations(now, slot, out);
@@ -712,8 +714,8 @@ impl Replicas {
     fn begin_quiesce(&mut self, slot: Slot) {
         let config = self.view.map.slot(slot);
         let ver = config.ver;
-        let wanted = self.replica(slot).primary.as_ref().and_then(|primary| primary.want);
-        if let Some((of, Want::HandOver { to })) = wanted
+        let wanted = self.replica(slot).primary.as_ref().and_then(|primary| primary.migration_step);
+        if let Some((of, MigrationStep::HandOver { to })) = wanted
             && of == ver
             && config.isr.contains(&to)
             && to != self.view.me
@@ -727,22 +729,22 @@ impl Replicas {
     pub(super) fn has_work(&self, slot: Slot) -> bool {
         let replica = self.replica(slot);
         let Some(primary) = &replica.primary else { return false };
-        let last = replica.tail.last().seq;
-        let is_told = |follower: &Follower| {
-            follower.is_synced && follower.matched == last && follower.told == replica.commit
+        let last = replica.log.last().seq;
+        let is_up_to_date = |follower: &Follower| {
+            follower.is_synced && follower.matched == last && follower.commit_sent == replica.commit
         };
         replica.role != Role::Primary(Phase::Serving)
-            || !primary.followers.iter().all(is_told)
-            || replica.tail.has_waiting()
+            || !primary.followers.iter().all(is_up_to_date)
+            || replica.log.has_waiting()
             || primary.is_changing
                 && (primary.transfers.iter().any(|transfer| transfer.is_refused())
                     || !primary.gave_up.is_empty()
-                    || primary.want.is_some()
-                    || self.next_to_fill(slot).is_some())
+                    || primary.migration_step.is_some()
+                    || self.next_transfer_target(slot).is_some())
     }
 }
 
 /// Returns the outcome of a reply that was waiting for a commit when its primary stepped down.
-fn when_deposed(is_write: bool) -> Release {
+fn release_on_step_down(is_write: bool) -> Release {
     if is_write && !without(Rule::InDoubt) { Release::InDoubt } else { Release::NotExecuted }
 }

@@ -8,32 +8,32 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
 use super::replica::{Follower, Phase, Role};
-use super::{Additions, Proposal, Proposals, Replicas, Want};
+use super::{Additions, MigrationStep, Proposal, Proposals, Replicas};
 use crate::testing::coverage::mark;
 
 /// Minimum number of in-sync replicas that must remain after a slow backup is removed.
-const COPIES_WITHOUT_SLOW: usize = 2;
+const ISR_MIN_AFTER_SLOW_REMOVAL: usize = 2;
 
 impl Replicas {
     /// Adds the shard's current proposals to `proposals`. All of them are based on the map of the
     /// current view.
     pub fn propose(&mut self, now: Instant, additions: Additions, proposals: &mut Proposals) {
         if additions == Additions::Proposed {
-            self.agenda.end_gathering();
+            self.scheduler.resume_deferred();
         }
-        let mut asking = Vec::new();
-        self.agenda.proposing.list(&mut asking);
-        for idx in asking {
+        let mut candidates = Vec::new();
+        self.scheduler.proposing.list(&mut candidates);
+        for idx in candidates {
             let slot = self.slot_at(idx);
             if !self.may_propose(slot) {
-                self.agenda.proposing.remove(idx);
-            } else if self.loans.has(slot, now) {
+                self.scheduler.proposing.remove(idx);
+            } else if self.hot_key_leases.is_leased(slot, now) {
                 // Let hot-key leases expire first: a new primary or replica would not know of them.
-                self.recall(slot, now, false);
-            } else if self.replica(slot).is_void {
+                self.recall_hot_key_leases(slot, now, false);
+            } else if self.replica(slot).is_invalid {
                 proposals.entry(Proposal::Resign).or_default().insert(slot);
             } else {
-                self.propose_of_primary(now, slot, additions, proposals);
+                self.propose_as_primary(now, slot, additions, proposals);
             }
         }
     }
@@ -42,25 +42,25 @@ impl Replicas {
     /// calls [`Replicas::wake`].
     pub(super) fn may_propose(&self, slot: Slot) -> bool {
         let replica = self.replica(slot);
-        if replica.is_void {
+        if replica.is_invalid {
             return self.view.map.slot(slot).isr.contains(&self.view.me);
         }
         let Some(primary) = &replica.primary else { return false };
         let config = self.view.map.slot(slot);
-        let is_newcomer = |follower: &Follower| {
+        let is_synced_target = |follower: &Follower| {
             follower.is_synced
                 && config.transfer_id_of(follower.member) == Some(follower.transfer_id)
         };
         matches!(replica.role, Role::Primary(Phase::Quiesce(_)))
             || !primary.gave_up.is_empty()
-            || matches!(primary.want, Some((_, Want::Remove { .. })))
+            || matches!(primary.migration_step, Some((_, MigrationStep::Remove { .. })))
             || !primary.pending_add.is_empty()
-            || primary.followers.iter().any(is_newcomer)
-            || self.paces.has_slow() && replica.tail.has_waiting()
+            || primary.followers.iter().any(is_synced_target)
+            || self.ack_latencies.has_slow() && replica.log.has_waiting()
     }
 
     /// Adds the proposals for a slot of which this member is the primary.
-    fn propose_of_primary(
+    fn propose_as_primary(
         &mut self,
         now: Instant,
         slot: Slot,
@@ -72,7 +72,7 @@ impl Replicas {
         let replicas = usize::from(self.view.map.settings.replicas);
         let replica = self.replica(slot);
         let Some(primary) = &replica.primary else { return };
-        let last = replica.tail.last().seq;
+        let last = replica.log.last().seq;
         let mut propose = |proposal| proposals.entry(proposal).or_default().insert(slot);
         if let Role::Primary(Phase::Quiesce(to)) = replica.role
             && replica.commit == last
@@ -84,21 +84,21 @@ impl Replicas {
             mark("removal.gave-up");
             propose(Proposal::Remove { victim: *victim });
         }
-        let is_slow = |member: &&Member| self.paces.is_slow(now, **member);
-        if config.isr.len() > COPIES_WITHOUT_SLOW
-            && replica.tail.has_waiting()
+        let is_slow = |member: &&Member| self.ack_latencies.is_slow(now, **member);
+        if config.isr.len() > ISR_MIN_AFTER_SLOW_REMOVAL
+            && replica.log.has_waiting()
             && let Some(&victim) = config.isr.iter().find(is_slow)
         {
             mark("removal.slow");
             propose(Proposal::Remove { victim });
         }
-        if let Some((ver, Want::Remove { victim })) = primary.want
+        if let Some((ver, MigrationStep::Remove { victim })) = primary.migration_step
             && ver == config.ver
             && config.isr.contains(&victim)
             && victim != self.view.me
             // With fewer data nodes than configured replicas, do not keep a draining node just to
             // reach the replica count.
-            && config.isr.len() > replicas.min(map.takers().max(1))
+            && config.isr.len() > replicas.min(map.data_node_count().max(1))
         {
             mark("removal.planned");
             propose(Proposal::Remove { victim });
@@ -118,27 +118,28 @@ impl Replicas {
         let pending = primary.pending_add.clone();
         // A proposed member stays required until the configuration changes, so repeat its proposal
         // even if it has fallen behind.
-        let again = config.filling.iter().filter(|filling| pending.contains(&filling.member));
-        let again: Vec<_> = again.map(|filling| (filling.member, filling.transfer_id)).collect();
+        let repeated =
+            config.transfer_targets.iter().filter(|filling| pending.contains(&filling.member));
+        let repeated: Vec<_> =
+            repeated.map(|filling| (filling.member, filling.transfer_id)).collect();
         let Some(primary) = &mut self.replica_mut(slot).primary else { return };
-        for (who, stint) in ready.into_iter().chain(again) {
-            if !primary.pending_add.contains(&who) && primary.pending_add.try_push(who).is_err() {
+        for (target, transfer_id) in ready.into_iter().chain(repeated) {
+            if !primary.pending_add.contains(&target)
+                && primary.pending_add.try_push(target).is_err()
+            {
                 continue;
             }
             // Do not defer a member that gave up: it blocks writes until it has been added and can
             // then be removed.
-            if additions == Additions::Proposed || primary.gave_up.contains(&who) {
-                proposals
-                    .entry(Proposal::Add { who, transfer_id: stint })
-                    .or_default()
-                    .insert(slot);
+            if additions == Additions::Proposed || primary.gave_up.contains(&target) {
+                proposals.entry(Proposal::Add { target, transfer_id }).or_default().insert(slot);
             }
         }
-        let is_all_pending =
-            !primary.pending_add.is_empty() && primary.pending_add.len() == config.filling.len();
-        if additions == Additions::Gathered && is_all_pending && !primary.has_change() {
-            self.agenda.gather(self.index(slot));
+        let is_all_pending = !primary.pending_add.is_empty()
+            && primary.pending_add.len() == config.transfer_targets.len();
+        if additions == Additions::Deferred && is_all_pending && !primary.has_change() {
+            self.scheduler.defer(self.index(slot));
         }
-        self.note_needs(slot);
+        self.cache_required(slot);
     }
 }

@@ -61,7 +61,7 @@ impl<T> Queue<T> {
     /// Inserts `item` after the items that satisfy `is_before`, which must form a prefix of the
     /// queue.
     #[inline]
-    pub(super) fn insert_behind(&mut self, item: T, is_before: impl Fn(&T) -> bool) {
+    pub(super) fn insert_sorted(&mut self, item: T, is_before: impl Fn(&T) -> bool) {
         match &mut self.first {
             None => self.first = Some(item),
             Some(first) if is_before(first) => {

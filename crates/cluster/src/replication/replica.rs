@@ -6,8 +6,8 @@ use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
 use super::log::{SlotLog, Spares};
-use super::{TAIL_COUNT_MAX, TAIL_LEN_MAX, Want};
-use crate::map::FILLING_MAX;
+use super::{LOG_COUNT_MAX, LOG_LEN_MAX, MigrationStep};
+use crate::map::TRANSFER_TARGETS_MAX;
 use crate::replication::message::Position;
 use crate::testing::mutants::{Rule, without};
 
@@ -29,7 +29,7 @@ pub enum Role {
     #[default]
     Idle,
     /// The member is receiving the slot's data in a state transfer.
-    Filling,
+    Syncing,
     /// The member follows the primary. It may take over only if the map lists it as in sync.
     Backup,
     /// The member executes and orders the slot's operations.
@@ -56,14 +56,14 @@ pub enum Phase {
 pub(super) struct Replica {
     pub(super) role: Role,
     /// A primary's required set, cached from the map and `pending_add`.
-    pub(super) needs: Needs,
+    pub(super) required_set: RequiredSet,
     /// Whether an invariant check failed. The replica then ignores replication messages until a map
     /// drops it or starts a new generation.
-    pub(super) is_void: bool,
+    pub(super) is_invalid: bool,
     /// Whether the slot is in the shard's list of slots with unsent operations.
     pub(super) is_unsent: bool,
     pub(super) commit: Seq,
-    pub(super) tail: SlotLog,
+    pub(super) log: SlotLog,
     /// The id of the session with the primary in `follows`.
     pub(super) sid: u64,
     /// The primary that this replica follows.
@@ -94,25 +94,25 @@ pub(super) struct Primary {
     pub(super) is_changing: bool,
     pub(super) transfers: Vec<Transfer>,
     /// Members whose addition has been proposed under the current configuration.
-    pub(super) pending_add: ArrayVec<Member, FILLING_MAX>,
+    pub(super) pending_add: ArrayVec<Member, TRANSFER_TARGETS_MAX>,
     /// Backups that gave up the slot and must be removed.
-    pub(super) gave_up: ArrayVec<Member, FILLING_MAX>,
+    pub(super) gave_up: ArrayVec<Member, TRANSFER_TARGETS_MAX>,
     /// The migration step that the metadata leader requested, and the configuration version to
     /// which it applies.
-    pub(super) want: Option<(MapIdx, Want)>,
+    pub(super) migration_step: Option<(MapIdx, MigrationStep)>,
 }
 
 impl Primary {
     /// Returns whether a transfer, removal or migration step is in progress.
     pub(super) fn has_change(&self) -> bool {
-        !self.transfers.is_empty() || !self.gave_up.is_empty() || self.want.is_some()
+        !self.transfers.is_empty() || !self.gave_up.is_empty() || self.migration_step.is_some()
     }
 }
 
 /// A cached summary of the members whose acknowledgments a primary needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Needs {
-    Nobody,
+pub(super) enum RequiredSet {
+    Empty,
     One(Member),
     /// The set must be computed from the map. This is also the value for replicas that are not the
     /// primary.
@@ -133,17 +133,17 @@ pub(super) struct Follower {
     /// The last operation that the backup has acknowledged.
     pub(super) matched: Seq,
     /// The last commit position sent to the backup.
-    pub(super) told: Seq,
+    pub(super) commit_sent: Seq,
     /// Whether the backup has replied in this session.
     pub(super) is_synced: bool,
     /// The start of the retransmission timer: when a message that needs a reply was last sent.
     pub(super) sent_at: Instant,
     /// When the backup last replied.
-    pub(super) answered_at: Instant,
+    pub(super) replied_at: Instant,
     /// The unacknowledged operation whose latency is being sampled, and its send time.
-    pub(super) timed: Option<(Seq, Instant)>,
-    /// While `timed` is set, a lower bound on the send time of every unacknowledged operation.
-    pub(super) owes_since: Instant,
+    pub(super) latency_sample: Option<(Seq, Instant)>,
+    /// While `latency_sample` is set, a lower bound on the send time of every unacknowledged operation.
+    pub(super) unacked_since: Instant,
 }
 
 /// An outgoing state transfer to one member.
@@ -170,14 +170,21 @@ impl Transfer {
 
 impl Replica {
     /// Creates a serving primary for a slot that has never had another replica.
-    pub(super) fn alone(promised: Epoch, generation: Generation) -> Self {
+    pub(super) fn standalone(promised: Epoch, generation: Generation) -> Self {
         let (role, primary) = (Role::Primary(Phase::Serving), Some(Box::default()));
-        Self { role, needs: Needs::Nobody, promised, generation, primary, ..Self::default() }
+        Self {
+            role,
+            required_set: RequiredSet::Empty,
+            promised,
+            generation,
+            primary,
+            ..Self::default()
+        }
     }
 
     /// Clears the log. The caller must clear the slot's data in the store.
-    pub(super) fn forget(&mut self) {
-        self.tail.reset(Position::default());
+    pub(super) fn clear_log(&mut self) {
+        self.log.reset(Position::default());
         self.commit = Seq(0);
         self.full_since = None;
     }
@@ -196,22 +203,22 @@ impl Replica {
     }
 
     /// Returns whether this primary has a transfer to `member` or a session with it.
-    pub(super) fn knows(&self, member: Member) -> bool {
+    pub(super) fn has_session_with(&self, member: Member) -> bool {
         let Some(primary) = &self.primary else { return false };
         primary.transfers.iter().any(|transfer| transfer.member == member)
             || primary.followers.iter().any(|follower| follower.member == member)
     }
 
     /// Returns whether the log is full, so that new writes must wait for acknowledgments.
-    pub(super) fn is_tail_full(&self) -> bool {
-        self.tail.count() >= TAIL_COUNT_MAX || self.tail.len() >= TAIL_LEN_MAX
+    pub(super) fn is_log_full(&self) -> bool {
+        self.log.count() >= LOG_COUNT_MAX || self.log.len() >= LOG_LEN_MAX
     }
 
     /// Discards the committed operations that every follower has acknowledged.
     #[inline]
     pub(super) fn trim(&mut self, spares: &mut Spares) {
         let followers = self.primary.as_ref().map_or(&[][..], |primary| &primary.followers);
-        let kept = followers.iter().map(|follower| follower.matched).fold(self.commit, Seq::min);
-        self.tail.trim(kept, spares);
+        let trim_to = followers.iter().map(|follower| follower.matched).fold(self.commit, Seq::min);
+        self.log.trim(trim_to, spares);
     }
 }

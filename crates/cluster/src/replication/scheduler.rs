@@ -7,17 +7,17 @@ mod tests;
 use ringhold_types::time::Instant;
 
 /// Slots that are only waiting are polled once in this many ticks.
-const PATIENCE: usize = 5;
+const POLL_PERIOD_TICKS: usize = 5;
 
 /// A bitset of slots, identified by their index within the shard.
 #[derive(Clone, Debug)]
-pub(super) struct Set {
+pub(super) struct SlotBitset {
     words: Box<[u64]>,
     /// All words from this index on are zero.
     end: usize,
 }
 
-impl Set {
+impl SlotBitset {
     /// Creates an empty set for a shard with `slots` slots.
     pub(super) fn new(slots: usize) -> Self {
         Self { words: vec![0; slots.div_ceil(64)].into(), end: 0 }
@@ -74,11 +74,11 @@ fn list_word(at: usize, word: u64, out: &mut impl Extend<usize>) {
 
 /// When to check a slot next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum NextCheck {
     /// Only when it is woken.
-    Nothing,
+    OnWake,
     /// At its next periodic poll, because it is only waiting and may need to retransmit.
-    Turn,
+    Poll,
     /// On the next tick.
     Tick,
 }
@@ -87,15 +87,15 @@ pub(super) enum Next {
 #[derive(Debug)]
 pub(super) struct Scheduler {
     /// Slots with pending work.
-    busy: Set,
+    busy: SlotBitset,
     /// The busy slots that are due on the next tick.
-    urgent: Set,
+    urgent: SlotBitset,
     /// Slots that may have a map change to propose.
-    pub(super) proposing: Set,
+    pub(super) proposing: SlotBitset,
     /// Slots whose only proposals are deferred additions.
-    gathered: Set,
+    deferred: SlotBitset,
     /// Slots that wait for a fence. The earliest fence ends at `fence_until`.
-    fenced: Set,
+    fenced: SlotBitset,
     fence_until: Instant,
     ticks: usize,
 }
@@ -103,12 +103,12 @@ pub(super) struct Scheduler {
 impl Scheduler {
     /// Creates an empty scheduler for a shard with `slots` slots.
     pub(super) fn new(slots: usize) -> Self {
-        let set = || Set::new(slots);
+        let set = || SlotBitset::new(slots);
         Self {
             busy: set(),
             urgent: set(),
             proposing: set(),
-            gathered: set(),
+            deferred: set(),
             fenced: set(),
             fence_until: Instant(u64::MAX),
             ticks: 0,
@@ -123,30 +123,30 @@ impl Scheduler {
     }
 
     /// Schedules periodic polls of a slot that is waiting for a reply.
-    pub(super) fn await_answer(&mut self, idx: usize) {
+    pub(super) fn await_reply(&mut self, idx: usize) {
         self.busy.insert(idx);
     }
 
     /// Unschedules a slot that has no more work.
-    pub(super) fn rest(&mut self, idx: usize) {
+    pub(super) fn unschedule(&mut self, idx: usize) {
         self.busy.remove(idx);
         self.urgent.remove(idx);
     }
 
-    /// Excludes a slot from proposals until [`Scheduler::end_gathering`] is called or the slot is
+    /// Excludes a slot from proposals until [`Scheduler::resume_deferred`] is called or the slot is
     /// woken.
-    pub(super) fn gather(&mut self, idx: usize) {
+    pub(super) fn defer(&mut self, idx: usize) {
         self.proposing.remove(idx);
-        self.gathered.insert(idx);
+        self.deferred.insert(idx);
     }
 
     /// Includes the deferred slots in proposals again.
-    pub(super) fn end_gathering(&mut self) {
-        self.proposing.append(&mut self.gathered);
+    pub(super) fn resume_deferred(&mut self) {
+        self.proposing.append(&mut self.deferred);
     }
 
     /// Returns the slots with pending work.
-    pub(super) fn busy(&self) -> &Set {
+    pub(super) fn busy(&self) -> &SlotBitset {
         &self.busy
     }
 
@@ -158,9 +158,9 @@ impl Scheduler {
     }
 
     /// Removes and returns the slots that are due in this tick. The caller reschedules them with
-    /// [`Scheduler::keep`] or [`Scheduler::fence`].
+    /// [`Scheduler::reschedule`] or [`Scheduler::fence`].
     pub(super) fn due(&mut self, now: Instant) -> Vec<usize> {
-        self.ticks = (self.ticks + 1) % PATIENCE;
+        self.ticks = (self.ticks + 1) % POLL_PERIOD_TICKS;
         if now > self.fence_until {
             // Make all fenced slots due. The caller reschedules those whose fence ends later.
             self.fence_until = Instant(u64::MAX);
@@ -174,8 +174,8 @@ impl Scheduler {
                 // Urgent slots are always busy, so this word has none.
                 continue;
             }
-            let turn = turn(at, self.ticks) & !self.fenced.words[at];
-            let word = self.busy.words[at] & (self.urgent.words[at] | turn);
+            let poll_mask = poll_mask(at, self.ticks) & !self.fenced.words[at];
+            let word = self.busy.words[at] & (self.urgent.words[at] | poll_mask);
             self.busy.words[at] &= !word;
             self.urgent.words[at] = 0;
             list_word(at, word, &mut due);
@@ -184,17 +184,17 @@ impl Scheduler {
     }
 
     /// Sets when a slot that was just checked is due again, unless it is woken first.
-    pub(super) fn keep(&mut self, idx: usize, next: Next) {
-        self.busy.set(idx, next != Next::Nothing);
-        self.urgent.set(idx, next == Next::Tick);
+    pub(super) fn reschedule(&mut self, idx: usize, next: NextCheck) {
+        self.busy.set(idx, next != NextCheck::OnWake);
+        self.urgent.set(idx, next == NextCheck::Tick);
         self.fenced.remove(idx);
     }
 }
 
-/// Returns the mask of the slots in word `at` whose index modulo [`PATIENCE`] equals `tick`.
-fn turn(at: usize, tick: usize) -> u64 {
+/// Returns the mask of the slots in word `at` whose index modulo [`POLL_PERIOD_TICKS`] equals `tick`.
+fn poll_mask(at: usize, tick: usize) -> u64 {
     // Every fifth bit, starting with the lowest.
     const FIFTH: u64 = 0x1084_2108_4210_8421;
-    const _: () = assert!(FIFTH & (1 << PATIENCE) != 0 && FIFTH.count_ones() == 13);
-    FIFTH << ((tick + PATIENCE * 64 - at * 64 % PATIENCE) % PATIENCE)
+    const _: () = assert!(FIFTH & (1 << POLL_PERIOD_TICKS) != 0 && FIFTH.count_ones() == 13);
+    FIFTH << ((tick + POLL_PERIOD_TICKS * 64 - at * 64 % POLL_PERIOD_TICKS) % POLL_PERIOD_TICKS)
 }

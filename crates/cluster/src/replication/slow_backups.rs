@@ -18,68 +18,71 @@ pub const LATE: Duration = Duration::from_millis(200);
 /// A backup is removed once all of its acknowledgments have been late for this long.
 pub const LATE_MAX: Duration = Duration::from_secs(1);
 /// Minimum interval between two removals of the same backup for being slow.
-pub const REMOVED_EVERY: Duration = Duration::from_secs(60);
+pub const REMOVAL_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// The acknowledgment latency state of each backup of a shard's slots.
 #[derive(Debug, Default)]
-pub(super) struct Paces {
-    members: BTreeMap<Member, Pace>,
+pub(super) struct AckLatencies {
+    members: BTreeMap<Member, AckLatency>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Pace {
+struct AckLatency {
     /// The time since which every acknowledgment has been late.
     late_since: Option<Instant>,
     /// When an acknowledgment last arrived on time.
-    prompt_at: Option<Instant>,
+    on_time_at: Option<Instant>,
     /// When the backup was last classified as slow. Slots propose its removal for [`LATE_MAX`]
     /// after that.
     slow_at: Option<Instant>,
 }
 
-impl Paces {
+impl AckLatencies {
     /// Records that `member` took `took` to acknowledge an operation, or that an acknowledgment has
     /// been outstanding for that long.
-    pub(super) fn note(&mut self, now: Instant, member: Member, took: Duration) {
-        let pace = self.members.entry(member).or_default();
+    pub(super) fn record(&mut self, now: Instant, member: Member, took: Duration) {
+        let latency = self.members.entry(member).or_default();
         if took > LATE {
-            pace.late_since.get_or_insert(now);
+            latency.late_since.get_or_insert(now);
         } else {
-            (pace.late_since, pace.prompt_at) = (None, Some(now));
+            (latency.late_since, latency.on_time_at) = (None, Some(now));
         }
     }
 
-    /// Drops the members for which `is_there` returns false.
-    pub(super) fn retain(&mut self, is_there: impl Fn(Member) -> bool) {
-        self.members.retain(|member, _| is_there(*member));
+    /// Drops the members for which `is_alive` returns false.
+    pub(super) fn retain(&mut self, is_alive: impl Fn(Member) -> bool) {
+        self.members.retain(|member, _| is_alive(*member));
     }
 
     /// Classifies backups as slow. Call this on every tick.
-    pub(super) fn judge(&mut self, now: Instant) {
+    pub(super) fn classify(&mut self, now: Instant) {
         let is_within = |at: Option<Instant>, span| at.is_some_and(|at| now.since(at) < span);
-        let is_prompt =
-            |pace: &Pace| pace.late_since.is_none() && is_within(pace.prompt_at, LATE_MAX);
-        if self.members.values().all(|pace| pace.late_since.is_none())
-            || !self.members.values().any(is_prompt)
+        let is_on_time = |latency: &AckLatency| {
+            latency.late_since.is_none() && is_within(latency.on_time_at, LATE_MAX)
+        };
+        if self.members.values().all(|latency| latency.late_since.is_none())
+            || !self.members.values().any(is_on_time)
         {
             return;
         }
-        for pace in self.members.values_mut() {
-            let is_slow = pace.late_since.is_some_and(|since| now.since(since) >= LATE_MAX);
-            if is_slow && !is_within(pace.slow_at, REMOVED_EVERY) {
-                pace.slow_at = Some(now);
+        for latency in self.members.values_mut() {
+            let is_slow = latency.late_since.is_some_and(|since| now.since(since) >= LATE_MAX);
+            if is_slow && !is_within(latency.slow_at, REMOVAL_INTERVAL_MIN) {
+                latency.slow_at = Some(now);
             }
         }
     }
 
     /// Returns whether slots should remove `member` for being slow.
     pub(super) fn is_slow(&self, now: Instant, member: Member) -> bool {
-        let pace = self.members.get(&member);
-        pace.and_then(|pace| pace.slow_at).is_some_and(|at| now.since(at) < LATE_MAX)
+        let latency = self.members.get(&member);
+        latency.and_then(|latency| latency.slow_at).is_some_and(|at| now.since(at) < LATE_MAX)
     }
 
     /// Returns whether any backup may currently be slow.
     pub(super) fn has_slow(&self) -> bool {
-        self.members.values().any(|pace| pace.slow_at.is_some() && pace.late_since.is_some())
+        self.members
+            .values()
+            .any(|latency| latency.slow_at.is_some() && latency.late_since.is_some())
     }
 }

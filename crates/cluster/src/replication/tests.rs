@@ -14,18 +14,18 @@ use weather::Profile;
 use world::World;
 
 #[test]
-fn nothing_acknowledged_is_lost_with_one_fault_at_a_time() {
+fn no_acknowledged_write_is_lost_with_one_fault_at_a_time() {
     for seed in 0..16 {
         let mut world = World::new(seed, Profile::OneFault);
         world.run(20_000);
         world.heal(10_000);
         assert_eq!(world.resets(), 0, "seed {seed}: a slot was reset");
-        assert!(world.answers() > 1000, "seed {seed}: clients made too little progress");
+        assert!(world.replies() > 1000, "seed {seed}: clients made too little progress");
     }
 }
 
 #[test]
-fn what_is_lost_when_faults_overlap_is_lost_visibly() {
+fn overlapping_faults_lose_data_only_through_resets() {
     let mut resets = 0;
     for seed in 1000..1016 {
         let mut world = World::new(seed, Profile::Chaos);
@@ -37,7 +37,7 @@ fn what_is_lost_when_faults_overlap_is_lost_visibly() {
 }
 
 #[test]
-fn a_seed_gives_one_run() {
+fn same_seed_gives_the_same_run() {
     let digest = |seed| {
         let mut world = World::new(seed, Profile::Chaos);
         world.run(5_000);
@@ -64,7 +64,7 @@ fn outage(seed: u64) {
 }
 
 #[test]
-fn nothing_is_lost_unseen_when_what_is_rare_is_common() {
+fn no_silent_data_loss_in_storms_and_outages() {
     (0..30).for_each(storm);
     (0..30).for_each(outage);
 }
@@ -75,7 +75,7 @@ fn lag(seed: u64) {
 }
 
 #[test]
-fn wishes_that_come_late_or_twice_take_no_last_copy_away() {
+fn late_or_duplicate_commands_never_remove_the_last_replica() {
     (0..30).for_each(lag);
 }
 
@@ -88,7 +88,7 @@ fn refusals(seed: u64) {
 }
 
 #[test]
-fn nothing_is_lost_unseen_when_links_fail_again_and_again() {
+fn no_silent_data_loss_when_links_fail_repeatedly() {
     (0..8).for_each(resets);
     (0..8).for_each(refusals);
 }
@@ -105,7 +105,7 @@ fn the_order_of_a_slots_messages_is_not_needed_for_safety() {
 
 #[cfg(ringhold_mutants)]
 #[test]
-fn each_rule_is_missed_when_wishes_are_late() {
+fn each_rule_is_missed_when_commands_are_late() {
     use crate::testing::mutants::{Rule, fails_within};
 
     fails_within(1000, Rule::ByAlive, lag);

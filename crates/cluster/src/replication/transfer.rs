@@ -12,8 +12,8 @@ use smallvec::SmallVec;
 
 use super::replica::{Follower, Phase, Primary, Role, Transfer};
 use super::slow_backups::LATE;
-use super::{Outbox, Replicas, SlotStore, TRANSFER_STALL};
-use crate::map::{FILLING_MAX, TransferTarget};
+use super::{Outbox, Replicas, SlotStore, TRANSFER_RETRY_DELAY};
+use crate::map::{TRANSFER_TARGETS_MAX, TransferTarget};
 use crate::replication::effect_buffer::EffectBytes;
 use crate::replication::message::{Body, Message};
 use crate::testing::coverage::mark;
@@ -28,7 +28,12 @@ const SLOW_RATE: usize = 5;
 
 impl Primary {
     /// Sends an executed operation to every active transfer target.
-    pub(super) fn send_to_filling(&mut self, slot: Slot, effect: &EffectBytes, out: &mut Outbox) {
+    pub(super) fn send_to_transfer_targets(
+        &mut self,
+        slot: Slot,
+        effect: &EffectBytes,
+        out: &mut Outbox,
+    ) {
         for transfer in self.transfers.iter_mut().filter(|transfer| !transfer.is_refused()) {
             transfer.parts += 1;
             let (sid, number) = (transfer.sid, transfer.parts);
@@ -42,7 +47,7 @@ impl Replicas {
     /// Returns whether [`Replicas::transfer`] has work to do.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        !self.moving.is_empty()
+        !self.transferring.is_empty()
     }
 
     /// Sends slot data to transfer targets while the byte budget `len_left` is positive, and
@@ -54,28 +59,28 @@ impl Replicas {
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
-        let mut moving = SmallVec::<[usize; 32]>::new();
-        self.moving.list(&mut moving);
+        let mut transferring = SmallVec::<[usize; 32]>::new();
+        self.transferring.list(&mut transferring);
         // Resume where the last call stopped. Transfers to an unresponsive target keep restarting
         // and must not starve the others.
-        let next = moving.partition_point(|&idx| idx < self.moving_next);
-        moving.rotate_left(next);
-        for idx in moving {
+        let next = transferring.partition_point(|&idx| idx < self.transferring_next);
+        transferring.rotate_left(next);
+        for idx in transferring {
             if *len_left <= 0 {
                 return;
             }
-            self.moving_next = idx;
+            self.transferring_next = idx;
             let slot = self.slot_at(idx);
             let transfers = self.replica(slot).transfers();
             let count = transfers.len();
             let is_serving =
                 matches!(self.role(slot), Role::Primary(Phase::Serving | Phase::Quiesce(_)));
             if !is_serving || transfers.iter().all(|transfer| transfer.is_refused()) {
-                self.moving.remove(idx);
+                self.transferring.remove(idx);
                 continue;
             }
             for transfer in (0..count).rev() {
-                self.go_on(now, (slot, transfer), len_left, store, out);
+                self.continue_transfer(now, (slot, transfer), len_left, store, out);
             }
         }
     }
@@ -85,20 +90,20 @@ impl Replicas {
         self.drop_stalled(now, slot);
         // Operations retained for a dropped follower may be filling the log and blocking writes.
         self.try_commit(slot, out);
-        for _ in 0..FILLING_MAX {
-            let Some(filling) = self.next_to_fill(slot) else { return };
+        for _ in 0..TRANSFER_TARGETS_MAX {
+            let Some(filling) = self.next_transfer_target(slot) else { return };
             self.start_transfer(slot, filling, out);
         }
     }
 
     /// Returns a transfer target whose transfer has not started. Started transfers need no ticks,
     /// which matters because thousands can be queued.
-    pub(super) fn next_to_fill(&self, slot: Slot) -> Option<TransferTarget> {
-        let mut filling = self.view.map.slot(slot).filling.iter();
+    pub(super) fn next_transfer_target(&self, slot: Slot) -> Option<TransferTarget> {
+        let mut filling = self.view.map.slot(slot).transfer_targets.iter();
         let next = filling.find(|filling| {
             // A7: a required member already has all data, and `TransferStart` would wipe it.
-            !self.replica(slot).knows(filling.member)
-                && !self.requires(slot).any(|member| member == filling.member)
+            !self.replica(slot).has_session_with(filling.member)
+                && !self.required_members(slot).any(|member| member == filling.member)
         });
         next.copied()
     }
@@ -106,12 +111,12 @@ impl Replicas {
     /// Drops transfers whose target is unresponsive or ran out of memory, so that they restart.
     fn drop_stalled(&mut self, now: Instant, slot: Slot) {
         let required = self.required(slot);
-        let is_shard_full = self.tails.own >= self.tails_len_max;
+        let is_shard_full = self.log_sizes.own >= self.logs_len_max;
         let replica = self.replica_mut(slot);
-        let last = replica.tail.last().seq;
-        let is_full = replica.is_tail_full() || is_shard_full;
+        let last = replica.log.last().seq;
+        let is_full = replica.is_log_full() || is_shard_full;
         let Some(primary) = &mut replica.primary else { return };
-        let is_late = |since: Instant| now.since(since) >= TRANSFER_STALL;
+        let is_late = |since: Instant| now.since(since) >= TRANSFER_RETRY_DELAY;
         // Other transfers have no timeout. A dead target is detected when it fails to acknowledge
         // `TransferDone`.
         primary.transfers.retain(|transfer| !transfer.refused_at.is_some_and(is_late));
@@ -119,14 +124,15 @@ impl Replicas {
             let is_behind = !follower.is_synced || follower.matched < last;
             // The log retains operations just for this follower. If the log is full, writes wait
             // for a responsive follower, which may catch up, but not for an unresponsive one.
-            let is_silent = now.since(follower.answered_at) > LATE;
-            let is_dropped = is_behind && (is_late(follower.answered_at) || is_full && is_silent);
+            let is_unresponsive = now.since(follower.replied_at) > LATE;
+            let is_dropped =
+                is_behind && (is_late(follower.replied_at) || is_full && is_unresponsive);
             required.contains(&follower.member) || !is_dropped
         });
     }
 
     fn start_transfer(&mut self, slot: Slot, filling: TransferTarget, out: &mut Outbox) {
-        let TransferTarget { member, transfer_id: stint } = filling;
+        let TransferTarget { member, transfer_id } = filling;
         let sid = self.next_sid();
         let ver = self.view.map.slot(slot).ver;
         let replica = self.replica_mut(slot);
@@ -134,24 +140,24 @@ impl Replicas {
         let Some(primary) = &mut replica.primary else { return };
         let transfer = Transfer {
             member,
-            transfer_id: stint,
+            transfer_id,
             sid,
             cursor: None,
             parts: 0,
             step_len: 0,
             refused_at: None,
         };
-        if primary.transfers.len() >= FILLING_MAX {
+        if primary.transfers.len() >= TRANSFER_TARGETS_MAX {
             return;
         }
         primary.transfers.push(transfer);
-        self.moving.insert(self.index(slot));
-        let body = Body::TransferStart { epoch, generation, sid, ver, transfer_id: stint };
+        self.transferring.insert(self.index(slot));
+        let body = Body::TransferStart { epoch, generation, sid, ver, transfer_id };
         out.messages.push((member, Message { slot, body }));
     }
 
     /// Sends entries of one transfer while the byte budget lasts.
-    fn go_on(
+    fn continue_transfer(
         &mut self,
         now: Instant,
         (slot, idx): (Slot, usize),
@@ -195,63 +201,63 @@ impl Replicas {
         let replica = self.replica_mut(slot);
         let mut commit = replica.commit;
         if without(Rule::TransferTail) {
-            commit = replica.tail.last().seq;
+            commit = replica.log.last().seq;
         }
-        let Some(base) = replica.tail.at(commit) else { return };
-        let tail = replica.tail.after(commit, usize::MAX);
+        let Some(base) = replica.log.at(commit) else { return };
+        let tail = replica.log.after(commit, usize::MAX);
         let Some(primary) = &mut replica.primary else { return };
-        let Transfer { member, transfer_id: stint, sid, parts, step_len, .. } =
+        let Transfer { member, transfer_id, sid, parts, step_len, .. } =
             primary.transfers.remove(idx);
         // A large value delays `TransferDone`, so extend the timeout by its transmission time.
-        let under_way = Duration::from_micros((step_len / SLOW_RATE) as u64);
+        let transmit_time = Duration::from_micros((step_len / SLOW_RATE) as u64);
         primary.followers.push(Follower {
             member,
             sid,
-            transfer_id: stint,
+            transfer_id,
             next: Seq(commit.0 + tail.len() as u64).next(),
             matched: commit,
-            told: commit,
+            commit_sent: commit,
             is_synced: false,
             sent_at: now,
-            answered_at: now.after(under_way),
-            timed: None,
-            owes_since: now,
+            replied_at: now.after(transmit_time),
+            latency_sample: None,
+            unacked_since: now,
         });
         let stamp = store.stamp(slot);
         let body = Body::TransferDone { sid, number: parts + 1, base, tail, stamp };
         out.messages.push((member, Message { slot, body }));
-        self.agenda.await_answer(self.index(slot));
+        self.scheduler.await_reply(self.index(slot));
     }
 
     /// Handles a new connection to `member`. Messages in flight may have been lost, so they are
     /// sent again immediately.
     pub fn reconnected(&mut self, now: Instant, member: Member, out: &mut Outbox) {
         let mut busy = Vec::new();
-        self.agenda.busy().list(&mut busy);
-        self.moving.list(&mut busy);
+        self.scheduler.busy().list(&mut busy);
+        self.transferring.list(&mut busy);
         busy.sort_unstable();
         busy.dedup();
         for idx in busy {
             let slot = self.slot_at(idx);
             let epoch = self.replica(slot).promised;
-            let is_required = self.requires(slot).any(|required| required == member);
+            let is_required = self.required_members(slot).any(|required| required == member);
             let Some(primary) = &mut self.replica_mut(slot).primary else { continue };
             let count = primary.transfers.len() + primary.followers.len();
             primary.transfers.retain(|transfer| transfer.member != member);
             // Drop a target whose `TransferDone` or its acknowledgment may have been lost.
             primary.followers.retain(|follower| {
-                let is_filled = follower.is_synced || follower.transfer_id == MapIdx(0);
-                follower.member != member || is_filled || is_required
+                let is_transferred = follower.is_synced || follower.transfer_id == MapIdx(0);
+                follower.member != member || is_transferred || is_required
             });
             mark("session.reconnected");
-            let begins_anew = primary.transfers.len() + primary.followers.len() < count;
+            let needs_restart = primary.transfers.len() + primary.followers.len() < count;
             let mut unsynced = None;
             for follower in primary.followers.iter_mut().filter(|other| other.member == member) {
                 follower.next = follower.matched.next();
                 unsynced = (!follower.is_synced).then_some(follower.sid);
             }
-            if begins_anew {
-                self.agenda.wake(idx);
+            if needs_restart {
+                self.scheduler.wake(idx);
             }
             if let Some(sid) = unsynced.filter(|_| epoch > Epoch(0)) {
                 self.send_sync(slot, (member, sid), out);

@@ -14,8 +14,8 @@ mod counts {
     }
 
     /// Records that the named branch was taken.
-    pub fn mark(arm: &'static str) {
-        COUNTS.with_borrow_mut(|counts| *counts.entry(arm).or_default() += 1);
+    pub fn mark(branch: &'static str) {
+        COUNTS.with_borrow_mut(|counts| *counts.entry(branch).or_default() += 1);
     }
 
     /// Returns and resets this thread's hit count for each branch.
@@ -31,7 +31,7 @@ pub use counts::{mark, take};
 /// Does nothing: marks are not recorded without debug assertions.
 #[cfg(not(debug_assertions))]
 #[inline]
-pub const fn mark(_arm: &'static str) {}
+pub const fn mark(_branch: &'static str) {}
 
 /// Returns an empty map: marks are not recorded without debug assertions.
 #[cfg(not(debug_assertions))]

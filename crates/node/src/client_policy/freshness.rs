@@ -32,20 +32,20 @@ pub struct Freshness {
 
 /// Metadata stored with a cached value to compute its staleness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reading {
+pub struct ReadStamp {
     part: usize,
     changes: u64,
     sent: Instant,
     /// Expiry deadline of the value.
-    ends: Instant,
+    deadline: Instant,
 }
 
-impl Reading {
+impl ReadStamp {
     /// Sets the value's remaining time to live. The client must track expiry itself, because nodes
     /// may detect it late and send no invalidation until then.
     #[must_use]
-    pub fn ending_after(self, ttl: Duration) -> Self {
-        Self { ends: self.sent.after(ttl), ..self }
+    pub fn with_ttl(self, ttl: Duration) -> Self {
+        Self { deadline: self.sent.after(ttl), ..self }
     }
 
     /// Returns the time at which the read was sent.
@@ -57,9 +57,9 @@ impl Reading {
 
 /// Guard that marks a write as in flight until it is dropped.
 #[derive(Debug)]
-pub struct Writing<'a>(&'a AtomicU64);
+pub struct WriteGuard<'a>(&'a AtomicU64);
 
-impl Drop for Writing<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_add(1, Ordering::AcqRel);
     }
@@ -82,48 +82,48 @@ impl Freshness {
 
     /// Starts a read of `key` at `now`. Call this before sending the request.
     #[must_use]
-    pub fn read(&self, key: &[u8], now: Instant) -> Reading {
-        let part = place_of(key);
+    pub fn read(&self, key: &[u8], now: Instant) -> ReadStamp {
+        let part = counter_idx(key);
         let changes = self.changes[part].load(Ordering::Acquire);
-        Reading { part, changes, sent: now, ends: Instant(u64::MAX) }
+        ReadStamp { part, changes, sent: now, deadline: Instant(u64::MAX) }
     }
 
     /// Starts a write of `key`. Call this before sending the request. Values read before the guard
     /// is dropped become invalid when it is dropped.
     #[must_use]
-    pub fn write(&self, key: &[u8]) -> Writing<'_> {
-        let changes = &self.changes[place_of(key)];
+    pub fn write(&self, key: &[u8]) -> WriteGuard<'_> {
+        let changes = &self.changes[counter_idx(key)];
         changes.fetch_add(1, Ordering::AcqRel);
-        Writing(changes)
+        WriteGuard(changes)
     }
 
     /// Returns the time since the value was last known to be current, or `None` if it may have
     /// changed and must be discarded.
     #[must_use]
-    pub fn age(&self, reading: &Reading, now: Instant) -> Option<Duration> {
+    pub fn age(&self, stamp: &ReadStamp, now: Instant) -> Option<Duration> {
         // The order matters: a thread that sees a confirmation must also see the invalidations that
         // arrived with it.
-        let confirmed = Instant(self.confirmed[reading.part / PARTS].load(Ordering::Acquire));
-        let is_changed = self.changes[reading.part].load(Ordering::Acquire) != reading.changes;
-        (!is_changed).then(|| now.since(confirmed.min(reading.ends).max(reading.sent)))
+        let confirmed = Instant(self.confirmed[stamp.part / PARTS].load(Ordering::Acquire));
+        let is_changed = self.changes[stamp.part].load(Ordering::Acquire) != stamp.changes;
+        (!is_changed).then(|| now.since(confirmed.min(stamp.deadline).max(stamp.sent)))
     }
 
-    /// Applies a node's reply to the poll sent at `asked`. Replies from one node must be applied in
+    /// Applies a node's reply to the poll sent at `polled_at`. Replies from one node must be applied in
     /// order, since each poll refers to the previous one.
-    pub fn learn(&self, asked: Instant, news: &Invalidations) {
-        for (slot, parts) in &news.changed {
+    pub fn apply_invalidations(&self, polled_at: Instant, invalidations: &Invalidations) {
+        for (slot, parts) in &invalidations.changed {
             let first = slot.index() * PARTS;
             for part in (0..PARTS).filter(|part| parts >> part & 1 == 1) {
                 self.changes[first + part].fetch_add(1, Ordering::AcqRel);
             }
         }
-        for slot in news.served.iter() {
-            self.confirmed[slot.index()].fetch_max(asked.0, Ordering::AcqRel);
+        for slot in invalidations.served.iter() {
+            self.confirmed[slot.index()].fetch_max(polled_at.0, Ordering::AcqRel);
         }
     }
 
     /// Invalidates every value read so far.
-    pub fn forget(&self) {
+    pub fn invalidate_all(&self) {
         for changes in &self.changes {
             changes.fetch_add(1, Ordering::AcqRel);
         }
@@ -131,6 +131,6 @@ impl Freshness {
 }
 
 /// Returns the index of the change counter for `key`.
-fn place_of(key: &[u8]) -> usize {
+fn counter_idx(key: &[u8]) -> usize {
     Slot::of_key(key).index() * PARTS + part_of(key)
 }

@@ -1,30 +1,30 @@
 //! Maps RESP errors to HTTP statuses and problem codes, so that clients apply one retry policy to
 //! both protocols.
 
-use super::Heard;
+use super::AttemptOutcome;
 
 /// The HTTP equivalent of a RESP error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct ErrorClass {
     /// HTTP status code.
     pub status: u16,
     /// Stable problem code, as used in HTTP responses.
     pub code: &'static str,
     /// Whether the node ignores all further requests on the connection.
-    pub is_last: bool,
+    pub closes_connection: bool,
 }
 
-impl From<Refused> for Heard {
-    fn from(refused: Refused) -> Self {
-        Self::Status(refused.status)
+impl From<ErrorClass> for AttemptOutcome {
+    fn from(class: ErrorClass) -> Self {
+        Self::Status(class.status)
     }
 }
 
 /// An error prefix with its HTTP status and problem code.
-type Start = (&'static str, u16, &'static str);
+type PrefixMapping = (&'static str, u16, &'static str);
 
 /// Errors that leave the connection open. The first matching prefix wins.
-const KNOWN: &[Start] = &[
+const COMMAND_ERRORS: &[PrefixMapping] = &[
     ("ERR update version is stale", 412, "precondition-failed"),
     ("ERR value is not an integer", 409, "not-an-integer"),
     ("ERR increment or decrement would overflow", 409, "overflow"),
@@ -53,7 +53,7 @@ const KNOWN: &[Start] = &[
 ];
 
 /// Errors after which the node closes the connection.
-const LAST: &[Start] = &[
+const CONNECTION_ERRORS: &[PrefixMapping] = &[
     ("TRYAGAIN too many bytes", 503, "too-much-in-flight"),
     ("ERR max number of clients", 503, "too-many-connections"),
     ("ERR the command comes too slowly", 408, "request-too-slow"),
@@ -64,14 +64,14 @@ const LAST: &[Start] = &[
 
 /// Classifies a RESP error, given without the leading `-` and the line break.
 #[must_use]
-pub fn refused(error: &[u8]) -> Refused {
-    let is_it = |(start, ..): &&Start| error.starts_with(start.as_bytes());
-    let find = |known: &'static [Start]| known.iter().find(is_it).copied();
-    if let Some((_, status, code)) = find(LAST) {
-        return Refused { status, code, is_last: true };
+pub fn classify(error: &[u8]) -> ErrorClass {
+    let is_match = |(prefix, ..): &&PrefixMapping| error.starts_with(prefix.as_bytes());
+    let find = |known: &'static [PrefixMapping]| known.iter().find(is_match).copied();
+    if let Some((_, status, code)) = find(CONNECTION_ERRORS) {
+        return ErrorClass { status, code, closes_connection: true };
     }
-    let (_, status, code) = find(KNOWN).unwrap_or(("", 400, "bad-command"));
-    Refused { status, code, is_last: false }
+    let (_, status, code) = find(COMMAND_ERRORS).unwrap_or(("", 400, "bad-command"));
+    ErrorClass { status, code, closes_connection: false }
 }
 
 /// Returns the error message without its leading uppercase code. The code is either the generic
@@ -104,20 +104,20 @@ mod tests {
     }
 
     #[test]
-    fn errors_mean_what_http_says_of_the_same() {
-        let fault = |fault| written(|out| commands::fault(fault, out));
+    fn resp_errors_map_to_their_http_equivalents() {
+        let fault = |fault| written(|out| commands::write_fault(fault, out));
         for (error, http) in [
             (fault(Fault::InDoubt), http::in_doubt()),
             (fault(Fault::NotServed), http::not_served()),
-            (fault(Fault::Down), http::down()),
-            (fault(Fault::TooFewCopies), http::too_few_copies()),
-            (written(commands::crowded), http::crowded()),
-            (written(commands::too_slow), http::too_slow()),
+            (fault(Fault::Down), http::cluster_down()),
+            (fault(Fault::TooFewReplicas), http::too_few_replicas()),
+            (written(commands::write_overloaded), http::overloaded()),
+            (written(commands::write_too_slow), http::too_slow()),
             (b"ERR max number of clients reached".to_vec(), http::too_many_connections()),
         ] {
-            let Refused { status, code, is_last } = refused(&error);
+            let ErrorClass { status, code, closes_connection } = classify(&error);
             assert_eq!((status, code), (http.status, http.code));
-            assert_eq!(is_last, http.used.is_none(), "{code}");
+            assert_eq!(closes_connection, http.used.is_none(), "{code}");
         }
         for (failure, status, code) in [
             (UpdateError::Full { retry: true }.into(), 503, "no-room-now"),
@@ -130,25 +130,25 @@ mod tests {
             (Failure::SYNTAX, 400, "bad-command"),
         ] {
             let Failure(text) = failure;
-            let told = refused(text.as_bytes());
-            assert_eq!(told, Refused { status, code, is_last: false }, "{text}");
+            let actual = classify(text.as_bytes());
+            assert_eq!(actual, ErrorClass { status, code, closes_connection: false }, "{text}");
         }
     }
 
     #[test]
-    fn what_breaks_the_protocol_is_the_last_that_is_looked_at() {
+    fn protocol_errors_close_the_connection() {
         for (error, status, code) in [
             (DecodeError::BadArgLen, 413, "value-too-large"),
             (DecodeError::UnauthenticatedArgLen, 401, "unauthorized"),
             (DecodeError::CommandTooLong, 400, "bad-command"),
         ] {
-            let told = refused(error.to_string().as_bytes());
-            assert_eq!(told, Refused { status, code, is_last: true }, "{error}");
+            let actual = classify(error.to_string().as_bytes());
+            assert_eq!(actual, ErrorClass { status, code, closes_connection: true }, "{error}");
         }
     }
 
     #[test]
-    fn the_code_is_no_part_of_the_detail() {
+    fn detail_strips_the_error_code() {
         for (error, expected) in [
             ("ERR syntax error", "syntax error"),
             ("OOM command not allowed", "command not allowed"),

@@ -8,7 +8,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 /// The owners of each slot in one version of the map. Nodes are indexes into the client's node
 /// list.
 #[derive(Clone, Debug)]
-pub struct Table {
+pub struct RoutingTable {
     nodes: Vec<NodeIdx>,
     /// The distinct owner lists, each with the primary first.
     groups: Vec<Owners>,
@@ -39,7 +39,7 @@ impl fmt::Display for TableError {
 
 impl std::error::Error for TableError {}
 
-impl Table {
+impl RoutingTable {
     /// Creates a table of `count` nodes with unknown slot ownership.
     #[must_use]
     pub fn unknown(count: u16) -> Self {

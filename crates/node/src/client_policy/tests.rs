@@ -6,18 +6,18 @@ use ringhold_types::time::Instant;
 
 use super::*;
 
-const WITHIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a table of three nodes. Nodes 0 and 1 own every slot, and node 1 is the primary of the
 /// odd slots.
-fn table() -> Table {
+fn table() -> RoutingTable {
     let owners = |nodes: [u16; 2]| {
         let mut owners = Owners::NONE;
         assert!(nodes.into_iter().all(|node| owners.push(NodeIdx(node))));
         owners
     };
     let groups = vec![owners([0, 1]), owners([1, 0])];
-    Table::new(3, groups, (0..SLOTS).map(|slot| slot % 2).collect())
+    RoutingTable::new(3, groups, (0..SLOTS).map(|slot| slot % 2).collect())
         .expect("the table is consistent")
 }
 
@@ -26,16 +26,17 @@ fn slot(number: u16) -> Slot {
 }
 
 #[test]
-fn the_primary_is_asked_first_then_its_backup_then_anybody() {
-    let (table, budget) = (table(), Budget::new());
-    let mut call = Call::new(Effect::Write, WITHIN);
+fn tries_primary_then_backup_then_other_nodes() {
+    let (table, budget) = (table(), RetryBudget::new());
+    let mut call = Call::new(Effect::Write, TIMEOUT);
     for expected in [1, 0, 2, 1] {
         let node = call.target(&table, slot(7), |_| true).expect("the table has nodes");
         assert_eq!(node, NodeIdx(expected));
-        let next = call.judge(Heard::NotAsked, (node, &table), || (Duration::ZERO, 1), &budget);
-        assert!(matches!(next, Next::Again { .. }), "{next:?}");
+        let next =
+            call.decide(AttemptOutcome::NotSent, (node, &table), || (Duration::ZERO, 1), &budget);
+        assert!(matches!(next, RetryDecision::Retry { .. }), "{next:?}");
     }
-    let mut call = Call::new(Effect::Read, WITHIN);
+    let mut call = Call::new(Effect::Read, TIMEOUT);
     assert_eq!(call.target(&table, slot(7), |node| node != NodeIdx(1)), Some(NodeIdx(0)));
     assert_eq!(call.target(&table, slot(7), |node| node == NodeIdx(2)), Some(NodeIdx(2)));
     assert_eq!(
@@ -43,23 +44,24 @@ fn the_primary_is_asked_first_then_its_backup_then_anybody() {
         Some(NodeIdx(1)),
         "the primary may have recovered"
     );
-    assert_eq!(call.target(&Table::unknown(0), slot(7), |_| true), None);
+    assert_eq!(call.target(&RoutingTable::unknown(0), slot(7), |_| true), None);
 }
 
 #[test]
-fn a_key_that_is_spread_is_asked_for_anywhere_for_a_while() {
+fn hot_key_reads_go_to_any_node_until_the_hint_expires() {
     let at = |secs| Instant(0).after(Duration::from_secs(secs));
-    let (table, budget, spread) = (table(), Budget::new(), Spread::new(5));
-    assert!(!spread.has(b"k", || at(0)));
-    spread.note(b"k", at(100));
-    assert!(spread.has(b"k", || at(109)) && !spread.has(b"k", || at(110)));
-    assert!(!spread.has(b"another", || at(100)));
+    let (table, budget, hot_keys) = (table(), RetryBudget::new(), HotKeySet::new(5));
+    assert!(!hot_keys.contains(b"k", || at(0)));
+    hot_keys.insert(b"k", at(100));
+    assert!(hot_keys.contains(b"k", || at(109)) && !hot_keys.contains(b"k", || at(110)));
+    assert!(!hot_keys.contains(b"another", || at(100)));
     for (number, expected) in [(3, 0), (4, 1), (5, 2)] {
-        let mut call = Call::new(Effect::Read, WITHIN).anywhere(number);
+        let mut call = Call::new(Effect::Read, TIMEOUT).via_any_node(number);
         let node = call.target(&table, slot(7), |_| true).expect("the table has nodes");
         assert_eq!(node, NodeIdx(expected));
-        let next = call.judge(Heard::NotAsked, (node, &table), || (Duration::ZERO, 1), &budget);
-        assert!(matches!(next, Next::Again { .. }), "{next:?}");
+        let next =
+            call.decide(AttemptOutcome::NotSent, (node, &table), || (Duration::ZERO, 1), &budget);
+        assert!(matches!(next, RetryDecision::Retry { .. }), "{next:?}");
         let second = if expected == 1 { 0 } else { 1 };
         assert_eq!(
             call.target(&table, slot(7), |_| true),
@@ -70,42 +72,49 @@ fn a_key_that_is_spread_is_asked_for_anywhere_for_a_while() {
 }
 
 #[test]
-fn a_write_is_sent_again_only_when_nothing_was_done() {
-    let (table, budget) = (table(), Budget::new());
-    for (heard, read, write) in [
-        (Heard::Status(204), Next::Take, Next::Take),
-        (Heard::Status(404), Next::Take, Next::Take),
-        (Heard::Status(412), Next::Take, Next::Take),
-        (Heard::Status(507), Next::Take, Next::Take),
-        (Heard::Status(504), Next::NotDone, Next::Unknown),
-        (Heard::Status(502), Next::NotDone, Next::Unknown),
-        (Heard::Silence, Next::NotDone, Next::Unknown),
-        (Heard::Status(503), Next::NotDone, Next::NotDone),
-        (Heard::Status(429), Next::NotDone, Next::NotDone),
-        (Heard::NotAsked, Next::NotDone, Next::NotDone),
+fn write_is_retried_only_if_not_executed() {
+    let (table, budget) = (table(), RetryBudget::new());
+    for (outcome, read, write) in [
+        (AttemptOutcome::Status(204), RetryDecision::Accept, RetryDecision::Accept),
+        (AttemptOutcome::Status(404), RetryDecision::Accept, RetryDecision::Accept),
+        (AttemptOutcome::Status(412), RetryDecision::Accept, RetryDecision::Accept),
+        (AttemptOutcome::Status(507), RetryDecision::Accept, RetryDecision::Accept),
+        (AttemptOutcome::Status(504), RetryDecision::NotExecuted, RetryDecision::Unknown),
+        (AttemptOutcome::Status(502), RetryDecision::NotExecuted, RetryDecision::Unknown),
+        (AttemptOutcome::NoResponse, RetryDecision::NotExecuted, RetryDecision::Unknown),
+        (AttemptOutcome::Status(503), RetryDecision::NotExecuted, RetryDecision::NotExecuted),
+        (AttemptOutcome::Status(429), RetryDecision::NotExecuted, RetryDecision::NotExecuted),
+        (AttemptOutcome::NotSent, RetryDecision::NotExecuted, RetryDecision::NotExecuted),
     ] {
         for (effect, last) in [(Effect::Read, read), (Effect::Write, write)] {
-            let ask = |past| {
-                let mut call = Call::new(effect, WITHIN);
-                call.judge(heard, (NodeIdx(0), &table), || (past, 3), &budget)
+            let decide_after = |elapsed| {
+                let mut call = Call::new(effect, TIMEOUT);
+                call.decide(outcome, (NodeIdx(0), &table), || (elapsed, 3), &budget)
             };
-            let (first, late) = (ask(Duration::ZERO), ask(WITHIN));
-            assert_eq!(late, last, "{heard:?} {effect:?}");
-            let is_again = matches!(first, Next::Again { .. });
-            assert_eq!(is_again, last == Next::NotDone, "{heard:?} {effect:?}: {first:?}");
+            let (first, late) = (decide_after(Duration::ZERO), decide_after(TIMEOUT));
+            assert_eq!(late, last, "{outcome:?} {effect:?}");
+            let is_retry = matches!(first, RetryDecision::Retry { .. });
+            assert_eq!(
+                is_retry,
+                last == RetryDecision::NotExecuted,
+                "{outcome:?} {effect:?}: {first:?}"
+            );
         }
     }
 }
 
 #[test]
-fn waits_grow_up_to_a_limit_and_a_spent_budget_makes_them_long() {
-    let (table, budget) = (table(), Budget::new());
+fn backoff_grows_and_is_maximal_when_the_budget_is_empty() {
+    let (table, budget) = (table(), RetryBudget::new());
     let mut call = Call::new(Effect::Write, Duration::MAX);
     let mut wait = |random| {
-        let heard = Heard::Status(503);
-        match call.judge(heard, (NodeIdx(0), &table), || (Duration::ZERO, random), &budget) {
-            Next::Again { after } => after,
-            next @ (Next::Take | Next::NotDone | Next::Unknown) => panic!("{next:?}"),
+        let outcome = AttemptOutcome::Status(503);
+        match call.decide(outcome, (NodeIdx(0), &table), || (Duration::ZERO, random), &budget) {
+            RetryDecision::Retry { after } => after,
+            next
+            @ (RetryDecision::Accept | RetryDecision::NotExecuted | RetryDecision::Unknown) => {
+                panic!("{next:?}")
+            }
         }
     };
     let waits: Vec<Duration> = (0..BUDGET_MAX).map(|number| wait(u64::from(number))).collect();
@@ -113,18 +122,28 @@ fn waits_grow_up_to_a_limit_and_a_spent_budget_makes_them_long() {
     assert!(waits[10..].iter().all(|wait| (BACKOFF_MAX / 2..=BACKOFF_MAX).contains(wait)));
     assert!(waits[10..].iter().any(|wait| *wait != waits[10]), "backoff has jitter");
     assert_eq!(wait(0), BACKOFF_MAX);
-    let mut other = Call::new(Effect::Read, WITHIN);
+    let mut other = Call::new(Effect::Read, TIMEOUT);
     let taken = |budget| {
-        let mut call = Call::new(Effect::Read, WITHIN);
-        call.judge(Heard::Status(200), (NodeIdx(0), &table), || (Duration::ZERO, 0), budget)
+        let mut call = Call::new(Effect::Read, TIMEOUT);
+        call.decide(
+            AttemptOutcome::Status(200),
+            (NodeIdx(0), &table),
+            || (Duration::ZERO, 0),
+            budget,
+        )
     };
-    assert_eq!(taken(&budget), Next::Take);
-    let next = other.judge(Heard::NotAsked, (NodeIdx(0), &table), || (Duration::ZERO, 0), &budget);
-    assert_eq!(next, Next::Again { after: Duration::ZERO }, "a response earns one retry");
+    assert_eq!(taken(&budget), RetryDecision::Accept);
+    let next = other.decide(
+        AttemptOutcome::NotSent,
+        (NodeIdx(0), &table),
+        || (Duration::ZERO, 0),
+        &budget,
+    );
+    assert_eq!(next, RetryDecision::Retry { after: Duration::ZERO }, "a response earns one retry");
 }
 
 #[test]
-fn a_table_that_does_not_fit_is_refused() {
+fn inconsistent_table_is_rejected() {
     let mut owners = Owners::NONE;
     assert!(owners.push(NodeIdx(3)));
     let all = |group| vec![group; usize::from(SLOTS)];
@@ -134,6 +153,6 @@ fn a_table_that_does_not_fit_is_refused() {
         (3, all(0), Some(TableError::NoNode(3))),
         (4, all(0), None),
     ] {
-        assert_eq!(Table::new(count, vec![owners], group_of).err(), expected);
+        assert_eq!(RoutingTable::new(count, vec![owners], group_of).err(), expected);
     }
 }

@@ -26,7 +26,7 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
         if self.access.is_holding() {
             return body(self);
         }
-        let mut locked = Access::holding(self.access.cells(), self.shards_of(scope));
+        let mut locked = Access::holding(self.access.shards(), self.shards_of(scope));
         let result = body(&mut Call {
             node: self.node,
             session: &mut *self.session,
@@ -34,17 +34,17 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
             now: self.now,
             args: self.args,
             large: &mut *self.large,
-            may_exceed: self.may_exceed,
+            may_exceed_budget: self.may_exceed_budget,
             counts: &mut *self.counts,
             out: &mut *self.out,
         });
-        self.access.add_effort(locked.take_effort());
+        self.access.add_work(locked.take_work());
         result
     }
 
     /// Returns the shard indices of `scope`, unordered and with repeats.
     fn shards_of(&self, scope: LockScope<'_>) -> Vec<usize> {
-        let shards = self.access.cells();
+        let shards = self.access.shards();
         let shard_of = |key: &[u8]| shards.shard_of(self.node.hash_seed.key(key).slot);
         let queue = match scope {
             LockScope::Command(id) => return self.args.keys(id.command()).map(shard_of).collect(),

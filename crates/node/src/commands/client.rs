@@ -7,11 +7,11 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::CommandId;
 
 use super::connection::valid_name;
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::client_registry::ClientRecord;
 use crate::error::Failure;
 use crate::number;
-use crate::session::resp::Replies;
+use crate::session::resp::ReplyMode;
 use crate::shard::access::ShardLocks;
 
 /// Maximum duration of `CLIENT PAUSE`, in milliseconds (one day).
@@ -21,7 +21,7 @@ const NO_SUCH_CLIENT: Failure = Failure::text("ERR No such client");
 
 /// `CLIENT GETNAME | ID | INFO | KILL | LIST | NO-EVICT | NO-TOUCH | PAUSE | REPLY | SETINFO | SETNAME | UNBLOCK |
 /// UNPAUSE | HELP`
-pub(super) fn client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"id" => {
@@ -37,7 +37,7 @@ pub(super) fn client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         b"setinfo" => setinfo(call)?,
         b"info" => {
             let mut line = String::new();
-            call.tell_record();
+            call.publish_record();
             call.session.record.describe(call.now, &mut line);
             line.push('\n');
             call.reply().verbatim(line.as_bytes());
@@ -85,19 +85,19 @@ fn getname<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
 }
 
 /// `CLIENT SETINFO LIB-NAME name | LIB-VER version`
-fn setinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn setinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let attribute = call.args.get(2).to_ascii_lowercase();
     let is_library = match attribute.as_slice() {
         b"lib-name" => true,
         b"lib-ver" => false,
         _ => {
-            let word = String::from_utf8_lossy(call.args.get(2)).into_owned();
-            return Err(Failure::owned(format!("ERR Unrecognized option '{word}'")));
+            let arg = String::from_utf8_lossy(call.args.get(2)).into_owned();
+            return Err(Failure::owned(format!("ERR Unrecognized option '{arg}'")));
         }
     };
     let value = valid_name(call.args.get(3)).map_err(|_| {
-        let word = String::from_utf8_lossy(&attribute).into_owned();
-        Failure::owned(format!("ERR {word} cannot contain spaces, newlines or special characters."))
+        let arg = String::from_utf8_lossy(&attribute).into_owned();
+        Failure::owned(format!("ERR {arg} cannot contain spaces, newlines or special characters."))
     })?;
     call.session.record.rename(|names| {
         *(if is_library { &mut names.library } else { &mut names.library_version }) = value;
@@ -109,13 +109,13 @@ fn setinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// Parses the client type in argument `idx` and returns whether it is `normal`. The other Redis
 /// client types are accepted, but no client has them.
 fn is_type_normal<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failure> {
-    let word = call.args.get(idx).to_ascii_lowercase();
-    match word.as_slice() {
+    let arg = call.args.get(idx).to_ascii_lowercase();
+    match arg.as_slice() {
         b"normal" => Ok(true),
         b"master" | b"replica" | b"slave" | b"pubsub" => Ok(false),
         _ => {
-            let word = String::from_utf8_lossy(&word).into_owned();
-            Err(Failure::owned(format!("ERR Unknown client type '{word}'")))
+            let arg = String::from_utf8_lossy(&arg).into_owned();
+            Err(Failure::owned(format!("ERR Unknown client type '{arg}'")))
         }
     }
 }
@@ -135,7 +135,7 @@ fn age_s<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failu
 }
 
 /// `CLIENT LIST [TYPE type] [ID id …]`
-fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let mut ids = None;
     let mut is_shown = true;
     if call.args.len() > 2 {
@@ -143,17 +143,17 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
             is_shown = is_type_normal(call, 3)?;
         } else if call.args.is(2, "id") && call.args.len() > 3 {
             let invalid = |_| Failure::text("ERR Invalid client ID");
-            let asked: Result<Vec<u64>, _> =
+            let requested: Result<Vec<u64>, _> =
                 (3..call.args.len()).map(|idx| client_id(call, idx).map_err(invalid)).collect();
-            let mut asked = asked?;
+            let mut requested = requested?;
             // Sort for binary search: the lookups run while the client registry is locked.
-            asked.sort_unstable();
-            ids = Some(asked);
+            requested.sort_unstable();
+            ids = Some(requested);
         } else {
             return Err(Failure::SYNTAX);
         }
     }
-    call.tell_record();
+    call.publish_record();
     let mut text = String::new();
     call.node.clients.each(|record| {
         if is_shown && ids.as_ref().is_none_or(|ids| ids.binary_search(&record.id).is_ok()) {
@@ -167,54 +167,54 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// The filters of `CLIENT KILL`. A client must match every filter that is set.
 #[derive(Default)]
-struct Victims {
+struct KillFilter {
     id: Option<u64>,
     address: Option<String>,
     local_address: Option<String>,
     age_s_min: Option<u64>,
-    spares_me: bool,
-    is_nobody: bool,
+    skips_me: bool,
+    matches_none: bool,
 }
 
-impl Victims {
+impl KillFilter {
     /// Parses the filters, starting at argument 2.
     fn parse<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Self, Failure> {
-        let mut victims = Self { spares_me: true, ..Self::default() };
+        let mut filters = Self { skips_me: true, ..Self::default() };
         let text = |idx: usize| String::from_utf8_lossy(call.args.get(idx)).into_owned();
         for idx in (2..call.args.len()).step_by(2) {
             let filter = call.args.get(idx).to_ascii_lowercase();
             match filter.as_slice() {
                 _ if idx + 1 == call.args.len() => return Err(Failure::SYNTAX),
-                b"id" => victims.id = Some(client_id(call, idx + 1)?),
-                b"addr" => victims.address = Some(text(idx + 1)),
-                b"laddr" => victims.local_address = Some(text(idx + 1)),
-                b"type" => victims.is_nobody |= !is_type_normal(call, idx + 1)?,
+                b"id" => filters.id = Some(client_id(call, idx + 1)?),
+                b"addr" => filters.address = Some(text(idx + 1)),
+                b"laddr" => filters.local_address = Some(text(idx + 1)),
+                b"type" => filters.matches_none |= !is_type_normal(call, idx + 1)?,
                 b"user" if call.args.get(idx + 1) == crate::auth::DEFAULT_USER => {}
                 b"user" => {
                     let user = text(idx + 1);
                     return Err(Failure::owned(format!("ERR No such user '{user}'")));
                 }
-                b"maxage" => victims.age_s_min = Some(age_s(call, idx + 1)?),
-                b"skipme" if call.args.is(idx + 1, "yes") => victims.spares_me = true,
-                b"skipme" if call.args.is(idx + 1, "no") => victims.spares_me = false,
+                b"maxage" => filters.age_s_min = Some(age_s(call, idx + 1)?),
+                b"skipme" if call.args.is(idx + 1, "yes") => filters.skips_me = true,
+                b"skipme" if call.args.is(idx + 1, "no") => filters.skips_me = false,
                 _ => return Err(Failure::SYNTAX),
             }
         }
-        Ok(victims)
+        Ok(filters)
     }
 
-    fn has(&self, record: &ClientRecord, me: u64, now: ringhold_types::time::Now) -> bool {
-        !self.is_nobody
+    fn matches(&self, record: &ClientRecord, me: u64, now: ringhold_types::time::Now) -> bool {
+        !self.matches_none
             && self.id.is_none_or(|id| record.id == id)
             && self.address.as_ref().is_none_or(|address| **address == *record.address)
             && self.local_address.as_ref().is_none_or(|address| **address == *record.local_address)
             && self.age_s_min.is_none_or(|age| record.age_s(now) >= age)
-            && !(self.spares_me && record.id == me)
+            && !(self.skips_me && record.id == me)
     }
 }
 
 /// `CLIENT KILL address:port`, or `CLIENT KILL filter value [filter value …]`
-fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (me, now) = (call.session.record.id, call.now);
     if call.args.len() == 3 {
         let address = String::from_utf8_lossy(call.args.get(2)).into_owned();
@@ -224,15 +224,15 @@ fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         call.reply().ok();
         return Ok(());
     }
-    let victims = Victims::parse(call)?;
-    let count = call.node.clients.kill(|record| victims.has(record, me, now));
+    let filters = KillFilter::parse(call)?;
+    let count = call.node.clients.kill(|record| filters.matches(record, me, now));
     call.reply().integer(i64::try_from(count).unwrap_or(i64::MAX));
     Ok(())
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE | ALL]`
-fn pause<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let is_of_all = match call.args.len() {
+fn pause<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let pauses_all = match call.args.len() {
         3 => true,
         4 if call.args.is(3, "all") => true,
         4 if call.args.is(3, "write") => false,
@@ -246,22 +246,22 @@ fn pause<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         return Err(Failure::text("ERR the node is shutting down"));
     }
     let until = call.now.unix().after(Duration::from_millis(millis));
-    call.node.clients.pause(until, is_of_all, call.now);
+    call.node.clients.pause(until, pauses_all, call.now);
     call.reply().ok();
     Ok(())
 }
 
 /// `CLIENT REPLY ON | OFF | SKIP`
-fn reply<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn reply<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.args.is(2, "on") {
-        call.session.replies = Replies::On;
+        call.session.reply_mode = ReplyMode::On;
         call.reply().ok();
     } else if call.args.is(2, "off") {
-        call.session.replies = Replies::Off;
+        call.session.reply_mode = ReplyMode::Off;
     } else if call.args.is(2, "skip") {
         // `SKIP` has no effect while replies are off.
-        if call.session.replies == Replies::On {
-            call.session.replies = Replies::SkipNext;
+        if call.session.reply_mode == ReplyMode::On {
+            call.session.reply_mode = ReplyMode::SkipNext;
         }
     } else {
         return Err(Failure::SYNTAX);
@@ -270,11 +270,11 @@ fn reply<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
-fn unblock<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn unblock<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.args.len() > 4 {
-        let word = String::from_utf8_lossy(call.args.get(1)).into_owned();
+        let arg = String::from_utf8_lossy(call.args.get(1)).into_owned();
         return Err(Failure::owned(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{word}'. Try CLIENT HELP."
+            "ERR unknown subcommand or wrong number of arguments for '{arg}'. Try CLIENT HELP."
         )));
     }
     let is_error = call.args.is(3, "error");
@@ -282,15 +282,15 @@ fn unblock<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         return Err(Failure::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
     let id = u64::try_from(call.integer(2)?);
-    let is_freed = id.is_ok_and(|id| call.node.clients.unblock(id, is_error));
-    call.reply().integer(i64::from(is_freed));
+    let is_unblocked = id.is_ok_and(|id| call.node.clients.unblock(id, is_error));
+    call.reply().integer(i64::from(is_unblocked));
     Ok(())
 }
 
 impl<C: ShardLocks> Call<'_, '_, C> {
     /// Publishes the session's current state to its registry record, so that listings show
     /// up-to-date values for the calling client.
-    fn tell_record(&self) {
+    fn publish_record(&self) {
         let record = Arc::clone(&self.session.record);
         record.update(self.session.state(self.now));
     }

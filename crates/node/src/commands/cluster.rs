@@ -20,16 +20,16 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 use sha2::{Digest, Sha256};
 
-use super::{Call, Done, command, internal, load};
+use super::{Call, CommandResult, command, internal, load};
 use crate::error::Failure;
 use crate::shard::access::ShardLocks;
 
-const NOT_HERE: Failure = Failure::text("ERR This instance has cluster support disabled");
+const CLUSTER_DISABLED: Failure = Failure::text("ERR This instance has cluster support disabled");
 const UNKNOWN_NODE: &str = "ERR Unknown node ";
 
 /// `CLUSTER subcommand`
-pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    if internal::is_of_round(CommandId::Cluster, call.args) {
+pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    if internal::is_step(CommandId::Cluster, call.args) {
         return internal::run(call);
     }
     if call.args.is(1, "slot-load") {
@@ -44,18 +44,18 @@ pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     }
     if call.args.is(1, "operations") {
         let cancelled = String::from_utf8_lossy(call.args.get(2));
-        let told = call.node.operations.tell(&cancelled, call.now);
+        let operations = call.node.operations.cancel_and_list(&cancelled, call.now);
         let mut reply = call.reply();
-        reply.array(told.len());
-        told.iter().for_each(|operation| reply.bulk(operation.as_bytes()));
+        reply.array(operations.len());
+        operations.iter().for_each(|operation| reply.bulk(operation.as_bytes()));
         return Ok(());
     }
     if !call.session.is_cluster_view {
-        return Err(NOT_HERE);
+        return Err(CLUSTER_DISABLED);
     }
     let view = call
         .node
-        .newest
+        .latest_view
         .get()
         .ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
     let sub = call.args.get(1).to_ascii_lowercase();
@@ -81,7 +81,7 @@ pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         b"countkeysinslot" => {
             let (slot, namespace) = (slot(call)?, call.session.namespace);
             let count =
-                call.access.read(slot, |cell| cell.shard().slot_stats(namespace, slot).entries);
+                call.access.read(slot, |shard| shard.store().slot_stats(namespace, slot).entries);
             call.reply().integer(i64::try_from(count).unwrap_or(i64::MAX));
         }
         b"getkeysinslot" => return keys_in_slot(call),
@@ -101,16 +101,16 @@ pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `ASKING`: has no effect, because a slot is never split between two nodes.
-pub(super) fn accept<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn accept<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if !call.session.is_cluster_view {
-        return Err(NOT_HERE);
+        return Err(CLUSTER_DISABLED);
     }
     call.reply().ok();
     Ok(())
 }
 
 /// `READONLY`, `READWRITE`: sets whether a node other than the primary may serve reads of hot keys.
-pub(super) fn set_read_only<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn set_read_only<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     accept(call)?;
     call.session.is_read_only = call.args.is(0, "readonly");
     Ok(())
@@ -121,15 +121,15 @@ fn slot<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Slot, Failure> {
     slot.ok_or(Failure::text("ERR Invalid slot"))
 }
 
-fn keys_in_slot<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn keys_in_slot<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (slot, count) = (slot(call)?, call.integer(3)?);
     let count = usize::try_from(count).map_err(|_| Failure::text("ERR Invalid number of keys"))?;
     let (namespace, now) = (call.session.namespace, call.now);
     let mut keys = Vec::new();
-    call.access.read(slot, |cell| {
-        let (clock, mut next) = (cell.clock(slot, now), Some(0));
+    call.access.read(slot, |shard| {
+        let (clock, mut next) = (shard.clock(slot, now), Some(0));
         while let Some(from) = next.filter(|_| keys.len() < count) {
-            next = cell.shard().scan(namespace, slot, from, 1, clock, |entry| {
+            next = shard.store().scan(namespace, slot, from, 1, clock, |entry| {
                 keys.push(entry.key().to_vec());
             });
         }
@@ -187,7 +187,7 @@ fn ranges(map: &Map) -> Vec<(u16, u16, Member)> {
 /// Returns the nodes to advertise to clients: this node and every primary.
 ///
 /// Clients connect to all advertised nodes, and some (node-redis 4) fail to start if one is down.
-fn told_of(view: &View, ranges: &[(u16, u16, Member)]) -> Vec<Member> {
+fn advertised_members(view: &View, ranges: &[(u16, u16, Member)]) -> Vec<Member> {
     let has_slots = |member: &Member| ranges.iter().any(|(.., primary)| primary == member);
     view.map.members().filter(|member| *member == view.me || has_slots(member)).collect()
 }
@@ -213,7 +213,7 @@ fn slots(view: &Arc<View>, reply: &mut Encoder<'_>) {
 
 fn shards(view: &Arc<View>, reply: &mut Encoder<'_>) {
     let ranges = ranges(&view.map);
-    let members = told_of(view, &ranges);
+    let members = advertised_members(view, &ranges);
     reply.array(members.len());
     for member in members {
         let own: Vec<_> = ranges.iter().filter(|(.., primary)| *primary == member).collect();
@@ -248,7 +248,7 @@ fn shards(view: &Arc<View>, reply: &mut Encoder<'_>) {
 fn nodes(view: &Arc<View>) -> String {
     let (map, mut text) = (&view.map, String::new());
     let ranges = ranges(map);
-    for member in told_of(view, &ranges) {
+    for member in advertised_members(view, &ranges) {
         let (host, port) = endpoint_of(map, member);
         let bus = map.node(member.node).map_or(0, bus_port);
         let flags = if member == view.me { "myself,master" } else { "master" };
@@ -284,7 +284,7 @@ fn info(view: &Arc<View>, now: Instant) -> String {
          cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\ncluster_size:{}\r\n\
          cluster_current_epoch:{}\r\ncluster_my_epoch:{}\r\n",
         usize::from(SLOTS) - served,
-        told_of(view, &ranges).len(),
+        advertised_members(view, &ranges).len(),
         primaries.len(),
         map.idx.0,
         view.me.incarnation.0,

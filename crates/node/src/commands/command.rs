@@ -6,14 +6,14 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::syntax::{self, Argument, Kind};
 use ringhold_wire::resp::table::{COMMANDS, Command, CommandId, KeySpec, find};
 
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::shard::access::ShardLocks;
 
 /// `COMMAND [COUNT | INFO | DOCS | LIST | GETKEYS | GETKEYSANDFLAGS | HELP]`
-pub(super) fn command<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn command<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"" => info_of_all(call),
@@ -42,7 +42,7 @@ pub(super) fn help<C: ShardLocks>(call: &mut Call<'_, '_, C>, id: CommandId) {
     ));
     for sub in command.subcommands {
         let syntax = sub.syntax;
-        reply.simple(format!("{} {syntax}", sub.last_name().to_uppercase()).trim_end());
+        reply.simple(format!("{} {syntax}", sub.short_name().to_uppercase()).trim_end());
         reply.simple(&format!("    {}", sub.summary));
     }
 }
@@ -54,7 +54,7 @@ fn enabled<'a, C: ShardLocks>(
 }
 
 /// Looks up an enabled command by `name`, which may have the form `command|subcommand`.
-fn named<C: ShardLocks>(call: &Call<'_, '_, C>, name: &[u8]) -> Option<&'static Command> {
+fn find_enabled<C: ShardLocks>(call: &Call<'_, '_, C>, name: &[u8]) -> Option<&'static Command> {
     let (name, sub) = match name.iter().position(|byte| *byte == b'|') {
         Some(bar) => (&name[..bar], Some(&name[bar + 1..])),
         None => (name, None),
@@ -73,15 +73,15 @@ fn info_of_all<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     all.iter().for_each(|command| describe(command, &mut reply));
 }
 
-fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.args.len() == 2 {
         info_of_all(call);
         return Ok(());
     }
-    let (start, asked) = (call.out.bytes.len(), call.args.len() - 2);
-    call.reply().array(asked);
+    let (start, requested) = (call.out.bytes.len(), call.args.len() - 2);
+    call.reply().array(requested);
     for idx in 2..call.args.len() {
-        match named(call, call.args.get(idx)) {
+        match find_enabled(call, call.args.get(idx)) {
             Some(command) => describe(command, &mut call.reply()),
             None => call.reply().null(),
         }
@@ -92,14 +92,14 @@ fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// Appends the ten-element `COMMAND INFO` entry of a command.
 fn describe(command: &Command, reply: &mut Encoder<'_>) {
-    let [first, last, step] = places(command.keys);
+    let [first, last, step] = key_positions(command.keys);
     reply.array(10);
     reply.bulk(command.name.as_bytes());
     reply.integer(i64::from(command.arity));
     let flags: Vec<_> = command.flags.names().collect();
     reply.set(flags.len());
     flags.iter().for_each(|flag| reply.simple(flag));
-    [first, last, step].into_iter().for_each(|place| reply.integer(place));
+    [first, last, step].into_iter().for_each(|position| reply.integer(position));
     let categories: Vec<_> = command.categories().collect();
     reply.set(categories.len());
     categories.iter().for_each(|category| reply.simple(category));
@@ -113,8 +113,8 @@ fn describe(command: &Command, reply: &mut Encoder<'_>) {
 
 /// Returns the first key position, the last key position and the step, combined over all key
 /// specifications.
-fn places(keys: &[KeySpec]) -> [i64; 3] {
-    let signed = |place: usize| i64::try_from(place).unwrap_or(0);
+fn key_positions(keys: &[KeySpec]) -> [i64; 3] {
+    let signed = |position: usize| i64::try_from(position).unwrap_or(0);
     match (keys.first(), keys.last()) {
         (Some(first), Some(last)) => {
             let end = if last.last < 0 {
@@ -133,7 +133,7 @@ fn describe_keys(spec: &KeySpec, reply: &mut Encoder<'_>) {
         reply.bulk(name.as_bytes());
         reply.integer(number);
     };
-    let signed = |place: usize| i64::try_from(place).unwrap_or(0);
+    let signed = |position: usize| i64::try_from(position).unwrap_or(0);
     reply.map(3 + usize::from(spec.notes.is_some()));
     if let Some(notes) = spec.notes {
         reply.bulk(b"notes");
@@ -160,15 +160,15 @@ fn describe_keys(spec: &KeySpec, reply: &mut Encoder<'_>) {
     field(reply, "limit", 0);
 }
 
-fn docs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let asked: Vec<_> = if call.args.len() == 2 {
+fn docs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let requested: Vec<_> = if call.args.len() == 2 {
         enabled(call).collect()
     } else {
-        (2..call.args.len()).filter_map(|idx| named(call, call.args.get(idx))).collect()
+        (2..call.args.len()).filter_map(|idx| find_enabled(call, call.args.get(idx))).collect()
     };
     let start = call.out.bytes.len();
-    call.reply().map(asked.len());
-    for command in asked {
+    call.reply().map(requested.len());
+    for command in requested {
         document(command, &mut call.reply());
         call.check_reply(start)?;
     }
@@ -179,7 +179,7 @@ fn document(command: &Command, reply: &mut Encoder<'_>) {
     let arguments = syntax::parse(command.syntax);
     reply.bulk(command.name.as_bytes());
     let lists = [!arguments.is_empty(), !command.subcommands.is_empty()];
-    reply.map(4 + lists.iter().filter(|is_there| **is_there).count());
+    reply.map(4 + lists.iter().filter(|is_present| **is_present).count());
     for (field, text) in [
         ("summary", command.summary),
         ("since", command.since),
@@ -218,7 +218,7 @@ fn document_arguments(arguments: &[Argument], specs: &mut Range<usize>, reply: &
         ];
         let texts = texts.iter().filter_map(|(field, text)| Some((field, (*text)?)));
         let others = [spec.is_some(), !flags.is_empty(), is_group];
-        reply.map(texts.clone().count() + others.iter().filter(|is_there| **is_there).count());
+        reply.map(texts.clone().count() + others.iter().filter(|is_present| **is_present).count());
         for (field, text) in texts {
             reply.bulk(field.as_bytes());
             reply.bulk(text.as_bytes());
@@ -240,7 +240,7 @@ fn document_arguments(arguments: &[Argument], specs: &mut Range<usize>, reply: &
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`
-fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let filter = match call.args.len() {
         2 => None,
         5 if call.args.is(2, "filterby") => Some((call.args.get(3), call.args.get(4))),
@@ -250,17 +250,17 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     for command in enabled(call) {
         names.extend(std::iter::once(command).chain(command.subcommands));
     }
-    if let Some((kind, word)) = filter {
+    if let Some((kind, arg)) = filter {
         let kind = kind.to_ascii_lowercase();
         match kind.as_slice() {
             b"module" => names.clear(),
             b"aclcat" => names.retain(|command| {
                 command
                     .categories()
-                    .any(|category| category.as_bytes()[1..].eq_ignore_ascii_case(word))
+                    .any(|category| category.as_bytes()[1..].eq_ignore_ascii_case(arg))
             }),
             b"pattern" => {
-                let pattern = Pattern::new(word)?;
+                let pattern = Pattern::new(arg)?;
                 names.retain(|command| pattern.matches(command.name.as_bytes()));
             }
             _ => return Err(Failure::SYNTAX),
@@ -274,37 +274,37 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `COMMAND GETKEYS command [argument …]`. Includes each key's access flags if `are_flags_wanted`.
-fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> Done {
-    let asked: Args<'_> = call.args.from(2);
-    let command =
-        named(call, asked.get(0)).ok_or(Failure::text("ERR Invalid command specified"))?;
-    let command = command.subcommand(asked.get(1)).unwrap_or(command);
+fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> CommandResult {
+    let requested: Args<'_> = call.args.from(2);
+    let command = find_enabled(call, requested.get(0))
+        .ok_or(Failure::text("ERR Invalid command specified"))?;
+    let command = command.subcommand(requested.get(1)).unwrap_or(command);
     if command.keys.is_empty() {
         return Err(Failure::text("ERR The command has no key arguments"));
     }
-    if !command.takes(asked.len()) {
+    if !command.accepts_arity(requested.len()) {
         return Err(Failure::text("ERR Invalid number of arguments specified for command"));
     }
-    let words: Vec<usize> = asked.key_idxs(command).collect();
-    let access = |word: usize| {
+    let key_idxs: Vec<usize> = requested.key_idxs(command).collect();
+    let access = |arg: usize| {
         // As in Redis, the flags of `SET` depend on its arguments: it reads only with `GET`.
-        let is_get = |idx: usize| asked.is(idx, "get");
+        let is_get = |idx: usize| requested.is(idx, "get");
         if command.id == CommandId::Set {
-            let does_read = (3..asked.len()).any(is_get);
+            let does_read = (3..requested.len()).any(is_get);
             return if does_read { &["RW", "access", "update"][..] } else { &["OW", "update"] };
         }
-        command.keys.iter().rfind(|spec| spec.first <= word).map_or(&[][..], |spec| spec.access)
+        command.keys.iter().rfind(|spec| spec.first <= arg).map_or(&[][..], |spec| spec.access)
     };
     let mut reply = call.reply();
-    reply.array(words.len());
-    for word in words {
+    reply.array(key_idxs.len());
+    for arg in key_idxs {
         if are_flags_wanted {
             reply.array(2);
         }
-        reply.bulk(asked.get(word));
+        reply.bulk(requested.get(arg));
         if are_flags_wanted {
-            reply.set(access(word).len());
-            access(word).iter().for_each(|flag| reply.simple(flag));
+            reply.set(access(arg).len());
+            access(arg).iter().for_each(|flag| reply.simple(flag));
         }
     }
     Ok(())

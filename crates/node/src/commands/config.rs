@@ -3,13 +3,13 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::namespaces::Namespace;
 use crate::number;
 use crate::shard::ShardState;
-use crate::shard::access::{ShardLocks, with_room};
+use crate::shard::access::{ShardLocks, with_eviction};
 use crate::state::NodeState;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
@@ -18,14 +18,14 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::resp::table::CommandId;
 
 /// Applies a new value to a setting. The error describes the accepted values.
-type Change = fn(&NodeState, &str) -> Result<(), String>;
+type Setter = fn(&NodeState, &str) -> Result<(), String>;
 
 /// A setting, identified by its Redis name.
 struct Setting {
     name: &'static str,
     get: fn(&NodeState) -> String,
     /// Changes the setting at run time. `None` if the setting is immutable.
-    set: Option<Change>,
+    set: Option<Setter>,
 }
 
 const fn fixed(name: &'static str, get: fn(&NodeState) -> String) -> Setting {
@@ -41,7 +41,7 @@ const SETTINGS: &[Setting] = &[
         name: "maxclients",
         get: |node| node.tunables.connections_max.load(Ordering::Relaxed).to_string(),
         set: Some(|node, text| {
-            let count = within(text, 1..=u32::MAX.into())?;
+            let count = parse_in_range(text, 1..=u32::MAX.into())?;
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             node.tunables.connections_max.store(count, Ordering::Relaxed);
             Ok(())
@@ -51,7 +51,7 @@ const SETTINGS: &[Setting] = &[
         name: "maxmemory",
         get: |node| node.budget.limit().to_string(),
         set: Some(|node, text| {
-            let bytes = memory(text).ok_or("argument must be a memory value")?;
+            let bytes = parse_memory(text).ok_or("argument must be a memory value")?;
             node.budget.set_limit(bytes).map_err(|error| error.to_string())
         }),
     },
@@ -61,7 +61,8 @@ const SETTINGS: &[Setting] = &[
         name: "maxmemory-eviction-tenacity",
         get: |node| node.tunables.eviction_hints[1].load(Ordering::Relaxed).to_string(),
         set: Some(|node, text| {
-            node.tunables.eviction_hints[1].store(within(text, 0..=100)?, Ordering::Relaxed);
+            node.tunables.eviction_hints[1]
+                .store(parse_in_range(text, 0..=100)?, Ordering::Relaxed);
             Ok(())
         }),
     },
@@ -81,7 +82,7 @@ const SETTINGS: &[Setting] = &[
         name: "maxmemory-samples",
         get: |node| node.tunables.eviction_hints[0].load(Ordering::Relaxed).to_string(),
         set: Some(|node, text| {
-            let count = within(text, 1..=INT_MAX)?;
+            let count = parse_in_range(text, 1..=INT_MAX)?;
             node.tunables.eviction_hints[0].store(count, Ordering::Relaxed);
             Ok(())
         }),
@@ -96,7 +97,7 @@ const SETTINGS: &[Setting] = &[
         name: "timeout",
         get: |node| (node.tunables.idle_timeout_ms.load(Ordering::Relaxed) / 1000).to_string(),
         set: Some(|node, text| {
-            let seconds = within(text, 0..=INT_MAX)?;
+            let seconds = parse_in_range(text, 0..=INT_MAX)?;
             node.tunables.idle_timeout_ms.store(seconds * 1000, Ordering::Relaxed);
             Ok(())
         }),
@@ -112,21 +113,22 @@ const NO_EVICTION: &str = "noeviction";
 
 /// Returns the Redis name of the eviction policy: `noeviction` if no database evicts.
 pub(super) fn policy(node: &NodeState) -> &'static str {
-    let mut databases = node.namespaces.all().into_iter().filter(|row| row.id.0 < DATABASES);
-    if databases.any(|row| row.terms.is_evicted) { EVICTION } else { NO_EVICTION }
+    let mut databases =
+        node.namespaces.all().into_iter().filter(|namespace| namespace.id.0 < DATABASES);
+    if databases.any(|namespace| namespace.policy.is_evicted) { EVICTION } else { NO_EVICTION }
 }
 
 /// Enables or disables eviction for all databases. Rolls back if a shard runs out of memory.
-fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, is_evicted: bool) -> Done {
+fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, is_evictable: bool) -> CommandResult {
     let mut switched = Vec::new();
     for id in (0..DATABASES).map(NamespaceId) {
-        let Some(row) = call.node.namespaces.set_evicted(id, is_evicted) else { continue };
+        let Some(namespace) = call.node.namespaces.set_evicted(id, is_evictable) else { continue };
         switched.push(id);
-        if let Err(error) = tell_shards(call, &row) {
+        if let Err(error) = configure_shards(call, &namespace) {
             for id in switched {
-                if let Some(row) = call.node.namespaces.set_evicted(id, !is_evicted) {
+                if let Some(namespace) = call.node.namespaces.set_evicted(id, !is_evictable) {
                     // A shard that has no memory for the rollback never received the change.
-                    let _is_told: Result<(), _> = tell_shards(call, &row);
+                    let _is_applied: Result<(), _> = configure_shards(call, &namespace);
                 }
             }
             return Err(error.into());
@@ -136,26 +138,27 @@ fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, is_evicted: bool) -> Do
 }
 
 /// Applies a database's settings to every shard. Later ticks evict any excess over the quota.
-fn tell_shards<C: ShardLocks>(
+fn configure_shards<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
-    row: &Namespace,
+    namespace: &Namespace,
 ) -> Result<(), UpdateError> {
     let now = call.now;
     // The first N slots map to the N shards, one each.
-    for slot in (0..SLOTS).filter_map(Slot::new).take(call.access.cells().count()) {
-        call.access.write(slot, |cell, cells| {
-            let shards = u64::try_from(cells.count()).unwrap_or(u64::MAX);
-            let quota = row.terms.quota.map(|quota| quota / shards);
-            let tell =
-                |cell: &mut ShardState| cell.configure(row.id, quota, row.terms.is_evicted, now);
-            with_room(cells, cell, now, tell).map(|_is_within| ())
+    for slot in (0..SLOTS).filter_map(Slot::new).take(call.access.shards().count()) {
+        call.access.write(slot, |shard, locks| {
+            let shards = u64::try_from(locks.count()).unwrap_or(u64::MAX);
+            let quota = namespace.policy.quota.map(|quota| quota / shards);
+            let configure = |shard: &mut ShardState| {
+                shard.configure(namespace.id, quota, namespace.policy.is_evicted, now)
+            };
+            with_eviction(locks, shard, now, configure).map(|_is_within| ())
         })?;
     }
     Ok(())
 }
 
 /// Parses an integer within `range`. The error messages match those of Redis.
-fn within(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+fn parse_in_range(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
     let number =
         number::parse_i64(text.as_bytes()).ok_or("argument couldn't be parsed into an integer")?;
     u64::try_from(number).ok().filter(|number| range.contains(number)).ok_or_else(|| {
@@ -164,7 +167,7 @@ fn within(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
 }
 
 /// Parses a byte count in `redis.conf` notation: `100mb` is 100 × 2^20, `100m` is 100 × 10^6.
-fn memory(text: &str) -> Option<u64> {
+fn parse_memory(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let digits = text.trim_end_matches(|byte: char| byte.is_ascii_alphabetic());
     let unit: u64 = match &text[digits.len()..] {
@@ -181,7 +184,7 @@ fn memory(text: &str) -> Option<u64> {
 }
 
 /// `CONFIG GET | SET | RESETSTAT | HELP`
-pub(super) fn config<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn config<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"get" => get(call)?,
@@ -195,21 +198,24 @@ pub(super) fn config<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let mut is_asked = [false; SETTINGS.len()];
+fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let mut is_requested = [false; SETTINGS.len()];
     for idx in 2..call.args.len() {
         let pattern = call.args.get(idx).to_ascii_lowercase();
         let pattern = Pattern::new(&pattern)?;
-        for (is_asked, setting) in is_asked.iter_mut().zip(SETTINGS) {
-            *is_asked |= pattern.matches(setting.name.as_bytes());
+        for (is_requested, setting) in is_requested.iter_mut().zip(SETTINGS) {
+            *is_requested |= pattern.matches(setting.name.as_bytes());
         }
     }
-    let asked: Vec<_> =
-        SETTINGS.iter().zip(is_asked).filter_map(|(setting, is)| is.then_some(setting)).collect();
+    let requested: Vec<_> = SETTINGS
+        .iter()
+        .zip(is_requested)
+        .filter_map(|(setting, is)| is.then_some(setting))
+        .collect();
     let node = call.node;
     let mut reply = call.reply();
-    reply.map(asked.len());
-    for setting in asked {
+    reply.map(requested.len());
+    for setting in requested {
         reply.bulk(setting.name.as_bytes());
         reply.bulk((setting.get)(node).as_bytes());
     }
@@ -218,52 +224,52 @@ fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// `CONFIG SET`: applies all settings or none. If a value is rejected, earlier changes are rolled
 /// back.
-fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if !call.args.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }
-    let word = |idx: usize| String::from_utf8_lossy(call.args.get(idx)).to_ascii_lowercase();
+    let arg = |idx: usize| String::from_utf8_lossy(call.args.get(idx)).to_ascii_lowercase();
     let (mut changes, mut names) = (Vec::new(), Vec::new());
     for idx in (2..call.args.len()).step_by(2) {
-        let name = word(idx);
+        let name = arg(idx);
         let setting = SETTINGS.iter().find(|setting| setting.name == name).ok_or_else(|| {
             Failure::owned(format!(
                 "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
             ))
         })?;
-        let value = word(idx + 1);
+        let value = arg(idx + 1);
         if names.contains(&setting.name) {
-            return Err(refused(setting, "duplicate parameter"));
+            return Err(set_failure(setting, "duplicate parameter"));
         }
         names.push(setting.name);
         match setting.set {
             Some(change) => changes.push((setting, change, value)),
             // Setting an immutable parameter to its current value succeeds.
             None if (setting.get)(call.node) == value => {}
-            None => return Err(refused(setting, "can't set immutable config")),
+            None => return Err(set_failure(setting, "can't set immutable config")),
         }
     }
-    let mut changed: Vec<(Change, String)> = Vec::new();
-    let mut is_evicted = None;
-    let undo = |node: &NodeState, changed: Vec<(Change, String)>| {
+    let mut changed: Vec<(Setter, String)> = Vec::new();
+    let mut is_evictable = None;
+    let undo = |node: &NodeState, changed: Vec<(Setter, String)>| {
         for (change, before) in changed.into_iter().rev() {
-            let _is_taken: Result<(), _> = change(node, &before);
+            let _is_restored: Result<(), _> = change(node, &before);
         }
     };
     for (setting, change, value) in changes {
         let before = (setting.get)(call.node);
-        if let Err(why) = change(call.node, &value) {
+        if let Err(reason) = change(call.node, &value) {
             undo(call.node, changed);
-            return Err(refused(setting, &why));
+            return Err(set_failure(setting, &reason));
         }
         changed.push((change, before));
         if setting.name == POLICY {
-            is_evicted = Some(value == EVICTION);
+            is_evictable = Some(value == EVICTION);
         }
     }
     // Apply the policy last, because its effects on the shards cannot be undone.
-    if let Some(is_evicted) = is_evicted
-        && let Err(failure) = set_policy(call, is_evicted)
+    if let Some(is_evictable) = is_evictable
+        && let Err(failure) = set_policy(call, is_evictable)
     {
         undo(call.node, changed);
         return Err(failure);
@@ -272,9 +278,9 @@ fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn refused(setting: &Setting, why: &str) -> Failure {
+fn set_failure(setting: &Setting, reason: &str) -> Failure {
     Failure::owned(format!(
-        "ERR CONFIG SET failed (possibly related to argument '{}') - {why}",
+        "ERR CONFIG SET failed (possibly related to argument '{}') - {reason}",
         setting.name
     ))
 }
@@ -284,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_written_as_in_redis() {
+    fn memory_sizes_parse_as_in_redis() {
         for (text, bytes) in [
             ("100", Some(100)),
             ("1kb", Some(1024)),
@@ -295,7 +301,7 @@ mod tests {
             ("1tb", None),
             ("-1", None),
         ] {
-            assert_eq!(memory(text), bytes, "{text}");
+            assert_eq!(parse_memory(text), bytes, "{text}");
         }
         assert!(SETTINGS.is_sorted_by_key(|setting| setting.name));
     }

@@ -3,8 +3,8 @@
 
 use ringhold_wire::resp::Protocol;
 
-use super::transactions::forget_watched;
-use super::{Call, Done};
+use super::transactions::unwatch_all;
+use super::{Call, CommandResult};
 use crate::auth::DEFAULT_USER;
 use crate::error::Failure;
 use crate::number;
@@ -20,7 +20,7 @@ const WRONG_PASSWORD: Failure =
     Failure::text("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// `PING [message]`
-pub(super) fn ping<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn ping<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let message = call.args.get(1);
     match call.args.len() {
         1 => call.reply().simple("PONG"),
@@ -31,38 +31,38 @@ pub(super) fn ping<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `ECHO message`
-pub(super) fn echo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn echo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let message = call.args.get(1);
     call.reply().bulk(message);
     Ok(())
 }
 
 /// `QUIT`: the connection closes after the reply.
-pub(super) fn quit<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn quit<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     call.reply().ok();
     Ok(())
 }
 
 /// `RESET`: restores the connection's initial state, except for its ID and library information.
-pub(super) fn reset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    forget_watched(call.session, call.access);
+pub(super) fn reset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    unwatch_all(call.session, call.access);
     call.session.reset();
     call.reply().simple("RESET");
     Ok(())
 }
 
 /// `SELECT database`
-pub(super) fn select<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn select<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.session.is_cluster_view && call.integer(1)? != 0 {
         return Err(Failure::text("ERR SELECT is not allowed in cluster mode"));
     }
-    call.session.namespace = super::database(call.args.get(1))?;
+    call.session.namespace = super::parse_database(call.args.get(1))?;
     call.reply().ok();
     Ok(())
 }
 
 /// `AUTH [username] password`
-pub(super) fn auth<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn auth<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (user, password) = match call.args.len() {
         2 => (DEFAULT_USER, call.args.get(1)),
         3 => (call.args.get(1), call.args.get(2)),
@@ -78,9 +78,13 @@ pub(super) fn auth<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn authenticate<C: ShardLocks>(call: &mut Call<'_, '_, C>, user: &[u8], password: &[u8]) -> Done {
-    let is_right = !call.node.passwords.are_required() || call.node.passwords.accept(password);
-    if user != DEFAULT_USER || !is_right {
+fn authenticate<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    user: &[u8],
+    password: &[u8],
+) -> CommandResult {
+    let is_valid = !call.node.passwords.are_required() || call.node.passwords.accept(password);
+    if user != DEFAULT_USER || !is_valid {
         return Err(WRONG_PASSWORD);
     }
     call.session.is_authenticated = true;
@@ -88,7 +92,7 @@ fn authenticate<C: ShardLocks>(call: &mut Call<'_, '_, C>, user: &[u8], password
 }
 
 /// `HELLO [version [AUTH username password] [SETNAME name]]`
-pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let mut protocol = call.session.protocol;
     if call.args.len() > 1 {
         protocol = match number::parse_i64(call.args.get(1)) {
@@ -105,16 +109,16 @@ pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut name = None;
     let mut idx = 2;
     while idx < call.args.len() {
-        let (word, left) = (call.args.get(idx), call.args.len() - idx - 1);
-        if word.eq_ignore_ascii_case(b"auth") && left >= 2 {
+        let (arg, left) = (call.args.get(idx), call.args.len() - idx - 1);
+        if arg.eq_ignore_ascii_case(b"auth") && left >= 2 {
             authenticate(call, call.args.get(idx + 1), call.args.get(idx + 2))?;
             idx += 3;
-        } else if word.eq_ignore_ascii_case(b"setname") && left >= 1 {
+        } else if arg.eq_ignore_ascii_case(b"setname") && left >= 1 {
             name = Some(valid_name(call.args.get(idx + 1))?);
             idx += 2;
         } else {
-            let word = String::from_utf8_lossy(word).into_owned();
-            return Err(Failure::owned(format!("ERR Syntax error in HELLO option '{word}'")));
+            let arg = String::from_utf8_lossy(arg).into_owned();
+            return Err(Failure::owned(format!("ERR Syntax error in HELLO option '{arg}'")));
         }
     }
     if !call.session.is_authenticated {

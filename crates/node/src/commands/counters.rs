@@ -3,43 +3,44 @@
 use ringhold_store::entry::{Decision, EntryRef, Value, ValueRef};
 
 use super::entry::{self, ValueType};
-use super::ops::{self, Addition, NotAdded, Terms};
-use super::options::Lifetime;
-use super::{Call, Done};
+use super::ops::{self, Increment, NotAdded, TtlOptions};
+use super::options::Expiry;
+use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::number;
 use crate::shard::access::ShardLocks;
-use crate::shard::content_types::OwnContentType;
+use crate::shard::content_types::OwnedContentType;
 
 const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
 const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
 
 /// `INCR key`
-pub(super) fn incr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn incr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     add(call, 1)
 }
 
 /// `DECR key`
-pub(super) fn decr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn decr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     add(call, -1)
 }
 
 /// `INCRBY key increment`
-pub(super) fn incrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn incrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let by = call.integer(2)?;
     add(call, by)
 }
 
 /// `DECRBY key decrement`
-pub(super) fn decrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn decrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let by = call.integer(2)?.checked_neg().ok_or(Failure::text("ERR decrement would overflow"))?;
     add(call, by)
 }
 
 /// Adds `by` to the counter named by argument 1 and keeps its TTL. A missing key counts as 0.
-fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> Done {
+fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> CommandResult {
     let target = call.target(1, ValueType::String);
-    let addition = Addition { by, first: Some(by), terms: keep_ttl(call), is_end_kept: true };
+    let addition =
+        Increment { by, initial: Some(by), ttl_options: keep_ttl(call), is_ttl_kept: true };
     match ops::add(call.access, target, addition, |_| true)? {
         Ok((sum, _)) => call.reply().integer(sum),
         Err(NotAdded::NotInteger) => return Err(Failure::NOT_INTEGER),
@@ -50,20 +51,26 @@ fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> Done {
 }
 
 /// `INCRBYFLOAT key increment`: uses 64-bit floating point, whereas Redis uses 80 bits.
-pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let by = number::parse_f64(call.args.get(2)).ok_or(NOT_FLOAT)?;
-    let (target, terms) = (call.target(1, ValueType::String), keep_ttl(call));
-    let mut buffers = (Err(NOT_FLOAT), OwnContentType::NONE);
-    call.access.write(target.key.at.slot, |cell, cells| {
-        entry::edit_locked(cell, cells, target, &mut buffers, |(sum, content_type), old, clock| {
-            *sum = float_sum(old.as_ref(), by);
-            let Ok(sum) = sum else { return Decision::Keep };
-            if let Some(old) = &old {
-                *content_type = OwnContentType::of(old.content_type());
-            }
-            let deadlines = terms.deadlines(old.as_ref(), clock);
-            ops::put_as(Value::Bytes(sum.as_bytes()), deadlines, content_type.borrow())
-        })
+    let (target, ttl_options) = (call.target(1, ValueType::String), keep_ttl(call));
+    let mut buffers = (Err(NOT_FLOAT), OwnedContentType::NONE);
+    call.access.write(target.key.at.slot, |shard, shards| {
+        entry::edit_locked(
+            shard,
+            shards,
+            target,
+            &mut buffers,
+            |(sum, content_type), old, clock| {
+                *sum = float_sum(old.as_ref(), by);
+                let Ok(sum) = sum else { return Decision::Keep };
+                if let Some(old) = &old {
+                    *content_type = OwnedContentType::of(old.content_type());
+                }
+                let deadlines = ttl_options.deadlines(old.as_ref(), clock);
+                ops::put_as(Value::Bytes(sum.as_bytes()), deadlines, content_type.borrow())
+            },
+        )
     })?;
     let (sum, _) = buffers;
     call.reply().bulk(sum?.as_bytes());
@@ -82,6 +89,6 @@ fn float_sum(old: Option<&EntryRef<'_>>, by: f64) -> Result<String, Failure> {
 }
 
 /// Returns the options of a write that keeps the TTL. A new key gets its namespace's default TTL.
-fn keep_ttl<C: ShardLocks>(call: &Call<'_, '_, C>) -> Terms {
-    Terms::of(Lifetime::Keep, call.node.namespaces.default_ttl(call.session.namespace))
+fn keep_ttl<C: ShardLocks>(call: &Call<'_, '_, C>) -> TtlOptions {
+    TtlOptions::of(Expiry::Keep, call.node.namespaces.default_ttl(call.session.namespace))
 }

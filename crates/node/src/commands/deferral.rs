@@ -3,7 +3,7 @@
 //! A command is deferred if it would exceed the buffer budget ([`crate::buffer_budget`]). A
 //! long-running command defers itself after each step until it is done.
 
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::error::Failure;
 use crate::limits::REPLY_LEN_MAX;
@@ -20,38 +20,40 @@ impl<C: ShardLocks> Call<'_, '_, C> {
     /// # Errors
     ///
     /// [`Failure`] if the reply exceeds `REPLY_LEN_MAX` bytes or the buffer budget.
-    pub(super) fn check_reply(&self, start: usize) -> Done {
+    pub(super) fn check_reply(&self, start: usize) -> CommandResult {
         self.check_reply_with(start, 0)
     }
 
     /// Like `check_reply`, but also counts `copied_len` bytes of large values
     /// ([`Call::copied_len`]).
-    pub(super) fn check_reply_with(&self, start: usize, copied_len: usize) -> Done {
+    pub(super) fn check_reply_with(&self, start: usize, copied_len: usize) -> CommandResult {
         if self.out.bytes.len() - start + copied_len > REPLY_LEN_MAX {
             return Err(Failure::text("ERR the reply would exceed 64 MiB, request fewer keys"));
         }
-        self.check_room(start)
+        self.check_reply_budget(start)
     }
 
     /// Returns how many bytes of large values, starting at insert `first`, will be copied into the
     /// reply. They are copied for a peer, but not for a client.
     pub(super) fn copied_len(&self, first: usize) -> usize {
-        let copied = self.out.inserts[first..].iter().filter(|_| self.session.record.is_of_node());
+        let copied = self.out.inserts[first..].iter().filter(|_| self.session.record.is_internal());
         copied.map(|insert| insert.len).sum()
     }
 
     /// Defers the command if the reply that starts at offset `start` exceeds the buffer budget. The
     /// command must not have modified anything.
-    pub(super) fn check_room(&self, start: usize) -> Done {
+    pub(super) fn check_reply_budget(&self, start: usize) -> CommandResult {
         let len = self.out.bytes.len() - start;
-        let has_room = self.may_exceed || self.node.held.has_room(len, start);
-        if has_room { Ok(()) } else { Err(Failure::NO_ROOM) }
+        let has_capacity =
+            self.may_exceed_budget || self.node.buffer_budget.has_capacity(len, start);
+        if has_capacity { Ok(()) } else { Err(Failure::OVER_BUDGET) }
     }
 
     /// Defers the command if a connection that already buffers `len` bytes for a transaction may
     /// not buffer more.
-    pub(super) fn check_kept(&self, len: usize) -> Done {
-        let has_room = len <= FREE_LEN_MAX || self.may_exceed || !self.node.held.is_full();
-        if has_room { Ok(()) } else { Err(Failure::NO_ROOM) }
+    pub(super) fn check_transaction_budget(&self, len: usize) -> CommandResult {
+        let has_capacity =
+            len <= FREE_LEN_MAX || self.may_exceed_budget || !self.node.buffer_budget.is_full();
+        if has_capacity { Ok(()) } else { Err(Failure::OVER_BUDGET) }
     }
 }

@@ -11,7 +11,7 @@ use ringhold_types::time::{Now, UnixTime};
 use super::Call;
 use crate::error::Failure;
 use crate::output::Output;
-use crate::shard::access::{Access, ShardLocks, with_room};
+use crate::shard::access::{Access, ShardLocks, with_eviction};
 use crate::shard::{Key, ShardState};
 use crate::stats::Counter;
 
@@ -106,7 +106,7 @@ pub(super) fn edit_locked<C: ShardLocks, S>(
     let Target { key, value_type, now } = target;
     let clock = shard.clock(key.at.slot, now);
     let mut is_wrong_type = false;
-    let outcome = with_room(shards, shard, now, |shard| {
+    let outcome = with_eviction(shards, shard, now, |shard| {
         let state = &mut *state;
         shard.update(key, now, |old| {
             is_wrong_type = old.as_ref().is_some_and(|entry| !value_type.accepts(entry));

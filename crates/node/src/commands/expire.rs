@@ -6,44 +6,47 @@ use ringhold_types::time::UnixTime;
 
 use super::entry::{self, Usage, ValueType};
 use super::options::{Base, DEADLINE_MAX_MILLIS, Unit};
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::shard::access::ShardLocks;
 
 /// `TTL key`
-pub(super) fn ttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn ttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     // Redis rounds to the nearest second.
-    answer(call, |deadline, now| (deadline.saturating_sub(now).max(0) + 500) / 1000)
+    reply_with_deadline(call, |deadline, now| (deadline.saturating_sub(now).max(0) + 500) / 1000)
 }
 
 /// `PTTL key`
-pub(super) fn pttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    answer(call, |deadline, now| deadline.saturating_sub(now).max(0))
+pub(super) fn pttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    reply_with_deadline(call, |deadline, now| deadline.saturating_sub(now).max(0))
 }
 
 /// `EXPIRETIME key`
-pub(super) fn expiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    answer(call, |deadline, _| (deadline + 500) / 1000)
+pub(super) fn expiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    reply_with_deadline(call, |deadline, _| (deadline + 500) / 1000)
 }
 
 /// `PEXPIRETIME key`
-pub(super) fn pexpiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    answer(call, |deadline, _| deadline)
+pub(super) fn pexpiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    reply_with_deadline(call, |deadline, _| deadline)
 }
 
 /// Replies with `figure(deadline, now)` for the key in argument 1, where both times are Unix
 /// milliseconds. Replies -1 if the key has no TTL and -2 if it does not exist.
-fn answer<C: ShardLocks>(call: &mut Call<'_, '_, C>, figure: impl Fn(i64, i64) -> i64) -> Done {
+fn reply_with_deadline<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    convert: impl Fn(i64, i64) -> i64,
+) -> CommandResult {
     let number = call.read(call.target(1, ValueType::Any), Usage::Peek, |entry, clock, _| {
-        entry.deadlines().hard.map_or(-1, |hard| figure(millis(hard), millis(clock)))
+        entry.deadlines().hard.map_or(-1, |hard| convert(millis(hard), millis(clock)))
     })?;
     call.reply().integer(number.unwrap_or(-2));
     Ok(())
 }
 
 /// `PERSIST key`
-pub(super) fn persist<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    change(call, |deadlines, _| {
+pub(super) fn persist<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    update_deadline(call, |deadlines, _| {
         deadlines.hard.map_or(Decision::Keep, |_| Decision::Touch(Deadlines::NEVER))
     })
 }
@@ -68,8 +71,8 @@ impl Condition {
                 b"gt" => &mut condition.if_later,
                 b"lt" => &mut condition.if_earlier,
                 _ => {
-                    let word = String::from_utf8_lossy(call.args.get(idx)).into_owned();
-                    return Err(Failure::owned(format!("ERR Unsupported option {word}")));
+                    let arg = String::from_utf8_lossy(call.args.get(idx)).into_owned();
+                    return Err(Failure::owned(format!("ERR Unsupported option {arg}")));
                 }
             };
             *flag = true;
@@ -97,22 +100,22 @@ impl Condition {
 }
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
-pub(super) fn expire<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn expire<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     set_deadline(call, "expire", Unit::Seconds, Base::Now)
 }
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub(super) fn pexpire<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn pexpire<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     set_deadline(call, "pexpire", Unit::Millis, Base::Now)
 }
 
 /// `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`
-pub(super) fn expireat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn expireat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     set_deadline(call, "expireat", Unit::Seconds, Base::Epoch)
 }
 
 /// `PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]`
-pub(super) fn pexpireat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn pexpireat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     set_deadline(call, "pexpireat", Unit::Millis, Base::Epoch)
 }
 
@@ -121,18 +124,18 @@ fn set_deadline<C: ShardLocks>(
     command: &str,
     unit: Unit,
     base: Base,
-) -> Done {
+) -> CommandResult {
     let invalid = || Failure::invalid_expire(command);
     let condition = Condition::parse(call)?;
     let number = call.integer(2)?;
     let number = unit.millis(number).ok_or_else(invalid)?;
-    let end = |clock: UnixTime| match base {
+    let deadline_at = |clock: UnixTime| match base {
         Base::Now => number.checked_add(millis(clock)),
         Base::Epoch => Some(number),
     };
-    end(call.now.unix()).ok_or_else(invalid)?;
-    change(call, |deadlines, clock| {
-        let deadline = end(clock).unwrap_or(i64::MAX);
+    deadline_at(call.now.unix()).ok_or_else(invalid)?;
+    update_deadline(call, |deadlines, clock| {
+        let deadline = deadline_at(clock).unwrap_or(i64::MAX);
         let until = u64::try_from(deadline).unwrap_or(0).min(DEADLINE_MAX_MILLIS);
         if !condition.allows(deadlines.hard, deadline) {
             Decision::Keep
@@ -152,10 +155,10 @@ fn millis(time: UnixTime) -> i64 {
 
 /// Passes the deadlines of the key in argument 1 and its slot's clock to `decide`, and applies the
 /// decision. Replies 1 if the entry changed, otherwise 0.
-fn change<C: ShardLocks>(
+fn update_deadline<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     decide: impl Fn(Deadlines, UnixTime) -> Decision<'static>,
-) -> Done {
+) -> CommandResult {
     let outcome = entry::edit(call.access, call.target(1, ValueType::Any), |old, clock| {
         old.map_or(Decision::Keep, |entry| decide(entry.deadlines(), clock))
     })?;

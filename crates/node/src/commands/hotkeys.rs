@@ -15,10 +15,10 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
-use super::load::whole;
-use super::{Call, Done, command};
+use super::load::to_integer;
+use super::{Call, CommandResult, command};
 use crate::error::Failure;
-use crate::load::{Amounts, HotKey, Measure, Plan, Told};
+use crate::load::{Amounts, HotKey, Measure, TrackingOptions, TrackingReport};
 use crate::shard::access::ShardLocks;
 
 /// Maximum number of keys reported, and maximum session duration in seconds.
@@ -40,7 +40,7 @@ const BAD_SLOTS: Failure =
     Failure::text("ERR SLOTS requires a count, followed by distinct slots that this node serves");
 
 /// `HOTKEYS START|STOP|GET|RESET|HELP`
-pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let now = call.now.instant;
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"start" => return start(call),
@@ -59,13 +59,13 @@ pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
             call.reply().ok();
         }
         b"get" => {
-            let told = call.node.load.tracking().told(now, cpu(call));
-            let Some(told) = told else {
+            let report = call.node.load.tracking().report(now, cpu(call));
+            let Some(report) = report else {
                 call.reply().null();
                 return Ok(());
             };
-            let slots = told.plan.slots.clone().unwrap_or_else(|| all_own_slots(call));
-            tell(&told, &slots, &mut call.reply());
+            let slots = report.options.slots.clone().unwrap_or_else(|| all_own_slots(call));
+            write_report(&report, &slots, &mut call.reply());
         }
         _ => command::help(call, CommandId::HotKeys),
     }
@@ -79,7 +79,7 @@ fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>) -> [u64; 2] {
 }
 
 /// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]`
-fn start<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn start<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let plan = plan(call)?;
     if !call.node.load.tracking().start(plan, call.now, cpu(call)) {
         return Err(IN_PROGRESS);
@@ -88,7 +88,7 @@ fn start<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn plan<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Plan, Failure> {
+fn plan<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<TrackingOptions, Failure> {
     if !call.args.is(2, "metrics") {
         return Err(NO_METRICS);
     }
@@ -102,7 +102,7 @@ fn plan<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Plan, Failure> {
     if metrics.iter().filter(|is_chosen| **is_chosen).count() != count {
         return Err(BAD_METRICS);
     }
-    let mut plan = Plan { metrics, count: 10, duration: None, sample: 1, slots: None };
+    let mut plan = TrackingOptions { metrics, count: 10, duration: None, sample: 1, slots: None };
     let mut idx = chosen.end;
     while idx < call.args.len() {
         if call.args.is(idx, "count") {
@@ -130,17 +130,17 @@ fn plan<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Plan, Failure> {
     Ok(plan)
 }
 
-/// Parses the arguments in `words` as slots. Each slot must belong to this node and appear only
+/// Parses the arguments in `arg_idxs` as slots. Each slot must belong to this node and appear only
 /// once.
 fn own_slots<C: ShardLocks>(
     call: &Call<'_, '_, C>,
-    words: std::ops::Range<usize>,
+    arg_idxs: std::ops::Range<usize>,
 ) -> Result<SlotSet, Failure> {
     let mut slots = SlotSet::default();
-    for idx in words {
+    for idx in arg_idxs {
         let number = call.integer(idx).ok().and_then(|number| u16::try_from(number).ok());
         let slot = number.and_then(Slot::new).filter(|&slot| !slots.contains(slot));
-        let slot = slot.filter(|&slot| call.access.read(slot, |cell| cell.is_ours(slot)));
+        let slot = slot.filter(|&slot| call.access.read(slot, |shard| shard.is_primary(slot)));
         slots.insert(slot.ok_or(BAD_SLOTS)?);
     }
     Ok(slots)
@@ -148,29 +148,29 @@ fn own_slots<C: ShardLocks>(
 
 fn all_own_slots<C: ShardLocks>(call: &Call<'_, '_, C>) -> SlotSet {
     let mut slots = SlotSet::default();
-    call.access.read_each(|cell| {
-        cell.slots().filter(|&slot| cell.is_ours(slot)).for_each(|slot| slots.insert(slot));
+    call.access.read_each(|shard| {
+        shard.slots().filter(|&slot| shard.is_primary(slot)).for_each(|slot| slots.insert(slot));
     });
     slots
 }
 
 fn micros(amounts: &Amounts) -> i64 {
-    whole(amounts[Measure::CpuNanos as usize] / 1000.0)
+    to_integer(amounts[Measure::CpuNanos as usize] / 1000.0)
 }
 
 fn bytes(amounts: &Amounts) -> i64 {
-    whole(amounts[Measure::BytesIn as usize] + amounts[Measure::BytesOut as usize])
+    to_integer(amounts[Measure::BytesIn as usize] + amounts[Measure::BytesOut as usize])
 }
 
 /// Appends this node's `HOTKEYS GET` reply: an array that holds one map.
-fn tell(told: &Told, slots: &SlotSet, reply: &mut Encoder<'_>) {
-    let [all, selected] = &told.totals;
+fn write_report(report: &TrackingReport, slots: &SlotSet, reply: &mut Encoder<'_>) {
+    let [all, selected] = &report.totals;
     let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
     let mut numbers = Vec::new();
-    let is_selected = told.plan.slots.is_some();
-    let is_sampled = is_selected && told.plan.sample > 1;
-    let mut add = |is_told: bool, name, number| {
-        if is_told {
+    let is_selected = report.options.slots.is_some();
+    let is_sampled = is_selected && report.options.sample > 1;
+    let mut add = |is_reported: bool, name, number| {
+        if is_reported {
             numbers.push((name, number));
         }
     };
@@ -180,24 +180,25 @@ fn tell(told: &Told, slots: &SlotSet, reply: &mut Encoder<'_>) {
     add(is_sampled, "net-bytes-sampled-commands-selected-slots", bytes(selected));
     add(is_selected, "net-bytes-all-commands-selected-slots", bytes(selected));
     add(true, "net-bytes-all-commands-all-slots", bytes(all));
-    let began = i64::try_from(told.began.unix().as_millis()).unwrap_or(i64::MAX);
+    let began = i64::try_from(report.started_at.unix().as_millis()).unwrap_or(i64::MAX);
     add(true, "collection-start-time-unix-ms", began);
-    add(true, "collection-duration-ms", millis(told.duration));
-    let [by_cpu, by_bytes] = told.plan.metrics;
+    add(true, "collection-duration-ms", millis(report.duration));
+    let [by_cpu, by_bytes] = report.options.metrics;
     for (name, used) in
-        ["total-cpu-time-user-ms", "total-cpu-time-sys-ms"].into_iter().zip(told.cpu)
+        ["total-cpu-time-user-ms", "total-cpu-time-sys-ms"].into_iter().zip(report.cpu)
     {
         add(by_cpu, name, i64::try_from(used / 1000).unwrap_or(i64::MAX));
     }
     add(by_bytes, "total-net-bytes", bytes(selected));
-    let lists = ["by-cpu-time-us", "by-net-bytes"].into_iter().zip(&told.keys);
-    let lists: Vec<_> = lists.zip(told.plan.metrics).filter(|(_, is_told)| *is_told).collect();
+    let lists = ["by-cpu-time-us", "by-net-bytes"].into_iter().zip(&report.keys);
+    let lists: Vec<_> =
+        lists.zip(report.options.metrics).filter(|(_, is_reported)| *is_reported).collect();
     reply.array(1);
     reply.map(3 + numbers.len() + lists.len());
     reply.bulk(b"tracking-active");
-    reply.integer(i64::from(told.is_active));
+    reply.integer(i64::from(report.is_active));
     reply.bulk(b"sample-ratio");
-    reply.integer(told.plan.sample);
+    reply.integer(report.options.sample);
     reply.bulk(b"selected-slots");
     let slots = slots.ranges();
     reply.array(slots.len());
@@ -214,14 +215,14 @@ fn tell(told: &Told, slots: &SlotSet, reply: &mut Encoder<'_>) {
         reply.bulk(name.as_bytes());
         // CPU time is measured in nanoseconds but reported in microseconds.
         let unit = if name == "by-cpu-time-us" { 1000.0 } else { 1.0 };
-        tell_keys(keys, unit, reply);
+        write_keys(keys, unit, reply);
     }
 }
 
-fn tell_keys(keys: &[HotKey], unit: f64, reply: &mut Encoder<'_>) {
+fn write_keys(keys: &[HotKey], unit: f64, reply: &mut Encoder<'_>) {
     reply.array(2 * keys.len());
     for key in keys {
         reply.bulk(&key.key);
-        reply.integer(whole(key.rate / unit));
+        reply.integer(to_integer(key.rate / unit));
     }
 }

@@ -6,16 +6,16 @@ use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
-use ringhold_store::ttl_stats::Expiring;
+use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 
 use super::connection::REDIS_VERSION;
 use super::keyspace::entries;
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::shard::Removed;
 use crate::shard::access::ShardLocks;
-use crate::stats::{Calls, Counter};
+use crate::stats::{CallStats, Counter};
 
 /// A function that writes one section.
 type Section<C> = fn(&Call<'_, '_, C>, &mut Lines);
@@ -32,7 +32,7 @@ impl Lines {
 }
 
 /// `INFO [section …]`
-pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     // Name, heading, whether the section is included by default, and its writer.
     let sections: [(&str, &str, bool, Section<C>); 12] = [
         ("server", "Server", true, server),
@@ -50,14 +50,14 @@ pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     ];
     let mut text = String::new();
     for (name, heading, is_default, section) in sections {
-        let is_asked = call.args.len() == 1 && is_default
+        let is_requested = call.args.len() == 1 && is_default
             || (1..call.args.len()).any(|idx| {
                 call.args.is(idx, name)
                     || call.args.is(idx, "all")
                     || call.args.is(idx, "everything")
                     || is_default && call.args.is(idx, "default")
             });
-        if is_asked {
+        if is_requested {
             let mut lines = Lines::default();
             section(call, &mut lines);
             text.extend([
@@ -96,7 +96,7 @@ fn server<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 
 fn clients<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let mut watched = 0;
-    call.access.read_each(|cell| watched += cell.watched());
+    call.access.read_each(|shard| watched += shard.watched());
     lines.add("connected_clients", call.node.clients.count());
     lines.add("ringhold_connections", call.node.connections());
     lines.add("cluster_connections", 0);
@@ -146,7 +146,7 @@ fn memory<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
         lines.add(&format!("{field}_human"), human(bytes));
     }
     let mut item_bytes = 0;
-    call.access.read_each(|cell| item_bytes += cell.shard().stats().item_bytes);
+    call.access.read_each(|shard| item_bytes += shard.store().stats().item_bytes);
     lines.add("used_memory_dataset", item_bytes);
     lines.add("used_memory_overhead", used.saturating_sub(item_bytes));
     lines.add("maxmemory_policy", super::config::policy(node));
@@ -209,9 +209,9 @@ fn persistence<C: ShardLocks>(_call: &Call<'_, '_, C>, lines: &mut Lines) {
 fn stats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let stats = &call.node.stats;
     let mut removed = Removed::default();
-    call.access.read_each(|cell| {
-        removed.expired += cell.removed().expired;
-        removed.evicted += cell.removed().evicted;
+    call.access.read_each(|shard| {
+        removed.expired += shard.removed().expired;
+        removed.evicted += shard.removed().evicted;
     });
     lines.add("total_connections_received", stats.total(Counter::Connections));
     lines.add("total_commands_processed", stats.total(Counter::Commands));
@@ -278,7 +278,7 @@ fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 /// Writes per-command call counts. Times are reported as 0, because measuring them would add a
 /// clock read to every command.
 fn commandstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
-    for Calls { name, calls, rejected, failed } in call.node.stats.calls() {
+    for CallStats { name, calls, rejected, failed } in call.node.stats.calls() {
         lines.add(
             &format!("cmdstat_{name}"),
             format_args!(
@@ -297,7 +297,7 @@ fn errorstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 
 fn cluster<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("cluster_enabled", u8::from(call.session.is_cluster_view));
-    if let Some(view) = call.node.newest.get() {
+    if let Some(view) = call.node.latest_view.get() {
         let (nodes, slots) = (NodeCounts::of(&view.map), SlotCounts::of(&view.map));
         lines.add("ringhold_cluster_nodes_alive", nodes.alive);
         lines.add("ringhold_cluster_nodes_dead", nodes.dead);
@@ -310,9 +310,10 @@ fn keyspace<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     for database in 0..DATABASES {
         let keys = entries(call.access, NamespaceId(database));
         if keys > 0 {
-            let mut expiring = Expiring::default();
-            call.access
-                .read_each(|cell| expiring = expiring.and(cell.expiring(NamespaceId(database))));
+            let mut expiring = TtlStats::default();
+            call.access.read_each(|shard| {
+                expiring = expiring.merge(shard.expiring(NamespaceId(database)))
+            });
             let (expires, ttl) = (expiring.count, expiring.ttl_mean(call.now.unix()).as_millis());
             lines.add(
                 &format!("db{database}"),

@@ -13,7 +13,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::entry::{self, ValueType};
 use super::options::DEADLINE_MAX_MILLIS;
 use super::strings::bulk_of;
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::session::queue::Queue;
@@ -53,19 +53,19 @@ impl Header {
     fn is_valid(&self) -> bool {
         self.kind <= KIND_MAX
             && self.content_type.len() <= ContentType::TEXT_LEN_MAX
-            && content_types::is_text(&self.content_type)
+            && content_types::is_valid_text(&self.content_type)
             && self.soft_ms.max(self.hard_ms) <= Some(DEADLINE_MAX_MILLIS)
     }
 }
 
 /// Returns whether a command is a `CLUSTER KEY-…` subcommand.
-pub(super) fn is_of_round(id: CommandId, args: Args<'_>) -> bool {
+pub(super) fn is_step(id: CommandId, args: Args<'_>) -> bool {
     id == CommandId::Cluster
         && args.get(1).get(..4).is_some_and(|it| it.eq_ignore_ascii_case(b"key-"))
 }
 
 /// Executes a `CLUSTER KEY-…` subcommand.
-pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"key-export" => export(call),
         b"key-import" => import(call)?,
@@ -81,10 +81,10 @@ pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// `CLUSTER KEY-EXPORT key`
 fn export<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let (key, now, protocol) = (call.key(2), call.now, call.session.protocol);
-    call.access.write(key.at.slot, |cell, _| {
-        cell.reap(key, now);
+    call.access.write(key.at.slot, |shard, _| {
+        shard.remove_if_expired(key, now);
         let mut reply = Encoder::new(&mut call.out.bytes, protocol);
-        let Lookup::Hit(entry) = cell.peek(key, now) else { return reply.null() };
+        let Lookup::Hit(entry) = shard.peek(key, now) else { return reply.null() };
         reply.array(2);
         reply.bulk(&Header::bytes_of(Some(entry), call.node));
         bulk_of(&entry, call.out, protocol);
@@ -92,14 +92,14 @@ fn export<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
 }
 
 /// `CLUSTER KEY-IMPORT key expected header value`
-fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (target, node) = (call.target(2, ValueType::Any), call.node);
     let (expected, value) = (call.args.get(3), call.args.get(5));
     let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
     let Header { kind, client_flags, soft_ms, hard_ms, content_type, .. } =
         header.ok_or(Failure::SYNTAX)?;
     let deadlines = Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) };
-    let content_type = node.content_types.keep_text(&content_type);
+    let content_type = node.content_types.intern_text(&content_type);
     let mut found = Vec::new();
     entry::edit(call.access, target, |old, clock| {
         found = Header::bytes_of(old, node);
@@ -121,7 +121,7 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `CLUSTER KEY-DELETE key expected`
-fn delete<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn delete<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (target, expected, node) = (call.target(2, ValueType::Any), call.args.get(3), call.node);
     let mut is_same = false;
     entry::edit(call.access, target, |old, _| {
@@ -135,10 +135,10 @@ fn delete<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// `CLUSTER KEY-WATCH key`
 fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let (key, now) = (call.key(2), call.now);
-    let token = call.access.write(key.at.slot, |cell, _| {
-        cell.reap(key, now);
-        let token = cell.watch(key, now);
-        cell.detach_watch(key.at, token, now);
+    let token = call.access.write(key.at.slot, |shard, _| {
+        shard.remove_if_expired(key, now);
+        let token = shard.watch(key, now);
+        shard.detach_watch(key.at, token, now);
         token
     });
     call.reply().bulk(&token.to_bytes());
@@ -156,10 +156,10 @@ pub(super) fn guards_hold<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, 
         let Ok(token) = Token::from_bytes(args.get(3)) else { return false };
         let bytes = args.get(2);
         let key = Key { namespace: token.namespace, bytes, at: call.node.hash_seed.key(bytes) };
-        call.access.write(key.at.slot, |cell, _| {
-            cell.reap(key, call.now);
-            is_changed |= cell.is_changed(key.at, token);
-            cell.end_detached_watch(key.at, token);
+        call.access.write(key.at.slot, |shard, _| {
+            shard.remove_if_expired(key, call.now);
+            is_changed |= shard.is_changed(key.at, token);
+            shard.end_detached_watch(key.at, token);
         });
     }
     !is_changed

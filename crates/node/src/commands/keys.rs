@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ringhold_store::entry::{Decision, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
-use ringhold_store::large::{Coming, Large, LargeWriter};
+use ringhold_store::large::{Arrival, Large, LargeWriter};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
@@ -12,15 +12,15 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
 use super::entry::{Usage, ValueType};
-use super::{Call, Done, ops};
+use super::{Call, CommandResult, ops};
 use crate::args::Args;
 use crate::error::Failure;
-use crate::shard::access::{ShardLocks, with_room};
-use crate::shard::content_types::OwnContentType;
+use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::content_types::OwnedContentType;
 use crate::shard::{Key, ShardState};
 
 /// `DEL key [key …]` and `UNLINK key [key …]`
-pub(super) fn del<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn del<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let mut deleted = 0;
     for idx in 1..call.args.len() {
         let found = ops::delete(call.access, call.target(idx, ValueType::Any), |_| true)?;
@@ -31,16 +31,16 @@ pub(super) fn del<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `EXISTS key [key …]`
-pub(super) fn exists<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exists<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     count_present(call, Usage::Peek)
 }
 
 /// `TOUCH key [key …]`
-pub(super) fn touch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn touch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     count_present(call, Usage::Touch)
 }
 
-fn count_present<C: ShardLocks>(call: &mut Call<'_, '_, C>, usage: Usage) -> Done {
+fn count_present<C: ShardLocks>(call: &mut Call<'_, '_, C>, usage: Usage) -> CommandResult {
     let mut count = 0;
     for idx in 1..call.args.len() {
         let found = call.read(call.target(idx, ValueType::Any), usage, |_, _, _| ())?;
@@ -59,9 +59,9 @@ pub(super) fn kind_name(kind: u8) -> &'static str {
 }
 
 /// `TYPE key`
-pub(super) fn kind<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn kind<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (key, now) = (call.key(1), call.now);
-    let name = call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
+    let name = call.access.read(key.at.slot, |shard| match shard.peek(key, now) {
         Lookup::Hit(entry) => kind_name(entry.kind()),
         Lookup::Miss | Lookup::Expired => "none",
     });
@@ -70,14 +70,14 @@ pub(super) fn kind<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `RENAME key newkey`
-pub(super) fn rename<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn rename<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     call.atomically(LockScope::Command(CommandId::Rename), |call| move_entry(call, true))?;
     call.reply().ok();
     Ok(())
 }
 
 /// `RENAMENX key newkey`
-pub(super) fn renamenx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn renamenx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let is_moved =
         call.atomically(LockScope::Command(CommandId::Rename), |call| move_entry(call, false))?;
     call.reply().integer(i64::from(is_moved));
@@ -85,7 +85,7 @@ pub(super) fn renamenx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `COPY source destination [DB database] [REPLACE]`
-pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (database, may_replace) = copy_options(call.args, call.session.namespace)?;
     let target = Key { namespace: database, ..call.key(2) };
     if call.key(1).bytes == target.bytes && call.session.namespace == database {
@@ -111,7 +111,7 @@ pub(crate) fn copy_options(
             may_replace = true;
         } else if args.is(idx, "db") && idx + 1 < args.len() {
             idx += 1;
-            database = super::database(args.get(idx))?;
+            database = super::parse_database(args.get(idx))?;
         } else {
             return Err(Failure::SYNTAX);
         }
@@ -132,28 +132,28 @@ fn copy_entry<C: ShardLocks>(
     if !may_replace && is_present(call, target) {
         return Ok(false);
     }
-    call.access.write(target.at.slot, |cell, cells| {
-        with_room(cells, cell, now, |cell| write_content(cell, target, &content, now))
+    call.access.write(target.at.slot, |shard, shards| {
+        with_eviction(shards, shard, now, |shard| write_content(shard, target, &content, now))
     })?;
-    call.access.copied(content.value.len());
+    call.access.record_copy(content.value.len());
     Ok(true)
 }
 
 /// An owned snapshot of an entry's value and metadata.
-struct Content {
-    value: Held,
+struct OwnedEntry {
+    value: OwnedValue,
     kind: u8,
     deadlines: Deadlines,
     client_flags: u32,
-    content_type: OwnContentType,
+    content_type: OwnedContentType,
 }
 
-enum Held {
+enum OwnedValue {
     Bytes(Vec<u8>),
     Large(Arc<Large>),
 }
 
-impl Held {
+impl OwnedValue {
     fn len(&self) -> usize {
         match self {
             Self::Bytes(bytes) => bytes.len(),
@@ -163,25 +163,25 @@ impl Held {
 }
 
 /// Returns a snapshot of the entry at `source`, or `None` if the key does not exist.
-fn content_of<C: ShardLocks>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<Content> {
+fn content_of<C: ShardLocks>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<OwnedEntry> {
     let now = call.now;
-    call.access.read(source.at.slot, |cell| match cell.peek(source, now) {
-        Lookup::Hit(entry) => Some(Content {
+    call.access.read(source.at.slot, |shard| match shard.peek(source, now) {
+        Lookup::Hit(entry) => Some(OwnedEntry {
             value: match entry.value() {
-                ValueRef::Bytes(bytes) => Held::Bytes(bytes.to_vec()),
-                ValueRef::Large(large) => Held::Large(Arc::clone(large)),
+                ValueRef::Bytes(bytes) => OwnedValue::Bytes(bytes.to_vec()),
+                ValueRef::Large(large) => OwnedValue::Large(Arc::clone(large)),
             },
             kind: entry.kind(),
             deadlines: entry.deadlines(),
             client_flags: entry.client_flags(),
-            content_type: OwnContentType::of(entry.content_type()),
+            content_type: OwnedContentType::of(entry.content_type()),
         }),
         Lookup::Miss | Lookup::Expired => None,
     })
 }
 
 fn is_present<C: ShardLocks>(call: &Call<'_, '_, C>, key: Key<'_>) -> bool {
-    call.access.read(key.at.slot, |cell| matches!(cell.peek(key, call.now), Lookup::Hit(_)))
+    call.access.read(key.at.slot, |shard| matches!(shard.peek(key, call.now), Lookup::Hit(_)))
 }
 
 /// Moves the entry of argument 1 to the key in argument 2 and returns whether it was moved. An
@@ -198,31 +198,32 @@ fn move_entry<C: ShardLocks>(
     if source.bytes == target.bytes {
         return Ok(true);
     }
-    call.access.write(target.at.slot, |cell, cells| {
-        with_room(cells, cell, now, |cell| write_content(cell, target, &content, now))
+    call.access.write(target.at.slot, |shard, shards| {
+        with_eviction(shards, shard, now, |shard| write_content(shard, target, &content, now))
     })?;
-    call.access.copied(content.value.len());
-    call.access.write(source.at.slot, |cell, _| cell.update(source, now, |_| Decision::Delete))?;
+    call.access.record_copy(content.value.len());
+    call.access
+        .write(source.at.slot, |shard, _| shard.update(source, now, |_| Decision::Delete))?;
     Ok(true)
 }
 
 fn write_content(
-    cell: &mut ShardState,
+    shard: &mut ShardState,
     key: Key<'_>,
-    content: &Content,
+    content: &OwnedEntry,
     now: Now,
 ) -> Result<Outcome, UpdateError> {
     let mut writer: Option<LargeWriter> = None;
-    if let Held::Large(large) = &content.value {
-        let mut pages = cell.begin_large(key.namespace, (large.len(), Coming::Whole), now)?;
+    if let OwnedValue::Large(large) = &content.value {
+        let mut pages = shard.begin_large(key.namespace, (large.len(), Arrival::Whole), now)?;
         large.chunks().for_each(|chunk| pages.write(chunk));
         writer = Some(pages);
     }
-    cell.update(key, now, |_| {
+    shard.update(key, now, |_| {
         Decision::Put(Put {
             value: match &content.value {
-                Held::Bytes(bytes) => Value::Bytes(bytes),
-                Held::Large(_) => Value::Large(&mut writer),
+                OwnedValue::Bytes(bytes) => Value::Bytes(bytes),
+                OwnedValue::Large(_) => Value::Large(&mut writer),
             },
             kind: content.kind,
             deadlines: content.deadlines,

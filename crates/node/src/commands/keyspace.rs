@@ -13,7 +13,7 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 
 use super::keys::kind_name;
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::number;
@@ -36,14 +36,14 @@ const PAGE_LEN_MAX: usize = 16 * 1024 * 1024;
 
 /// A position in a scan over all keys of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct ScanPosition {
     /// The slot being scanned.
     pub slot: Slot,
     /// The first hash fragment that has not been visited.
     pub fragment: u32,
 }
 
-impl Place {
+impl ScanPosition {
     /// The position at which a scan starts.
     pub const START: Self = Self { slot: Slot::MIN, fragment: 0 };
 
@@ -77,44 +77,44 @@ impl Place {
 pub fn walk<C: ShardLocks>(
     access: &mut Access<'_, C>,
     namespace: NamespaceId,
-    from: Place,
+    from: ScanPosition,
     count_max: u64,
     now: ringhold_types::time::Now,
     mut visit: impl FnMut(EntryRef<'_>) -> bool,
-) -> Option<Place> {
+) -> Option<ScanPosition> {
     let mut count = 0;
-    let mut is_enough = false;
+    let mut is_done = false;
     let mut fragment = from.fragment;
     // The remaining non-empty slots in reverse order, once they have been listed.
     let mut used: Option<Vec<Slot>> = None;
     let mut empty = 0;
     let mut next = Some(from.slot);
     while let Some(slot) = next {
-        if is_enough || count >= count_max {
-            return Some(Place { slot, fragment });
+        if is_done || count >= count_max {
+            return Some(ScanPosition { slot, fragment });
         }
         let before = count;
-        let rest = access.visit(slot, |cell| {
-            let (clock, mut next) = (cell.clock(slot, now), Some(fragment));
-            while let Some(at) = next.filter(|_| !is_enough && count < count_max) {
+        let rest = access.visit(slot, |shard| {
+            let (clock, mut next) = (shard.clock(slot, now), Some(fragment));
+            while let Some(at) = next.filter(|_| !is_done && count < count_max) {
                 // Scan one hash fragment at a time so as not to overshoot `count_max`.
-                next = cell.shard().scan(namespace, slot, at, 1, clock, |entry| {
+                next = shard.store().scan(namespace, slot, at, 1, clock, |entry| {
                     count += 1;
-                    is_enough |= visit(entry);
+                    is_done |= visit(entry);
                 });
             }
             next
         });
-        access.visited(1 + count - before);
+        access.record_visits(1 + count - before);
         if let Some(fragment) = rest.flatten() {
-            return Some(Place { slot, fragment });
+            return Some(ScanPosition { slot, fragment });
         }
         fragment = 0;
         empty += u64::from(count == before);
         // A slot walk must check each of the member's slots, so it cannot skip empty ones.
-        if empty == EMPTY_MAX && used.is_none() && !access.is_touring() {
-            access.visited(EMPTY_MAX);
-            used = Some(access.used_behind(namespace, slot));
+        if empty == EMPTY_MAX && used.is_none() && !access.has_slot_walk() {
+            access.record_visits(EMPTY_MAX);
+            used = Some(access.used_slots_after(namespace, slot));
         }
         next = match &mut used {
             Some(used) => used.pop(),
@@ -125,8 +125,8 @@ pub fn walk<C: ShardLocks>(
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let from = number::parse_u64(call.args.get(1)).and_then(Place::of_cursor);
+pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let from = number::parse_u64(call.args.get(1)).and_then(ScanPosition::of_cursor);
     let from = from.ok_or(Failure::text("ERR invalid cursor"))?;
     let (mut pattern, mut kind) = (None, None);
     let mut count = COUNT_DEFAULT;
@@ -161,7 +161,7 @@ pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         }
         keys_len > PAGE_LEN_MAX
     });
-    let cursor = next.map_or(0, Place::cursor);
+    let cursor = next.map_or(0, ScanPosition::cursor);
     let mut reply = call.reply();
     reply.array(2);
     reply.bulk(cursor.to_string().as_bytes());
@@ -173,58 +173,61 @@ pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// The progress of a `KEYS` command that has yielded to other connections and resumes in the next
 /// batch.
 #[derive(Debug)]
-pub(crate) struct Listing {
+pub(crate) struct KeysProgress {
     /// The map index when the command started. Under another map, other nodes may have to run it.
     map_idx: u64,
-    next: Place,
+    next: ScanPosition,
     /// The keys found so far, encoded as RESP.
     found: Vec<u8>,
     count: usize,
 }
 
-impl Listing {
+impl KeysProgress {
     /// Returns the number of bytes that the connection buffers for this command.
-    pub(crate) fn held_len(&self) -> usize {
+    pub(crate) fn buffered_len(&self) -> usize {
         self.found.len()
     }
 }
 
 /// `KEYS pattern`
-pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let pattern = Pattern::new(call.args.get(1))?;
     let namespace = call.session.namespace;
     // Transactions must be atomic, and requests from a peer cannot yield.
     let access = &call.access;
-    let is_whole = access.is_holding() || access.is_touring() || call.session.record.is_of_node();
-    let map_idx = call.node.newest.idx();
-    let begun = call.session.listing.take();
-    let begun = begun.filter(|begun| !is_whole && begun.map_idx == map_idx);
-    let new = Listing { map_idx, next: Place::START, found: Vec::new(), count: 0 };
-    let Listing { next: from, mut found, mut count, .. } = begun.map_or(new, |begun| *begun);
-    let count_max = if is_whole { u64::MAX } else { KEYS_STEP };
+    let is_single_step =
+        access.is_holding() || access.has_slot_walk() || call.session.record.is_internal();
+    let map_idx = call.node.latest_view.idx();
+    let resumed = call.session.listing.take();
+    let resumed = resumed.filter(|resumed| !is_single_step && resumed.map_idx == map_idx);
+    let new = KeysProgress { map_idx, next: ScanPosition::START, found: Vec::new(), count: 0 };
+    let KeysProgress { next: from, mut found, mut count, .. } =
+        resumed.map_or(new, |resumed| *resumed);
+    let count_max = if is_single_step { u64::MAX } else { KEYS_STEP };
     // The keys from earlier steps are already charged to the buffer budget.
     let (before, mut len) = (found.len(), 0);
     let mut encoder = ringhold_wire::resp::encode::Encoder::new(&mut found, call.session.protocol);
-    let (mut is_too_long, mut has_room) = (false, true);
-    let (node, may_exceed, start) = (call.node, call.may_exceed, call.out.bytes.len());
+    let (mut is_too_long, mut has_capacity) = (false, true);
+    let (node, may_exceed_budget, start) =
+        (call.node, call.may_exceed_budget, call.out.bytes.len());
     let next = walk(call.access, namespace, from, count_max, call.now, |entry| {
         if pattern.matches(entry.key()) {
             encoder.bulk(entry.key());
             count += 1;
             len += entry.key().len() + 16;
             is_too_long = before + len > crate::limits::REPLY_LEN_MAX;
-            has_room &= may_exceed || node.held.has_room(len, start);
+            has_capacity &= may_exceed_budget || node.buffer_budget.has_capacity(len, start);
         }
-        is_too_long || !has_room
+        is_too_long || !has_capacity
     });
-    if !has_room {
-        return Err(Failure::NO_ROOM);
+    if !has_capacity {
+        return Err(Failure::OVER_BUDGET);
     }
     if is_too_long {
         return Err(Failure::text("ERR the reply would exceed 64 MiB, use SCAN"));
     }
     if let Some(next) = next {
-        call.session.listing = Some(Box::new(Listing { map_idx, next, found, count }));
+        call.session.listing = Some(Box::new(KeysProgress { map_idx, next, found, count }));
         return Err(Failure::UNFINISHED);
     }
     call.reply().array(count);
@@ -233,12 +236,13 @@ pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `RANDOMKEY`: returns the first key at or after a pseudo-random slot, seeded by the current time.
-pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let mut prng = ringhold_types::prng::Prng::new(call.now.unix_micros);
     let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
-    let from = Slot::new(chosen).map_or(Place::START, |slot| Place { slot, fragment: 0 });
+    let from =
+        Slot::new(chosen).map_or(ScanPosition::START, |slot| ScanPosition { slot, fragment: 0 });
     let mut key = None;
-    for from in [from, Place::START] {
+    for from in [from, ScanPosition::START] {
         if key.is_none() {
             walk(call.access, call.session.namespace, from, 1, call.now, |entry| {
                 key.get_or_insert_with(|| entry.key().to_vec());
@@ -254,12 +258,12 @@ pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `DBSIZE`: as in Redis, includes expired entries that have not been reclaimed yet.
-pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let namespace = call.session.namespace;
-    let count = if call.access.is_touring() {
-        let in_slot = |cell: &ShardState, slot| cell.shard().slot_stats(namespace, slot).entries;
-        call.access.visited(u64::from(SLOTS));
-        Slot::all().filter_map(|slot| call.access.visit(slot, |cell| in_slot(cell, slot))).sum()
+    let count = if call.access.has_slot_walk() {
+        let in_slot = |shard: &ShardState, slot| shard.store().slot_stats(namespace, slot).entries;
+        call.access.record_visits(u64::from(SLOTS));
+        Slot::all().filter_map(|slot| call.access.visit(slot, |shard| in_slot(shard, slot))).sum()
     } else {
         entries(call.access, namespace)
     };
@@ -271,39 +275,39 @@ pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// not been reclaimed yet.
 pub fn entries<C: ShardLocks>(access: &Access<'_, C>, namespace: NamespaceId) -> u64 {
     let mut count = 0;
-    access.read_each(|cell| count += cell.entries(namespace));
+    access.read_each(|shard| count += shard.entries(namespace));
     count
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`, which clears the 16 databases but no other namespace.
 /// Memory is always reclaimed asynchronously.
-pub(super) fn flush<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn flush<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let NamespaceId(own) = call.session.namespace;
     let is_all = call.args.is(0, "flushall");
     let namespaces = if is_all { 0..DATABASES } else { own..own + 1 };
-    let is_known = match call.args.len() {
+    let is_valid = match call.args.len() {
         1 => true,
         2 => call.args.is(1, "async") || call.args.is(1, "sync"),
         _ => false,
     };
-    if !is_known {
+    if !is_valid {
         return Err(Failure::SYNTAX);
     }
     let now = call.now;
-    call.access.visited(u64::from(SLOTS));
+    call.access.record_visits(u64::from(SLOTS));
     let is_used = |namespace: &NamespaceId| {
         let mut is_used = false;
-        call.access.read_each(|cell| {
-            is_used |=
-                cell.shard().space_stats(*namespace).entries > 0 || cell.is_filled(*namespace);
+        call.access.read_each(|shard| {
+            is_used |= shard.store().namespace_stats(*namespace).entries > 0
+                || shard.has_fill_leases(*namespace);
         });
         is_used
     };
     let used: Vec<NamespaceId> = namespaces.map(NamespaceId).filter(is_used).collect();
-    call.access.change_each(|cell, slot| {
+    call.access.change_each(|shard, slot| {
         for &namespace in &used {
-            if cell.is_used(namespace, slot) {
-                cell.clear(namespace, slot, now);
+            if shard.is_used(namespace, slot) {
+                shard.clear(namespace, slot, now);
             }
         }
     });
@@ -316,12 +320,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_is_a_place() {
+    fn cursor_round_trips_to_its_position() {
         for (slot, fragment) in [(0, 0), (0, 1), (16_383, (1 << 26) - 1), (77, 5)] {
-            let place = Place { slot: Slot::new(slot).expect("the slot is in range"), fragment };
-            assert_eq!(Place::of_cursor(place.cursor()), Some(place));
+            let position =
+                ScanPosition { slot: Slot::new(slot).expect("the slot is in range"), fragment };
+            assert_eq!(ScanPosition::of_cursor(position.cursor()), Some(position));
         }
-        assert_eq!(Place::of_cursor(1 << 40), None);
-        assert_eq!(Place::of_cursor(u64::MAX), None);
+        assert_eq!(ScanPosition::of_cursor(1 << 40), None);
+        assert_eq!(ScanPosition::of_cursor(u64::MAX), None);
     }
 }

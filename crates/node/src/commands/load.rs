@@ -14,7 +14,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Now};
 
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::load::{Amounts, MEASURES, Measure, SlotLoad, WINDOWS, add};
 use crate::shard::ShardState;
@@ -22,7 +22,7 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
 /// Number of slot costs added to a report between two pauses (some tens of microseconds of work).
-const COSTS_AT_A_TIME: usize = 512;
+const COSTS_PER_CHUNK: usize = 512;
 
 const BAD_ORDER: Failure = Failure::text("ERR unrecognized sort metric for ORDERBY.");
 const BAD_LIMIT: Failure =
@@ -30,7 +30,7 @@ const BAD_LIMIT: Failure =
 
 /// The size and load of one slot.
 #[derive(Clone, Copy, Debug, Default)]
-struct Row {
+struct SlotUsage {
     is_ours: bool,
     entries: u64,
     bytes: u64,
@@ -42,18 +42,18 @@ struct Row {
 fn rows<C: ShardLocks>(
     access: &Access<'_, C>,
     (node, now): (&NodeState, Now),
-) -> BTreeMap<Option<Slot>, Row> {
-    let mut rows: BTreeMap<Option<Slot>, Row> = BTreeMap::new();
-    access.read_each(|cell| {
-        let namespaces: Vec<_> = cell.shard().namespaces().collect();
-        for slot in cell.slots().filter(|&slot| cell.is_ours(slot)) {
+) -> BTreeMap<Option<Slot>, SlotUsage> {
+    let mut rows: BTreeMap<Option<Slot>, SlotUsage> = BTreeMap::new();
+    access.read_each(|state| {
+        let namespaces: Vec<_> = state.store().namespaces().collect();
+        for slot in state.slots().filter(|&slot| state.is_primary(slot)) {
             let row = rows.entry(Some(slot)).or_default();
             row.is_ours = true;
             for stats in
-                namespaces.iter().map(|&namespace| cell.shard().slot_stats(namespace, slot))
+                namespaces.iter().map(|&namespace| state.store().slot_stats(namespace, slot))
             {
                 row.entries += stats.entries;
-                row.bytes += stats.held;
+                row.bytes += stats.charged_bytes;
             }
         }
     });
@@ -65,7 +65,7 @@ fn rows<C: ShardLocks>(
 
 /// `CLUSTER SLOT-LOAD count`: returns [`load_text`] in an array, so that the replies of all nodes
 /// can be concatenated.
-pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let text = load_text(call.access, (call.node, call.now), count);
     let mut reply = call.reply();
@@ -92,9 +92,10 @@ pub fn load_text<C: ShardLocks>(
         let rates = row.load.iter().flat_map(|load| load.rates).enumerate();
         rates.for_each(|(window, rates)| add(&mut sum.0[window], &rates));
     }
-    let mut busiest: Vec<(Option<Slot>, Row)> =
+    let mut busiest: Vec<(Option<Slot>, SlotUsage)> =
         rows.into_iter().filter(|(_, row)| row.is_ours && row.load.is_some()).collect();
-    let cpu = |row: &Row| row.load.map_or(0.0, |load| load.rates[0][Measure::CpuNanos as usize]);
+    let cpu =
+        |row: &SlotUsage| row.load.map_or(0.0, |load| load.rates[0][Measure::CpuNanos as usize]);
     busiest.sort_by(|(_, one), (_, other)| cpu(other).total_cmp(&cpu(one)));
     let mut text = format!("{}\n", node.name);
     line(&mut text, None, (sum.1, sum.2), &sum.0);
@@ -130,24 +131,24 @@ pub fn load_report<C: ShardLocks>(
     mut pause: impl FnMut(),
 ) -> LoadReport {
     let (mut ours, mut slots) = (SlotSet::default(), BTreeMap::new());
-    let read = |cell: &ShardState| {
-        let shard = cell.shard();
-        let is_used = |it: &NamespaceId| shard.space_stats(*it).entries > 0;
+    let read = |state: &ShardState| {
+        let shard = state.store();
+        let is_used = |it: &NamespaceId| shard.namespace_stats(*it).entries > 0;
         let namespaces: Vec<_> = shard.namespaces().filter(is_used).collect();
-        for slot in cell.slots().filter(|&slot| cell.is_ours(slot)) {
+        for slot in state.slots().filter(|&slot| state.is_primary(slot)) {
             ours.insert(slot);
-            let lens = namespaces.iter().map(|&it| shard.slot_stats(it, slot).held);
+            let lens = namespaces.iter().map(|&it| shard.slot_stats(it, slot).charged_bytes);
             let len = lens.sum();
             if len > 0 {
                 slots.insert(slot, SlotCost { slot, cost: Cost::default(), len });
             }
         }
     };
-    access.read_slowly(read, &mut pause);
-    let settled = node.load.settled(now.instant, &ours, &mut pause);
-    for some in settled.slots.chunks(COSTS_AT_A_TIME) {
+    access.read_each_with_pause(read, &mut pause);
+    let long_term = node.load.long_term(now.instant, &ours, &mut pause);
+    for chunk in long_term.slots.chunks(COSTS_PER_CHUNK) {
         pause();
-        for &(slot, ref rates) in some {
+        for &(slot, ref rates) in chunk {
             let none = SlotCost { slot, cost: Cost::default(), len: 0 };
             slots.entry(slot).or_insert(none).cost = cost_of(rates);
         }
@@ -158,8 +159,8 @@ pub fn load_report<C: ShardLocks>(
         capacity: node.process.capacity.load(Ordering::Relaxed),
         used: node.budget.used(),
         limit: node.budget.limit(),
-        rest: cost_of(&settled.rest),
-        elsewhere: cost_of(&settled.elsewhere),
+        unattributed: cost_of(&long_term.rest),
+        forwarded: cost_of(&long_term.elsewhere),
         slots: slots.into_values().collect(),
     }
 }
@@ -167,19 +168,21 @@ pub fn load_report<C: ShardLocks>(
 fn cost_of(rates: &Amounts) -> Cost {
     let rate = |measure: Measure| rates[measure as usize];
     // Keep the fractional part, because rates below one per second matter too.
-    let parts = |rate: f64| Duration::try_from_secs_f64(rate).unwrap_or_default();
-    let whole = |nanos: u128| u64::try_from(nanos).unwrap_or(u64::MAX);
+    let as_duration = |rate: f64| Duration::try_from_secs_f64(rate).unwrap_or_default();
+    let to_integer = |nanos: u128| u64::try_from(nanos).unwrap_or(u64::MAX);
     Cost {
-        cpu: whole(parts(rate(Measure::CpuNanos) / 1e9).as_nanos()),
-        bytes: parts(rate(Measure::BytesIn) + rate(Measure::BytesOut)).as_secs(),
-        operations: whole(parts(rate(Measure::Reads) + rate(Measure::Writes)).as_millis()),
+        cpu: to_integer(as_duration(rate(Measure::CpuNanos) / 1e9).as_nanos()),
+        bytes: as_duration(rate(Measure::BytesIn) + rate(Measure::BytesOut)).as_secs(),
+        operations: to_integer(
+            as_duration(rate(Measure::Reads) + rate(Measure::Writes)).as_millis(),
+        ),
     }
 }
 
 /// `CLUSTER LOAD-REPORT`: returns this member's ID and its [`load_report`] in the peer encoding,
 /// wrapped in an array.
 pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
-    let me = call.node.newest.get().map(|view| view.me).unwrap_or_default();
+    let me = call.node.latest_view.get().map(|view| view.me).unwrap_or_default();
     let mut bytes = me.to_bytes();
     load_report(call.access, (call.node, call.now), || {}).encode(&mut bytes);
     let mut reply = call.reply();
@@ -191,7 +194,7 @@ pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
 ///
 /// Each key is an array of the node name, `requests` or `bytes`, the namespace, the key, the rate
 /// per second, and the maximum amount by which the rate is underestimated.
-pub(super) fn hot_keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn hot_keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let hot = call.node.load.hot_keys(call.now.instant, count);
     let namespaces = call.node.namespaces.all();
@@ -217,7 +220,7 @@ pub(super) fn hot_keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// Rounds a measurement to an integer.
-pub(super) fn whole(amount: f64) -> i64 {
+pub(super) fn to_integer(amount: f64) -> i64 {
     format!("{amount:.0}").parse().unwrap_or(i64::MAX)
 }
 
@@ -226,19 +229,19 @@ const FIELDS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network
 
 /// `CLUSTER SLOT-STATS SLOTSRANGE first last`, or `ORDERBY metric [LIMIT count] [ASC|DESC]`. Covers
 /// the slots that this node serves.
-pub(super) fn slot_stats<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let told = |row: Row| -> [i64; FIELDS.len()] {
+pub(super) fn slot_stats<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let field_values = |row: SlotUsage| -> [i64; FIELDS.len()] {
         let total = |measure: Measure| row.load.map_or(0.0, |load| load.total[measure as usize]);
         [
             i64::try_from(row.entries).unwrap_or(i64::MAX),
-            whole(total(Measure::CpuNanos) / 1000.0),
-            whole(total(Measure::BytesIn)),
-            whole(total(Measure::BytesOut)),
+            to_integer(total(Measure::CpuNanos) / 1000.0),
+            to_integer(total(Measure::BytesIn)),
+            to_integer(total(Measure::BytesOut)),
         ]
     };
     let ours = rows(call.access, (call.node, call.now)).into_iter().filter(|(_, row)| row.is_ours);
     let mut rows: Vec<(Slot, [i64; FIELDS.len()])> =
-        ours.filter_map(|(slot, row)| Some((slot?, told(row)))).collect();
+        ours.filter_map(|(slot, row)| Some((slot?, field_values(row)))).collect();
     if call.args.is(2, "slotsrange") && call.args.len() == 5 {
         let bound = |idx| {
             let number = u16::try_from(call.integer(idx)?).ok().and_then(Slot::new);

@@ -3,7 +3,7 @@
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::number;
 use crate::shard::access::ShardLocks;
@@ -17,16 +17,16 @@ const NO_IDLE_TIME: Failure = Failure::text(
 );
 
 /// `OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key`, `OBJECT HELP`
-pub(super) fn object<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn object<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
-        b"encoding" => match look(call, encoding) {
+        b"encoding" => match inspect(call, encoding) {
             Some(name) => call.reply().bulk(name.as_bytes()),
             None => call.reply().null(),
         },
         b"freq" => integer(call, |entry| i64::from(entry.freq())),
         b"refcount" => integer(call, |_| 1),
-        b"idletime" => match look(call, |_| ()) {
+        b"idletime" => match inspect(call, |_| ()) {
             Some(()) => return Err(NO_IDLE_TIME),
             None => call.reply().null(),
         },
@@ -36,7 +36,7 @@ pub(super) fn object<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`, `MEMORY HELP`
-pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if !call.args.is(1, "usage") {
         super::command::help(call, CommandId::Memory);
         return Ok(());
@@ -52,20 +52,20 @@ pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Applies `look` to the entry of argument 2 without counting an access.
-fn look<C: ShardLocks, R>(
+/// Applies `inspect` to the entry of argument 2 without counting an access.
+fn inspect<C: ShardLocks, R>(
     call: &Call<'_, '_, C>,
-    look: impl FnOnce(&EntryRef<'_>) -> R,
+    inspect: impl FnOnce(&EntryRef<'_>) -> R,
 ) -> Option<R> {
     let (key, now) = (call.key(2), call.now);
-    call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
-        Lookup::Hit(entry) => Some(look(&entry)),
+    call.access.read(key.at.slot, |shard| match shard.peek(key, now) {
+        Lookup::Hit(entry) => Some(inspect(&entry)),
         Lookup::Miss | Lookup::Expired => None,
     })
 }
 
 fn integer<C: ShardLocks>(call: &mut Call<'_, '_, C>, of: impl FnOnce(&EntryRef<'_>) -> i64) {
-    match look(call, of) {
+    match inspect(call, of) {
         Some(number) => call.reply().integer(number),
         None => call.reply().null(),
     }

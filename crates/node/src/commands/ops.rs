@@ -5,31 +5,31 @@ use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::entry::{self, EntryError, Target};
-use super::options::{DEADLINE_MAX_MILLIS, Lifetime};
+use super::options::{DEADLINE_MAX_MILLIS, Expiry};
 use crate::args::LargeArg;
 use crate::number;
 use crate::shard::access::{Access, ShardLocks};
-use crate::shard::content_types::OwnContentType;
+use crate::shard::content_types::OwnedContentType;
 
 /// The TTL options of a write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
-    pub(super) lifetime: Lifetime,
+pub(super) struct TtlOptions {
+    pub(super) expiry: Expiry,
     /// How long the entry can be served stale after its TTL ends.
     pub(super) stale_for: Option<Duration>,
     /// The namespace's default TTL, used if the write specifies none.
     pub(super) default_ttl: Option<Duration>,
 }
 
-impl Terms {
+impl TtlOptions {
     /// Returns the options of a write without a stale period.
-    pub(super) const fn of(lifetime: Lifetime, default_ttl: Option<Duration>) -> Self {
-        Self { lifetime, stale_for: None, default_ttl }
+    pub(super) const fn of(expiry: Expiry, default_ttl: Option<Duration>) -> Self {
+        Self { expiry, stale_for: None, default_ttl }
     }
 
     /// Returns the entry's deadlines after a write at slot time `clock`.
     pub(super) fn deadlines(&self, old: Option<&EntryRef<'_>>, clock: UnixTime) -> Deadlines {
-        let deadlines = self.lifetime.deadlines(old, (clock, self.default_ttl));
+        let deadlines = self.expiry.deadlines(old, (clock, self.default_ttl));
         match (deadlines.hard, self.stale_for) {
             (Some(soft), Some(stale_for)) => {
                 let hard = soft.after(stale_for).as_millis().min(DEADLINE_MAX_MILLIS);
@@ -42,12 +42,12 @@ impl Terms {
 
 /// A value to store, with its metadata.
 #[derive(Debug)]
-pub(super) struct New<'a> {
+pub(super) struct NewValue<'a> {
     pub(super) bytes: &'a [u8],
     /// The value, if it was streamed into the store's pages. It then replaces `bytes`.
     pub(super) large: Option<&'a mut LargeArg>,
     pub(super) content_type: ContentType<'a>,
-    pub(super) terms: Terms,
+    pub(super) ttl_options: TtlOptions,
     /// The fill lease under which the value was computed. The write succeeds only while the lease
     /// is valid.
     pub(super) lease: Option<u64>,
@@ -61,7 +61,7 @@ pub(super) enum NotStored {
     /// The fill lease is no longer valid.
     LeaseLost,
     /// The write has a stale period but no TTL.
-    Endless,
+    MissingTtl,
 }
 
 /// The result of a successful write.
@@ -72,7 +72,7 @@ pub(super) struct Stored {
     pub(super) is_created: bool,
 }
 
-/// Stores a value if `holds` returns true for the current entry.
+/// Stores a value if `condition` returns true for the current entry.
 ///
 /// # Errors
 ///
@@ -80,38 +80,38 @@ pub(super) struct Stored {
 pub(super) fn put<C: ShardLocks>(
     access: &mut Access<'_, C>,
     target: Target<'_>,
-    mut new: New<'_>,
-    mut holds: impl FnMut(Option<&EntryRef<'_>>) -> bool,
+    mut new: NewValue<'_>,
+    mut condition: impl FnMut(Option<&EntryRef<'_>>) -> bool,
 ) -> Result<Result<Stored, NotStored>, EntryError> {
     let Target { key, now, .. } = target;
-    if let Some(error) = new.large.as_ref().and_then(|large| large.refusal) {
+    if let Some(error) = new.large.as_ref().and_then(|large| large.error) {
         return Err(error.into());
     }
     let mut not_stored = None;
-    let outcome = access.write(key.at.slot, |cell, cells| {
-        let terms = &mut new.terms;
-        match new.lease.map(|number| cell.lease_terms(key, number, now)) {
+    let outcome = access.write(key.at.slot, |shard, shards| {
+        let ttl_options = &mut new.ttl_options;
+        match new.lease.map(|number| shard.lease_ttl(key, number, now)) {
             None => {}
-            Some(Ok(ttl)) => terms.default_ttl = ttl.or(terms.default_ttl),
+            Some(Ok(ttl)) => ttl_options.default_ttl = ttl.or(ttl_options.default_ttl),
             Some(Err(_)) => {
                 not_stored = Some(NotStored::LeaseLost);
                 return Ok(Outcome::Kept);
             }
         }
-        if terms.stale_for.is_some()
-            && terms.deadlines(None, cell.clock(key.at.slot, now)).soft.is_none()
+        if ttl_options.stale_for.is_some()
+            && ttl_options.deadlines(None, shard.clock(key.at.slot, now)).soft.is_none()
         {
-            not_stored = Some(NotStored::Endless);
+            not_stored = Some(NotStored::MissingTtl);
             return Ok(Outcome::Kept);
         }
-        entry::edit_locked(cell, cells, target, &mut new, |new, old, clock| {
-            if !holds(old.as_ref()) {
+        entry::edit_locked(shard, shards, target, &mut new, |new, old, clock| {
+            if !condition(old.as_ref()) {
                 not_stored = Some(NotStored::Condition(old.map(|entry| entry.version())));
                 return Decision::Keep;
             }
             let pages = new.large.as_mut().map(|large| &mut large.writer);
             let value = pages.map_or(Value::Bytes(new.bytes), Value::Large);
-            put_as(value, new.terms.deadlines(old.as_ref(), clock), new.content_type)
+            put_as(value, new.ttl_options.deadlines(old.as_ref(), clock), new.content_type)
         })
     })?;
     Ok(match outcome {
@@ -124,13 +124,13 @@ pub(super) fn put<C: ShardLocks>(
 
 /// The result of a conditional delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct DeleteResult {
     pub(super) version: Option<Version>,
     /// Whether the condition held, so that the key no longer exists.
     pub(super) is_deleted: bool,
 }
 
-/// Deletes an entry if `holds` returns true for it.
+/// Deletes an entry if `condition` returns true for it.
 ///
 /// # Errors
 ///
@@ -138,12 +138,12 @@ pub(super) struct Found {
 pub(super) fn delete<C: ShardLocks>(
     access: &mut Access<'_, C>,
     target: Target<'_>,
-    holds: impl Fn(Option<&EntryRef<'_>>) -> bool,
-) -> Result<Found, EntryError> {
-    let mut found = Found { version: None, is_deleted: false };
+    condition: impl Fn(Option<&EntryRef<'_>>) -> bool,
+) -> Result<DeleteResult, EntryError> {
+    let mut found = DeleteResult { version: None, is_deleted: false };
     entry::edit(access, target, |old, _| {
         let old = old.as_ref();
-        found = Found { version: old.map(EntryRef::version), is_deleted: holds(old) };
+        found = DeleteResult { version: old.map(EntryRef::version), is_deleted: condition(old) };
         if found.is_deleted { Decision::Delete } else { Decision::Keep }
     })?;
     Ok(found)
@@ -151,13 +151,13 @@ pub(super) fn delete<C: ShardLocks>(
 
 /// An increment of an integer value.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Addition {
+pub(super) struct Increment {
     pub(super) by: i64,
     /// The value to store if the key is missing. `None` if that value would overflow 64 bits.
-    pub(super) first: Option<i64>,
-    pub(super) terms: Terms,
+    pub(super) initial: Option<i64>,
+    pub(super) ttl_options: TtlOptions,
     /// Whether an existing counter keeps its TTL.
-    pub(super) is_end_kept: bool,
+    pub(super) is_ttl_kept: bool,
 }
 
 /// The reason why an increment was not applied.
@@ -169,7 +169,7 @@ pub(super) enum NotAdded {
     Condition(Option<Version>),
 }
 
-/// Adds to an integer if `holds` returns true for the current entry. Returns the sum and its
+/// Adds to an integer if `condition` returns true for the current entry. Returns the sum and its
 /// version.
 ///
 /// # Errors
@@ -178,27 +178,33 @@ pub(super) enum NotAdded {
 pub(super) fn add<C: ShardLocks>(
     access: &mut Access<'_, C>,
     target: Target<'_>,
-    addition: Addition,
-    holds: impl Fn(Option<&EntryRef<'_>>) -> bool,
+    increment: Increment,
+    condition: impl Fn(Option<&EntryRef<'_>>) -> bool,
 ) -> Result<Result<(i64, Version), NotAdded>, EntryError> {
     let mut sum = Err(NotAdded::NotInteger);
-    let mut buffers = (itoa::Buffer::new(), OwnContentType::NONE);
-    let outcome = access.write(target.key.at.slot, |cell, cells| {
-        entry::edit_locked(cell, cells, target, &mut buffers, |(text, content_type), old, clock| {
-            let old = old.as_ref();
-            sum = if holds(old) {
-                addition.sum(old)
-            } else {
-                Err(NotAdded::Condition(old.map(EntryRef::version)))
-            };
-            let Ok(sum) = sum else { return Decision::Keep };
-            let kept = old.filter(|_| addition.is_end_kept).map(EntryRef::deadlines);
-            let deadlines = kept.unwrap_or_else(|| addition.terms.deadlines(old, clock));
-            if let Some(old) = old {
-                *content_type = OwnContentType::of(old.content_type());
-            }
-            put_as(Value::Bytes(text.format(sum).as_bytes()), deadlines, content_type.borrow())
-        })
+    let mut buffers = (itoa::Buffer::new(), OwnedContentType::NONE);
+    let outcome = access.write(target.key.at.slot, |shard, shards| {
+        entry::edit_locked(
+            shard,
+            shards,
+            target,
+            &mut buffers,
+            |(text, content_type), old, clock| {
+                let old = old.as_ref();
+                sum = if condition(old) {
+                    increment.sum(old)
+                } else {
+                    Err(NotAdded::Condition(old.map(EntryRef::version)))
+                };
+                let Ok(sum) = sum else { return Decision::Keep };
+                let kept = old.filter(|_| increment.is_ttl_kept).map(EntryRef::deadlines);
+                let deadlines = kept.unwrap_or_else(|| increment.ttl_options.deadlines(old, clock));
+                if let Some(old) = old {
+                    *content_type = OwnedContentType::of(old.content_type());
+                }
+                put_as(Value::Bytes(text.format(sum).as_bytes()), deadlines, content_type.borrow())
+            },
+        )
     })?;
     Ok(sum.map(|sum| match outcome {
         Outcome::Put { version, .. } => (sum, version),
@@ -217,10 +223,10 @@ pub(super) fn put_as<'v>(
     Decision::Put(Put { value, kind: KIND_BYTES, deadlines, client_flags: 0, content_type })
 }
 
-impl Addition {
+impl Increment {
     fn sum(&self, old: Option<&EntryRef<'_>>) -> Result<i64, NotAdded> {
         let before = match old.map(EntryRef::value) {
-            None => return self.first.ok_or(NotAdded::Overflow),
+            None => return self.initial.ok_or(NotAdded::Overflow),
             Some(ValueRef::Bytes(bytes)) => number::parse_i64(bytes),
             Some(ValueRef::Large(_)) => None,
         };

@@ -14,7 +14,7 @@ pub(super) const DEADLINE_MAX_MILLIS: u64 = 1_735_689_600_000 + (1 << 40) - 2;
 
 /// How a write sets a key's TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lifetime {
+pub(super) enum Expiry {
     /// Use the namespace's default TTL.
     Default,
     /// Keep the current TTL. A new key gets the default.
@@ -27,9 +27,9 @@ pub(super) enum Lifetime {
     Until(UnixTime),
 }
 
-impl Lifetime {
+impl Expiry {
     /// Returns the explicit deadline, if any, for a write at slot time `clock`.
-    pub(super) fn end(self, clock: UnixTime) -> Option<UnixTime> {
+    pub(super) fn deadline(self, clock: UnixTime) -> Option<UnixTime> {
         match self {
             Self::For(ttl) => Some(UnixTime(clock.after(ttl).as_millis().min(DEADLINE_MAX_MILLIS))),
             Self::Until(time) => Some(time),
@@ -49,7 +49,7 @@ impl Lifetime {
             Self::Default => fresh,
             Self::Keep => old.map_or(fresh, EntryRef::deadlines),
             Self::Never => Deadlines::NEVER,
-            Self::For(_) | Self::Until(_) => Deadlines { hard: self.end(clock), soft: None },
+            Self::For(_) | Self::Until(_) => Deadlines { hard: self.deadline(clock), soft: None },
         }
     }
 }
@@ -92,24 +92,24 @@ pub(super) struct ExpiryOption {
 impl<C: ShardLocks> Call<'_, '_, C> {
     /// Parses the number of a TTL option, which must be positive. `command` is the name used in the
     /// error.
-    pub(super) fn lifetime(
+    pub(super) fn parse_expiry(
         &self,
         ExpiryOption { idx, unit, base }: ExpiryOption,
         command: &str,
-    ) -> Result<Lifetime, Failure> {
+    ) -> Result<Expiry, Failure> {
         let from = match base {
             Base::Now => self.now.unix().as_millis(),
             Base::Epoch => 0,
         };
         let millis = unit.millis(self.integer(idx)?).and_then(|millis| u64::try_from(millis).ok());
         let millis = millis.filter(|millis| {
-            let is_in_range = |end: u64| i64::try_from(end).is_ok();
+            let is_in_range = |deadline: u64| i64::try_from(deadline).is_ok();
             *millis > 0 && millis.checked_add(from).is_some_and(is_in_range)
         });
         let millis = millis.ok_or_else(|| Failure::invalid_expire(command))?;
         Ok(match base {
-            Base::Now => Lifetime::For(Duration::from_millis(millis)),
-            Base::Epoch => Lifetime::Until(UnixTime(millis.min(DEADLINE_MAX_MILLIS))),
+            Base::Now => Expiry::For(Duration::from_millis(millis)),
+            Base::Epoch => Expiry::Until(UnixTime(millis.min(DEADLINE_MAX_MILLIS))),
         })
     }
 
@@ -119,7 +119,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
     ///
     /// [`Failure::SYNTAX`] if the argument is none of these or differs from the earlier option
     /// `before`. Repeating the same option is allowed.
-    pub(super) fn time(
+    pub(super) fn expiry_option(
         &self,
         idx: usize,
         before: Option<ExpiryOption>,
@@ -130,7 +130,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
             ("exat", Unit::Seconds, Base::Epoch),
             ("pxat", Unit::Millis, Base::Epoch),
         ];
-        let option = known.iter().find(|(word, _, _)| self.args.is(idx, word));
+        let option = known.iter().find(|(name, _, _)| self.args.is(idx, name));
         let option = option.filter(|_| idx + 1 < self.args.len());
         let time = option.map(|&(_, unit, base)| ExpiryOption { idx: idx + 1, unit, base });
         let is_allowed = |time: &ExpiryOption| {

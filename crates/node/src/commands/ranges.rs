@@ -7,27 +7,27 @@
 use std::sync::Arc;
 
 use ringhold_store::entry::{Lookup, Outcome, UpdateError, Value, ValueRef};
-use ringhold_store::large::{Coming, Large, LargeWriter};
+use ringhold_store::large::{Arrival, Large, LargeWriter};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::encode::Encoder;
 
 use super::entry::{EntryError, Usage, ValueType};
 use super::ops::put_as;
-use super::options::Lifetime;
-use super::{Call, Done};
+use super::options::Expiry;
+use super::{Call, CommandResult};
 use crate::args::LargeArg;
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::{Access, ShardLocks, with_room};
-use crate::shard::content_types::OwnContentType;
+use crate::shard::access::{Access, ShardLocks, with_eviction};
+use crate::shard::content_types::OwnedContentType;
 use crate::shard::{Key, ShardState};
 
 /// Maximum length of a new value that is assembled in a buffer, in bytes.
 const BUFFERED_LEN_MAX: usize = 16 * 1024;
 
 /// `STRLEN key`
-pub(super) fn strlen<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn strlen<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let target = call.target(1, ValueType::String);
     let len = call.read(target, Usage::Peek, |entry, _, _| entry.value().len())?;
     call.reply().integer(i64::try_from(len.unwrap_or(0)).unwrap_or(i64::MAX));
@@ -35,7 +35,7 @@ pub(super) fn strlen<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `GETRANGE key start end`: both offsets are inclusive, and negative offsets count from the end.
-pub(super) fn getrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn getrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);
     let (start, end) = (call.integer(2)?, call.integer(3)?);
     let found = call.read(target, Usage::Touch, |entry, _, out| {
@@ -62,8 +62,8 @@ fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }
-    let place = |at: i64| if at < 0 { signed.saturating_add(at).max(0) } else { at };
-    let (start, end) = (place(start), place(end).min(signed - 1));
+    let resolve = |at: i64| if at < 0 { signed.saturating_add(at).max(0) } else { at };
+    let (start, end) = (resolve(start), resolve(end).min(signed - 1));
     match (usize::try_from(start), usize::try_from(end)) {
         (Ok(start), Ok(end)) if start <= end => start..end + 1,
         _ => 0..0,
@@ -71,19 +71,19 @@ fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
 }
 
 /// `APPEND key value`
-pub(super) fn append<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let new = added(call, 2)?;
-    let len = compose(call, |old| vec![Part::Old(0, old), new])?;
+pub(super) fn append<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let new = segment_of_arg(call, 2)?;
+    let len = compose(call, |old| vec![Segment::Old(0, old), new])?;
     call.reply().integer(i64::try_from(len).unwrap_or(i64::MAX));
     Ok(())
 }
 
 /// `SETRANGE key offset value`
-pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let offset = number::parse_i64(call.args.get(2)).ok_or(Failure::NOT_INTEGER)?;
     let offset =
         usize::try_from(offset).map_err(|_| Failure::text("ERR offset is out of range"))?;
-    let new = added(call, 3)?;
+    let new = segment_of_arg(call, 3)?;
     if new.len() == 0 {
         return strlen(call);
     }
@@ -93,10 +93,10 @@ pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let len = compose(call, |old| {
         let end = offset + new.len();
         vec![
-            Part::Old(0, old.min(offset)),
-            Part::Zeros(offset.saturating_sub(old)),
+            Segment::Old(0, old.min(offset)),
+            Segment::Zeros(offset.saturating_sub(old)),
             new,
-            Part::Old(end.min(old), old),
+            Segment::Old(end.min(old), old),
         ]
     })?;
     call.reply().integer(i64::try_from(len).unwrap_or(i64::MAX));
@@ -107,25 +107,28 @@ const TOO_LONG: Failure = Failure::text("ERR string exceeds maximum allowed size
 
 /// A segment of a new value.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Part<'a> {
+pub(super) enum Segment<'a> {
     /// A half-open byte range of the old value.
     Old(usize, usize),
     New(&'a [u8]),
     /// Data of this length that was streamed into pages.
-    Received(usize),
+    Streamed(usize),
     Zeros(usize),
 }
 
-impl<'a> Part<'a> {
+impl<'a> Segment<'a> {
     /// Returns the segment that the client sent: `large` if it was streamed, otherwise `bytes`.
     ///
     /// # Errors
     ///
     /// [`UpdateError`] if the pages for the streamed data could not be allocated.
-    pub(super) fn sent(bytes: &'a [u8], large: Option<&LargeArg>) -> Result<Self, UpdateError> {
+    pub(super) fn from_request(
+        bytes: &'a [u8],
+        large: Option<&LargeArg>,
+    ) -> Result<Self, UpdateError> {
         match large {
-            Some(LargeArg { refusal: Some(error), .. }) => Err(*error),
-            Some(LargeArg { writer: Some(writer), .. }) => Ok(Self::Received(writer.len())),
+            Some(LargeArg { error: Some(error), .. }) => Err(*error),
+            Some(LargeArg { writer: Some(writer), .. }) => Ok(Self::Streamed(writer.len())),
             _ => Ok(Self::New(bytes)),
         }
     }
@@ -134,14 +137,18 @@ impl<'a> Part<'a> {
         match self {
             Self::Old(from, to) => to - from,
             Self::New(bytes) => bytes.len(),
-            Self::Received(len) | Self::Zeros(len) => *len,
+            Self::Streamed(len) | Self::Zeros(len) => *len,
         }
     }
 }
 
 /// Returns argument `idx` as a segment of the new value.
-fn added<'a, C: ShardLocks>(call: &Call<'a, '_, C>, idx: usize) -> Result<Part<'a>, Failure> {
-    Part::sent(call.args.get(idx), call.large.first()).map_err(|error| failure_of(error.into()))
+fn segment_of_arg<'a, C: ShardLocks>(
+    call: &Call<'a, '_, C>,
+    idx: usize,
+) -> Result<Segment<'a>, Failure> {
+    Segment::from_request(call.args.get(idx), call.large.first())
+        .map_err(|error| failure_of(error.into()))
 }
 
 fn failure_of(error: EntryError) -> Failure {
@@ -187,25 +194,25 @@ impl Old {
 /// Keeps the TTL and returns the new length.
 fn compose<'p, C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
-    parts: impl Fn(usize) -> Vec<Part<'p>>,
+    parts: impl Fn(usize) -> Vec<Segment<'p>>,
 ) -> Result<usize, Failure> {
     let (key, now) = (call.key(1), call.now);
     let default_ttl = call.node.namespaces.default_ttl(key.namespace);
     let mut new_len = 0;
     let parts = |old: usize, _: Option<Version>| {
         let parts = parts(old);
-        new_len = parts.iter().map(Part::len).sum();
+        new_len = parts.iter().map(Segment::len).sum();
         Some(parts)
     };
-    let received = call.large.first_mut().map(|large| &mut large.writer);
-    rewrite(call.access, key, now, default_ttl, (received, parts)).map_err(failure_of)?;
+    let streamed = call.large.first_mut().map(|large| &mut large.writer);
+    rewrite(call.access, key, now, default_ttl, (streamed, parts)).map_err(failure_of)?;
     Ok(new_len)
 }
 
 /// Replaces the value of `key` with the segments that `parts` returns for the old length and
 /// version. Does nothing if `parts` returns `None`.
 ///
-/// An existing key keeps its TTL, and a new key gets `default_ttl`. If `received` holds streamed
+/// An existing key keeps its TTL, and a new key gets `default_ttl`. If `streamed` holds streamed
 /// data, one of the segments must refer to it.
 ///
 /// # Errors
@@ -216,84 +223,83 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
     key: Key<'_>,
     now: Now,
     default_ttl: Option<Duration>,
-    (mut received, mut parts): (
+    (mut streamed, mut parts): (
         Option<&mut Option<LargeWriter>>,
-        impl FnMut(usize, Option<Version>) -> Option<Vec<Part<'p>>>,
+        impl FnMut(usize, Option<Version>) -> Option<Vec<Segment<'p>>>,
     ),
 ) -> Result<Outcome, EntryError> {
     let (mut copied, mut is_wrong_type) = (0, false);
-    let outcome = access.write(key.at.slot, |cell, cells| {
-        let clock = cell.clock(key.at.slot, now);
-        with_room(cells, cell, now, |cell| {
+    let outcome = access.write(key.at.slot, |shard, shards| {
+        let clock = shard.clock(key.at.slot, now);
+        with_eviction(shards, shard, now, |shard| {
             let mut version = None;
-            let mut content_type = OwnContentType::NONE;
-            let (old, deadlines) = match cell.peek(key, now) {
+            let mut content_type = OwnedContentType::NONE;
+            let (old, deadlines) = match shard.peek(key, now) {
                 Lookup::Hit(entry) if !ValueType::String.accepts(&entry) => {
                     is_wrong_type = true;
                     return Ok(Outcome::Kept);
                 }
                 Lookup::Hit(entry) => {
                     version = Some(entry.version());
-                    content_type = OwnContentType::of(entry.content_type());
+                    content_type = OwnedContentType::of(entry.content_type());
                     let value = match entry.value() {
                         ValueRef::Bytes(bytes) => Old::Bytes(bytes.to_vec()),
                         ValueRef::Large(large) => Old::Large(Arc::clone(large)),
                     };
                     (value, entry.deadlines())
                 }
-                Lookup::Miss | Lookup::Expired => (
-                    Old::Bytes(Vec::new()),
-                    Lifetime::Default.deadlines(None, (clock, default_ttl)),
-                ),
+                Lookup::Miss | Lookup::Expired => {
+                    (Old::Bytes(Vec::new()), Expiry::Default.deadlines(None, (clock, default_ttl)))
+                }
             };
             let Some(parts) = parts(old.len(), version) else { return Ok(Outcome::Kept) };
-            let len = parts.iter().map(Part::len).sum();
+            let len = parts.iter().map(Segment::len).sum();
             copied += len;
             let kept = (deadlines, content_type.borrow());
-            let Some(writer) = received.as_deref_mut().filter(|writer| writer.is_some()) else {
-                return write_parts(cell, key, now, (&old, &parts, len), kept);
+            let Some(writer) = streamed.as_deref_mut().filter(|writer| writer.is_some()) else {
+                return write_parts(shard, key, now, (&old, &parts, len), kept);
             };
             if let Some(writer) = writer {
-                cell.grow_large(key.namespace, writer, (len, Coming::Whole), now)?;
+                shard.grow_large(key.namespace, writer, (len, Arrival::Whole), now)?;
                 write_around(writer, &old, &parts);
             }
             // Release the old value before allocating memory for the new entry.
             drop(old);
-            with_room(cells, cell, now, |cell| {
-                cell.update(key, now, |_| put_as(Value::Large(writer), kept.0, kept.1))
+            with_eviction(shards, shard, now, |shard| {
+                shard.update(key, now, |_| put_as(Value::Large(writer), kept.0, kept.1))
             })
         })
     });
-    access.copied(copied);
+    access.record_copy(copied);
     if is_wrong_type { Err(EntryError::WrongType) } else { Ok(outcome?) }
 }
 
 fn write_parts(
-    cell: &mut ShardState,
+    shard: &mut ShardState,
     key: Key<'_>,
     now: Now,
-    (old, parts, len): (&Old, &[Part<'_>], usize),
+    (old, parts, len): (&Old, &[Segment<'_>], usize),
     (deadlines, content_type): (Deadlines, ContentType<'_>),
 ) -> Result<Outcome, UpdateError> {
     if len <= BUFFERED_LEN_MAX {
         let mut bytes = Vec::with_capacity(len);
         each_piece(old, parts, |piece| bytes.extend_from_slice(piece));
-        return cell.update(key, now, |_| put_as(Value::Bytes(&bytes), deadlines, content_type));
+        return shard.update(key, now, |_| put_as(Value::Bytes(&bytes), deadlines, content_type));
     }
     let mut writer: Option<LargeWriter> =
-        Some(cell.begin_large(key.namespace, (len, Coming::Whole), now)?);
+        Some(shard.begin_large(key.namespace, (len, Arrival::Whole), now)?);
     if let Some(writer) = &mut writer {
         each_piece(old, parts, |piece| writer.write(piece));
     }
-    cell.update(key, now, |_| put_as(Value::Large(&mut writer), deadlines, content_type))
+    shard.update(key, now, |_| put_as(Value::Large(&mut writer), deadlines, content_type))
 }
 
 /// Writes the segments that come before and after the streamed data in `writer`.
-fn write_around(writer: &mut LargeWriter, old: &Old, parts: &[Part<'_>]) {
-    let is_received = |part: &Part<'_>| matches!(part, Part::Received(_));
-    let at = parts.iter().position(is_received).expect("the streamed data is one of the segments");
+fn write_around(writer: &mut LargeWriter, old: &Old, parts: &[Segment<'_>]) {
+    let is_streamed = |part: &Segment<'_>| matches!(part, Segment::Streamed(_));
+    let at = parts.iter().position(is_streamed).expect("the streamed data is one of the segments");
     let (before, after) = parts.split_at(at);
-    writer.shift(before.iter().map(Part::len).sum());
+    writer.shift(before.iter().map(Segment::len).sum());
     let mut offset = 0;
     each_piece(old, before, |piece| {
         writer.overwrite(offset, piece);
@@ -303,14 +309,14 @@ fn write_around(writer: &mut LargeWriter, old: &Old, parts: &[Part<'_>]) {
     writer.truncate();
 }
 
-fn each_piece(old: &Old, parts: &[Part<'_>], mut take: impl FnMut(&[u8])) {
+fn each_piece(old: &Old, parts: &[Segment<'_>], mut take: impl FnMut(&[u8])) {
     const ZEROS: [u8; 4096] = [0; 4096];
     for part in parts {
         match part {
-            Part::Old(from, to) => old.pieces(*from, *to, &mut take),
-            Part::New(bytes) => take(bytes),
-            Part::Received(_) => {}
-            Part::Zeros(len) => {
+            Segment::Old(from, to) => old.pieces(*from, *to, &mut take),
+            Segment::New(bytes) => take(bytes),
+            Segment::Streamed(_) => {}
+            Segment::Zeros(len) => {
                 let mut left = *len;
                 while left > 0 {
                     let piece = left.min(ZEROS.len());
@@ -327,7 +333,7 @@ mod tests {
     use super::range;
 
     #[test]
-    fn ranges_are_those_of_redis() {
+    fn ranges_match_redis() {
         for (len, start, end, expected) in [
             (10, 0, 3, 0..4),
             (10, -3, -1, 7..10),

@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering;
 
 use ringhold_types::time::Duration;
 
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::number;
 use crate::session::resp::Wait;
 use crate::shard::access::ShardLocks;
 
 /// `TIME`: returns the Unix time as seconds and microseconds.
-pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let micros = call.now.unix_micros;
     let mut reply = call.reply();
     reply.array(2);
@@ -22,7 +22,7 @@ pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `ROLE`: always reports `master`, because every node accepts writes for every key.
-pub(super) fn role<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn role<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let mut reply = call.reply();
     reply.array(3);
     reply.bulk(b"master");
@@ -36,18 +36,18 @@ pub(super) fn role<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// A write is acknowledged only once every in-sync replica has it, so this replies at once if there
 /// are enough backups. Otherwise it blocks for `timeout` milliseconds, or indefinitely for 0. It
 /// never blocks inside a transaction, which holds shard locks.
-pub(super) fn wait<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn wait<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let replicas = call.integer(1)?;
     let millis = number::parse_i64(call.args.get(2)).ok_or(Failure::BAD_TIMEOUT)?;
     let millis = u64::try_from(millis).map_err(|_| Failure::NEGATIVE_TIMEOUT)?;
     let may_wait =
         !call.access.is_holding() && !call.node.process.is_draining.load(Ordering::Relaxed);
-    let backups = call.node.newest.backups();
+    let backups = call.node.latest_view.backups();
     if replicas <= backups || !may_wait {
         call.reply().integer(backups);
         return Ok(());
     }
     let until = (millis > 0).then(|| call.now.instant.after(Duration::from_millis(millis)));
-    call.session.begin_wait(Wait { until, is_answered: true });
+    call.session.begin_wait(Wait { until, has_reply: true });
     Ok(())
 }

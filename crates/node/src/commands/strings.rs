@@ -10,13 +10,13 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
 use super::entry::{self, ValueType};
-use super::ops::{self, New, Terms, put_as};
-use super::options::{Base, ExpiryOption, Lifetime, Unit};
-use super::{Call, Done};
+use super::ops::{self, NewValue, TtlOptions, put_as};
+use super::options::{Base, Expiry, ExpiryOption, Unit};
+use super::{Call, CommandResult};
 use crate::args::{Args, LargeArg};
 use crate::error::Failure;
 use crate::output::Output;
-use crate::shard::access::{ShardLocks, with_room};
+use crate::shard::access::{ShardLocks, with_eviction};
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
@@ -35,13 +35,13 @@ enum Condition {
 #[derive(Clone, Copy, Debug)]
 struct SetOptions {
     condition: Condition,
-    lifetime: Lifetime,
+    expiry: Expiry,
     is_old_wanted: bool,
 }
 
 impl SetOptions {
     const PLAIN: Self =
-        Self { condition: Condition::Always, lifetime: Lifetime::Default, is_old_wanted: false };
+        Self { condition: Condition::Always, expiry: Expiry::Default, is_old_wanted: false };
 }
 
 /// Appends a stored value as a bulk string.
@@ -62,7 +62,11 @@ pub(super) fn bulk_of(entry: &EntryRef<'_>, out: &mut Output, protocol: Protocol
 /// Returns `None` and appends nothing if the handler has to run instead: an expired entry must be
 /// deleted through the log first, and a value of another type is an error.
 #[must_use]
-pub(crate) fn answer_get(lookup: Lookup<'_>, protocol: Protocol, out: &mut Output) -> Option<bool> {
+pub(crate) fn reply_to_get(
+    lookup: Lookup<'_>,
+    protocol: Protocol,
+    out: &mut Output,
+) -> Option<bool> {
     match lookup {
         Lookup::Hit(entry) if ValueType::String.accepts(&entry) => {
             bulk_of(&entry, out, protocol);
@@ -77,7 +81,7 @@ pub(crate) fn answer_get(lookup: Lookup<'_>, protocol: Protocol, out: &mut Outpu
 }
 
 /// Appends the string value of `key`, or null.
-fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>, key: Key<'_>) -> Done {
+fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>, key: Key<'_>) -> CommandResult {
     let protocol = call.session.protocol;
     read_as(call, key, |_, entry, out| {
         bulk_of(entry, out, protocol);
@@ -96,14 +100,14 @@ pub(super) fn read_as<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     key: Key<'_>,
     reply: impl FnOnce(&ShardState, &EntryRef<'_>, &mut Output) -> bool,
-) -> Done {
+) -> CommandResult {
     let now = call.now;
     let out = &mut *call.out;
-    let is_quiet = call.session.is_no_touch;
-    let found = call.access.read(key.at.slot, |cell| {
-        match if is_quiet { cell.peek(key, now) } else { cell.lookup(key, now) } {
+    let is_no_touch = call.session.is_no_touch;
+    let found = call.access.read(key.at.slot, |shard| {
+        match if is_no_touch { shard.peek(key, now) } else { shard.lookup(key, now) } {
             Lookup::Hit(entry) if ValueType::String.accepts(&entry) => {
-                Ok(Some(reply(cell, &entry, out)))
+                Ok(Some(reply(shard, &entry, out)))
             }
             Lookup::Hit(_) => Err(Failure::WRONG_TYPE),
             Lookup::Miss => Ok(Some(false)),
@@ -111,7 +115,7 @@ pub(super) fn read_as<C: ShardLocks>(
         }
     })?;
     if found.is_none() {
-        call.access.write(key.at.slot, |cell, _| cell.reap(key, now));
+        call.access.write(key.at.slot, |shard, _| shard.remove_if_expired(key, now));
     }
     if found == Some(true) {
         call.counts.add(Counter::Hits, 1);
@@ -122,24 +126,24 @@ pub(super) fn read_as<C: ShardLocks>(
     Ok(())
 }
 
-/// Executes `SET key value` on the fast path: no options and no open transaction. `cell` must be
+/// Executes `SET key value` on the fast path: no options and no open transaction. `shard` must be
 /// the key's shard.
 #[inline]
 pub(crate) fn set_plain<C: ShardLocks>(
     key: Key<'_>,
     value: &[u8],
     probe: Probe,
-    (cell, cells, node, now): (&mut ShardState, &C, &NodeState, Now),
+    (shard, shards, node, now): (&mut ShardState, &C, &NodeState, Now),
     counts: &mut Counts,
     out: &mut Output,
 ) {
     let default_ttl = node.namespaces.default_ttl(key.namespace);
-    let is_replaced = default_ttl.is_none() && cell.replace(&probe, key, now, value).is_some();
+    let is_replaced = default_ttl.is_none() && shard.replace(&probe, key, now, value).is_some();
     if !is_replaced {
-        let clock = cell.clock(key.at.slot, now);
-        let deadlines = Lifetime::Default.deadlines(None, (clock, default_ttl));
-        let written = with_room(cells, cell, now, |cell| {
-            cell.update(key, now, |_| put_as(Value::Bytes(value), deadlines, ContentType::NONE))
+        let clock = shard.clock(key.at.slot, now);
+        let deadlines = Expiry::Default.deadlines(None, (clock, default_ttl));
+        let written = with_eviction(shards, shard, now, |shard| {
+            shard.update(key, now, |_| put_as(Value::Bytes(value), deadlines, ContentType::NONE))
         });
         if let Err(error) = written {
             let Failure(text) = error.into();
@@ -153,13 +157,13 @@ pub(crate) fn set_plain<C: ShardLocks>(
 }
 
 /// `GET key`
-pub(super) fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let key = call.key(1);
     read(call, key)
 }
 
 /// `MGET key [key …]`
-pub(super) fn mget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn mget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let count = call.args.len() - 1;
     let start = call.out.bytes.len();
     call.reply().array(count);
@@ -178,7 +182,7 @@ pub(super) fn mget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(super) fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.args.len() == 3 {
         store(call, 2, SetOptions::PLAIN)?;
         call.reply().ok();
@@ -198,20 +202,22 @@ fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Fail
     let (mut options, mut time) = (SetOptions::PLAIN, None);
     let mut idx = 3;
     while idx < call.args.len() {
-        let word = call.args.get(idx).to_ascii_lowercase();
+        let arg = call.args.get(idx).to_ascii_lowercase();
         // `NX` and `XX` may be repeated, but `IFEQ` may not, and they exclude each other.
-        let is_free = |wanted| [Condition::Always, wanted].contains(&options.condition);
-        match word.as_slice() {
-            b"nx" if is_free(Condition::IfAbsent) => options.condition = Condition::IfAbsent,
-            b"xx" if is_free(Condition::IfPresent) => options.condition = Condition::IfPresent,
-            b"ifeq" if is_free(Condition::Always) && idx + 1 < call.args.len() => {
+        let is_compatible = |wanted| [Condition::Always, wanted].contains(&options.condition);
+        match arg.as_slice() {
+            b"nx" if is_compatible(Condition::IfAbsent) => options.condition = Condition::IfAbsent,
+            b"xx" if is_compatible(Condition::IfPresent) => {
+                options.condition = Condition::IfPresent
+            }
+            b"ifeq" if is_compatible(Condition::Always) && idx + 1 < call.args.len() => {
                 options.condition = Condition::IfEqual(idx + 1);
                 idx += 1;
             }
             b"get" => options.is_old_wanted = true,
-            b"keepttl" if time.is_none() => options.lifetime = Lifetime::Keep,
-            _ if options.lifetime == Lifetime::Default => {
-                time = Some(call.time(idx, time)?);
+            b"keepttl" if time.is_none() => options.expiry = Expiry::Keep,
+            _ if options.expiry == Expiry::Default => {
+                time = Some(call.expiry_option(idx, time)?);
                 idx += 1;
             }
             _ => return Err(Failure::SYNTAX),
@@ -219,30 +225,34 @@ fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Fail
         idx += 1;
     }
     if let Some(time) = time {
-        options.lifetime = call.lifetime(time, "set")?;
+        options.expiry = call.parse_expiry(time, "set")?;
     }
     Ok(options)
 }
 
 /// `SETEX key seconds value`
-pub(super) fn setex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn setex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     set_with_ttl(call, "setex", Unit::Seconds)
 }
 
 /// `PSETEX key milliseconds value`
-pub(super) fn psetex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn psetex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     set_with_ttl(call, "psetex", Unit::Millis)
 }
 
-fn set_with_ttl<C: ShardLocks>(call: &mut Call<'_, '_, C>, command: &str, unit: Unit) -> Done {
-    let lifetime = call.lifetime(ExpiryOption { idx: 2, unit, base: Base::Now }, command)?;
-    store(call, 3, SetOptions { lifetime, ..SetOptions::PLAIN })?;
+fn set_with_ttl<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    command: &str,
+    unit: Unit,
+) -> CommandResult {
+    let expiry = call.parse_expiry(ExpiryOption { idx: 2, unit, base: Base::Now }, command)?;
+    store(call, 3, SetOptions { expiry, ..SetOptions::PLAIN })?;
     call.reply().ok();
     Ok(())
 }
 
 /// `SETNX key value`
-pub(super) fn setnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn setnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let is_written =
         store(call, 2, SetOptions { condition: Condition::IfAbsent, ..SetOptions::PLAIN })?;
     call.reply().integer(i64::from(is_written));
@@ -250,7 +260,7 @@ pub(super) fn setnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `GETSET key value`
-pub(super) fn getset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn getset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     store(call, 2, SetOptions { is_old_wanted: true, ..SetOptions::PLAIN })?;
     Ok(())
 }
@@ -266,8 +276,8 @@ fn store<C: ShardLocks>(
     let target = call.target(1, if reads_value { ValueType::String } else { ValueType::Any });
     let (protocol, args) = (call.session.protocol, call.args);
     let default_ttl = call.node.namespaces.default_ttl(target.key.namespace);
-    check_received(call)?;
-    let new = new_value(args, call.large, value_idx, Terms::of(options.lifetime, default_ttl));
+    check_streamed(call)?;
+    let new = new_value(args, call.large, value_idx, TtlOptions::of(options.expiry, default_ttl));
     let out = &mut *call.out;
     let mark = (out.bytes.len(), out.inserts.len());
     let mut hits = None;
@@ -299,16 +309,27 @@ fn store<C: ShardLocks>(
 }
 
 /// Fails if the pages for a streamed argument could not be allocated.
-fn check_received<C: ShardLocks>(call: &Call<'_, '_, C>) -> Done {
-    call.large.iter().find_map(|large| large.refusal).map_or(Ok(()), |error| Err(error.into()))
+fn check_streamed<C: ShardLocks>(call: &Call<'_, '_, C>) -> CommandResult {
+    call.large.iter().find_map(|large| large.error).map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Returns argument `idx` as a value to store, whether it was buffered or streamed into pages.
-fn new_value<'a>(args: Args<'a>, large: &'a mut [LargeArg], idx: usize, terms: Terms) -> New<'a> {
+fn new_value<'a>(
+    args: Args<'a>,
+    large: &'a mut [LargeArg],
+    idx: usize,
+    ttl_options: TtlOptions,
+) -> NewValue<'a> {
     // Streamed arguments are sorted by index.
     let at = large.binary_search_by_key(&idx, |large| large.idx).ok();
     let large = at.and_then(|at| large.get_mut(at)).filter(|large| large.writer.is_some());
-    New { bytes: args.get(idx), large, content_type: ContentType::NONE, terms, lease: None }
+    NewValue {
+        bytes: args.get(idx),
+        large,
+        content_type: ContentType::NONE,
+        ttl_options,
+        lease: None,
+    }
 }
 
 /// Returns whether a stored value equals `bytes`.
@@ -328,23 +349,23 @@ fn equals(value: ValueRef<'_>, bytes: &[u8]) -> bool {
 }
 
 /// `MSET key value [key value …]`: other clients see all writes at once.
-pub(super) fn mset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn mset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     check_pairs(call, "mset")?;
-    check_received(call)?;
+    check_streamed(call)?;
     call.atomically(LockScope::Command(CommandId::MSet), put_pairs)?;
     call.reply().ok();
     Ok(())
 }
 
 /// `MSETNX key value [key value …]`
-pub(super) fn msetnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn msetnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     check_pairs(call, "msetnx")?;
-    check_received(call)?;
+    check_streamed(call)?;
     let is_done = call.atomically(LockScope::Command(CommandId::MSetNx), |call| {
         let now = call.now;
         let exists = (1..call.args.len()).step_by(2).any(|idx| {
             let key = call.key(idx);
-            call.access.read(key.at.slot, |cell| matches!(cell.peek(key, now), Lookup::Hit(_)))
+            call.access.read(key.at.slot, |shard| matches!(shard.peek(key, now), Lookup::Hit(_)))
         });
         if exists { Ok(false) } else { put_pairs(call).map(|()| true) }
     })?;
@@ -352,7 +373,7 @@ pub(super) fn msetnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn check_pairs<C: ShardLocks>(call: &Call<'_, '_, C>, name: &str) -> Done {
+fn check_pairs<C: ShardLocks>(call: &Call<'_, '_, C>, name: &str) -> CommandResult {
     if call.args.len().is_multiple_of(2) {
         return Err(Failure::owned(format!("ERR wrong number of arguments for '{name}' command")));
     }
@@ -361,21 +382,21 @@ fn check_pairs<C: ShardLocks>(call: &Call<'_, '_, C>, name: &str) -> Done {
 
 /// Writes all key-value pairs. If one fails, the earlier writes remain and the error reports how
 /// many succeeded.
-fn put_pairs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+fn put_pairs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
-    let terms = Terms::of(Lifetime::Default, default_ttl);
+    let ttl_options = TtlOptions::of(Expiry::Default, default_ttl);
     let pairs = (call.args.len() - 1) / 2;
     for pair in 0..pairs {
         let target = call.target(1 + 2 * pair, ValueType::Any);
-        let new = new_value(call.args, call.large, 2 + 2 * pair, terms);
+        let new = new_value(call.args, call.large, 2 + 2 * pair, ttl_options);
         let written = ops::put(call.access, target, new, |_| true);
         if let Err(error) = written {
-            let Failure(why) = Failure::from(error);
+            let Failure(reason) = Failure::from(error);
             return Err(if pair == 0 {
-                Failure(why)
+                Failure(reason)
             } else {
                 Failure::owned(format!(
-                    "INDOUBT {pair} of {pairs} keys were written before this error: {why}"
+                    "INDOUBT {pair} of {pairs} keys were written before this error: {reason}"
                 ))
             });
         }
@@ -384,7 +405,7 @@ fn put_pairs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
-pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.args.len() == 2 {
         return get(call);
     }
@@ -397,23 +418,23 @@ pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         } else if is_persisted {
             return Err(Failure::SYNTAX);
         } else {
-            time = Some(call.time(idx, time)?);
+            time = Some(call.expiry_option(idx, time)?);
             idx += 2;
         }
     }
-    let lifetime = time.map_or(Ok(Lifetime::Never), |time| call.lifetime(time, "getex"));
+    let expiry = time.map_or(Ok(Expiry::Never), |time| call.parse_expiry(time, "getex"));
     // As in Redis, an invalid number is not an error if the key does not exist.
     let mut done = Ok(());
-    take(call, |entry, clock| {
-        let end = match &lifetime {
-            Ok(lifetime) => lifetime.end(clock),
+    get_and_update(call, |entry, clock| {
+        let deadline = match &expiry {
+            Ok(expiry) => expiry.deadline(clock),
             Err(failure) => {
                 done = Err(failure.clone());
                 return Decision::Keep;
             }
         };
-        match end {
-            Some(end) if end <= clock => Decision::Delete,
+        match deadline {
+            Some(deadline) if deadline <= clock => Decision::Delete,
             None if entry.deadlines().hard.is_none() => Decision::Keep,
             hard => Decision::Touch(Deadlines { hard, soft: None }),
         }
@@ -422,16 +443,16 @@ pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `GETDEL key`
-pub(super) fn getdel<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    take(call, |_, _| Decision::Delete)
+pub(super) fn getdel<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    get_and_update(call, |_, _| Decision::Delete)
 }
 
 /// Replies with the value of argument 1, then applies the decision that `decide` makes from the
 /// entry and its slot's clock.
-fn take<C: ShardLocks>(
+fn get_and_update<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     mut decide: impl FnMut(&EntryRef<'_>, UnixTime) -> Decision<'static>,
-) -> Done {
+) -> CommandResult {
     let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);
     let (out, counts) = (&mut *call.out, &mut *call.counts);
     let mark = (out.bytes.len(), out.inserts.len());
@@ -455,7 +476,7 @@ fn take<C: ShardLocks>(
 }
 
 /// `DELIFEQ key value`, as in Valkey 9.
-pub(super) fn delifeq<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn delifeq<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (target, expected) = (call.target(1, ValueType::String), call.args.get(2));
     let found = ops::delete(call.access, target, |old| {
         old.is_some_and(|entry| equals(entry.value(), expected))

@@ -6,7 +6,7 @@ use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
-use super::{Call, Done, internal, run};
+use super::{Call, CommandResult, internal, run};
 use crate::error::Failure;
 use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::session::queue::Queue;
@@ -16,7 +16,7 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::stats::CallId;
 
 /// `MULTI`
-pub(super) fn multi<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn multi<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.session.queue.is_some() {
         return Err(Failure::text("ERR MULTI calls can not be nested"));
     }
@@ -26,12 +26,14 @@ pub(super) fn multi<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// Queues a command for `EXEC`.
-pub(super) fn queue<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn queue<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
     let args = call.args;
-    call.check_kept(call.session.queue.as_ref().map_or(0, |queue| queue.held_len()))?;
+    call.check_transaction_budget(
+        call.session.queue.as_ref().map_or(0, |queue| queue.buffered_len()),
+    )?;
     let Some(queue) = &mut call.session.queue else { return Ok(()) };
     if !queue.push(id, args) {
-        queue.is_broken = true;
+        queue.has_error = true;
         return Err(Failure::text("ERR the transaction would exceed 64 MiB"));
     }
     call.reply().simple("QUEUED");
@@ -39,17 +41,17 @@ pub(super) fn queue<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) ->
 }
 
 /// `DISCARD`
-pub(super) fn discard<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn discard<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.session.queue.take().is_none() {
         return Err(Failure::text("ERR DISCARD without MULTI"));
     }
-    forget_watched(call.session, call.access);
+    unwatch_all(call.session, call.access);
     call.reply().ok();
     Ok(())
 }
 
 /// `WATCH key [key …]`
-pub(super) fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.session.queue.is_some() {
         return Err(Failure::text("ERR WATCH inside MULTI is not allowed"));
     }
@@ -64,10 +66,10 @@ pub(super) fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
             return Err(Failure::TOO_MANY_WATCHED);
         }
         // If the command is deferred here, earlier keys stay watched and the retry skips them.
-        call.check_kept(call.session.watched_len)?;
-        let token = call.access.write(key.at.slot, |cell, _| {
-            cell.reap(key, now);
-            cell.watch(key, now)
+        call.check_transaction_budget(call.session.watched_len)?;
+        let token = call.access.write(key.at.slot, |shard, _| {
+            shard.remove_if_expired(key, now);
+            shard.watch(key, now)
         });
         call.session.watch(Watched {
             at: key.at,
@@ -81,17 +83,17 @@ pub(super) fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `UNWATCH`
-pub(super) fn unwatch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    forget_watched(call.session, call.access);
+pub(super) fn unwatch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    unwatch_all(call.session, call.access);
     call.reply().ok();
     Ok(())
 }
 
 /// Unwatches all keys of a session. Must be called before a session with watched keys is dropped.
-pub fn forget_watched<C: ShardLocks>(session: &mut RespSession, access: &mut Access<'_, C>) {
+pub fn unwatch_all<C: ShardLocks>(session: &mut RespSession, access: &mut Access<'_, C>) {
     for ((namespace, _), watched) in std::mem::take(&mut session.watched) {
         if !watched.is_detached {
-            access.write(watched.at.slot, |cell, _| cell.unwatch(namespace, watched.at));
+            access.write(watched.at.slot, |shard, _| shard.unwatch(namespace, watched.at));
         }
     }
     session.watched_len = 0;
@@ -105,22 +107,23 @@ pub(crate) fn detach_watched<C: ShardLocks>(
     now: Now,
 ) {
     for watched in session.watched.values_mut().filter(|watched| !watched.is_detached) {
-        access.write(watched.at.slot, |cell, _| cell.detach_watch(watched.at, watched.token, now));
+        access
+            .write(watched.at.slot, |shard, _| shard.detach_watch(watched.at, watched.token, now));
         watched.is_detached = true;
     }
-    forget_watched(session, access);
+    unwatch_all(session, access);
 }
 
 /// `EXEC`
-pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    if !call.may_exceed && call.node.held.is_spent() {
-        return Err(Failure::NO_ROOM);
+pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    if !call.may_exceed_budget && call.node.buffer_budget.is_exhausted() {
+        return Err(Failure::OVER_BUDGET);
     }
     let Some(queue) = call.session.queue.take() else {
         return Err(Failure::text("ERR EXEC without MULTI"));
     };
-    if queue.is_broken {
-        forget_watched(call.session, call.access);
+    if queue.has_error {
+        unwatch_all(call.session, call.access);
         return Err(Failure::text("EXECABORT Transaction discarded because of previous errors."));
     }
     let is_done = call.atomically(LockScope::Transaction(&queue), |call| execute(&queue, call));
@@ -131,13 +134,16 @@ pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Discards the open transaction, if any, after `EXEC` was rejected with `why`. Returns the
+/// Discards the open transaction, if any, after `EXEC` was rejected with `reason`. Returns the
 /// `EXECABORT` error to reply with.
-pub(super) fn abort<C: ShardLocks>(call: &mut Call<'_, '_, C>, Failure(why): &Failure) -> Failure {
+pub(super) fn abort<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    Failure(reason): &Failure,
+) -> Failure {
     call.session.queue = None;
-    forget_watched(call.session, call.access);
-    let why = why.strip_prefix("ERR ").unwrap_or(why);
-    Failure::owned(format!("EXECABORT Transaction discarded because of: {why}"))
+    unwatch_all(call.session, call.access);
+    let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
+    Failure::owned(format!("EXECABORT Transaction discarded because of: {reason}"))
 }
 
 /// Executes the queued commands, whose shards must be locked. Returns false and executes nothing if
@@ -147,13 +153,13 @@ fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let mut is_changed = !internal::guards_hold(queue, call);
     for ((namespace, _), watched) in &call.session.watched {
         let key = Key { namespace: *namespace, bytes: &watched.key, at: watched.at };
-        is_changed |= call.access.write(watched.at.slot, |cell, _| {
+        is_changed |= call.access.write(watched.at.slot, |shard, _| {
             // An entry that has expired since `WATCH` counts as changed.
-            cell.reap(key, now);
-            cell.is_changed(watched.at, watched.token)
+            shard.remove_if_expired(key, now);
+            shard.is_changed(watched.at, watched.token)
         });
     }
-    forget_watched(call.session, call.access);
+    unwatch_all(call.session, call.access);
     if is_changed {
         return false;
     }
@@ -168,7 +174,7 @@ fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
             now,
             args,
             large: &mut [],
-            may_exceed: true,
+            may_exceed_budget: true,
             counts: &mut *call.counts,
             out: &mut *call.out,
         };
@@ -187,6 +193,6 @@ fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
 }
 
 /// Fails if `len`, the total length of a transaction's replies in bytes, exceeds the limit.
-fn check_replies(len: usize) -> Done {
+fn check_replies(len: usize) -> CommandResult {
     if len > REPLY_LEN_MAX { Err(Failure::text(REPLIES_TOO_LONG)) } else { Ok(()) }
 }

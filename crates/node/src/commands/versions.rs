@@ -11,10 +11,10 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::encode::Encoder;
 
 use super::entry::ValueType;
-use super::ops::{self, Addition, New, NotAdded, NotStored, Terms};
-use super::options::{ExpiryOption, Lifetime};
+use super::ops::{self, Increment, NewValue, NotAdded, NotStored, TtlOptions};
+use super::options::{Expiry, ExpiryOption};
 use super::strings::{bulk_of, read_as};
-use super::{Call, Done};
+use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::shard::access::ShardLocks;
 use crate::shard::content_types::ABSENT;
@@ -22,15 +22,15 @@ use crate::shard::content_types::ABSENT;
 /// The version in a write does not match the entry's version.
 const STALE_VERSION: Failure = Failure::text("ERR update version is stale");
 /// The argument is not a valid version.
-const NOT_VERSION: Failure = Failure::text("ERR version is not an integer or out of range");
-const ENDLESS: Failure = Failure::text("ERR STALEFOR needs a time to live: add EX or PX");
+const INVALID_VERSION: Failure = Failure::text("ERR version is not an integer or out of range");
+const MISSING_TTL: Failure = Failure::text("ERR STALEFOR needs a time to live: add EX or PX");
 
 /// `EXGET key [WITHTTL]`: returns the value and its version.
 ///
 /// `WITHTTL` adds the milliseconds until the entry becomes stale or expires: zero or negative if it
 /// is already stale, null if it has no TTL. A negative cache entry, which only records that a value
 /// is absent, reads as null.
-pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let is_ttl_wanted = match call.args.len() {
         2 => false,
         3 if call.args.is(2, "withttl") => true,
@@ -42,7 +42,7 @@ pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         let text = || node.content_types.text(entry.content_type());
         entry.value().is_empty() && has_type && *text() == *ABSENT.as_bytes()
     };
-    read_as(call, key, |cell, entry, out| {
+    read_as(call, key, |shard, entry, out| {
         if is_absence(entry) {
             return false;
         }
@@ -53,9 +53,9 @@ pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         let deadlines = entry.deadlines();
         match deadlines.soft.or(deadlines.hard) {
             _ if !is_ttl_wanted => {}
-            Some(end) => {
-                let clock = cell.clock(key.at.slot, now);
-                reply.integer(signed(end.as_millis()) - signed(clock.as_millis()));
+            Some(deadline) => {
+                let clock = shard.clock(key.at.slot, now);
+                reply.integer(signed(deadline.as_millis()) - signed(clock.as_millis()));
             }
             None => reply.null(),
         }
@@ -67,7 +67,7 @@ pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 #[derive(Clone, Copy, Debug, Default)]
 struct Condition {
     /// Whether the key must exist (`XX`) or must not exist (`NX`).
-    is_there: Option<bool>,
+    exists: Option<bool>,
     /// The version that the entry must have, if it exists.
     version: Option<Version>,
 }
@@ -75,13 +75,17 @@ struct Condition {
 impl Condition {
     fn holds(self, old: Option<&EntryRef<'_>>) -> bool {
         let before = old.map(EntryRef::version);
-        self.is_there.is_none_or(|is_there| before.is_some() == is_there)
+        self.exists.is_none_or(|exists| before.is_some() == exists)
             && before.is_none_or(|before| self.version.is_none_or(|version| before == version))
     }
 
     /// Replies to a write whose precondition failed against the current version `before`.
-    fn refuse<C: ShardLocks>(self, before: Option<Version>, call: &mut Call<'_, '_, C>) -> Done {
-        if self.is_there.is_some_and(|is_there| before.is_some() != is_there) {
+    fn refuse<C: ShardLocks>(
+        self,
+        before: Option<Version>,
+        call: &mut Call<'_, '_, C>,
+    ) -> CommandResult {
+        if self.exists.is_some_and(|exists| before.is_some() != exists) {
             call.reply().null();
             return Ok(());
         }
@@ -94,9 +98,9 @@ impl Condition {
 struct Options {
     condition: Condition,
     time: Option<ExpiryOption>,
-    is_end_kept: bool,
+    is_ttl_kept: bool,
     stale_for: Option<Duration>,
-    first: Option<i64>,
+    initial: Option<i64>,
     is_version_wanted: bool,
 }
 
@@ -105,20 +109,20 @@ impl Options {
         let mut options = Self::default();
         let mut idx = 3;
         while idx < call.args.len() {
-            let Condition { is_there, version } = &mut options.condition;
+            let Condition { exists, version } = &mut options.condition;
             let has_next = idx + 1 < call.args.len();
             match call.args.get(idx).to_ascii_lowercase().as_slice() {
-                b"nx" if *is_there != Some(true) => *is_there = Some(false),
-                b"xx" if *is_there != Some(false) => *is_there = Some(true),
-                b"keepttl" => options.is_end_kept = true,
+                b"nx" if *exists != Some(true) => *exists = Some(false),
+                b"xx" if *exists != Some(false) => *exists = Some(true),
+                b"keepttl" => options.is_ttl_kept = true,
                 b"withversion" => options.is_version_wanted = true,
                 b"ver" if version.is_none() && has_next => {
                     idx += 1;
                     *version = Some(call.version(idx)?);
                 }
-                b"def" if options.first.is_none() && has_next => {
+                b"def" if options.initial.is_none() && has_next => {
                     idx += 1;
-                    options.first = Some(call.integer(idx)?);
+                    options.initial = Some(call.integer(idx)?);
                 }
                 b"stalefor" if options.stale_for.is_none() && has_next => {
                     idx += 1;
@@ -127,7 +131,7 @@ impl Options {
                     options.stale_for = Some(Duration::from_millis(millis));
                 }
                 _ => {
-                    options.time = Some(call.time(idx, options.time)?);
+                    options.time = Some(call.expiry_option(idx, options.time)?);
                     idx += 1;
                 }
             }
@@ -138,15 +142,15 @@ impl Options {
 
     /// Returns the TTL options for a new entry, or for an existing entry that does not keep its
     /// TTL.
-    fn terms<C: ShardLocks>(
+    fn ttl_options<C: ShardLocks>(
         &self,
         call: &Call<'_, '_, C>,
-        otherwise: Lifetime,
+        fallback: Expiry,
         command: &str,
-    ) -> Result<Terms, Failure> {
-        let lifetime = self.time.map_or(Ok(otherwise), |time| call.lifetime(time, command))?;
+    ) -> Result<TtlOptions, Failure> {
+        let expiry = self.time.map_or(Ok(fallback), |time| call.parse_expiry(time, command))?;
         let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
-        Ok(Terms { lifetime, stale_for: self.stale_for, default_ttl })
+        Ok(TtlOptions { expiry, stale_for: self.stale_for, default_ttl })
     }
 }
 
@@ -154,40 +158,40 @@ impl Options {
 ///
 /// Replies null if `NX` or `XX` fails. `VER` is ignored for a missing key; add `XX` to avoid
 /// creating it.
-pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let options = Options::parse(call, "exset")?;
-    let Options { condition, is_end_kept, stale_for, .. } = options;
-    if options.first.is_some() || is_end_kept && (options.time.is_some() || stale_for.is_some()) {
+    let Options { condition, is_ttl_kept, stale_for, .. } = options;
+    if options.initial.is_some() || is_ttl_kept && (options.time.is_some() || stale_for.is_some()) {
         return Err(Failure::SYNTAX);
     }
-    let otherwise = if is_end_kept { Lifetime::Keep } else { Lifetime::Default };
-    let terms = options.terms(call, otherwise, "exset")?;
+    let fallback = if is_ttl_kept { Expiry::Keep } else { Expiry::Default };
+    let ttl_options = options.ttl_options(call, fallback, "exset")?;
     let target = call.target(1, ValueType::String);
-    let new = New {
+    let new = NewValue {
         bytes: call.args.get(2),
         large: call.large.first_mut(),
         content_type: ContentType::NONE,
-        terms,
+        ttl_options,
         lease: None,
     };
     match ops::put(call.access, target, new, |old| condition.holds(old))? {
         Ok(stored) if options.is_version_wanted => call.reply().integer(signed(stored.version.0)),
         Ok(_) => call.reply().ok(),
         Err(NotStored::Condition(before)) => return condition.refuse(before, call),
-        Err(NotStored::Endless | NotStored::LeaseLost) => return Err(ENDLESS),
+        Err(NotStored::MissingTtl | NotStored::LeaseLost) => return Err(MISSING_TTL),
     }
     Ok(())
 }
 
 /// `EXCAD key version`: replies 1 if the key was deleted, 0 if its version differs, and -1 if it
 /// does not exist.
-pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let version = call.version(2)?;
     let target = call.target(1, ValueType::String);
     let found =
         ops::delete(call.access, target, |old| old.map(EntryRef::version) == Some(version))?;
-    let is_there = found.version.is_some();
-    call.reply().integer(if is_there { i64::from(found.is_deleted) } else { -1 });
+    let exists = found.version.is_some();
+    call.reply().integer(if exists { i64::from(found.is_deleted) } else { -1 });
     Ok(())
 }
 
@@ -196,17 +200,18 @@ pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// A missing counter is set to the `DEF` value without adding the increment, or to the increment if
 /// there is no `DEF`. The command's TTL replaces any existing TTL. With `KEEPTTL`, it applies only
 /// to a new counter.
-pub(super) fn exincrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exincrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let by = call.integer(2)?;
     let options = Options::parse(call, "exincrby")?;
-    let Options { condition, is_end_kept, .. } = options;
+    let Options { condition, is_ttl_kept, .. } = options;
     if options.stale_for.is_some() {
         return Err(Failure::SYNTAX);
     }
-    let terms = options.terms(call, Lifetime::Default, "exincrby")?;
-    let addition = Addition { by, first: Some(options.first.unwrap_or(by)), terms, is_end_kept };
+    let ttl_options = options.ttl_options(call, Expiry::Default, "exincrby")?;
+    let increment =
+        Increment { by, initial: Some(options.initial.unwrap_or(by)), ttl_options, is_ttl_kept };
     let target = call.target(1, ValueType::String);
-    match ops::add(call.access, target, addition, |old| condition.holds(old))? {
+    match ops::add(call.access, target, increment, |old| condition.holds(old))? {
         Ok((sum, Version(version))) => {
             let mut reply = call.reply();
             if options.is_version_wanted {
@@ -228,7 +233,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
     /// Parses argument `idx` as a version.
     fn version(&self, idx: usize) -> Result<Version, Failure> {
         let version = self.integer(idx).ok().and_then(|version| u64::try_from(version).ok());
-        version.map(Version).filter(|version| *version <= Version::MAX).ok_or(NOT_VERSION)
+        version.map(Version).filter(|version| *version <= Version::MAX).ok_or(INVALID_VERSION)
     }
 }
 

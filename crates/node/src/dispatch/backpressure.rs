@@ -15,21 +15,21 @@ impl RequestBatch {
     /// The request waits until the budget has capacity or the connection gets priority. If the wait
     /// times out, the connection is closed. A partially executed request continues in the next
     /// batch.
-    pub(super) fn put_off(&mut self, session: &mut Session, node: &NodeState, now: Now) {
-        let is_begun =
-            matches!(&session.speaks, ProtocolState::Resp(resp) if resp.listing.is_some());
-        if is_begun || session.may_exceed(node) {
+    pub(super) fn defer(&mut self, session: &mut Session, node: &NodeState, now: Now) {
+        let is_started =
+            matches!(&session.protocol, ProtocolState::Resp(resp) if resp.listing.is_some());
+        if is_started || session.may_exceed(node) {
             session.has_work = true;
-        } else if !session.waits_in_vain(node, now) {
+        } else if !session.has_budget_wait_timed_out(node, now) {
             session.is_paused = true;
-        } else if session.backlog.is_some() {
+        } else if session.reply_queue.is_some() {
             // Earlier replies are pending, so the client would attribute an error to the wrong
             // request.
-            session.fate = Disposition::Close;
+            session.disposition = Disposition::Close;
         } else {
-            session.give_up(node, &mut self.output);
+            session.abort_request(node, &mut self.output);
         }
-        session.is_put_off = false;
+        session.is_deferred = false;
     }
 }
 
@@ -39,19 +39,19 @@ impl RequestBatch {
 /// reserve is used up. Replies from peers do not count toward closing, because they were admitted
 /// when they arrived.
 pub(super) fn charge(session: &mut Session, node: &NodeState) {
-    let held = session.leftover.len()
-        + match &session.speaks {
-            ProtocolState::Resp(resp) => resp.held_len(),
+    let buffered = session.leftover.len()
+        + match &session.protocol {
+            ProtocolState::Resp(resp) => resp.buffered_len(),
             ProtocolState::Http(_) => 0,
         }
-        + session.backlog.as_ref().map_or(0, |backlog| backlog.held_len());
-    let before = std::mem::replace(&mut session.held, held);
-    if before > 0 || held > 0 {
-        session.tell_held(node);
+        + session.reply_queue.as_ref().map_or(0, |queue| queue.buffered_len());
+    let before = std::mem::replace(&mut session.buffered_len, buffered);
+    if before > 0 || buffered > 0 {
+        session.publish_buffer_usage(node);
     }
-    node.held.change(before, held);
-    let is_long = |backlog: &ReplyQueue| held - backlog.answers_len() > FREE_LEN_MAX;
-    if session.backlog.as_deref().is_some_and(is_long) && node.held.is_spent() {
-        session.fate = Disposition::Close;
+    node.buffer_budget.change(before, buffered);
+    let is_long = |queue: &ReplyQueue| buffered - queue.peer_replies_len() > FREE_LEN_MAX;
+    if session.reply_queue.as_deref().is_some_and(is_long) && node.buffer_budget.is_exhausted() {
+        session.disposition = Disposition::Close;
     }
 }

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use ringhold_store::hash::KeyHash;
 use ringhold_types::limits::KEY_LEN_MAX;
-use ringhold_wire::http::decode::{Decoder, Method, Plain, Refusal};
+use ringhold_wire::http::decode::{Decoder, Method, PlainRequest, Refusal};
 use ringhold_wire::resp::decode::{DecodeError, Decoded, Limits};
-use ringhold_wire::resp::inline::words;
+use ringhold_wire::resp::inline::split_args;
 use ringhold_wire::resp::table::{CommandId, find};
 
 use super::{READ_LEN, Request, RequestBatch, RequestKind, SHARED_LEFTOVER_MAX};
@@ -19,7 +19,7 @@ use crate::state::NodeState;
 /// Decodes the RESP commands in the range `bytes` of the input. Returns the offset of the first
 /// undecoded byte.
 pub(super) fn decode_resp(
-    turn: &mut RequestBatch,
+    batch: &mut RequestBatch,
     node: &NodeState,
     session: &mut RespSession,
     limits: Limits,
@@ -29,53 +29,53 @@ pub(super) fn decode_resp(
     let mut at = start;
     while at < end {
         if session.is_authenticated && session.decoder.is_between_commands() {
-            at = decode_repeated(turn, node, session, limits, at..end);
+            at = decode_repeated(batch, node, session, limits, at..end);
             if at == end {
                 break;
             }
         }
-        let (first, requests) = (turn.ranges.len(), turn.requests.len());
-        match session.decoder.decode(&turn.input[at..end], limits, &mut turn.ranges) {
+        let (first, requests) = (batch.ranges.len(), batch.requests.len());
+        match session.decoder.decode(&batch.input[at..end], limits, &mut batch.ranges) {
             Ok(Decoded::Command { used }) => {
-                turn.ranges[first..]
+                batch.ranges[first..]
                     .iter_mut()
                     .for_each(|range| *range = range.start + at..range.end + at);
-                let args = first..turn.ranges.len();
-                push_resp(turn, node, session, at, args);
+                let args = first..batch.ranges.len();
+                push_resp(batch, node, session, at, args);
                 at += used;
-                if !session.is_authenticated && is_login(turn, requests) {
+                if !session.is_authenticated && is_login(batch, requests) {
                     break;
                 }
             }
             Ok(Decoded::Inline { line, used }) => {
-                let line = &turn.input[at + line.start..at + line.end];
-                if let Err(error) = words(line, &mut turn.inline, &mut turn.ranges) {
-                    turn.requests.push(Request::new(at, RequestKind::RespBroken(error)));
+                let line = &batch.input[at + line.start..at + line.end];
+                if let Err(error) = split_args(line, &mut batch.inline, &mut batch.ranges) {
+                    batch.requests.push(Request::new(at, RequestKind::RespInvalid(error)));
                     return end;
                 }
-                let args = first..turn.ranges.len();
-                push_inline(turn, node, session, at, args);
+                let args = first..batch.ranges.len();
+                push_inline(batch, node, session, at, args);
                 at += used;
-                if !session.is_authenticated && is_login(turn, requests) {
+                if !session.is_authenticated && is_login(batch, requests) {
                     break;
                 }
             }
             Ok(Decoded::Incomplete) if end - at > COMMAND_LEN_MAX => {
-                let what = RequestKind::RespBroken(DecodeError::CommandTooLong);
-                turn.requests.push(Request::new(at, what));
+                let kind = RequestKind::RespInvalid(DecodeError::CommandTooLong);
+                batch.requests.push(Request::new(at, kind));
                 return end;
             }
             Ok(Decoded::Incomplete) => {
-                let len_max = turn.value_len_max.max(SHARED_LEFTOVER_MAX);
-                if session.awaits_too_much(&turn.input[at..end], len_max) {
-                    let what = RequestKind::RespBroken(DecodeError::BadArgLen);
-                    turn.requests.push(Request::new(at, what));
+                let len_max = batch.value_len_max.max(SHARED_LEFTOVER_MAX);
+                if session.awaits_oversized_arg(&batch.input[at..end], len_max) {
+                    let kind = RequestKind::RespInvalid(DecodeError::BadArgLen);
+                    batch.requests.push(Request::new(at, kind));
                     return end;
                 }
                 break;
             }
             Err(error) => {
-                turn.requests.push(Request::new(at, RequestKind::RespBroken(error)));
+                batch.requests.push(Request::new(at, RequestKind::RespInvalid(error)));
                 return end;
             }
         }
@@ -88,13 +88,13 @@ pub(super) fn decode_resp(
 ///
 /// Each of them has a key, because [`push_resp`] remembers only commands with a key.
 fn decode_repeated(
-    turn: &mut RequestBatch,
+    batch: &mut RequestBatch,
     node: &NodeState,
     session: &RespSession,
     limits: Limits,
     bytes: Range<usize>,
 ) -> usize {
-    let RequestBatch { input, ranges, requests, .. } = turn;
+    let RequestBatch { input, ranges, requests, .. } = batch;
     let input = &input[..bytes.end];
     let namespace = session.namespace;
     let (mut at, mut first) = (bytes.start, ranges.len());
@@ -102,9 +102,9 @@ fn decode_repeated(
         let args = first..ranges.len();
         let key = key_hash(node, &input[ranges[args.start + 1].clone()]);
         first = args.end;
-        let what =
+        let kind =
             RequestKind::Resp { args, command: Some(command), key, namespace, is_inline: false };
-        requests.push(Request::new(at, what));
+        requests.push(Request::new(at, kind));
         at = next;
     }
     at
@@ -112,38 +112,38 @@ fn decode_repeated(
 
 /// Returns whether a request was added after the first `before` and may authenticate the client.
 /// Decoding must then stop, because the outcome determines the limits for further input.
-fn is_login(turn: &RequestBatch, before: usize) -> bool {
-    turn.requests[before..].last().is_some_and(Request::may_authenticate)
+fn is_login(batch: &RequestBatch, before: usize) -> bool {
+    batch.requests[before..].last().is_some_and(Request::may_authenticate)
 }
 
 /// Adds the command that begins at offset `start`. An empty command is ignored.
 fn push_resp(
-    turn: &mut RequestBatch,
+    batch: &mut RequestBatch,
     node: &NodeState,
     session: &mut RespSession,
     start: usize,
     args: Range<usize>,
 ) {
-    let Some(name) = turn.ranges.get(args.start) else { return };
-    let command = find(&turn.input[name.clone()])
-        .filter(|&id| !node.disabled_commands.has(id) || is_of_round(id, session));
+    let Some(name) = batch.ranges.get(args.start) else { return };
+    let command = find(&batch.input[name.clone()])
+        .filter(|&id| !node.disabled_commands.has(id) || is_internal_step(id, session));
     let mut key = None;
     if let Some(command) = command.filter(|id| id.is_keyed())
-        && let Some(word) = turn.ranges.get(args.start + 1)
+        && let Some(arg) = batch.ranges.get(args.start + 1)
     {
-        key = key_hash(node, &turn.input[word.clone()]);
-        session.repeat.remember(&turn.input, start, &turn.ranges[args.clone()], command);
+        key = key_hash(node, &batch.input[arg.clone()]);
+        session.repeat.remember(&batch.input, start, &batch.ranges[args.clone()], command);
     }
-    let what =
+    let kind =
         RequestKind::Resp { args, command, key, namespace: session.namespace, is_inline: false };
-    turn.requests.push(Request::new(start, what));
+    batch.requests.push(Request::new(start, kind));
 }
 
 /// Returns whether the command may be a step of a [multi-step command](crate::routing::multi_step)
 /// from a member. Such steps run even if the command is disabled.
 #[cold]
-fn is_of_round(id: CommandId, session: &RespSession) -> bool {
-    session.record.is_of_node() && matches!(id, CommandId::Cluster | CommandId::Exists)
+fn is_internal_step(id: CommandId, session: &RespSession) -> bool {
+    session.record.is_internal() && matches!(id, CommandId::Cluster | CommandId::Exists)
 }
 
 /// Returns the slot and hash of `key`, or `None` if the key is too long. There is nothing to
@@ -155,83 +155,85 @@ fn key_hash(node: &NodeState, key: &[u8]) -> Option<KeyHash> {
 
 /// Adds a command whose arguments are in the inline buffer. An empty command is ignored.
 fn push_inline(
-    turn: &mut RequestBatch,
+    batch: &mut RequestBatch,
     node: &NodeState,
     session: &RespSession,
     start: usize,
     args: Range<usize>,
 ) {
-    let Some(name) = turn.ranges.get(args.start) else { return };
-    let command = find(&turn.inline[name.clone()]).filter(|id| !node.disabled_commands.has(*id));
-    let what = RequestKind::Resp {
+    let Some(name) = batch.ranges.get(args.start) else { return };
+    let command = find(&batch.inline[name.clone()]).filter(|id| !node.disabled_commands.has(*id));
+    let kind = RequestKind::Resp {
         args,
         command,
         key: None,
         namespace: session.namespace,
         is_inline: true,
     };
-    turn.requests.push(Request::new(start, what));
+    batch.requests.push(Request::new(start, kind));
 }
 
 /// Decodes the HTTP requests in the range `bytes` of the input. Returns the offset of the first
 /// undecoded byte.
 ///
-/// If `is_body_apart`, the body of the first request was already streamed into the store's pages.
+/// If `is_body_streamed`, the body of the first request was already streamed into the store's pages.
 pub(super) fn decode_http(
-    turn: &mut RequestBatch,
+    batch: &mut RequestBatch,
     node: &NodeState,
     session: &mut HttpSession,
     bytes: Range<usize>,
-    mut is_body_apart: bool,
+    mut is_body_streamed: bool,
 ) -> usize {
     let Range { start, end } = bytes;
     let mut at = start;
     while at < end {
-        if !is_body_apart && let Some(next) = repeated(turn, node, session, at..end) {
+        if !is_body_streamed && let Some(next) = decode_repeated_http(batch, node, session, at..end)
+        {
             at = next;
             continue;
         }
-        match session.decoder.decode(&turn.input[at..end]) {
+        match session.decoder.decode(&batch.input[at..end]) {
             Ok(None) => break,
             Ok(Some(request)) => {
                 let head = at..at + request.head_len;
-                if request.body_len > turn.value_len_max {
+                if request.body_len > batch.value_len_max {
                     let is_head = request.method == Method::Head;
                     let refusal = Refusal { is_head, ..http::too_large() };
-                    turn.requests.push(Request::new(at, RequestKind::HttpRefused(refusal)));
+                    batch.requests.push(Request::new(at, RequestKind::HttpRejected(refusal)));
                     return end;
                 }
-                let is_apart = std::mem::take(&mut is_body_apart);
-                let body_len = if is_apart { 0 } else { request.body_len };
+                let is_streamed = std::mem::take(&mut is_body_streamed);
+                let body_len = if is_streamed { 0 } else { request.body_len };
                 let body = head.end..head.end + body_len;
                 if body.end > end {
                     if request.is_continue_expected && !session.is_continued {
-                        turn.requests.push(Request::new(at, RequestKind::HttpContinue));
+                        batch.requests.push(Request::new(at, RequestKind::HttpContinue));
                     }
                     break;
                 }
                 session.is_continued = false;
                 at = body.end;
                 let key = node.hash_seed.key(&request.key);
-                let is_let_in = session.is_trusted || http::may_send(&request, node);
-                let namespace = http::namespace_of(&request, node).filter(|_| is_let_in);
-                let plain = namespace.and_then(|id| request.plain(&turn.input[head.clone()], id));
+                let is_authorized = session.is_trusted || http::is_authorized(&request, node);
+                let namespace = http::namespace_of(&request, node).filter(|_| is_authorized);
+                let plain = namespace.and_then(|id| request.plain(&batch.input[head.clone()], id));
                 if body.is_empty()
                     && let Some(plain) = &plain
-                    && *plain == Plain::read_of(plain.key.clone())
+                    && *plain == PlainRequest::get(plain.key.clone())
                 {
-                    session.repeat.remember(&turn.input[head.clone()], &plain.key);
+                    session.repeat.remember(&batch.input[head.clone()], &plain.key);
                 }
                 let start = head.start;
                 let is_keep_alive = request.is_keep_alive;
-                let what = RequestKind::Http { head, body, key, plain, is_keep_alive, is_let_in };
-                turn.requests.push(Request::new(start, what));
+                let kind =
+                    RequestKind::Http { head, body, key, plain, is_keep_alive, is_authorized };
+                batch.requests.push(Request::new(start, kind));
             }
             Err(refusal) if refusal.is_for_control => {
-                turn.requests.push(Request::new(at, RequestKind::HandOver));
+                batch.requests.push(Request::new(at, RequestKind::HandOver));
                 return end;
             }
-            Err(refusal) => match push_refused(turn, refusal, at..end) {
+            Err(refusal) => match push_rejected(batch, refusal, at..end) {
                 Some(next) => at = next,
                 None => break,
             },
@@ -247,82 +249,83 @@ const CLOSE: &[u8] = b"Connection: close\r\n";
 /// it no matter which node executes it.
 ///
 /// `first` is the index of the read's first request. Returns the new end of the input.
-pub(super) fn end_with_last(
-    turn: &mut RequestBatch,
+pub(super) fn close_after_last_request(
+    batch: &mut RequestBatch,
     node: &NodeState,
     session: &mut HttpSession,
     first: usize,
-    is_body_apart: bool,
+    is_body_streamed: bool,
 ) -> usize {
-    let end = turn.input_len;
-    let last = turn.requests[first..].last().cloned();
-    let Some(Request { start, what: RequestKind::Http { head, .. }, .. }) = &last else {
+    let end = batch.input_len;
+    let last = batch.requests[first..].last().cloned();
+    let Some(Request { start, kind: RequestKind::Http { head, .. }, .. }) = &last else {
         return end;
     };
-    let line_end = turn.input[head.clone()].iter().position(|&byte| byte == b'\n');
+    let line_end = batch.input[head.clone()].iter().position(|&byte| byte == b'\n');
     let Some(at) = line_end.map(|line_end| head.start + line_end + 1) else { return end };
     let new_end = end + CLOSE.len();
-    if new_end > turn.input.len() {
-        turn.input.resize(new_end, 0);
+    if new_end > batch.input.len() {
+        batch.input.resize(new_end, 0);
     }
-    turn.input.copy_within(at..end, at + CLOSE.len());
-    turn.input[at..at + CLOSE.len()].copy_from_slice(CLOSE);
-    turn.requests.pop();
-    let before = turn.requests.len();
+    batch.input.copy_within(at..end, at + CLOSE.len());
+    batch.input[at..at + CLOSE.len()].copy_from_slice(CLOSE);
+    batch.requests.pop();
+    let before = batch.requests.len();
     let is_only = before == first;
-    let decoded = decode_http(turn, node, session, *start..new_end, is_body_apart && is_only);
+    let decoded = decode_http(batch, node, session, *start..new_end, is_body_streamed && is_only);
     if decoded == new_end
-        && matches!(turn.requests.last(), Some(Request { what: RequestKind::Http { .. }, .. }))
+        && matches!(batch.requests.last(), Some(Request { kind: RequestKind::Http { .. }, .. }))
     {
-        turn.input_len = new_end;
+        batch.input_len = new_end;
         return new_end;
     }
     // The extra header pushes the request over a limit, so restore the original.
-    turn.input.copy_within(at + CLOSE.len()..new_end, at);
-    turn.requests.truncate(before);
+    batch.input.copy_within(at + CLOSE.len()..new_end, at);
+    batch.requests.truncate(before);
     session.decoder = Decoder::new();
-    turn.requests.extend(last);
+    batch.requests.extend(last);
     end
 }
 
 /// Adds the first request in `bytes` if it has the same form as the connection's last plain read.
 /// Returns the offset of the next request.
 #[inline]
-fn repeated(
-    turn: &mut RequestBatch,
+fn decode_repeated_http(
+    batch: &mut RequestBatch,
     node: &NodeState,
     session: &mut HttpSession,
     bytes: Range<usize>,
 ) -> Option<usize> {
     let start = bytes.start;
-    let repeated = session.repeat.decode(&turn.input[bytes])?;
+    let repeated = session.repeat.decode(&batch.input[bytes])?;
     session.decoder = Decoder::new();
     let head = start..start + repeated.head_len;
-    let key = node.hash_seed.key(&turn.input[head.clone()][repeated.key.clone()]);
-    let plain = Some(Plain::read_of(repeated.key));
+    let key = node.hash_seed.key(&batch.input[head.clone()][repeated.key.clone()]);
+    let plain = Some(PlainRequest::get(repeated.key));
     let next = head.end;
     // Only authorized requests are remembered.
-    let (is_keep_alive, is_let_in) = (true, true);
-    let what = RequestKind::Http { head, body: next..next, key, plain, is_keep_alive, is_let_in };
-    turn.requests.push(Request::new(start, what));
+    let (is_keep_alive, is_authorized) = (true, true);
+    let kind =
+        RequestKind::Http { head, body: next..next, key, plain, is_keep_alive, is_authorized };
+    batch.requests.push(Request::new(start, kind));
     Some(next)
 }
 
 /// Adds the rejected request at the start of `bytes`. Returns the offset of the next request, or
 /// `None` if the body has to arrive first.
-fn push_refused(turn: &mut RequestBatch, refusal: Refusal, bytes: Range<usize>) -> Option<usize> {
+fn push_rejected(batch: &mut RequestBatch, refusal: Refusal, bytes: Range<usize>) -> Option<usize> {
     let Range { start, end } = bytes;
     let next = refusal.used.and_then(|used| start.checked_add(used));
     let is_awaited = next.is_some_and(|next| next > end && next - start <= READ_LEN)
-        && !turn.input[start..end]
+        && !batch.input[start..end]
             .windows(12)
-            .any(|word| word.eq_ignore_ascii_case(b"100-continue"));
+            .any(|arg| arg.eq_ignore_ascii_case(b"100-continue"));
     if is_awaited {
         return None;
     }
     // Do not wait for a long body: respond at once and close the connection.
     let next = next.filter(|next| *next <= end);
     let refusal = Refusal { used: refusal.used.filter(|_| next.is_some()), ..refusal };
-    turn.requests.push(Request::new(start, RequestKind::HttpRefused(refusal)));
+    batch.requests.push(Request::new(start, RequestKind::HttpRejected(refusal)));
     Some(next.unwrap_or(end))
 }

@@ -9,17 +9,17 @@ use ringhold_wire::http::decode::Method;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
 
-use super::hot_key_cache::Borrow;
-use super::route::{RouteContext, Step, Touched};
+use super::hot_key_cache::CacheDecision;
+use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::{self, cluster};
 use crate::error::Failure;
-use crate::forward_frame::{ForwardedRequest, Frame, Language, ticket};
+use crate::forward_frame::{ClientProtocol, ForwardedRequest, Frame, ticket};
 use crate::routing::merge::Merge;
-use crate::routing::split::{self, Divided, PartOf, Scope};
-use crate::session::reply_queue::{Part, Route, Scatter, Waits};
-use crate::session::resp::Replies;
+use crate::routing::split::{self, RoutedCommand, Scope, SplitRequest};
+use crate::session::reply_queue::{Dependency, Part, Route, Scatter};
+use crate::session::resp::ReplyMode;
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::shard::access::ShardLocks;
 use crate::stats::Counter;
@@ -27,11 +27,11 @@ use crate::stats::Counter;
 /// Maximum time to delay a redirect to a member that may not yet know that it owns the slot. That
 /// member would redirect the client back, and clients follow only a few redirects. Members report
 /// their current map to each other every 50 ms.
-const SENT_BACK_MAX: Duration = Duration::from_millis(250);
+const REDIRECT_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// Returns whether the primaries of `slots` are known to have applied the map that made them
 /// primary. A dead primary is ignored, because it cannot redirect a client back.
-fn know(view: &View, slots: &[Slot]) -> bool {
+fn are_primaries_current(view: &View, slots: &[Slot]) -> bool {
     slots.iter().all(|&slot| {
         let config = view.map.slot(slot);
         let primary = config.primary.filter(|primary| view.map.is_alive(*primary));
@@ -41,57 +41,61 @@ fn know(view: &View, slots: &[Slot]) -> bool {
 
 impl RequestBatch {
     /// Forwards, redirects or holds a request that this member cannot execute.
-    pub(super) fn send_elsewhere<C: ShardLocks>(
+    pub(super) fn forward_or_redirect<C: ShardLocks>(
         &mut self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
-        (Touched { scope, is_write }, is_behind): (Touched<'_>, bool),
-        with: RouteContext<'_, C>,
-    ) -> Step {
-        if let Some(guest) = &mut session.guest {
-            guest.elsewhere = Some(with.view.map.idx);
-            return Step::Done;
+        (Footprint { scope, is_write }, is_behind): (Footprint<'_>, bool),
+        ctx: RouteContext<'_, C>,
+    ) -> RouteOutcome {
+        if let Some(origin) = &mut session.forwarded {
+            origin.redirect_map = Some(ctx.view.map.idx);
+            return RouteOutcome::Done;
         }
-        let is_one = matches!(scope, Scope::Slot(_));
-        let has_asked = session.backlog.as_ref().is_some_and(|backlog| backlog.has_asked());
-        if is_behind || !is_one && has_asked {
+        let is_single_slot = matches!(scope, Scope::Slot(_));
+        let has_forwarded = session.reply_queue.as_ref().is_some_and(|queue| queue.has_forwarded());
+        if is_behind || !is_single_slot && has_forwarded {
             // The request must not overtake requests in flight, which may still be rerouted.
-            return Step::Held;
+            return RouteOutcome::Held;
         }
-        if self.begin_procedure(idx, (read.connection, session), scope.slots(), with) {
-            return Step::Done;
+        if self.begin_multi_step(idx, (read.connection, session), scope.slots(), ctx) {
+            return RouteOutcome::Done;
         }
-        let wants_loan = match self.borrow(idx, (read, session), is_write, with) {
-            Ok(wants_loan) => wants_loan,
-            Err(Lent) => return Step::Done,
+        let wants_lease = match self.read_hot_key(idx, (read, session), is_write, ctx) {
+            Ok(wants_lease) => wants_lease,
+            Err(CacheHit) => return RouteOutcome::Done,
         };
-        if session.is_cluster_view() && !wants_loan && !know(with.view, scope.slots()) {
-            let since = *session.held_since.get_or_insert(with.now.instant);
-            if with.now.instant.since(since) < SENT_BACK_MAX {
-                return Step::Held;
+        if session.is_cluster_view()
+            && !wants_lease
+            && !are_primaries_current(ctx.view, scope.slots())
+        {
+            let since = *session.held_since.get_or_insert(ctx.now.instant);
+            if ctx.now.instant.since(since) < REDIRECT_DELAY_MAX {
+                return RouteOutcome::Held;
             }
         }
-        let asked = if session.is_cluster_view() && !wants_loan {
+        let split_result = if session.is_cluster_view() && !wants_lease {
             Err(match scope.slots() {
-                [slot] => cluster::moved(&with.view.map, *slot),
+                [slot] => cluster::moved(&ctx.view.map, *slot),
                 _ => cluster::CROSS_SLOT,
             })
         } else {
-            self.parts_of(idx, (read, session), scope, with)
+            self.split_request_parts(idx, (read, session), scope, ctx)
         };
-        match asked {
-            Ok(divided) => {
+        match split_result {
+            Ok(split_request) => {
                 session.held_since = None;
-                let touched = Touched { scope, is_write };
-                let first = self.ask(read.connection, session, (divided, touched), wants_loan);
-                if let Some(at) = self.requests[idx].key().filter(|_| wants_loan) {
-                    self.borrowed.asked(at.hash, first, with.now.instant);
+                let touched = Footprint { scope, is_write };
+                let first =
+                    self.forward(read.connection, session, (split_request, touched), wants_lease);
+                if let Some(at) = self.requests[idx].key().filter(|_| wants_lease) {
+                    self.hot_keys.record_lease_request(at.hash, first, ctx.now.instant);
                 }
-                session.fate = self.fate_after(idx);
+                session.disposition = self.disposition_after(idx);
             }
-            Err(failure) => self.fail(idx, session, &failure, with),
+            Err(failure) => self.fail(idx, session, &failure, ctx),
         }
-        Step::Done
+        RouteOutcome::Done
     }
 
     /// Rejects a request with an error instead of forwarding it.
@@ -100,26 +104,26 @@ impl RequestBatch {
         idx: usize,
         session: &mut Session,
         Failure(text): &Failure,
-        with: RouteContext<'_, C>,
+        ctx: RouteContext<'_, C>,
     ) {
         let from = (self.output.bytes.len(), self.output.inserts.len());
-        commands::failed(text, &mut self.counts, &mut self.output);
-        self.end_refused(idx, session, from, with);
+        commands::write_error(text, &mut self.counts, &mut self.output);
+        self.finish_rejected(idx, session, from, ctx);
     }
 
     /// Splits a request into the parts that other members execute.
-    fn parts_of<C: ShardLocks>(
+    fn split_request_parts<C: ShardLocks>(
         &self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
         scope: &Scope,
-        with: RouteContext<'_, C>,
-    ) -> Result<Divided, Failure> {
+        ctx: RouteContext<'_, C>,
+    ) -> Result<SplitRequest, Failure> {
         let whole = |slot, bytes, merge| Ok((vec![(Route::Slot(slot), bytes)], merge, Vec::new()));
         let (
             RequestKind::Resp { args, command: Some(id), is_inline, .. },
             ProtocolState::Resp(resp),
-        ) = (&self.requests[idx].what, &mut session.speaks)
+        ) = (&self.requests[idx].kind, &mut session.protocol)
         else {
             let slot = scope.slots().first().copied().unwrap_or(Slot::MIN);
             return whole(slot, self.bytes_of(idx, read).to_vec(), Merge::One);
@@ -128,33 +132,34 @@ impl RequestBatch {
             // Forward the client's bytes unchanged.
             return whole(*slot, self.bytes_of(idx, read).to_vec(), Merge::One);
         }
-        let map = &with.view.map;
+        let map = &ctx.view.map;
         let nodes = map.nodes().filter(|(_, record)| record.is_alive);
-        let holders = nodes.filter(|(_, record)| !record.announced.is_witness);
-        let members: Vec<Member> = holders.map(|(node, record)| record.member(node)).collect();
-        let among = (with.node.hash_seed, &members[..]);
+        let data_nodes = nodes.filter(|(_, record)| !record.announced.is_witness);
+        let members: Vec<Member> = data_nodes.map(|(node, record)| record.member(node)).collect();
+        let topology = (ctx.node.hash_seed, &members[..]);
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         let Some(queue) = resp.queue.take().filter(|_| *id == CommandId::Exec) else {
-            return split::split(*id, args, among).map(|(parts, merge)| (parts, merge, Vec::new()));
+            return split::split(*id, args, topology)
+                .map(|(parts, merge)| (parts, merge, Vec::new()));
         };
         let mut primaries = scope.slots().iter().map(|slot| map.slot(*slot).primary);
         let first = primaries.next();
         if let [slot, ..] = scope.slots()
             && primaries.all(|primary| Some(primary) == first)
         {
-            return whole(*slot, split::transaction(&queue), Merge::Last);
+            return whole(*slot, split::encode_transaction(&queue), Merge::Last);
         }
-        split::split_queue(&queue, among)
+        split::split_queue(&queue, topology)
     }
 
     /// Returns the connection's disposition after request `idx` has been forwarded.
-    pub(super) fn fate_after(&self, idx: usize) -> Disposition {
-        let is_kept = match &self.requests[idx].what {
+    pub(super) fn disposition_after(&self, idx: usize) -> Disposition {
+        let is_kept = match &self.requests[idx].kind {
             RequestKind::Http { is_keep_alive, .. } => *is_keep_alive,
             RequestKind::Resp { .. }
-            | RequestKind::RespBroken(_)
-            | RequestKind::HttpRefused(_)
+            | RequestKind::RespInvalid(_)
+            | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
             | RequestKind::HttpContinue => true,
         };
@@ -173,45 +178,46 @@ impl RequestBatch {
         &self,
         idx: usize,
         read: &ConnectionInput,
-        spoken: Spoken,
+        client: ClientContext,
     ) -> Option<Vec<u8>> {
-        let is_whole = match &self.requests[idx].what {
+        let is_whole = match &self.requests[idx].kind {
             RequestKind::Resp { is_inline, command, .. } => {
                 !is_inline && *command != Some(CommandId::Exec)
             }
             RequestKind::Http { .. } => true,
-            RequestKind::RespBroken(_)
-            | RequestKind::HttpRefused(_)
+            RequestKind::RespInvalid(_)
+            | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
             | RequestKind::HttpContinue => false,
         };
-        is_whole.then(|| spoken.frame(self.bytes_of(idx, read), false))
+        is_whole.then(|| client.frame(self.bytes_of(idx, read), false))
     }
 
     /// Queues the parts of a request for forwarding. Returns the ticket of the first part.
-    fn ask(
+    fn forward(
         &mut self,
         connection: usize,
         session: &mut Session,
-        ((parts, merge, kinds), Touched { scope, is_write }): (Divided, Touched<'_>),
-        wants_loan: bool,
+        ((parts, merge, kinds), Footprint { scope, is_write }): (SplitRequest, Footprint<'_>),
+        wants_lease: bool,
     ) -> Ticket {
-        let spoken = Spoken::of(session);
-        let part = |(to, bytes): PartOf| Part::new(spoken.frame(&bytes, wants_loan), to, is_write);
+        let client = ClientContext::of(session);
+        let part =
+            |(to, bytes): RoutedCommand| Part::new(client.frame(&bytes, wants_lease), to, is_write);
         let mut parts = Box::new(Scatter::new(parts.into_iter().map(part).collect(), merge));
         parts.set_kinds(&kinds);
-        parts.is_wide = scope.slots().len() > 1;
+        parts.is_multi_slot = scope.slots().len() > 1;
         let first = self.take_tickets(parts.tickets());
         let first_ticket = ticket(self.worker, connection, first);
         parts.set_tickets(first_ticket);
         let at = (self.output.bytes.len(), self.output.inserts.len());
-        self.wait(at, first, Waits::Others(parts));
+        self.wait(at, first, Dependency::Peers(parts));
         if let (ProtocolState::Resp(resp), Some(waiting)) =
-            (&mut session.speaks, self.waiting.last_mut())
+            (&mut session.protocol, self.waiting.last_mut())
         {
-            waiting.reply.is_silent = resp.replies != Replies::On;
-            if resp.replies == Replies::SkipNext {
-                resp.replies = Replies::On;
+            waiting.reply.is_silent = resp.reply_mode != ReplyMode::On;
+            if resp.reply_mode == ReplyMode::SkipNext {
+                resp.reply_mode = ReplyMode::On;
             }
         }
         first_ticket
@@ -219,14 +225,14 @@ impl RequestBatch {
 
     /// Tries to serve a read of a remote key from the hot-key cache. Returns `Err` if the reply was
     /// written, and otherwise whether the forwarded request should ask for a hot-key lease.
-    fn borrow<C: ShardLocks>(
+    fn read_hot_key<C: ShardLocks>(
         &mut self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
         is_write: bool,
-        with: RouteContext<'_, C>,
-    ) -> Result<bool, Lent> {
-        let may_borrow = match (&self.requests[idx].what, &session.speaks) {
+        ctx: RouteContext<'_, C>,
+    ) -> Result<bool, CacheHit> {
+        let is_cacheable = match (&self.requests[idx].kind, &session.protocol) {
             (
                 RequestKind::Resp { command: Some(CommandId::Get), is_inline: false, .. },
                 ProtocolState::Resp(resp),
@@ -237,61 +243,61 @@ impl RequestBatch {
             ) => plain.method == Method::Get && *is_keep_alive,
             _ => false,
         };
-        let Some(at) = self.requests[idx].key().filter(|_| may_borrow && !is_write) else {
+        let Some(at) = self.requests[idx].key().filter(|_| is_cacheable && !is_write) else {
             return Ok(false);
         };
         let request = (
-            Spoken::of(session),
+            ClientContext::of(session),
             &self.input[self.requests[idx].start..self.start_after(idx, read)],
         );
-        let often = with.view.map.balancing.tuning.spread_from;
-        self.borrowed.distrust(with.view.leases.distrusts());
-        match self.borrowed.look(at.hash, request, (with.now.instant, often)) {
-            Borrow::Answer(answer) => {
-                self.output.bytes.extend_from_slice(answer);
-                self.counts.add(Counter::Borrowed, 1);
+        let hot_rate_min = ctx.view.map.balancing.tuning.hot_key_reads_min;
+        self.hot_keys.clear_on_clock_fault(ctx.view.leases.clock_faults());
+        match self.hot_keys.lookup(at.hash, request, (ctx.now.instant, hot_rate_min)) {
+            CacheDecision::Hit(reply) => {
+                self.output.bytes.extend_from_slice(reply);
+                self.counts.add(Counter::LeasedReads, 1);
                 session.held_since = None;
-                Err(Lent)
+                Err(CacheHit)
             }
-            Borrow::Ask => Ok(true),
-            Borrow::No => Ok(false),
+            CacheDecision::RequestLease => Ok(true),
+            CacheDecision::Miss => Ok(false),
         }
     }
 }
 
 /// Marks a read that was served from the hot-key cache.
-struct Lent;
+struct CacheHit;
 
 /// The namespace and protocol that a peer needs to decode a client's request and encode the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Spoken {
+pub(super) struct ClientContext {
     pub(super) namespace: NamespaceId,
-    pub(super) language: Language,
+    pub(super) protocol: ClientProtocol,
 }
 
-impl Spoken {
+impl ClientContext {
     pub(super) fn of(session: &Session) -> Self {
-        let (namespace, language) = match &session.speaks {
+        let (namespace, protocol) = match &session.protocol {
             ProtocolState::Resp(resp) if resp.protocol == Protocol::Three => {
-                (resp.namespace, Language::Resp3)
+                (resp.namespace, ClientProtocol::Resp3)
             }
-            ProtocolState::Resp(resp) => (resp.namespace, Language::Resp2),
-            ProtocolState::Http(_) => (NamespaceId::DEFAULT, Language::Http),
+            ProtocolState::Resp(resp) => (resp.namespace, ClientProtocol::Resp2),
+            ProtocolState::Http(_) => (NamespaceId::DEFAULT, ClientProtocol::Http),
         };
-        Self { namespace, language }
+        Self { namespace, protocol }
     }
 
     /// Builds the frame that forwards the request `bytes`, optionally asking for a hot-key lease.
     /// [`Scatter::set_tickets`] fills in the ticket later.
-    pub(super) fn frame(self, bytes: &[u8], wants_loan: bool) -> Vec<u8> {
-        let Self { namespace, language } = self;
+    pub(super) fn frame(self, bytes: &[u8], wants_lease: bool) -> Vec<u8> {
+        let Self { namespace, protocol } = self;
         let (ticket, map) = (ticket(0, 0, 0), MapIdx(0));
         Frame::ForwardedRequest(ForwardedRequest {
             ticket,
             map,
             namespace,
-            language,
-            wants_loan,
+            protocol,
+            wants_lease,
             bytes,
         })
         .to_bytes()

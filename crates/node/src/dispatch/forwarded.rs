@@ -1,7 +1,7 @@
 //! Executes requests that other members forward on behalf of their clients.
 //!
 //! Each forwarded request gets a `PeerSession`, which runs in the same batches as client sessions
-//! and is dropped once its reply is complete. Peer session indexes start at [`GUEST_FIRST`], so
+//! and is dropped once its reply is complete. Peer session indexes start at [`PEER_SESSION_FIRST`], so
 //! they never collide with connection indexes.
 
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Now;
 
 use crate::client_registry::ClientRecord;
-use crate::dispatch::{AnswerRef, RequestBatch};
-use crate::forward_frame::{ForwardedRequest, Frame, GUEST_FIRST};
+use crate::dispatch::{ConnectionOutput, RequestBatch};
+use crate::forward_frame::{ForwardedRequest, Frame, PEER_SESSION_FIRST};
 use crate::output::Output;
 use crate::session::Session;
 use crate::shard::access::ShardLocks;
@@ -26,7 +26,7 @@ struct PeerSession {
     ticket: Ticket,
     map: MapIdx,
     /// The reply bytes produced so far.
-    answer: Vec<u8>,
+    reply: Vec<u8>,
 }
 
 /// The forwarded requests that one worker is executing.
@@ -41,63 +41,65 @@ pub struct PeerSessions {
 impl PeerSessions {
     /// Returns the peer session with index `idx`, or `None` if it has ended.
     pub fn session(&mut self, idx: usize) -> Option<&mut Session> {
-        self.get(idx).map(|guest| &mut guest.session)
+        self.get(idx).map(|peer_session| &mut peer_session.session)
     }
 
     fn get(&mut self, idx: usize) -> Option<&mut PeerSession> {
-        self.slab.get_mut(idx.checked_sub(GUEST_FIRST)?)?.as_deref_mut()
+        self.slab.get_mut(idx.checked_sub(PEER_SESSION_FIRST)?)?.as_deref_mut()
     }
 
     /// Creates a session for a request from member `from`. Returns the session's index, which the
     /// caller must add to the next batch.
-    pub fn admit(&mut self, from: Member, ask: &ForwardedRequest<'_>, now: Now) -> usize {
+    pub fn admit(&mut self, from: Member, request: &ForwardedRequest<'_>, now: Now) -> usize {
         let record = self.record.get_or_insert_with(|| {
             Arc::new(ClientRecord::new(0, "peer:0".into(), "peer:0".into(), now.unix()))
         });
-        let session = Session::guest(from, ask, Arc::clone(record));
-        let (ticket, map) = (ask.ticket, ask.map);
-        let guest = Some(Box::new(PeerSession { session, from, ticket, map, answer: Vec::new() }));
-        let row = match self.free.pop() {
-            Some(row) => {
-                self.slab[row] = guest;
-                row
+        let session = Session::for_peer(from, request, Arc::clone(record));
+        let (ticket, map) = (request.ticket, request.map);
+        let peer_session =
+            Some(Box::new(PeerSession { session, from, ticket, map, reply: Vec::new() }));
+        let slab_idx = match self.free.pop() {
+            Some(slab_idx) => {
+                self.slab[slab_idx] = peer_session;
+                slab_idx
             }
             None => {
-                self.slab.push(guest);
+                self.slab.push(peer_session);
                 self.slab.len() - 1
             }
         };
-        row + GUEST_FIRST
+        slab_idx + PEER_SESSION_FIRST
     }
 
     /// Collects output `number` of a batch, which must belong to a peer session.
     ///
     /// If the reply is complete, ends the session and returns the requesting member and the reply
     /// frame. Returns `None` otherwise.
-    pub fn answer<C: ShardLocks>(
+    pub fn take_reply<C: ShardLocks>(
         &mut self,
-        (turn, number): (&RequestBatch, usize),
-        (cells, node): (&C, &NodeState),
+        (batch, number): (&RequestBatch, usize),
+        (shards, node): (&C, &NodeState),
     ) -> Option<(Member, Vec<u8>)> {
-        let answer = turn.answer(number);
-        let idx = answer.connection;
-        let guest = self.get(idx)?;
-        gather(turn.output(), answer, &mut guest.answer);
-        let outcome = guest.session.outcome_of_guest(&guest.answer)?;
-        let frame = Frame::Answer { ticket: guest.ticket, map: guest.map, outcome }.to_bytes();
-        let to = guest.from;
-        guest.session.end(cells, node);
-        let row = idx - GUEST_FIRST;
-        self.slab[row] = None;
-        self.free.push(row);
+        let reply = batch.output_of(number);
+        let idx = reply.connection;
+        let peer_session = self.get(idx)?;
+        copy_output(batch.output(), reply, &mut peer_session.reply);
+        let outcome = peer_session.session.forwarded_outcome(&peer_session.reply)?;
+        let frame =
+            Frame::Reply { ticket: peer_session.ticket, map: peer_session.map, outcome }.to_bytes();
+        let to = peer_session.from;
+        peer_session.session.end(shards, node);
+        let slab_idx = idx - PEER_SESSION_FIRST;
+        self.slab[slab_idx] = None;
+        self.free.push(slab_idx);
         Some((to, frame))
     }
 }
 
 /// Appends one connection's output to `out`, copying its large values in place.
-pub fn gather(output: &Output, answer: AnswerRef<'_>, out: &mut Vec<u8>) {
-    let mut at = answer.from;
-    for insert in answer.inserts {
+pub fn copy_output(output: &Output, reply: ConnectionOutput<'_>, out: &mut Vec<u8>) {
+    let mut at = reply.from;
+    for insert in reply.inserts {
         out.extend_from_slice(&output.bytes[at..insert.at]);
         let (mut from, end) = (insert.start, insert.start + insert.len);
         while from < end {
@@ -108,5 +110,5 @@ pub fn gather(output: &Output, answer: AnswerRef<'_>, out: &mut Vec<u8>) {
         }
         at = insert.at;
     }
-    out.extend_from_slice(&output.bytes[at..answer.to]);
+    out.extend_from_slice(&output.bytes[at..reply.to]);
 }

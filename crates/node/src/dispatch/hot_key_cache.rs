@@ -8,132 +8,138 @@ use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::time::{Duration, Instant};
 
-use super::forward::Spoken;
+use super::forward::ClientContext;
 
 /// Number of requests that are tracked at a time. Requests that map to the same entry displace each
 /// other.
-const ROWS: usize = 64;
+const ENTRY_COUNT: usize = 64;
 /// Length of the window over which requests are counted.
 const PERIOD: Duration = Duration::from_millis(100);
 /// Time after which an unanswered lease request is repeated.
-const PATIENCE: Duration = Duration::from_millis(10);
+const LEASE_REQUEST_TIMEOUT: Duration = Duration::from_millis(10);
 /// Maximum length of a reply that can be leased, in bytes.
-pub(super) const ANSWER_LEN_MAX: usize = 64 * 1024;
+pub(super) const LEASED_REPLY_LEN_MAX: usize = 64 * 1024;
 
 /// Frequently forwarded requests and their leased replies.
 #[derive(Debug, Default)]
-pub(super) struct Borrowed {
+pub(super) struct HotKeyCache {
     /// Entries indexed by key hash. Allocated on the first request.
-    rows: Vec<Row>,
-    /// Number of clock faults on this node when the cache was last cleared ([`Leases::distrusts`]).
+    entries: Vec<CacheEntry>,
+    /// Number of clock faults on this node when the cache was last cleared ([`Leases::clock_faults`]).
     ///
-    /// [`Leases::distrusts`]: ringhold_cluster::map::view::Leases::distrusts
-    distrusts: u64,
+    /// [`Leases::clock_faults`]: ringhold_cluster::map::view::Leases::distrusts
+    clock_faults: u64,
 }
 
 #[derive(Debug, Default)]
-struct Row {
-    spoken: Option<Spoken>,
+struct CacheEntry {
+    client: Option<ClientContext>,
     request: Vec<u8>,
     /// Number of requests in the window that began at `since`.
     count: u32,
     since: Instant,
     /// Whether the request was hot in the previous window.
     is_hot: bool,
-    answer: Vec<u8>,
+    reply: Vec<u8>,
     /// Time from which the lease is renewed. The lease expires at `until`.
-    renewed_from: Instant,
+    renew_at: Instant,
     until: Instant,
     /// Ticket and send time of the outstanding lease request.
-    asked: Option<(Ticket, Instant)>,
+    lease_request: Option<(Ticket, Instant)>,
 }
 
 /// How to handle a read of a key on another member.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Borrow<'a> {
+pub(super) enum CacheDecision<'a> {
     /// Send this cached reply.
-    Answer(&'a [u8]),
+    Hit(&'a [u8]),
     /// Forward the read and request a lease.
-    Ask,
+    RequestLease,
     /// Forward the read without requesting a lease.
-    No,
+    Miss,
 }
 
-impl Borrowed {
+impl HotKeyCache {
     /// Counts a request for the key with this `hash` and decides how to handle it. A request is hot
-    /// at `often` or more per second. A rate of 0 disables the cache.
-    pub(super) fn look(
+    /// at `hot_rate_min` or more per second. A rate of 0 disables the cache.
+    pub(super) fn lookup(
         &mut self,
         hash: u64,
-        (spoken, request): (Spoken, &[u8]),
-        (now, often): (Instant, u32),
-    ) -> Borrow<'_> {
-        if often == 0 || request.len() > ANSWER_LEN_MAX {
-            return Borrow::No;
+        (client, request): (ClientContext, &[u8]),
+        (now, hot_rate_min): (Instant, u32),
+    ) -> CacheDecision<'_> {
+        if hot_rate_min == 0 || request.len() > LEASED_REPLY_LEN_MAX {
+            return CacheDecision::Miss;
         }
-        let is_same = |row: &Row| row.spoken == Some(spoken) && row.request == request;
-        let row = self.row(hash);
-        if now.since(row.since) >= PERIOD {
-            row.is_hot = row.is_hot_by(often) && now.since(row.since) < 2 * PERIOD;
-            (row.count, row.since) = (0, now);
+        let is_same = |entry: &CacheEntry| entry.client == Some(client) && entry.request == request;
+        let entry = self.entry(hash);
+        if now.since(entry.since) >= PERIOD {
+            entry.is_hot = entry.reaches_rate(hot_rate_min) && now.since(entry.since) < 2 * PERIOD;
+            (entry.count, entry.since) = (0, now);
         }
-        if !is_same(row) {
-            if row.is_hot || row.count > 0 {
-                row.count = row.count.saturating_sub(1);
-                return Borrow::No;
+        if !is_same(entry) {
+            if entry.is_hot || entry.count > 0 {
+                entry.count = entry.count.saturating_sub(1);
+                return CacheDecision::Miss;
             }
-            *row = Row { spoken: Some(spoken), since: now, ..Row::default() };
-            row.request.extend_from_slice(request);
+            *entry = CacheEntry { client: Some(client), since: now, ..CacheEntry::default() };
+            entry.request.extend_from_slice(request);
         }
-        row.count += 1;
-        let is_asked = row.asked.is_some_and(|(_, at)| now.since(at) < PATIENCE);
-        if (row.is_hot || row.is_hot_by(often)) && now >= row.renewed_from && !is_asked {
-            return Borrow::Ask;
+        entry.count += 1;
+        let is_requested =
+            entry.lease_request.is_some_and(|(_, at)| now.since(at) < LEASE_REQUEST_TIMEOUT);
+        if (entry.is_hot || entry.reaches_rate(hot_rate_min))
+            && now >= entry.renew_at
+            && !is_requested
+        {
+            return CacheDecision::RequestLease;
         }
-        if now < row.until {
+        if now < entry.until {
             mark("loan.used");
-            return Borrow::Answer(&row.answer);
+            return CacheDecision::Hit(&entry.reply);
         }
-        Borrow::No
+        CacheDecision::Miss
     }
 
     /// Drops all leases if the clock that times them has had a fault since the last call.
-    pub(super) fn distrust(&mut self, distrusts: u64) {
-        if self.distrusts != distrusts {
-            (self.rows, self.distrusts) = (Vec::new(), distrusts);
+    pub(super) fn clear_on_clock_fault(&mut self, clock_faults: u64) {
+        if self.clock_faults != clock_faults {
+            (self.entries, self.clock_faults) = (Vec::new(), clock_faults);
         }
     }
 
-    fn row(&mut self, hash: u64) -> &mut Row {
-        if self.rows.is_empty() {
-            self.rows.resize_with(ROWS, Row::default);
+    fn entry(&mut self, hash: u64) -> &mut CacheEntry {
+        if self.entries.is_empty() {
+            self.entries.resize_with(ENTRY_COUNT, CacheEntry::default);
         }
-        &mut self.rows[usize::try_from(hash % ROWS as u64).unwrap_or(0)]
+        &mut self.entries[usize::try_from(hash % ENTRY_COUNT as u64).unwrap_or(0)]
     }
 
     /// Records that the request with `ticket`, sent at `now`, asks for a lease.
-    pub(super) fn asked(&mut self, hash: u64, ticket: Ticket, now: Instant) {
-        self.row(hash).asked = Some((ticket, now));
+    pub(super) fn record_lease_request(&mut self, hash: u64, ticket: Ticket, now: Instant) {
+        self.entry(hash).lease_request = Some((ticket, now));
     }
 
     /// Caches a reply that was leased for `length`. The lease is measured from the time of the
     /// request.
-    pub(super) fn lent(&mut self, ticket: Ticket, length: Duration, answer: &[u8]) {
-        let is_it = |row: &&mut Row| row.asked.is_some_and(|(asked, _)| asked == ticket);
-        let Some(row) = self.rows.iter_mut().find(is_it) else { return };
-        if let Some((_, at)) = row.asked.take()
-            && answer.len() <= ANSWER_LEN_MAX
+    pub(super) fn insert_leased(&mut self, ticket: Ticket, length: Duration, reply: &[u8]) {
+        let is_match = |entry: &&mut CacheEntry| {
+            entry.lease_request.is_some_and(|(requested, _)| requested == ticket)
+        };
+        let Some(entry) = self.entries.iter_mut().find(is_match) else { return };
+        if let Some((_, at)) = entry.lease_request.take()
+            && reply.len() <= LEASED_REPLY_LEN_MAX
         {
-            row.answer.clear();
-            row.answer.extend_from_slice(answer);
-            (row.renewed_from, row.until) = (at.after(length / 2), at.after(length));
+            entry.reply.clear();
+            entry.reply.extend_from_slice(reply);
+            (entry.renew_at, entry.until) = (at.after(length / 2), at.after(length));
         }
     }
 }
 
-impl Row {
-    fn is_hot_by(&self, often: u32) -> bool {
-        u128::from(self.count) * 1000 >= u128::from(often) * PERIOD.as_millis()
+impl CacheEntry {
+    fn reaches_rate(&self, hot_rate_min: u32) -> bool {
+        u128::from(self.count) * 1000 >= u128::from(hot_rate_min) * PERIOD.as_millis()
     }
 }
 
@@ -142,47 +148,48 @@ mod tests {
     use ringhold_types::id::NamespaceId;
 
     use super::*;
-    use crate::forward_frame::Language;
+    use crate::forward_frame::ClientProtocol;
 
-    const LOAN: Duration = Duration::from_millis(5);
-    const SPOKEN: Spoken = Spoken { namespace: NamespaceId(0), language: Language::Resp2 };
+    const LEASE: Duration = Duration::from_millis(5);
+    const CLIENT: ClientContext =
+        ClientContext { namespace: NamespaceId(0), protocol: ClientProtocol::Resp2 };
 
     #[test]
-    fn what_is_asked_for_often_is_borrowed_for_a_moment() {
-        let mut borrowed = Borrowed::default();
+    fn hot_read_is_cached_until_its_lease_expires() {
+        let mut cache = HotKeyCache::default();
         let at = |micros| Instant(0).after(Duration::from_secs(1) + Duration::from_micros(micros));
-        let look = |borrowed: &mut Borrowed, micros, request: &str| {
-            let found = borrowed.look(7, (SPOKEN, request.as_bytes()), (at(micros), 100));
-            if let Borrow::Answer(answer) = found {
-                Err(answer.to_vec())
+        let lookup = |cache: &mut HotKeyCache, micros, request: &str| {
+            let found = cache.lookup(7, (CLIENT, request.as_bytes()), (at(micros), 100));
+            if let CacheDecision::Hit(reply) = found {
+                Err(reply.to_vec())
             } else {
-                Ok(found == Borrow::Ask)
+                Ok(found == CacheDecision::RequestLease)
             }
         };
         for micros in 0..9 {
-            assert_eq!(look(&mut borrowed, micros, "GET k"), Ok(false), "not hot yet");
+            assert_eq!(lookup(&mut cache, micros, "GET k"), Ok(false), "not hot yet");
         }
-        assert_eq!(look(&mut borrowed, 9, "GET k"), Ok(true));
-        borrowed.asked(7, Ticket(3), at(9));
-        assert_eq!(look(&mut borrowed, 10, "GET k"), Ok(false), "the lease is requested only once");
-        borrowed.lent(Ticket(4), LOAN, b"another's");
-        borrowed.lent(Ticket(3), LOAN, b"v");
-        assert_eq!(look(&mut borrowed, 200, "GET k"), Err(b"v".to_vec()));
+        assert_eq!(lookup(&mut cache, 9, "GET k"), Ok(true));
+        cache.record_lease_request(7, Ticket(3), at(9));
+        assert_eq!(lookup(&mut cache, 10, "GET k"), Ok(false), "the lease is requested only once");
+        cache.insert_leased(Ticket(4), LEASE, b"another's");
+        cache.insert_leased(Ticket(3), LEASE, b"v");
+        assert_eq!(lookup(&mut cache, 200, "GET k"), Err(b"v".to_vec()));
         assert_eq!(
-            look(&mut borrowed, 200, "GET other"),
+            lookup(&mut cache, 200, "GET other"),
             Ok(false),
             "only an identical request hits"
         );
         assert_eq!(
-            look(&mut borrowed, 3000, "GET k"),
+            lookup(&mut cache, 3000, "GET k"),
             Ok(true),
             "the lease is renewed before it expires"
         );
-        borrowed.asked(7, Ticket(5), at(3000));
-        assert_eq!(look(&mut borrowed, 5008, "GET k"), Err(b"v".to_vec()));
-        assert_eq!(look(&mut borrowed, 5009, "GET k"), Ok(false), "the lease has expired");
-        borrowed.lent(Ticket(5), LOAN, b"w");
-        assert_eq!(look(&mut borrowed, 5010, "GET k"), Err(b"w".to_vec()));
-        assert_eq!(look(&mut borrowed, 1_000_000, "GET k"), Ok(false), "the key is no longer hot");
+        cache.record_lease_request(7, Ticket(5), at(3000));
+        assert_eq!(lookup(&mut cache, 5008, "GET k"), Err(b"v".to_vec()));
+        assert_eq!(lookup(&mut cache, 5009, "GET k"), Ok(false), "the lease has expired");
+        cache.insert_leased(Ticket(5), LEASE, b"w");
+        assert_eq!(lookup(&mut cache, 5010, "GET k"), Err(b"w".to_vec()));
+        assert_eq!(lookup(&mut cache, 1_000_000, "GET k"), Ok(false), "the key is no longer hot");
     }
 }

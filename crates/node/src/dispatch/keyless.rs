@@ -14,75 +14,75 @@ use crate::shard::slot_walk::SlotWalk;
 
 impl RequestBatch {
     /// Executes a keyless command on all slots for which this member is the primary.
-    pub(super) fn walk<C: ShardLocks>(
+    pub(super) fn execute_keyless<C: ShardLocks>(
         &mut self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
         is_write: bool,
-        with: RouteContext<'_, C>,
+        ctx: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
-        let RouteContext { cells, node, now, view } = with;
+        let RouteContext { shards, node, now, view } = ctx;
         if is_write {
-            (0..cells.count()).for_each(|idx| cells.write(idx).suspend_loans(now));
+            (0..shards.count()).for_each(|idx| shards.write(idx).suspend_hot_key_leases(now));
         }
         if matches!(
-            self.requests[idx].what,
+            self.requests[idx].kind,
             RequestKind::Resp { command: Some(CommandId::Exec), .. }
         ) {
-            return self.execute_at_once(idx, (read, session), is_write, with);
+            return self.execute_keyless_transaction(idx, (read, session), is_write, ctx);
         }
         if is_write {
             // Check all slots first, so that a write that cannot complete is never started.
-            let mut tour = SlotWalk::new(view, now, is_write);
-            Access::each(cells).read_each(|cell| tour.look_at(cell));
-            tour.refused.map_or(Ok(()), Err)?;
+            let mut slot_walk = SlotWalk::new(view, now, is_write);
+            Access::each(shards).read_each(|shard| slot_walk.check_shard(shard));
+            slot_walk.refused.map_or(Ok(()), Err)?;
         }
         let from = (self.output.bytes.len(), self.output.inserts.len());
-        let mut access = Access::touring(cells, SlotWalk::new(view, now, is_write));
+        let mut access = Access::with_slot_walk(shards, SlotWalk::new(view, now, is_write));
         self.execute_one(idx, session, &mut access, (node, now));
-        let Some(SlotWalk { refused, gates, .. }) = access.end_tour() else { return Ok(()) };
+        let Some(SlotWalk { refused, gates, .. }) = access.take_slot_walk() else { return Ok(()) };
         // A client that has turned replies off gets no error for a partial result either.
-        let is_told = from != (self.output.bytes.len(), self.output.inserts.len());
-        let gates = match refused.filter(|_| is_told) {
+        let has_reply = from != (self.output.bytes.len(), self.output.inserts.len());
+        let gates = match refused.filter(|_| has_reply) {
             None => gates,
             Some(admission) => {
                 self.output.truncate(from.0, from.1);
                 if !is_write {
                     return Err(admission);
                 }
-                self.refuse(idx, session, Fault::InDoubt, with);
+                self.reject(idx, session, Fault::InDoubt, ctx);
                 Gates::new()
             }
         };
         if is_write || !gates.is_empty() {
-            (0..cells.count()).for_each(|shard| self.dirty.insert(shard));
+            (0..shards.count()).for_each(|shard| self.dirty.insert(shard));
         }
-        let gated = Gated { gates, is_write, again: None };
+        let gated = Gated { gates, is_write, retry: None };
         self.await_commits(read.connection, from, gated, &mut access);
         Ok(())
     }
 
     /// Executes a transaction that contains a keyless command. Locks all shards to make it atomic.
-    fn execute_at_once<C: ShardLocks>(
+    fn execute_keyless_transaction<C: ShardLocks>(
         &mut self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
         is_write: bool,
-        with: RouteContext<'_, C>,
+        ctx: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
-        let RouteContext { cells, node, now, view } = with;
-        let mut access = Access::holding(cells, (0..cells.count()).collect());
-        let mut tour = SlotWalk::new(view, now, is_write);
-        access.read_each(|cell| tour.look_at(cell));
-        tour.refused.map_or(Ok(()), Err)?;
+        let RouteContext { shards, node, now, view } = ctx;
+        let mut access = Access::holding(shards, (0..shards.count()).collect());
+        let mut slot_walk = SlotWalk::new(view, now, is_write);
+        access.read_each(|shard| slot_walk.check_shard(shard));
+        slot_walk.refused.map_or(Ok(()), Err)?;
         let from = (self.output.bytes.len(), self.output.inserts.len());
         self.execute_one(idx, session, &mut access, (node, now));
-        let is_mine = |slot: &Slot| tour.has(*slot);
+        let is_mine = |slot: &Slot| slot_walk.includes(*slot);
         let gate =
-            |slot| access.read(slot, |cell| cell.gate(slot, None, &[])).map(|gate| (slot, gate));
+            |slot| access.read(slot, |shard| shard.gate(slot, None, &[])).map(|gate| (slot, gate));
         let gates: Gates = Slot::all().filter(is_mine).filter_map(gate).collect();
-        (0..cells.count()).for_each(|shard| self.dirty.insert(shard));
-        let gated = Gated { gates, is_write, again: None };
+        (0..shards.count()).for_each(|shard| self.dirty.insert(shard));
+        let gated = Gated { gates, is_write, retry: None };
         self.await_commits(read.connection, from, gated, &mut access);
         Ok(())
     }

@@ -10,7 +10,7 @@ use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::http;
-use crate::load::{KEY_LEN_MAX, Keys, MEASURES, Measure};
+use crate::load::{KEY_LEN_MAX, MEASURES, Measure, SampledKeys};
 use crate::session::{ProtocolState, Session};
 use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
@@ -22,13 +22,13 @@ use crate::stats::Counter;
 /// At the first rate, every worker of every node sees enough reads to obtain a hot-key lease. The
 /// key's primary then sees only its own share of the reads, so the second rate is lower.
 fn spread_rates(view: &View, workers: usize) -> [f64; 2] {
-    let often = f64::from(view.map.balancing.tuning.spread_from) * workers as f64;
+    let hot_rate_min = f64::from(view.map.balancing.tuning.hot_key_reads_min) * workers as f64;
     let count = view.map.members().count();
-    if often == 0.0 || count < 2 || !view.map.is_strict() {
+    if hot_rate_min == 0.0 || count < 2 || !view.map.is_strict() {
         return [f64::INFINITY; 2];
     }
     // Leave a margin, so that random variation does not stop the spreading.
-    [often * count as f64, often * 0.75]
+    [hot_rate_min * count as f64, hot_rate_min * 0.75]
 }
 
 /// Maximum number of keys that are sampled per request.
@@ -37,11 +37,11 @@ const KEYS_MAX: usize = 8;
 impl RequestBatch {
     /// Reports pending samples to the node's load statistics. A worker calls this about every 100
     /// ms, even when idle, so that idle time is not attributed to any request.
-    pub fn tell_load(&mut self, node: &NodeState, now: Now) {
+    pub fn report_load(&mut self, node: &NodeState, now: Now) {
         if self.sampler.is_due(now.instant) {
-            self.sampler.tell(&node.load, now.instant);
-            if let Some(view) = node.newest.get() {
-                node.load.choose_spread(
+            self.sampler.report(&node.load, now.instant);
+            if let Some(view) = node.latest_view.get() {
+                node.load.update_hot_key_hints(
                     now.instant,
                     node.hash_seed,
                     spread_rates(&view, node.workers),
@@ -61,7 +61,7 @@ impl RequestBatch {
     ) -> usize {
         let left = self.sampler.left();
         if left == 0 {
-            self.measure(requests.start, session, node);
+            self.begin_sample(requests.start, session, node);
             return requests.start + 1;
         }
         requests.end.min(requests.start.saturating_add(left))
@@ -69,17 +69,17 @@ impl RequestBatch {
 
     /// Informs the sampler that `requests`, a run or a prefix of one, have been executed.
     #[inline]
-    pub(super) fn executed<C: ShardLocks>(
+    pub(super) fn record_executed<C: ShardLocks>(
         &mut self,
         requests: Range<usize>,
         read: &ConnectionInput,
         (node, now): (&NodeState, Now),
-        with: Option<RouteContext<'_, C>>,
+        ctx: Option<RouteContext<'_, C>>,
     ) {
         if self.sampler.left() == 0 {
-            self.measured(requests.start, read, (node, now), with);
+            self.end_sample(requests.start, read, (node, now), ctx);
         } else {
-            self.sampler.pass(requests.len());
+            self.sampler.skip_requests(requests.len());
         }
     }
 
@@ -91,40 +91,48 @@ impl RequestBatch {
 
     #[cold]
     #[inline(never)]
-    fn measure(&mut self, idx: usize, session: &Session, node: &NodeState) {
+    fn begin_sample(&mut self, idx: usize, session: &Session, node: &NodeState) {
         let (scope, is_write) = self.scope_of(idx, session, node);
-        let mut begun = self.sampler.prepare(scope.slots(), is_write);
-        if !begun.slots.is_empty() {
-            begun.keys_len = self.keys_of(idx, session, node, &mut begun.keys);
+        let mut sample = self.sampler.prepare(scope.slots(), is_write);
+        if !sample.slots.is_empty() {
+            sample.keys_len = self.keys_of(idx, session, node, &mut sample.keys);
         }
-        begun.is_guests = session.guest.is_some();
-        begun.out_len = self.out_len();
-        begun.misses = self.counts.count(Counter::Misses);
-        begun.borrowed = self.counts.count(Counter::Borrowed);
-        begun.value_len = session.incoming.as_ref().map_or(0, |incoming| incoming.received_len());
-        self.sampler.begin(&node.load, begun);
+        sample.is_forwarded = session.forwarded.is_some();
+        sample.out_len = self.out_len();
+        sample.misses = self.counts.count(Counter::Misses);
+        sample.leased_reads = self.counts.count(Counter::LeasedReads);
+        sample.value_len = session.incoming.as_ref().map_or(0, |incoming| incoming.received_len());
+        self.sampler.begin(&node.load, sample);
     }
 
     /// Adds the first [`KEYS_MAX`] keys of request `idx` to `keys`. Returns the request's total
     /// number of keys.
-    fn keys_of(&self, idx: usize, session: &Session, node: &NodeState, keys: &mut Keys) -> usize {
+    fn keys_of(
+        &self,
+        idx: usize,
+        session: &Session,
+        node: &NodeState,
+        keys: &mut SampledKeys,
+    ) -> usize {
         let mut add = |namespace, key: &[u8]| {
             if key.len() <= KEY_LEN_MAX {
                 keys.push((namespace, key), [0.0; MEASURES]);
             }
         };
-        match (&self.requests[idx].what, &session.speaks) {
+        match (&self.requests[idx].kind, &session.protocol) {
             (
                 RequestKind::Resp { args, command: Some(id), is_inline, .. },
                 ProtocolState::Resp(resp),
             ) => {
                 let input = if *is_inline { &self.inline } else { &self.input };
                 let args = Args { input, ranges: &self.ranges[args.clone()] };
-                let words = || args.key_idxs(id.command());
-                words().take(KEYS_MAX).for_each(|word| add(resp.namespace, args.get(word)));
-                words().count()
+                let key_idxs = || args.key_idxs(id.command());
+                key_idxs()
+                    .take(KEYS_MAX)
+                    .for_each(|arg_idx| add(resp.namespace, args.get(arg_idx)));
+                key_idxs().count()
             }
-            (RequestKind::Http { head, is_let_in: true, .. }, ProtocolState::Http(_)) => {
+            (RequestKind::Http { head, is_authorized: true, .. }, ProtocolState::Http(_)) => {
                 let request = Decoder::new().decode(&self.input[head.clone()]).ok().flatten();
                 if let Some(request) = request
                     && let Some(namespace) = http::namespace_of(&request, node)
@@ -139,40 +147,40 @@ impl RequestBatch {
 
     #[cold]
     #[inline(never)]
-    fn measured<C: ShardLocks>(
+    fn end_sample<C: ShardLocks>(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         (node, now): (&NodeState, Now),
-        with: Option<RouteContext<'_, C>>,
+        ctx: Option<RouteContext<'_, C>>,
     ) {
-        let Some((mut begun, cpu)) = self.sampler.end(&node.load) else { return };
-        let is_elsewhere = with.is_some_and(|RouteContext { view, .. }| {
-            begun.slots.iter().any(|&slot| view.map.slot(slot).primary != Some(view.me))
+        let Some((mut sample, cpu)) = self.sampler.end(&node.load) else { return };
+        let is_remote = ctx.is_some_and(|RouteContext { view, .. }| {
+            sample.slots.iter().any(|&slot| view.map.slot(slot).primary != Some(view.me))
         });
-        let kind = match begun.is_write {
-            _ if is_elsewhere => Measure::Elsewhere,
+        let kind = match sample.is_write {
+            _ if is_remote => Measure::Elsewhere,
             true => Measure::Writes,
             false => Measure::Reads,
         };
-        let len_in = self.start_after(idx, read) - self.requests[idx].start + begun.value_len;
-        let misses = self.counts.count(Counter::Misses) - begun.misses;
+        let len_in = self.start_after(idx, read) - self.requests[idx].start + sample.value_len;
+        let misses = self.counts.count(Counter::Misses) - sample.misses;
         let mut amounts = [0; MEASURES];
         for (measure, amount) in [
             (kind, 1),
             (Measure::Misses, misses),
             (Measure::BytesIn, len_in as u64),
-            (Measure::BytesOut, self.out_len().saturating_sub(begun.out_len) as u64),
+            (Measure::BytesOut, self.out_len().saturating_sub(sample.out_len) as u64),
             (Measure::CpuNanos, cpu),
         ] {
             amounts[measure as usize] = amount;
         }
-        if is_elsewhere && self.counts.count(Counter::Borrowed) == begun.borrowed {
+        if is_remote && self.counts.count(Counter::LeasedReads) == sample.leased_reads {
             // The keys' primary counts forwarded reads. It only misses those served from the
             // hot-key cache.
-            begun.keys.clear();
+            sample.keys.clear();
         }
-        self.sampler.keep(begun, amounts);
-        self.tell_load(node, now);
+        self.sampler.record(sample, amounts);
+        self.report_load(node, now);
     }
 }

@@ -3,7 +3,7 @@
 //! The reply to a forwarded request is a copy that stays in memory until the peer connection
 //! accepts it, and its length is known only after execution. Over the limit, the reply to a read is
 //! discarded, and a write that may return a value is not started. Both get
-//! [`Outcome::Later`](crate::forward_frame::Outcome::Later). No request waits on this node, so
+//! [`Outcome::RetryLater`](crate::forward_frame::Outcome::Later). No request waits on this node, so
 //! short replies are not delayed. See docs/design/forwarding.md.
 //!
 //! Bound per member: three times [`UNDELIVERED_LEN_MAX`] plus one reply, and the same again for
@@ -13,15 +13,15 @@ use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::id::Member;
 use ringhold_wire::resp::table::CommandId;
 
-use super::route::{RouteContext, Touched};
+use super::route::{Footprint, RouteContext};
 use super::{RequestBatch, RequestKind, Sessions};
 use crate::args::Args;
-use crate::forward_frame::{Length, SHORT_LEN_MAX};
+use crate::forward_frame::{SHORT_LEN_MAX, SizeClass};
 use crate::routing::split::{self, Kind};
-use crate::session::{Answering, ProtocolState, Session};
+use crate::session::{PeerReplyState, ProtocolState, Session};
 use crate::shard::access::ShardLocks;
 
-/// Maximum bytes of queued replies per member and [`Length`] class. An acknowledgment may have to
+/// Maximum bytes of queued replies per member and [`SizeClass`] class. An acknowledgment may have to
 /// wait behind this much data, which takes a seventh of a second at 1 Gbit/s.
 const UNDELIVERED_LEN_MAX: usize = 16 * 1024 * 1024;
 
@@ -29,32 +29,32 @@ const UNDELIVERED_LEN_MAX: usize = 16 * 1024 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct Undelivered {
     /// Session index, requesting member and length of each reply that a peer session still holds.
-    of_guests: Vec<(usize, Member, usize)>,
+    of_sessions: Vec<(usize, Member, usize)>,
     /// Total bytes per member and size class, computed on demand once per batch.
-    totals: Vec<((Member, Length), usize)>,
+    totals: Vec<((Member, SizeClass), usize)>,
 }
 
 impl Undelivered {
     /// Resets the totals and forgets the replies that have been passed to the I/O layer.
-    pub(super) fn begin_turn(&mut self, sessions: &mut impl Sessions) {
+    pub(super) fn begin_batch(&mut self, sessions: &mut impl Sessions) {
         self.totals.clear();
-        self.of_guests.retain(|&(idx, ..)| {
-            let guest = sessions.session(idx).and_then(|session| session.guest);
-            guest.is_some_and(|guest| guest.answering == Answering::Counted)
+        self.of_sessions.retain(|&(idx, ..)| {
+            let origin = sessions.session(idx).and_then(|session| session.forwarded);
+            origin.is_some_and(|origin| origin.reply_state == PeerReplyState::Counted)
         });
     }
 
-    /// Returns the total bytes of replies in class `length` that are queued for `to`. Queries the
+    /// Returns the total bytes of replies in class `class` that are queued for `to`. Queries the
     /// I/O layer at most once per batch.
     fn total<C: ShardLocks>(
         &mut self,
-        (to, length): (Member, Length),
-        with: RouteContext<'_, C>,
+        (to, class): (Member, SizeClass),
+        ctx: RouteContext<'_, C>,
     ) -> &mut usize {
-        let at = self.totals.iter().position(|(of, _)| *of == (to, length)).unwrap_or_else(|| {
-            let here = length.sum(self.of_guests.iter().filter(|it| it.1 == to).map(|it| it.2));
+        let at = self.totals.iter().position(|(of, _)| *of == (to, class)).unwrap_or_else(|| {
+            let here = class.sum(self.of_sessions.iter().filter(|it| it.1 == to).map(|it| it.2));
             self.totals
-                .push(((to, length), here + with.cells.undelivered_len(to, with.view.me, length)));
+                .push(((to, class), here + ctx.shards.undelivered_len(to, ctx.view.me, class)));
             self.totals.len() - 1
         });
         &mut self.totals[at].1
@@ -67,25 +67,26 @@ impl RequestBatch {
         &mut self,
         idx: usize,
         session: &mut Session,
-        Touched { is_write, .. }: Touched<'_>,
-        with: RouteContext<'_, C>,
+        Footprint { is_write, .. }: Footprint<'_>,
+        ctx: RouteContext<'_, C>,
     ) -> bool {
         let kind = self.kind_of(idx, session, is_write);
-        let Some(guest) = session.guest.as_mut().filter(|_| kind != Kind::Read) else {
+        let Some(origin) = session.forwarded.as_mut().filter(|_| kind != Kind::Read) else {
             return true;
         };
         // The reply length is unknown, so both classes need capacity. Medium replies exceed their
         // limit only through such writes, and only slightly unless there are many.
-        let is_free = |(length, most)| *self.undelivered.total((guest.from, length), with) < most;
+        let is_free = |(class, limit)| *self.undelivered.total((origin.from, class), ctx) < limit;
         let limits =
-            [(Length::Medium, 2 * UNDELIVERED_LEN_MAX), (Length::Large, UNDELIVERED_LEN_MAX)];
-        let has_room = kind == Kind::Write || limits.into_iter().all(is_free);
-        guest.answering = if has_room { Answering::Final } else { Answering::PutOff };
-        has_room
+            [(SizeClass::Medium, 2 * UNDELIVERED_LEN_MAX), (SizeClass::Large, UNDELIVERED_LEN_MAX)];
+        let has_capacity = kind == Kind::Write || limits.into_iter().all(is_free);
+        origin.reply_state =
+            if has_capacity { PeerReplyState::Final } else { PeerReplyState::Deferred };
+        has_capacity
     }
 
     fn kind_of(&self, idx: usize, session: &Session, is_write: bool) -> Kind {
-        let is_long = match (&self.requests[idx].what, &session.speaks) {
+        let is_long = match (&self.requests[idx].kind, &session.protocol) {
             // Even a read-only transaction cannot be repeated, because its guards end their
             // watches.
             (
@@ -106,36 +107,38 @@ impl RequestBatch {
             }
             _ => false,
         };
-        if is_long { Kind::Exchange } else { Kind::Write }
+        if is_long { Kind::WriteReturningValue } else { Kind::Write }
     }
 
     /// Counts the reply just written for a peer session if it is long. Discards a repeatable reply
     /// that exceeds the limit, and defers its request.
-    pub(super) fn weigh_answer<C: ShardLocks>(
+    pub(super) fn limit_peer_reply<C: ShardLocks>(
         &mut self,
         connection: usize,
         session: &mut Session,
-        with: RouteContext<'_, C>,
+        ctx: RouteContext<'_, C>,
     ) {
-        let from = self.handed_out;
+        let from = self.released_end;
         let inserted: usize = self.output.inserts[from.1..].iter().map(|insert| insert.len).sum();
         let len = self.output.bytes.len() - from.0 + inserted;
-        let Some(guest) = session.guest.as_mut().filter(|_| len > SHORT_LEN_MAX) else { return };
-        let total = self.undelivered.total((guest.from, Length::of(len)), with);
-        let is_kept = match guest.answering {
-            Answering::Repeatable => *total < UNDELIVERED_LEN_MAX,
-            Answering::Final | Answering::Counted => true,
-            Answering::PutOff => false,
+        let Some(origin) = session.forwarded.as_mut().filter(|_| len > SHORT_LEN_MAX) else {
+            return;
+        };
+        let total = self.undelivered.total((origin.from, SizeClass::of(len)), ctx);
+        let is_kept = match origin.reply_state {
+            PeerReplyState::Repeatable => *total < UNDELIVERED_LEN_MAX,
+            PeerReplyState::Final | PeerReplyState::Counted => true,
+            PeerReplyState::Deferred => false,
         };
         if is_kept {
-            guest.answering = Answering::Counted;
+            origin.reply_state = PeerReplyState::Counted;
             *total += len;
-            return self.undelivered.of_guests.push((connection, guest.from, len));
+            return self.undelivered.of_sessions.push((connection, origin.from, len));
         }
         mark("answer.put-off");
-        guest.answering = Answering::PutOff;
+        origin.reply_state = PeerReplyState::Deferred;
         self.output.truncate(from.0, from.1);
         self.waiting.clear();
-        self.held.retain(|held| held.1 != connection);
+        self.held_requests.retain(|held| held.1 != connection);
     }
 }

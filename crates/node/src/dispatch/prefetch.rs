@@ -30,26 +30,30 @@ const NO_NAMESPACE: NamespaceId = NamespaceId(u16::MAX);
 
 /// Prefetches the entries that a peer's replication `messages` refer to, so that applying them does
 /// not stall on memory. Returns one probe per message.
-pub fn search<C: ShardLocks>(cells: &C, seed: HashSeed, messages: &[Message]) -> Vec<Probe> {
-    let place = |message: &Message| {
+pub fn probe_messages<C: ShardLocks>(
+    shards: &C,
+    seed: HashSeed,
+    messages: &[Message],
+) -> Vec<Probe> {
+    let location = |message: &Message| {
         let key = message.body.effect().and_then(|effect| effect::first_key(effect, seed));
         // For a message without a key, prefetch only the slot's replication state.
         let (namespace, hash) = key.unwrap_or((NO_NAMESPACE, 0));
-        Some(Place::new(namespace, KeyHash { slot: message.slot, hash }, true))
+        Some(KeyLocation::new(namespace, KeyHash { slot: message.slot, hash }, true))
     };
     let mut block = Block::empty();
     let mut probes = Vec::with_capacity(messages.len());
-    for some in messages.chunks(BLOCK_LEN) {
-        let places: ArrayVec<_, BLOCK_LEN> = some.iter().map(place).collect();
-        block.open(cells, 0, places.iter().copied());
-        probes.extend(block.rows(0).iter().map(|(_, probe)| *probe));
+    for chunk in messages.chunks(BLOCK_LEN) {
+        let locations: ArrayVec<_, BLOCK_LEN> = chunk.iter().map(location).collect();
+        block.open(shards, 0, locations.iter().copied());
+        probes.extend(block.probes(0).iter().map(|(_, probe)| *probe));
     }
     probes
 }
 
 /// The information needed to prefetch a request's key.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct KeyLocation {
     hash: u64,
     slot: Slot,
     namespace: NamespaceId,
@@ -57,10 +61,12 @@ pub(crate) struct Place {
     may_write: bool,
 }
 
-const _: () =
-    assert!(size_of::<Option<Place>>() == 16, "every request contains one, so it must stay small");
+const _: () = assert!(
+    size_of::<Option<KeyLocation>>() == 16,
+    "every request contains one, so it must stay small"
+);
 
-impl Place {
+impl KeyLocation {
     #[inline(always)]
     pub(crate) fn new(namespace: NamespaceId, at: KeyHash, may_write: bool) -> Self {
         Self { hash: at.hash, slot: at.slot, namespace, may_write }
@@ -68,7 +74,7 @@ impl Place {
 }
 
 /// The index of a request's shard lock, and the result of its probe.
-type Row = (u8, Probe);
+type LockedProbe = (u8, Probe);
 
 /// A block of requests and the read locks of their shards.
 pub(crate) struct Block<'c, C: ShardLocks> {
@@ -76,7 +82,7 @@ pub(crate) struct Block<'c, C: ShardLocks> {
     first: usize,
     /// One element per request, of which the first `len` are valid. An array avoids the capacity
     /// check that a vector would make on each push.
-    rows: [Row; BLOCK_LEN],
+    probes: [LockedProbe; BLOCK_LEN],
     len: usize,
     /// Empty after the locks have been released.
     locks: ArrayVec<C::Read<'c>, BLOCK_LEN>,
@@ -93,7 +99,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
     pub(crate) fn empty() -> Self {
         Self {
             first: 0,
-            rows: [(NO_LOCK, Probe::NONE); BLOCK_LEN],
+            probes: [(NO_LOCK, Probe::NONE); BLOCK_LEN],
             len: 0,
             locks: ArrayVec::new(),
             lock_of: [NO_LOCK; SHARDS_MAX as usize],
@@ -106,94 +112,104 @@ impl<'c, C: ShardLocks> Block<'c, C> {
         self.first + self.len
     }
 
-    /// Starts a new block at request `first`, locks its shards and prefetches its keys. `places`
+    /// Starts a new block at request `first`, locks its shards and prefetches its keys. `locations`
     /// yields the key location of each request, and at most [`BLOCK_LEN`] of them are used.
     #[inline(never)] // Keeps the registers free for its loops.
     pub(crate) fn open(
         &mut self,
-        cells: &'c C,
+        shards: &'c C,
         first: usize,
-        places: impl Iterator<Item = Option<Place>> + Clone,
+        locations: impl Iterator<Item = Option<KeyLocation>> + Clone,
     ) {
         self.release();
-        let mut shards = ShardSet::default();
-        for place in places.clone().take(BLOCK_LEN).flatten() {
-            shards.insert(cells.shard_of(place.slot));
+        let mut shard_set = ShardSet::default();
+        for location in locations.clone().take(BLOCK_LEN).flatten() {
+            shard_set.insert(shards.shard_of(location.slot));
         }
-        for (shard, lock) in shards.iter().zip(0..) {
-            self.locks.push(cells.read(shard));
-            self.lock_of[shard] = lock;
+        for (shard_idx, lock) in shard_set.iter().zip(0..) {
+            self.locks.push(shards.read(shard_idx));
+            self.lock_of[shard_idx] = lock;
         }
         let (locks, lock_of) = (&self.locks, &self.lock_of);
         let mut searches = ArrayVec::<_, BLOCK_LEN>::new();
-        searches.extend(self.rows.iter_mut().zip(places.clone()).map(|(row, place)| {
-            *row = (NO_LOCK, Probe::NONE);
-            let Place { hash, slot, namespace, may_write } = place?;
-            let lock = lock_of[cells.shard_of(slot)];
-            let cell = locks.get(usize::from(lock))?;
-            cell.fetch_order(slot, may_write);
-            let (probe, search) = cell.shard().search(namespace, KeyHash { slot, hash });
-            *row = (lock, probe);
+        searches.extend(self.probes.iter_mut().zip(locations.clone()).map(|(entry, location)| {
+            *entry = (NO_LOCK, Probe::NONE);
+            let KeyLocation { hash, slot, namespace, may_write } = location?;
+            let lock = lock_of[shards.shard_of(slot)];
+            let shard = locks.get(usize::from(lock))?;
+            shard.prefetch_replication(slot, may_write);
+            let (probe, search) = shard.store().search(namespace, KeyHash { slot, hash });
+            *entry = (lock, probe);
             search
         }));
         (self.first, self.len) = (first, searches.len());
-        let rows = &mut self.rows[..searches.len()];
+        let probes = &mut self.probes[..searches.len()];
         // Either all shards of a node are replicated or none is.
-        if locks.first().is_some_and(|cell| !cell.is_alone()) {
-            for ((lock, _), place) in rows.iter().zip(places) {
-                if let Some(Place { slot, may_write: true, .. }) = place
-                    && let Some(cell) = locks.get(usize::from(*lock))
+        if locks.first().is_some_and(|shard| !shard.is_standalone()) {
+            for ((lock, _), location) in probes.iter().zip(locations) {
+                if let Some(KeyLocation { slot, may_write: true, .. }) = location
+                    && let Some(shard) = locks.get(usize::from(*lock))
                 {
-                    cell.fetch_more_order(slot);
+                    shard.prefetch_replication_more(slot);
                 }
             }
         }
-        searches.iter_mut().flatten().for_each(Search::find_words);
-        searches.iter().flatten().for_each(Search::fetch);
-        for ((_, probe), search) in rows.iter_mut().zip(&searches) {
+        searches.iter_mut().flatten().for_each(Search::locate_run);
+        searches.iter().flatten().for_each(Search::prefetch);
+        for ((_, probe), search) in probes.iter_mut().zip(&searches) {
             if let Some(search) = search {
                 search.find(probe);
             }
         }
-        rows.iter().for_each(|(_, probe)| probe.fetch());
+        probes.iter().for_each(|(_, probe)| probe.prefetch());
     }
 
     /// Returns the shard of request `idx`, if its lock is held.
     #[inline]
-    fn cell(&self, idx: usize) -> Option<&ShardState> {
-        let (lock, _) = self.rows(idx).first()?;
-        self.locks.get(usize::from(*lock)).map(|cell| &**cell)
+    fn shard(&self, idx: usize) -> Option<&ShardState> {
+        let (lock, _) = self.probes(idx).first()?;
+        self.locks.get(usize::from(*lock)).map(|shard| &**shard)
     }
 
     /// Returns the current time on the clock of `slot`, which must be the slot of request `idx`.
     #[inline]
     pub(crate) fn clock(&self, idx: usize, slot: Slot, now: Now) -> UnixTime {
-        self.cell(idx).map_or_else(|| now.unix(), |cell| cell.clock(slot, now))
+        self.shard(idx).map_or_else(|| now.unix(), |shard| shard.clock(slot, now))
     }
 
     /// Completes the lookup of `key` for request `idx`. Returns `None` if the request has no key,
     /// the locks have been released, or the read cannot be served immediately.
     #[inline]
     pub(crate) fn lookup(&self, idx: usize, key: &[u8], now: Now) -> Option<Lookup<'_>> {
-        self.finish(self.rows(idx).first()?, key, now)
+        self.finish(self.probes(idx).first()?, key, now)
     }
 
     /// Returns the block's probes from request `idx` on, in order. See [`Block::finish`].
     #[inline]
-    pub(crate) fn rows(&self, idx: usize) -> &[Row] {
-        self.rows.get(idx.wrapping_sub(self.first)..self.len).unwrap_or_default()
+    pub(crate) fn probes(&self, idx: usize) -> &[LockedProbe] {
+        self.probes.get(idx.wrapping_sub(self.first)..self.len).unwrap_or_default()
     }
 
     /// Fast path of [`Block::finish`]: returns the value of `key` and counts a hit if no further
     /// checks are needed.
     #[inline(always)]
-    pub(crate) fn finish_plain(&self, (lock, probe): &Row, key: &[u8], now: Now) -> Option<&[u8]> {
+    pub(crate) fn finish_plain(
+        &self,
+        (lock, probe): &LockedProbe,
+        key: &[u8],
+        now: Now,
+    ) -> Option<&[u8]> {
         self.locks.get(usize::from(*lock))?.finish_plain(probe, key, now)
     }
 
     /// Like [`Block::lookup`], but takes the request's probe instead of its index.
     #[inline]
-    pub(crate) fn finish(&self, (lock, probe): &Row, key: &[u8], now: Now) -> Option<Lookup<'_>> {
+    pub(crate) fn finish(
+        &self,
+        (lock, probe): &LockedProbe,
+        key: &[u8],
+        now: Now,
+    ) -> Option<Lookup<'_>> {
         self.locks.get(usize::from(*lock))?.finish(probe, key, now)
     }
 
@@ -201,7 +217,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
     /// not be held.
     #[inline]
     pub(crate) fn probe(&self, idx: usize) -> Probe {
-        self.rows(idx).first().map_or(Probe::NONE, |row| row.1)
+        self.probes(idx).first().map_or(Probe::NONE, |entry| entry.1)
     }
 
     /// Releases the read locks.
@@ -221,8 +237,8 @@ pub(crate) struct ShardSet {
 
 impl ShardSet {
     #[inline]
-    pub(crate) fn insert(&mut self, shard: usize) {
-        self.bits[shard / 64] |= 1 << (shard % 64);
+    pub(crate) fn insert(&mut self, shard_idx: usize) {
+        self.bits[shard_idx / 64] |= 1 << (shard_idx % 64);
     }
 
     /// Returns the shard indexes in ascending order.

@@ -18,28 +18,30 @@ use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::http::decode::{Decoder, Method};
 use ringhold_wire::resp::table::{CommandId, Traits};
 
-use super::forward::Spoken;
-use super::hot_key_cache::ANSWER_LEN_MAX;
+use super::forward::ClientContext;
+use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
-use crate::commands::{forget_watched, http};
+use crate::commands::{http, unwatch_all};
 use crate::error::Fault;
 use crate::forward_frame::ticket;
 use crate::routing::split::{self, Scope};
-use crate::session::reply_queue::{self, HOLD, ReplyQueue, Resume, Scatter, Waits, Words as _};
-use crate::session::resp::Replies;
-use crate::session::waiting::SessionWords;
-use crate::session::{ForwardedOrigin, Loan, ProtocolState, Session};
+use crate::session::reply_queue::{
+    self, Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue, Resume, Scatter,
+};
+use crate::session::resp::ReplyMode;
+use crate::session::waiting::SessionFormatter;
+use crate::session::{ForwardedOrigin, HotKeyLease, ProtocolState, Session};
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
 /// Minimum remaining time to live of an entry for a hot-key lease to be granted.
-const LENT_LIFE_MIN: Duration = Duration::from_secs(1);
+const LEASED_TTL_MIN: Duration = Duration::from_secs(1);
 
 /// The result of routing a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum RouteOutcome {
     /// The reply has been written or queued.
     Done,
     /// The request is on hold, together with all later requests of its connection.
@@ -48,16 +50,16 @@ pub(super) enum Step {
 
 /// A reply of the current connection that cannot be sent with this batch.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct PendingOutput {
     /// The ranges of the reply's bytes and large values in the output.
     pub(super) bytes: Range<usize>,
     pub(super) inserts: Range<usize>,
-    pub(super) reply: reply_queue::Waiting,
+    pub(super) reply: reply_queue::PendingReply,
 }
 
 /// The shards, node state, time and cluster view used to route a request.
 pub(super) struct RouteContext<'a, C: ShardLocks> {
-    pub(super) cells: &'a C,
+    pub(super) shards: &'a C,
     pub(super) node: &'a NodeState,
     pub(super) now: Now,
     pub(super) view: &'a View,
@@ -73,7 +75,7 @@ impl<C: ShardLocks> Copy for RouteContext<'_, C> {}
 
 /// The slots that a request touches, and whether it may write to them.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Touched<'a> {
+pub(super) struct Footprint<'a> {
     pub(super) scope: &'a Scope,
     pub(super) is_write: bool,
 }
@@ -86,7 +88,7 @@ pub(super) struct Gated {
     pub(super) gates: Gates,
     pub(super) is_write: bool,
     /// For a read, the frame and slot with which it can be retried on another member.
-    pub(super) again: Option<(Vec<u8>, Slot)>,
+    pub(super) retry: Option<(Vec<u8>, Slot)>,
 }
 
 impl RequestBatch {
@@ -95,23 +97,23 @@ impl RequestBatch {
         &mut self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
-        with: RouteContext<'_, C>,
-    ) -> Step {
-        if session.backlog.as_ref().is_some_and(|it| it.is_spread() || it.is_crowded()) {
-            return Step::Held;
+        ctx: RouteContext<'_, C>,
+    ) -> RouteOutcome {
+        if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier() || it.is_full()) {
+            return RouteOutcome::Held;
         }
         let before = self.waiting.len();
-        let step = self.execute_in_order(idx, (read, session), with);
+        let step = self.execute_in_order(idx, (read, session), ctx);
         let is_head = self.is_head(idx);
-        let mut has_asked = false;
+        let mut has_forwarded = false;
         for waiting in &mut self.waiting[before..] {
             waiting.reply.is_head = is_head;
-            has_asked |= matches!(waiting.reply.waits, Waits::Others(_));
+            has_forwarded |= matches!(waiting.reply.dependency, Dependency::Peers(_));
         }
-        if has_asked {
+        if has_forwarded {
             // Update the reply queue now, so that later requests see the forwarded one and do not
             // overtake it.
-            self.keep(session, with.now.instant);
+            self.queue_output(session, ctx.now.instant);
         }
         step
     }
@@ -122,78 +124,81 @@ impl RequestBatch {
         &mut self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
-        with: RouteContext<'_, C>,
-    ) -> Step {
-        let (scope, is_write) = self.scope_of(idx, session, with.node);
-        let touched = Touched { scope: &scope, is_write };
-        if session.guest.is_none() {
-            return self.execute_touching(idx, (read, session), touched, with);
+        ctx: RouteContext<'_, C>,
+    ) -> RouteOutcome {
+        let (scope, is_write) = self.scope_of(idx, session, ctx.node);
+        let footprint = Footprint { scope: &scope, is_write };
+        if session.forwarded.is_none() {
+            return self.route_by_scope(idx, (read, session), footprint, ctx);
         }
         // Forwarded requests for a slot execute in arrival order, so none may overtake one that is
         // on hold.
-        let mut waiting = self.held.iter().filter(|(slot, _)| scope.slots().contains(slot));
+        let mut waiting =
+            self.held_requests.iter().filter(|(slot, _)| scope.slots().contains(slot));
         let step = if waiting.next().is_none_or(|(_, first)| *first == read.connection) {
-            self.execute_touching(idx, (read, session), touched, with)
+            self.route_by_scope(idx, (read, session), footprint, ctx)
         } else {
-            self.hold(idx, session, Fault::NotServed, with)
+            self.hold(idx, session, Fault::NotServed, ctx)
         };
-        if step != Step::Held {
-            self.held.retain(|held| held.1 != read.connection);
+        if step != RouteOutcome::Held {
+            self.held_requests.retain(|held| held.1 != read.connection);
             return step;
         }
         for &slot in scope.slots() {
-            if !self.held.contains(&(slot, read.connection)) {
-                self.held.push((slot, read.connection));
+            if !self.held_requests.contains(&(slot, read.connection)) {
+                self.held_requests.push((slot, read.connection));
             }
         }
         step
     }
 
-    fn execute_touching<C: ShardLocks>(
+    fn route_by_scope<C: ShardLocks>(
         &mut self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
-        touched: Touched<'_>,
-        with: RouteContext<'_, C>,
-    ) -> Step {
-        let slots = touched.scope.slots();
-        let is_behind = session.backlog.as_ref().is_some_and(|it| it.is_ahead(slots));
-        let asked_by = session.guest.map_or(MapIdx(0), |guest| guest.map);
-        let is_elsewhere = is_behind || asked_by != MapIdx(0) && asked_by != with.view.map.idx;
-        let admission = match touched.scope {
+        footprint: Footprint<'_>,
+        ctx: RouteContext<'_, C>,
+    ) -> RouteOutcome {
+        let slots = footprint.scope.slots();
+        let is_behind = session.reply_queue.as_ref().is_some_and(|it| it.conflicts_with(slots));
+        let sender_map = session.forwarded.map_or(MapIdx(0), |origin| origin.map);
+        let must_forward = is_behind || sender_map != MapIdx(0) && sender_map != ctx.view.map.idx;
+        let admission = match footprint.scope {
             Scope::Session => {
-                let access = &mut Access::each(with.cells);
-                self.execute_one(idx, session, access, (with.node, with.now));
-                return Step::Done;
+                let access = &mut Access::each(ctx.shards);
+                self.execute_one(idx, session, access, (ctx.node, ctx.now));
+                return RouteOutcome::Done;
             }
-            _ if is_elsewhere => Err(Admission::Elsewhere(None)),
-            _ if session.guest.is_some() && !self.may_begin(idx, session, touched, with) => Ok(()),
-            Scope::Everywhere if session.guest.is_some() || session.is_cluster_view() => {
-                self.walk(idx, (read, session), touched.is_write, with)
+            _ if must_forward => Err(Admission::Elsewhere(None)),
+            _ if session.forwarded.is_some() && !self.may_begin(idx, session, footprint, ctx) => {
+                Ok(())
             }
-            Scope::Everywhere => Err(Admission::Elsewhere(None)),
+            Scope::AllSlots if session.forwarded.is_some() || session.is_cluster_view() => {
+                self.execute_keyless(idx, (read, session), footprint.is_write, ctx)
+            }
+            Scope::AllSlots => Err(Admission::Elsewhere(None)),
             Scope::Slot(_) | Scope::Slots(_) => {
-                self.execute_here(idx, (read, session), (slots, touched.is_write), with)
+                self.execute_locally(idx, (read, session), (slots, footprint.is_write), ctx)
             }
         };
         match admission {
             Err(Admission::Elsewhere(_)) if session.incoming.is_some() => {
                 // The slot moved while the value was being received. The request has had no effect.
-                self.refuse(idx, session, Fault::NotServed, with)
+                self.reject(idx, session, Fault::NotServed, ctx)
             }
             Ok(()) => {
                 session.held_since = None;
-                Step::Done
+                RouteOutcome::Done
             }
             // Without a current map, the member that is listed as primary may be gone too.
-            Err(Admission::Elsewhere(_) | Admission::Held) if is_down(session, &with) => {
-                self.hold(idx, session, Fault::Down, with)
+            Err(Admission::Elsewhere(_) | Admission::Held) if is_down(session, &ctx) => {
+                self.hold(idx, session, Fault::Down, ctx)
             }
             Err(Admission::Elsewhere(_)) => {
-                self.send_elsewhere(idx, (read, session), (touched, is_behind), with)
+                self.forward_or_redirect(idx, (read, session), (footprint, is_behind), ctx)
             }
-            Err(Admission::Held) => self.hold(idx, session, Fault::NotServed, with),
-            Err(Admission::TooFewCopies) => self.hold(idx, session, Fault::TooFewCopies, with),
+            Err(Admission::Held) => self.hold(idx, session, Fault::NotServed, ctx),
+            Err(Admission::TooFewReplicas) => self.hold(idx, session, Fault::TooFewReplicas, ctx),
         }
     }
 
@@ -207,18 +212,18 @@ impl RequestBatch {
         if session.incoming.as_ref().is_some_and(|incoming| incoming.is_too_long()) {
             return (Scope::Session, false);
         }
-        match (&self.requests[idx].what, &session.speaks) {
+        match (&self.requests[idx].kind, &session.protocol) {
             (
                 RequestKind::Resp { args, command: Some(id), is_inline, .. },
                 ProtocolState::Resp(resp),
             ) => {
                 let input = if *is_inline { &self.inline } else { &self.input };
                 let args = Args { input, ranges: &self.ranges[args.clone()] };
-                if !resp.is_authenticated || !id.command().takes(args.len()) {
+                if !resp.is_authenticated || !id.command().accepts_arity(args.len()) {
                     return (Scope::Session, false);
                 }
                 match (&resp.queue, id) {
-                    (Some(queue), CommandId::Exec) if !queue.is_broken => {
+                    (Some(queue), CommandId::Exec) if !queue.has_error => {
                         let watched = resp.watched.values().map(|watched| watched.at.slot);
                         let is_write = queue.iter().any(|(id, _)| id.command().is_write());
                         (split::scope_of_queue(queue, watched, node.hash_seed), is_write)
@@ -228,7 +233,7 @@ impl RequestBatch {
                     // trust it as coming from this member.
                     (None, id)
                         if id.resolve(args.get(1)).traits.has(Traits::INTERNAL)
-                            && !resp.record.is_of_node() =>
+                            && !resp.record.is_internal() =>
                     {
                         (Scope::Session, false)
                     }
@@ -239,7 +244,7 @@ impl RequestBatch {
             }
             // Reject an unauthorized request locally, because the primary treats forwarded requests
             // as authorized.
-            (RequestKind::Http { is_let_in: false, .. }, _) => (Scope::Session, false),
+            (RequestKind::Http { is_authorized: false, .. }, _) => (Scope::Session, false),
             (RequestKind::Http { key, plain, head, .. }, ProtocolState::Http(_)) => {
                 let head = &self.input[head.clone()];
                 let is_read = match plain {
@@ -253,58 +258,58 @@ impl RequestBatch {
     }
 
     /// Executes a request if this member is the serving primary of all its `slots`.
-    fn execute_here<C: ShardLocks>(
+    fn execute_locally<C: ShardLocks>(
         &mut self,
         idx: usize,
         (read, session): (&ConnectionInput, &mut Session),
         (slots, is_write): (&[Slot], bool),
-        with: RouteContext<'_, C>,
+        ctx: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
-        let RouteContext { cells, node, now, .. } = with;
-        let shards = slots.iter().map(|&slot| cells.shard_of(slot)).collect();
-        let namespace = self.namespace_of((idx, is_write), session, with);
-        let mut access = Access::holding(cells, shards);
+        let RouteContext { shards, node, now, .. } = ctx;
+        let shard_idxs = slots.iter().map(|&slot| shards.shard_of(slot)).collect();
+        let namespace = self.namespace_of((idx, is_write), session, ctx);
+        let mut access = Access::holding(shards, shard_idxs);
         for &slot in slots {
-            let admitted = access.read(slot, |cell| {
+            let admitted = access.read(slot, |shard| {
                 if is_write {
-                    cell.may_write(slot, now)?;
+                    shard.may_write(slot, now)?;
                 }
                 // A write needs read admission too. Deleting a missing key or failing a condition
                 // only reads, so no backup acknowledgment would reveal that another member has
                 // become the primary.
-                cell.may_read(slot, namespace, now)
+                shard.may_read(slot, namespace, now)
             });
             if is_write && admitted == Err(Admission::Held) {
                 let is_new = session.held_since.is_none();
                 for &slot in slots {
-                    access.write(slot, |cell, _| cell.recall(slot, now, is_new));
+                    access.write(slot, |shard, _| shard.recall(slot, now, is_new));
                 }
             }
             admitted?;
         }
         let from = (self.output.bytes.len(), self.output.inserts.len());
         // Capture this first, because the command may change the namespace or protocol.
-        let spoken = Spoken::of(session);
+        let client = ClientContext::of(session);
         let step = if let [slot] = slots { Some(*slot) } else { None };
         if let Some(slot) = step {
-            access.write(slot, |cell, _| cell.begin_step(slot));
+            access.write(slot, |shard, _| shard.begin_step(slot));
         }
         self.execute_one(idx, session, &mut access, (node, now));
         if let Some(slot) = step {
-            access.write(slot, |cell, _| cell.end_step());
+            access.write(slot, |shard, _| shard.end_step());
             let is_short = self.output.inserts.len() == from.1
-                && self.output.bytes.len() - from.0 <= ANSWER_LEN_MAX;
+                && self.output.bytes.len() - from.0 <= LEASED_REPLY_LEN_MAX;
             if !is_write && namespace.is_none() && is_short {
-                self.lend(idx, session, &mut access, (slot, now));
+                self.grant_hot_key_lease(idx, session, &mut access, (slot, now));
             }
         }
         let key = self.only_key(idx, session, node);
         let gate = |&slot: &Slot| {
             let gate = match namespace {
-                None => access.read(slot, |cell| cell.gate(slot, None, key.as_slice())),
-                Some(_) => access.write(slot, |cell, _| {
-                    let confirmed = cell.confirm(slot, namespace, now);
-                    confirmed.or_else(|| cell.gate(slot, namespace, key.as_slice()))
+                None => access.read(slot, |shard| shard.gate(slot, None, key.as_slice())),
+                Some(_) => access.write(slot, |shard, _| {
+                    let confirmed = shard.confirm(slot, namespace, now);
+                    confirmed.or_else(|| shard.gate(slot, namespace, key.as_slice()))
                 }),
             };
             gate.map(|gate| (slot, gate))
@@ -312,45 +317,48 @@ impl RequestBatch {
         let gates: Gates = slots.iter().filter_map(gate).collect();
         // A read can also append to the log, when it finds an expired entry.
         if is_write || !gates.is_empty() {
-            slots.iter().for_each(|&slot| self.dirty.insert(cells.shard_of(slot)));
+            slots.iter().for_each(|&slot| self.dirty.insert(shards.shard_of(slot)));
         }
         // A pending read reply may be invalidated, and the read must then be retried on another
         // member.
         let is_repeated = !is_write && !gates.is_empty();
-        let frame = if is_repeated { self.frame_of(idx, read, spoken) } else { None };
-        let gated = Gated { gates, is_write, again: frame.zip(step) };
+        let frame = if is_repeated { self.frame_of(idx, read, client) } else { None };
+        let gated = Gated { gates, is_write, retry: frame.zip(step) };
         self.await_commits(read.connection, from, gated, &mut access);
         Ok(())
     }
 
     /// Grants a hot-key lease on the reply just written, if the peer requested one and the entry
     /// does not expire soon.
-    fn lend<C: ShardLocks>(
+    fn grant_hot_key_lease<C: ShardLocks>(
         &self,
         idx: usize,
         session: &mut Session,
         access: &mut Access<'_, C>,
         (slot, now): (Slot, Now),
     ) {
-        let wants = |guest: &&mut ForwardedOrigin| guest.loan == Loan::Wanted;
-        let Some(guest) = session.guest.as_mut().filter(wants) else { return };
-        let what = &self.requests[idx].what;
-        let key = if let RequestKind::Resp { args, key: Some(at), namespace, .. } = what {
+        let wants = |origin: &&mut ForwardedOrigin| origin.lease == HotKeyLease::Requested;
+        let Some(origin) = session.forwarded.as_mut().filter(wants) else { return };
+        let kind = &self.requests[idx].kind;
+        let key = if let RequestKind::Resp { args, key: Some(at), namespace, .. } = kind {
             let bytes = &self.input[self.ranges[args.start + 1].clone()];
             Key { namespace: *namespace, bytes, at: *at }
-        } else if let RequestKind::Http { head, key, plain: Some(plain), .. } = what {
+        } else if let RequestKind::Http { head, key, plain: Some(plain), .. } = kind {
             let bytes = &self.input[head.clone()][plain.key.clone()];
             Key { namespace: plain.namespace, bytes, at: *key }
         } else {
             return;
         };
-        let stays = access.read(slot, |cell| {
-            let Lookup::Hit(entry) = cell.peek(key, now) else { return false };
-            let (Deadlines { hard, soft }, clock) = (entry.deadlines(), cell.clock(slot, now));
-            [hard, soft].into_iter().flatten().all(|end| end.remaining(clock) >= LENT_LIFE_MIN)
+        let is_long_lived = access.read(slot, |shard| {
+            let Lookup::Hit(entry) = shard.peek(key, now) else { return false };
+            let (Deadlines { hard, soft }, clock) = (entry.deadlines(), shard.clock(slot, now));
+            [hard, soft].into_iter().flatten().all(|end| end.remaining(clock) >= LEASED_TTL_MIN)
         });
-        if stays && let Some(length) = access.write(slot, |cell, _| cell.lend(slot, now)) {
-            guest.loan = Loan::Given(u32::try_from(length.as_micros()).unwrap_or(0));
+        if is_long_lived
+            && let Some(length) =
+                access.write(slot, |shard, _| shard.grant_hot_key_lease(slot, now))
+        {
+            origin.lease = HotKeyLease::Granted(u32::try_from(length.as_micros()).unwrap_or(0));
         }
     }
 
@@ -360,12 +368,12 @@ impl RequestBatch {
         &self,
         (idx, is_write): (usize, bool),
         session: &Session,
-        with: RouteContext<'_, C>,
+        ctx: RouteContext<'_, C>,
     ) -> Option<NamespaceId> {
-        if with.view.map.is_strict() {
+        if ctx.view.map.is_strict() {
             return None;
         }
-        match (&self.requests[idx].what, &session.speaks) {
+        match (&self.requests[idx].kind, &session.protocol) {
             // These commands may touch several databases.
             (RequestKind::Resp { command: Some(id), .. }, _)
                 if id.command().traits.has(Traits::CROSS_DATABASE) =>
@@ -379,7 +387,7 @@ impl RequestBatch {
             (RequestKind::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
             (RequestKind::Http { head, .. }, _) => {
                 let request = Decoder::new().decode(&self.input[head.clone()]).ok()??;
-                http::namespace_of(&request, with.node)
+                http::namespace_of(&request, ctx.node)
             }
             _ => None,
         }
@@ -387,7 +395,7 @@ impl RequestBatch {
 
     /// Returns the key of a request that has exactly one.
     fn only_key<'a>(&'a self, idx: usize, session: &Session, node: &NodeState) -> Option<Key<'a>> {
-        match (&self.requests[idx].what, &session.speaks) {
+        match (&self.requests[idx].kind, &session.protocol) {
             (
                 RequestKind::Resp { args, command: Some(id), is_inline: false, .. },
                 ProtocolState::Resp(resp),
@@ -410,7 +418,7 @@ impl RequestBatch {
         &mut self,
         connection: usize,
         from: (usize, usize),
-        Gated { gates, is_write, again }: Gated,
+        Gated { gates, is_write, retry }: Gated,
         access: &mut Access<'_, C>,
     ) {
         let left = u32::try_from(gates.len()).unwrap_or(u32::MAX);
@@ -420,24 +428,29 @@ impl RequestBatch {
         let first = self.take_tickets(left);
         for (number, (slot, gate)) in (0u32..).zip(gates) {
             let ticket = ticket(self.worker, connection, first.wrapping_add(number));
-            access.write(slot, |cell, _| cell.wait(slot, gate, ticket, is_write));
+            access.write(slot, |shard, _| shard.wait(slot, gate, ticket, is_write));
         }
         let first_ticket = ticket(self.worker, connection, first);
-        let again =
-            again.map(|(frame, slot)| Box::new(Scatter::of_read(frame, first_ticket, slot)));
-        self.wait(from, first, Waits::Commits { left, is_write, again });
+        let retry =
+            retry.map(|(frame, slot)| Box::new(Scatter::of_read(frame, first_ticket, slot)));
+        self.wait(from, first, Dependency::Commits { remaining: left, is_write, retry });
     }
 
     /// Marks the reply that starts at output position `from` as pending.
-    pub(super) fn wait(&mut self, from: (usize, usize), first: u32, waits: Waits) {
+    pub(super) fn wait(&mut self, from: (usize, usize), first: u32, waits: Dependency) {
         // An executed request without output means that replies are turned off, so errors are
         // suppressed too.
-        let is_silent = matches!(waits, Waits::Commits { .. })
+        let is_silent = matches!(waits, Dependency::Commits { .. })
             && from == (self.output.bytes.len(), self.output.inserts.len());
-        self.waiting.push(Waiting {
+        self.waiting.push(PendingOutput {
             bytes: from.0..self.output.bytes.len(),
             inserts: from.1..self.output.inserts.len(),
-            reply: reply_queue::Waiting { first, waits, is_silent, is_head: false },
+            reply: reply_queue::PendingReply {
+                first_ticket: first,
+                dependency: waits,
+                is_silent,
+                is_head: false,
+            },
         });
     }
 
@@ -447,19 +460,23 @@ impl RequestBatch {
         let (end, inserts) = (self.output.bytes.len(), self.output.inserts.len());
         if end == from.0 {
             // The client has turned replies off.
-            return self.wait(from, first, Waits::Commits { left: 1, is_write: true, again: None });
+            return self.wait(
+                from,
+                first,
+                Dependency::Commits { remaining: 1, is_write: true, retry: None },
+            );
         }
-        if let Some(Waiting { bytes, inserts: own, reply }) = self.waiting.last_mut()
+        if let Some(PendingOutput { bytes, inserts: own, reply }) = self.waiting.last_mut()
             && bytes.end == from.0
             && own.end == from.1
-            && reply.first.wrapping_add(reply.waits.tickets()) == first
+            && reply.first_ticket.wrapping_add(reply.dependency.tickets()) == first
             && reply.join(bytes.len(), end - from.0)
         {
             bytes.end = end;
             return;
         }
-        let reply = reply_queue::Waiting::of_write(first);
-        self.waiting.push(Waiting { bytes: from.0..end, inserts: from.1..inserts, reply });
+        let reply = reply_queue::PendingReply::of_write(first);
+        self.waiting.push(PendingOutput { bytes: from.0..end, inserts: from.1..inserts, reply });
     }
 
     /// Reserves `count` consecutive ticket numbers and returns the first.
@@ -471,130 +488,130 @@ impl RequestBatch {
 
     /// Marks the shard as dirty after a plain write, and holds back the reply that starts at `from`
     /// until the write commits.
-    pub(super) fn written(
+    pub(super) fn finish_write(
         &mut self,
         connection: usize,
         (from, slot, gate): ((usize, usize), Slot, Option<Seq>),
-        cell: &mut ShardState,
-        shard: usize,
+        shard: &mut ShardState,
+        shard_idx: usize,
     ) {
-        self.dirty.insert(shard);
+        self.dirty.insert(shard_idx);
         if let Some(gate) = gate {
             let first = self.take_tickets(1);
-            cell.wait(slot, gate, ticket(self.worker, connection, first), true);
+            shard.wait(slot, gate, ticket(self.worker, connection, first), true);
             self.wait_for_write(from, first);
         }
     }
 
-    /// Puts a request on hold until it can be executed. After [`HOLD`], rejects it with `why`.
+    /// Puts a request on hold until it can be executed. After [`HOLD_TIMEOUT`], rejects it with `fault`.
     fn hold<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
-        why: Fault,
-        with: RouteContext<'_, C>,
-    ) -> Step {
-        let since = *session.held_since.get_or_insert(with.now.instant);
-        if with.now.instant.since(since) < HOLD {
-            return Step::Held;
+        fault: Fault,
+        ctx: RouteContext<'_, C>,
+    ) -> RouteOutcome {
+        let since = *session.held_since.get_or_insert(ctx.now.instant);
+        if ctx.now.instant.since(since) < HOLD_TIMEOUT {
+            return RouteOutcome::Held;
         }
-        self.refuse(idx, session, why, with)
+        self.reject(idx, session, fault, ctx)
     }
 
-    /// Replies to request `idx` with the error for `why`.
-    pub(super) fn refuse<C: ShardLocks>(
+    /// Replies to request `idx` with the error for `fault`.
+    pub(super) fn reject<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
-        why: Fault,
-        with: RouteContext<'_, C>,
-    ) -> Step {
+        fault: Fault,
+        ctx: RouteContext<'_, C>,
+    ) -> RouteOutcome {
         session.held_since = None;
         // Drop the request's large value, so that the next request does not pick it up.
         session.incoming = None;
         let from = (self.output.bytes.len(), self.output.inserts.len());
-        let is_led = with.view.is_led(with.now.instant);
-        let words = SessionWords::of(session, with.node, is_led);
-        words.fault(why, self.is_head(idx), &mut self.output);
-        self.end_refused(idx, session, from, with);
-        session.fate = self.fate_after(idx);
-        Step::Done
+        let is_led = ctx.view.has_leader(ctx.now.instant);
+        let formatter = SessionFormatter::of(session, ctx.node, is_led);
+        formatter.fault(fault, self.is_head(idx), &mut self.output);
+        self.finish_rejected(idx, session, from, ctx);
+        session.disposition = self.disposition_after(idx);
+        RouteOutcome::Done
     }
 
     /// Updates the session after a rejected request as execution would have: ends the transaction
     /// and applies `CLIENT REPLY` to the error that starts at `from`.
-    pub(super) fn end_refused<C: ShardLocks>(
+    pub(super) fn finish_rejected<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
         from: (usize, usize),
-        with: RouteContext<'_, C>,
+        ctx: RouteContext<'_, C>,
     ) {
-        let ProtocolState::Resp(resp) = &mut session.speaks else { return };
+        let ProtocolState::Resp(resp) = &mut session.protocol else { return };
         resp.queue = None;
         if matches!(
-            self.requests[idx].what,
+            self.requests[idx].kind,
             RequestKind::Resp { command: Some(CommandId::Exec), .. }
         ) {
-            forget_watched(resp, &mut Access::each(with.cells));
+            unwatch_all(resp, &mut Access::each(ctx.shards));
         }
-        if resp.replies != Replies::On {
+        if resp.reply_mode != ReplyMode::On {
             self.output.truncate(from.0, from.1);
         }
-        if resp.replies == Replies::SkipNext {
-            resp.replies = Replies::On;
+        if resp.reply_mode == ReplyMode::SkipNext {
+            resp.reply_mode = ReplyMode::On;
         }
     }
 
     /// Returns whether request `idx` is an HTTP `HEAD` request.
     fn is_head(&self, idx: usize) -> bool {
-        match &self.requests[idx].what {
+        match &self.requests[idx].kind {
             RequestKind::Http { plain: Some(plain), .. } => plain.method == Method::Head,
             RequestKind::Http { head, .. } => self.input[head.clone()].starts_with(b"HEAD "),
             RequestKind::Resp { .. }
-            | RequestKind::RespBroken(_)
-            | RequestKind::HttpRefused(_)
+            | RequestKind::RespInvalid(_)
+            | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
             | RequestKind::HttpContinue => false,
         }
     }
 
     /// Moves the connection's unreleased output from the batch into its reply queue.
-    fn keep(&mut self, session: &mut Session, now: Instant) {
-        let backlog = session.backlog.get_or_insert_default();
-        let from = self.handed_out;
+    fn queue_output(&mut self, session: &mut Session, now: Instant) {
+        let queue = session.reply_queue.get_or_insert_default();
+        let from = self.released_end;
         let (bytes, inserts, mut at) = (&self.output.bytes, &self.output.inserts, from);
-        backlog.reserve(self.waiting.len(), bytes.len() - from.0);
-        for Waiting { bytes: own, inserts: large, reply } in self.waiting.drain(..) {
-            backlog.push_ready(&bytes[at.0..own.start], &inserts[at.1..large.start], at.0, now);
+        queue.reserve(self.waiting.len(), bytes.len() - from.0);
+        for PendingOutput { bytes: own, inserts: large, reply } in self.waiting.drain(..) {
+            queue.push_ready(&bytes[at.0..own.start], &inserts[at.1..large.start], at.0, now);
             at = (own.end, large.end);
-            backlog.push(reply, &bytes[own.clone()], &inserts[large], own.start, now);
+            queue.push(reply, &bytes[own.clone()], &inserts[large], own.start, now);
         }
-        backlog.push_ready(&bytes[at.0..], &inserts[at.1..], at.0, now);
+        queue.push_ready(&bytes[at.0..], &inserts[at.1..], at.0, now);
         self.output.truncate(from.0, from.1);
     }
 
     /// Queues the connection's replies that must wait, and releases those that are ready into the
     /// output.
-    pub(super) fn keep_back<C: ShardLocks>(
+    pub(super) fn release_ready_replies<C: ShardLocks>(
         &mut self,
         session: &mut Session,
-        with: RouteContext<'_, C>,
+        ctx: RouteContext<'_, C>,
     ) {
-        if !self.waiting.is_empty() || session.backlog.is_some() {
-            self.keep(session, with.now.instant);
+        if !self.waiting.is_empty() || session.reply_queue.is_some() {
+            self.queue_output(session, ctx.now.instant);
         }
-        self.advance(session, Resume::Next, with);
-        if let Some(mut backlog) = session.backlog.take() {
-            let is_led = with.view.is_led(with.now.instant);
-            let before = backlog.answers_len();
-            backlog.leave(&SessionWords::of(session, with.node, is_led), &mut self.output);
+        self.advance(session, Resume::Next, ctx);
+        if let Some(mut queue) = session.reply_queue.take() {
+            let is_led = ctx.view.has_leader(ctx.now.instant);
+            let before = queue.peer_replies_len();
+            queue.drain_ready(&SessionFormatter::of(session, ctx.node, is_led), &mut self.output);
             // If the session took priority for a peer's reply, that reply may now have been
             // released.
-            session.is_served |= backlog.answers_len() < before || backlog.is_empty();
-            session.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
+            session.is_served |= queue.peer_replies_len() < before || queue.is_empty();
+            session.reply_queue = Some(queue).filter(|queue| !queue.is_empty());
         }
-        self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
+        self.released_end = (self.output.bytes.len(), self.output.inserts.len());
     }
 
     /// Sends the session's pending requests to other members, and advances a multi-step command
@@ -602,46 +619,48 @@ impl RequestBatch {
     pub(super) fn advance<C: ShardLocks>(
         &mut self,
         session: &mut Session,
-        whose: Resume,
-        with: RouteContext<'_, C>,
+        target: Resume,
+        ctx: RouteContext<'_, C>,
     ) {
-        while let Some(mut backlog) = session.backlog.take() {
-            backlog.resume(whose, with.now.instant, || session.has_room_for_next(&with.node.held));
-            let backlog = session.backlog.insert(backlog);
-            backlog.look(with.now.instant, with.view, |to, frame| {
-                if to == with.view.me {
-                    with.cells.request_here(to, frame);
+        while let Some(mut queue) = session.reply_queue.take() {
+            queue.resume(target, ctx.now.instant, || {
+                session.may_buffer_next_reply(&ctx.node.buffer_budget)
+            });
+            let queue = session.reply_queue.insert(queue);
+            queue.poll(ctx.now.instant, ctx.view, |to, frame| {
+                if to == ctx.view.me {
+                    ctx.shards.send_to_self(to, frame);
                 } else {
-                    with.cells.send_request(to, frame);
+                    ctx.shards.send_request(to, frame);
                 }
             });
-            let Some(round) = backlog.take_round() else { return };
-            self.end_round(*round, session, with);
-            self.keep(session, with.now.instant);
+            let Some(step) = queue.take_finished_step() else { return };
+            self.end_step(*step, session, ctx);
+            self.queue_output(session, ctx.now.instant);
         }
     }
 
     /// Flushes the pending replication messages and notifications of the batch's dirty shards.
-    pub(super) fn settle<C: ShardLocks>(&mut self, cells: &C, now: Now) {
-        for shard in std::mem::take(&mut self.dirty).iter() {
-            cells.settle(&mut cells.write(shard), now);
+    pub(super) fn flush_dirty_shards<C: ShardLocks>(&mut self, shards: &C, now: Now) {
+        for shard_idx in std::mem::take(&mut self.dirty).iter() {
+            shards.flush(&mut shards.write(shard_idx), now);
         }
     }
 }
 
 /// Returns whether a Redis Cluster client must get `CLUSTERDOWN`, because this node has no valid
 /// metadata lease.
-fn is_down<C: ShardLocks>(session: &Session, with: &RouteContext<'_, C>) -> bool {
-    session.is_cluster_view() && !with.view.has_meta_lease(with.now.instant)
+fn is_down<C: ShardLocks>(session: &Session, ctx: &RouteContext<'_, C>) -> bool {
+    session.is_cluster_view() && !ctx.view.has_meta_lease(ctx.now.instant)
 }
 
 /// Returns whether a plain write to `slot` can be executed immediately on a replicated shard.
 pub(super) fn is_admitted(
-    cell: &ShardState,
+    shard: &ShardState,
     slot: Slot,
     now: Now,
-    backlog: Option<&ReplyQueue>,
+    queue: Option<&ReplyQueue>,
 ) -> bool {
-    let may_pass = !backlog.is_some_and(ReplyQueue::is_behind);
-    may_pass && cell.may_write(slot, now).is_ok()
+    let is_unblocked = !queue.is_some_and(ReplyQueue::may_block);
+    is_unblocked && shard.may_write(slot, now).is_ok()
 }

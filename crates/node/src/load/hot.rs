@@ -2,8 +2,8 @@
 //!
 //! This is the Space-Saving algorithm (Metwally, Agrawal, El Abbadi: Efficient computation of
 //! frequent and top-k elements in data streams, ICDT 2005), applied with decaying counts to the
-//! samples of [`super::Load`]. It keeps counters for [`ROWS`] keys. A new key replaces the key with
-//! the smallest count and inherits that count as its error bound. Any key with more than 1/[`ROWS`]
+//! samples of [`super::Load`]. It keeps counters for [`COUNTER_COUNT`] keys. A new key replaces the key with
+//! the smallest count and inherits that count as its error bound. Any key with more than 1/[`COUNTER_COUNT`]
 //! of the recent samples is guaranteed to be tracked.
 
 use std::collections::BTreeSet;
@@ -14,8 +14,8 @@ use ringhold_types::time::Instant;
 use super::WINDOWS;
 
 /// Number of tracked keys.
-const ROWS: usize = 256;
-const _: () = assert!(ROWS.is_power_of_two(), "the tournament tree must be complete");
+const COUNTER_COUNT: usize = 256;
+const _: () = assert!(COUNTER_COUNT.is_power_of_two(), "the tournament tree must be complete");
 /// Maximum length of a tracked key, in bytes. Longer keys are ignored.
 pub(crate) const KEY_LEN_MAX: usize = 1024;
 
@@ -36,17 +36,17 @@ pub struct HotKey {
 #[derive(Debug, Default)]
 pub(super) struct HotKeys {
     at: Instant,
-    rows: Vec<Row>,
-    /// The [`glance`] of each row's key, paired with the row index.
+    rows: Vec<Counter>,
+    /// The [`fingerprint`] of each row's key, paired with the row index.
     index: BTreeSet<(u64, usize)>,
     /// Tournament tree for finding the minimum (Knuth, "The Art of Computer Programming", volume 3,
-    /// section 5.4.1), built once all [`ROWS`] rows are in use. Node `n` holds the index of the row
+    /// section 5.4.1), built once all [`COUNTER_COUNT`] rows are in use. Node `n` holds the index of the row
     /// with the lowest rate under nodes `2n` and `2n + 1`. Row `r` is leaf `ROWS + r`.
-    least: Vec<usize>,
+    min_tree: Vec<usize>,
 }
 
 #[derive(Debug)]
-struct Row {
+struct Counter {
     namespace: NamespaceId,
     key: Vec<u8>,
     /// Rate per second, or a plain sum if the sketch is never decayed.
@@ -56,7 +56,7 @@ struct Row {
 }
 
 /// Returns a cheap fingerprint of a key, computed from its first bytes, last bytes and length.
-fn glance(key: &[u8]) -> u64 {
+fn fingerprint(key: &[u8]) -> u64 {
     let number = |bytes: [u8; 8]| u64::from_le_bytes(bytes);
     let ends = match (key.first_chunk(), key.last_chunk()) {
         (Some(first), Some(last)) => number(*first).rotate_left(7) ^ number(*last),
@@ -67,51 +67,53 @@ fn glance(key: &[u8]) -> u64 {
 
 impl HotKeys {
     /// Decays all rates to `now`, which preserves their order.
-    pub(super) fn fade(&mut self, now: Instant) {
-        let past = now.since(self.at).as_secs_f64();
-        let left = (-past / WINDOWS[0].as_secs_f64()).exp();
+    pub(super) fn decay(&mut self, now: Instant) {
+        let elapsed = now.since(self.at).as_secs_f64();
+        let factor = (-elapsed / WINDOWS[0].as_secs_f64()).exp();
         self.at = now.max(self.at);
         for row in &mut self.rows {
-            row.rate *= left;
-            row.error *= left;
+            row.rate *= factor;
+            row.error *= factor;
         }
     }
 
     /// Adds `rate` to a key's counter.
     pub(super) fn add(&mut self, (namespace, key): (NamespaceId, &[u8]), rate: f64) {
-        let glance = glance(key);
-        let mut alike = self.index.range((glance, 0)..(glance, ROWS)).map(|(_, idx)| *idx);
-        let is_it =
+        let fingerprint = fingerprint(key);
+        let mut candidates =
+            self.index.range((fingerprint, 0)..(fingerprint, COUNTER_COUNT)).map(|(_, idx)| *idx);
+        let is_match =
             |idx: &usize| self.rows[*idx].namespace == namespace && self.rows[*idx].key == key;
-        let idx = alike.find(is_it).unwrap_or_else(|| self.admit(namespace, key));
+        let idx = candidates.find(is_match).unwrap_or_else(|| self.admit(namespace, key));
         self.rows[idx].rate += rate;
-        if !self.least.is_empty() {
-            (1..=ROWS.ilog2()).for_each(|level| self.play((ROWS + idx) >> level));
-        } else if self.rows.len() == ROWS {
-            self.least = (0..2 * ROWS).map(|node| node % ROWS).collect();
-            (1..ROWS).rev().for_each(|node| self.play(node));
+        if !self.min_tree.is_empty() {
+            (1..=COUNTER_COUNT.ilog2())
+                .for_each(|level| self.update_node((COUNTER_COUNT + idx) >> level));
+        } else if self.rows.len() == COUNTER_COUNT {
+            self.min_tree = (0..2 * COUNTER_COUNT).map(|node| node % COUNTER_COUNT).collect();
+            (1..COUNTER_COUNT).rev().for_each(|node| self.update_node(node));
         }
     }
 
     /// Assigns a row to a new key and returns its index. If the sketch is full, evicts the key with
     /// the lowest rate.
     fn admit(&mut self, namespace: NamespaceId, key: &[u8]) -> usize {
-        let idx = self.least.get(1).copied().unwrap_or(self.rows.len());
+        let idx = self.min_tree.get(1).copied().unwrap_or(self.rows.len());
         if let Some(row) = self.rows.get_mut(idx) {
-            self.index.remove(&(glance(&row.key), idx));
+            self.index.remove(&(fingerprint(&row.key), idx));
             (row.namespace, row.error) = (namespace, row.rate);
             key.clone_into(&mut row.key);
         } else {
-            self.rows.push(Row { namespace, key: key.into(), rate: 0.0, error: 0.0 });
+            self.rows.push(Counter { namespace, key: key.into(), rate: 0.0, error: 0.0 });
         }
-        self.index.insert((glance(key), idx));
+        self.index.insert((fingerprint(key), idx));
         idx
     }
 
     /// Recomputes one node of the tournament tree from its children.
-    fn play(&mut self, node: usize) {
-        let (one, other) = (self.least[2 * node], self.least[2 * node + 1]);
-        self.least[node] = if self.rows[other].rate < self.rows[one].rate { other } else { one };
+    fn update_node(&mut self, node: usize) {
+        let (one, other) = (self.min_tree[2 * node], self.min_tree[2 * node + 1]);
+        self.min_tree[node] = if self.rows[other].rate < self.rows[one].rate { other } else { one };
     }
 
     /// Returns each key with the lower bound on its rate per second.
@@ -121,15 +123,15 @@ impl HotKeys {
 
     /// Returns the `count` hottest keys in descending order, omitting keys whose count is mostly
     /// inherited error.
-    pub(super) fn first(&self, count: usize) -> Vec<HotKey> {
-        let sure = |row: &Row| HotKey {
+    pub(super) fn top(&self, count: usize) -> Vec<HotKey> {
+        let to_hot_key = |row: &Counter| HotKey {
             namespace: row.namespace,
             key: row.key.as_slice().into(),
             rate: row.rate - row.error,
             error: row.error,
         };
-        let is_hot = |row: &&Row| row.rate > 2.0 * row.error;
-        let mut rows: Vec<HotKey> = self.rows.iter().filter(is_hot).map(sure).collect();
+        let is_hot = |row: &&Counter| row.rate > 2.0 * row.error;
+        let mut rows: Vec<HotKey> = self.rows.iter().filter(is_hot).map(to_hot_key).collect();
         rows.sort_by(|one, other| other.rate.total_cmp(&one.rate));
         rows.truncate(count);
         rows
@@ -144,54 +146,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_key_takes_the_place_of_the_least_and_a_known_one_keeps_its_own() {
+    fn new_key_replaces_the_minimum_and_known_key_accumulates() {
         let (mut keys, mut prng) = (HotKeys::default(), Prng::new(2));
         for _ in 0..20_000 {
             // Many of these keys have the same fingerprint.
             let key = format!("begins so {} ends with {}", prng.below(30), prng.below(10));
             let namespace = NamespaceId(u16::from(prng.chance(1, 2)));
             let rate = if prng.chance(1, 2) { 1.0 } else { 7.0 };
-            let is_it = |row: &Row| row.namespace == namespace && row.key == key.as_bytes();
+            let is_match = |row: &Counter| row.namespace == namespace && row.key == key.as_bytes();
             let rates = || keys.rows.iter().map(|row| row.rate);
-            let least = rates().reduce(f64::min).filter(|_| keys.rows.len() == ROWS);
-            let before = keys.rows.iter().find(|row| is_it(row)).map(|row| row.rate).or(least);
+            let min_tree = rates().reduce(f64::min).filter(|_| keys.rows.len() == COUNTER_COUNT);
+            let before =
+                keys.rows.iter().find(|row| is_match(row)).map(|row| row.rate).or(min_tree);
             keys.add((namespace, key.as_bytes()), rate);
             let after: Vec<f64> =
-                keys.rows.iter().filter(|row| is_it(row)).map(|row| row.rate).collect();
+                keys.rows.iter().filter(|row| is_match(row)).map(|row| row.rate).collect();
             assert_eq!(after, [before.unwrap_or(0.0) + rate]);
             if prng.chance(1, 100) {
-                keys.fade(keys.at.after(Duration::from_secs(1)));
+                keys.decay(keys.at.after(Duration::from_secs(1)));
             }
         }
-        assert_eq!((keys.rows.len(), keys.index.len()), (ROWS, ROWS));
+        assert_eq!((keys.rows.len(), keys.index.len()), (COUNTER_COUNT, COUNTER_COUNT));
     }
 
     #[test]
-    fn a_hot_key_is_found_among_many_and_forgotten_when_it_cools() {
+    fn hot_key_is_detected_and_dropped_when_it_cools() {
         let mut keys = HotKeys::default();
         let mut prng = Prng::new(1);
         let one = WINDOWS[0].as_secs_f64().recip();
         let mut run = |keys: &mut HotKeys, hot: &[u8]| {
             for tick in 0..600u32 {
-                keys.fade(keys.at.after(Duration::from_millis(100)));
+                keys.decay(keys.at.after(Duration::from_millis(100)));
                 for _ in 0..100 {
                     let other = format!("key{}", prng.below(100_000));
                     let is_hot = prng.chance(1, 50);
                     let key = if is_hot { hot } else { other.as_bytes() };
                     keys.add((NamespaceId::DEFAULT, key), one);
                 }
-                assert!(keys.rows.len() <= ROWS, "{tick}");
+                assert!(keys.rows.len() <= COUNTER_COUNT, "{tick}");
             }
         };
         run(&mut keys, b"first");
-        let first = &keys.first(1)[0];
+        let first = &keys.top(1)[0];
         // The true rate is 20 per second: 2% of 1,000.
         assert_eq!(&*first.key, b"first");
         assert!(first.rate <= 30.0 && first.rate + first.error >= 15.0, "{first:?}");
         // None of the 100,000 other keys is reported as hot.
-        assert_eq!(keys.first(ROWS).len(), 1);
+        assert_eq!(keys.top(COUNTER_COUNT).len(), 1);
         run(&mut keys, b"second");
-        assert_eq!(&*keys.first(1)[0].key, b"second");
-        assert!(keys.first(ROWS).iter().all(|row| &*row.key != b"first"));
+        assert_eq!(&*keys.top(1)[0].key, b"second");
+        assert!(keys.top(COUNTER_COUNT).iter().all(|row| &*row.key != b"first"));
     }
 }

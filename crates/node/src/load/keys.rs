@@ -10,13 +10,13 @@ pub(crate) type Key<'a> = (NamespaceId, &'a [u8]);
 /// Sampled keys with their costs. The keys share one reusable buffer, so sampling does not allocate
 /// in the steady state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Keys {
+pub(crate) struct SampledKeys {
     text: Vec<u8>,
     /// Namespace, length and cost of each key in `text`.
     rows: Vec<(NamespaceId, usize, Amounts)>,
 }
 
-impl Keys {
+impl SampledKeys {
     pub(crate) fn push(&mut self, (namespace, key): Key<'_>, amounts: Amounts) {
         self.text.extend_from_slice(key);
         self.rows.push((namespace, key.len(), amounts));

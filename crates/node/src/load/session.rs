@@ -8,14 +8,14 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::hot::HotKeys;
-use super::{Amounts, HotKey, Keys, MEASURES, Measure, add};
+use super::{Amounts, HotKey, MEASURES, Measure, SampledKeys, add};
 
 /// The key rankings: by CPU time and by bytes.
-const BY: [&[Measure]; 2] = [&[Measure::CpuNanos], &[Measure::BytesIn, Measure::BytesOut]];
+const RANKINGS: [&[Measure]; 2] = [&[Measure::CpuNanos], &[Measure::BytesIn, Measure::BytesOut]];
 
 /// Options of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct TrackingOptions {
     /// Whether to report keys by CPU time and by bytes, respectively.
     pub(crate) metrics: [bool; 2],
     /// Number of keys to report per ranking.
@@ -31,10 +31,10 @@ pub(crate) struct Plan {
 
 /// Results of a session.
 #[derive(Debug)]
-pub(crate) struct Told {
-    pub(crate) plan: Plan,
+pub(crate) struct TrackingReport {
+    pub(crate) options: TrackingOptions,
     pub(crate) is_active: bool,
-    pub(crate) began: Now,
+    pub(crate) started_at: Now,
     pub(crate) duration: Duration,
     /// Totals for all requests, and for requests on the selected slots.
     pub(crate) totals: [Amounts; 2],
@@ -46,8 +46,8 @@ pub(crate) struct Told {
 
 #[derive(Debug)]
 struct Session {
-    plan: Plan,
-    began: Now,
+    options: TrackingOptions,
+    started_at: Now,
     ended: Option<Instant>,
     totals: [Amounts; 2],
     /// CPU time of the process at the start and at the end of the session.
@@ -59,8 +59,9 @@ struct Session {
 impl Session {
     /// Returns the time at which the session ended, or `None` if it is still active.
     fn ended(&self, now: Instant) -> Option<Instant> {
-        let over = self.plan.duration.map(|duration| self.began.instant.after(duration));
-        self.ended.or_else(|| over.filter(|&over| now >= over))
+        let deadline =
+            self.options.duration.map(|duration| self.started_at.instant.after(duration));
+        self.ended.or_else(|| deadline.filter(|&deadline| now >= deadline))
     }
 }
 
@@ -75,17 +76,22 @@ impl Tracking {
     }
 
     /// Starts a session and discards the previous results. `cpu_before` is the process's CPU time
-    /// so far, in the format of [`Told`].
+    /// so far, in the format of [`TrackingReport`].
     ///
     /// Returns false if a session with different options is active. An active session with the same
     /// options continues, because a node may receive the command twice when the map changes.
-    pub(crate) fn start(&mut self, plan: Plan, began: Now, cpu_before: [u64; 2]) -> bool {
-        if self.is_active(began.instant) {
-            return self.0.as_ref().is_some_and(|session| session.plan == plan);
+    pub(crate) fn start(
+        &mut self,
+        options: TrackingOptions,
+        started_at: Now,
+        cpu_before: [u64; 2],
+    ) -> bool {
+        if self.is_active(started_at.instant) {
+            return self.0.as_ref().is_some_and(|session| session.options == options);
         }
         let (totals, keys) = ([[0.0; MEASURES]; 2], <[HotKeys; 2]>::default());
         let (ended, cpu_after) = (None, None);
-        self.0 = Some(Session { plan, began, ended, totals, cpu_before, cpu_after, keys });
+        self.0 = Some(Session { options, started_at, ended, totals, cpu_before, cpu_after, keys });
         true
     }
 
@@ -104,11 +110,16 @@ impl Tracking {
     }
 
     /// Adds a worker's samples to the active session.
-    pub(super) fn add(&mut self, now: Instant, sample: &[(Option<Slot>, Amounts)], keys: &Keys) {
+    pub(super) fn add(
+        &mut self,
+        now: Instant,
+        sample: &[(Option<Slot>, Amounts)],
+        keys: &SampledKeys,
+    ) {
         let Some(session) = self.0.as_mut().filter(|session| session.ended(now).is_none()) else {
             return;
         };
-        let slots = &session.plan.slots;
+        let slots = &session.options.slots;
         let is_chosen = |slot: Slot| slots.as_ref().is_none_or(|slots| slots.contains(slot));
         for (slot, amounts) in sample {
             add(&mut session.totals[0], amounts);
@@ -117,14 +128,14 @@ impl Tracking {
             }
         }
         for (key, amounts) in keys.iter().filter(|((_, key), _)| is_chosen(Slot::of_key(key))) {
-            for (keys, by) in session.keys.iter_mut().zip(BY) {
+            for (keys, by) in session.keys.iter_mut().zip(RANKINGS) {
                 keys.add(key, by.iter().map(|&measure| amounts[measure as usize]).sum());
             }
         }
     }
 
     /// Returns the results up to `now`, given the process's current CPU time `cpu`.
-    pub(crate) fn told(&mut self, now: Instant, cpu: [u64; 2]) -> Option<Told> {
+    pub(crate) fn report(&mut self, now: Instant, cpu: [u64; 2]) -> Option<TrackingReport> {
         let session = self.0.as_mut()?;
         let ended = session.ended(now);
         let after = match ended {
@@ -134,14 +145,14 @@ impl Tracking {
             None => cpu,
         };
         let [user, system] = session.cpu_before;
-        Some(Told {
-            plan: session.plan.clone(),
+        Some(TrackingReport {
+            options: session.options.clone(),
             is_active: ended.is_none(),
-            began: session.began,
-            duration: ended.unwrap_or(now).since(session.began.instant),
+            started_at: session.started_at,
+            duration: ended.unwrap_or(now).since(session.started_at.instant),
             totals: session.totals,
             cpu: [after[0].saturating_sub(user), after[1].saturating_sub(system)],
-            keys: session.keys.each_ref().map(|keys| keys.first(session.plan.count)),
+            keys: session.keys.each_ref().map(|keys| keys.top(session.options.count)),
         })
     }
 }

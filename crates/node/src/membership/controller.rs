@@ -23,17 +23,19 @@ use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::detector::{Beat, Heartbeats, Reaction};
+use ringhold_cluster::failover::detector::{HeartbeatMessage, Heartbeats, Reaction};
 use ringhold_cluster::failover::neighbors;
-use ringhold_cluster::failover::proposer::{FailoverProposer, REPEAT, RIGHT};
+use ringhold_cluster::failover::proposer::{
+    FailoverProposer, PROPOSAL_RETRY_INTERVAL, REPORT_WINDOW,
+};
 use ringhold_cluster::leader::MigrationOrder;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::view::{Leases, View};
-use ringhold_cluster::map::{FOUNDER, Founding, Map};
+use ringhold_cluster::map::{BootstrapParams, FIRST_MEMBER, Map};
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_cluster::meta::membership::RaftId;
-use ringhold_cluster::meta::observers::{Committed, History, Observed, Since, observe};
+use ringhold_cluster::meta::observers::{CatchUp, Committed, History, Observed, observe};
 use ringhold_cluster::meta::output::Persist;
 use ringhold_cluster::meta::{Durability, MetaLog};
 use ringhold_cluster::replication::{Proposal, Proposals};
@@ -41,13 +43,13 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
-use leader_duties::Leading;
+use leader_duties::LeaderState;
 
 /// Interval between retries of leader queries, map requests and registration.
-const ASK_EVERY: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Election delay per rank. When the leader refuses connections, a voter waits this long for each
 /// voter ahead of it before it campaigns.
-const CAMPAIGN_RANK: Duration = Duration::from_millis(20);
+const CAMPAIGN_DELAY_PER_RANK: Duration = Duration::from_millis(20);
 
 /// The identity of this process.
 #[derive(Clone, Debug)]
@@ -70,12 +72,12 @@ pub enum Sender {
     /// A Raft peer, which may not be a member yet.
     Voter(RaftId),
     /// An unregistered process, identified by its connection id.
-    Stranger(u64),
+    Unregistered(u64),
 }
 
 /// The destination of a control message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum To {
+pub enum Destination {
     /// A member.
     Member(Member),
     /// A Raft peer, regardless of which member currently has this id.
@@ -83,18 +85,18 @@ pub enum To {
     /// All seed addresses.
     Seeds,
     /// The unregistered process that sent a request on this connection.
-    Stranger(u64),
+    Unregistered(u64),
 }
 
 /// The outcome of probing a member's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dialled {
+pub enum ProbeOutcome {
     /// The connection was refused, so the process is gone.
     Refused,
     /// A process replied with its nonce.
-    Answered { nonce: u128 },
+    Replied { nonce: u128 },
     /// No reply arrived in time.
-    Silent,
+    Unresponsive,
 }
 
 /// An input to the [`Controller`].
@@ -104,7 +106,7 @@ pub enum Input {
     /// lose its leases.
     Tick {
         /// Whether this node has almost no memory left for replicas.
-        is_short: bool,
+        is_low_on_memory: bool,
     },
     /// A control message was received.
     Received { from: Sender, control: Control },
@@ -114,12 +116,12 @@ pub enum Input {
     Refused { member: Member },
     /// The process at a member's address closed the connection immediately, so it may be a
     /// different process.
-    SentAway { member: Member },
-    /// A probe requested by [`Output::Dial`] has finished.
-    Dialled {
+    Rejected { member: Member },
+    /// A probe requested by [`Output::Probe`] has finished.
+    Probed {
         /// The member whose address was probed.
         member: Member,
-        outcome: Dialled,
+        outcome: ProbeOutcome,
     },
     /// The host's clocks have diverged, so earlier time measurements are invalid
     /// (docs/design/replication.md, section 13).
@@ -136,7 +138,7 @@ pub enum Input {
         as_of: MapIdx,
     },
     /// A recalled process has agreed to join and has no metadata log.
-    Followed { node: NodeId },
+    RecallAccepted { node: NodeId },
     /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
     /// The load of this node's slots.
@@ -149,15 +151,15 @@ pub enum Input {
 #[derive(Debug)]
 pub enum Output {
     /// Send a control message.
-    Send { to: To, control: Control },
+    Send { to: Destination, control: Control },
     /// Apply this view to every shard, then report [`Input::Applied`].
     Publish { view: Arc<View> },
     /// Pass a migration order from the metadata leader to this node's shards.
-    Wish { wish: MigrationOrder },
+    Migrate { order: MigrationOrder },
     /// Probe a member's registered address on a new connection.
-    Dial { member: Member },
+    Probe { member: Member },
     /// Send a recall to the registered address of a missing node.
-    Call { node: NodeId },
+    Recall { node: NodeId },
     /// Write and sync the metadata log, then report [`Input::Persisted`].
     Persist { persist: Persist },
     /// The cluster has declared this incarnation dead. The process must drop all its state and
@@ -166,7 +168,7 @@ pub enum Output {
     /// Another live process has this node's name, so this process must exit.
     NameTaken,
     /// A peer violated the protocol, and its connections must be closed.
-    Misbehaved { from: Sender },
+    ProtocolViolation { from: Sender },
 }
 
 /// The control plane of one node.
@@ -182,31 +184,31 @@ pub struct Controller {
     /// Index of the newest map that every shard has applied.
     applied: MapIdx,
     /// Each member's latest heartbeat that was deferred while a view was being applied.
-    asked: BTreeMap<Member, Beat>,
+    deferred_beats: BTreeMap<Member, HeartbeatMessage>,
     heartbeats: Heartbeats,
-    accuser: FailoverProposer,
+    failover: FailoverProposer,
     proposals: BTreeMap<Proposal, Instant>,
     leader: Option<(u64, Member)>,
-    asked_leader_at: Instant,
+    leader_queried_at: Instant,
     meta_id: u64,
     meta_sent: VecDeque<(u64, Instant)>,
     meta_sent_at: Instant,
     /// Send time of the latest metadata heartbeat that the leader acknowledged.
-    meta_answered: Instant,
-    told_suspects: BTreeSet<Member>,
+    meta_acked_at: Instant,
+    reported_suspects: BTreeSet<Member>,
     /// The members that this node reaches through a relay.
-    around: Vec<Member>,
+    relayed: Vec<Member>,
     /// Whether this node is a voter, according to the leader's last reply.
     is_voter: bool,
-    leading: Option<Leading>,
+    leading: Option<LeaderState>,
     /// Number of the last read-index round. A voter never reuses a number.
     round: u64,
     campaign_at: Option<Instant>,
     /// The most recently recalled node.
-    called: NodeId,
+    last_recalled: NodeId,
     /// In a two-node cluster: the other node, if it was the sole voter and its process ended while
     /// in contact with this one.
-    bereft_of: Option<NodeId>,
+    lost_sole_voter: Option<NodeId>,
     /// Commands that this leader will propose at the end of the step.
     commands: Vec<Command>,
     is_superseded: bool,
@@ -225,19 +227,19 @@ impl Controller {
     /// Bootstraps a single-node cluster. The node immediately leads the metadata log and serves
     /// every slot.
     #[must_use]
-    pub fn found(
+    pub fn bootstrap(
         now: Instant,
         identity: Identity,
-        founding: Founding,
+        bootstrap: BootstrapParams,
         out: &mut Vec<Output>,
     ) -> Self {
-        let map = Map::founded(founding, identity.name.clone(), identity.announced.clone());
+        let map = Map::bootstrap(bootstrap, identity.name.clone(), identity.announced.clone());
         let raft_id = RaftId(identity.announced.raft_id);
-        let log = MetaLog::found(raft_id, identity.seed, identity.durability, map);
-        let mut core = Self::new(now, identity, Some(log));
-        core.me = Some(FOUNDER);
-        core.start_log(now, out);
-        core
+        let log = MetaLog::bootstrap(raft_id, identity.seed, identity.durability, map);
+        let mut controller = Self::new(now, identity, Some(log));
+        controller.me = Some(FIRST_MEMBER);
+        controller.start_log(now, out);
+        controller
     }
 
     /// Creates the controller of a node that joins a cluster through its seeds.
@@ -256,9 +258,9 @@ impl Controller {
         out: &mut Vec<Output>,
     ) -> Self {
         let log = MetaLog::recover(identity.seed, recovered);
-        let mut core = Self::new(now, identity, Some(log));
-        core.start_log(now, out);
-        core
+        let mut controller = Self::new(now, identity, Some(log));
+        controller.start_log(now, out);
+        controller
     }
 
     fn new(now: Instant, identity: Identity, log: Option<MetaLog>) -> Self {
@@ -279,24 +281,24 @@ impl Controller {
             history: History::default(),
             view: Arc::new(view),
             applied: MapIdx(0),
-            asked: BTreeMap::new(),
+            deferred_beats: BTreeMap::new(),
             heartbeats: Heartbeats::new(now),
-            accuser: FailoverProposer::default(),
+            failover: FailoverProposer::default(),
             proposals: BTreeMap::new(),
             leader: None,
-            asked_leader_at: Instant(0),
+            leader_queried_at: Instant(0),
             meta_id: 0,
             meta_sent: VecDeque::new(),
             meta_sent_at: Instant(0),
-            meta_answered: Instant(0),
-            told_suspects: BTreeSet::new(),
-            around: Vec::new(),
+            meta_acked_at: Instant(0),
+            reported_suspects: BTreeSet::new(),
+            relayed: Vec::new(),
             is_voter: true,
             leading: None,
             round,
             campaign_at: None,
-            called: NodeId(0),
-            bereft_of: None,
+            last_recalled: NodeId(0),
+            lost_sole_voter: None,
             commands: Vec::new(),
             is_superseded: false,
         }
@@ -316,8 +318,8 @@ impl Controller {
 
     /// Sets the members that this node reaches through a relay. The leader uses them as evidence
     /// when it identifies a faulty node.
-    pub fn set_around(&mut self, members: Vec<Member>) {
-        self.around = members;
+    pub fn set_relayed(&mut self, members: Vec<Member>) {
+        self.relayed = members;
     }
 
     /// Returns the view most recently published to the shards.
@@ -357,36 +359,36 @@ impl Controller {
             return;
         }
         match input {
-            Input::Tick { is_short } => self.tick(now, is_short, out),
+            Input::Tick { is_low_on_memory } => self.tick(now, is_low_on_memory, out),
             Input::Received { from, control } => self.receive(now, from, control, out),
             Input::Heard { from } => self.heartbeats.heard(now, from),
             Input::Refused { member } => self.refused(now, member, out),
-            Input::SentAway { member } => self.sent_away(now, member, out),
-            Input::Dialled { member, outcome } => self.dialled(now, member, outcome, out),
+            Input::Rejected { member } => self.on_rejected(now, member, out),
+            Input::Probed { member, outcome } => self.on_probed(now, member, outcome, out),
             Input::ClockJumped => self.distrust_clock(),
             Input::Persisted => self.with_log(now, out, MetaLog::persisted),
             Input::Applied { idx } => self.shards_applied(now, idx, out),
             Input::Propose { proposals, as_of } => self.propose(now, proposals, as_of, out),
-            Input::Followed { node } => self.followed(now, node, out),
+            Input::RecallAccepted { node } => self.on_recall_accepted(now, node, out),
             Input::TakeOver => self.take_over_if_leaderless(now, out),
             Input::Load { report } => {
                 if let Some(leader) = self.leader().filter(|_| self.me.is_some()) {
-                    self.send_or_take(now, leader, Control::Load { report }, out);
+                    self.send_or_handle(now, leader, Control::Load { report }, out);
                 }
             }
-            Input::Operate { command } => self.ask_leader(now, command, None, out),
+            Input::Operate { command } => self.propose_to_leader(now, command, None, out),
         }
         self.propose_commands(now, out);
     }
 
-    fn tick(&mut self, now: Instant, is_short: bool, out: &mut Vec<Output>) {
+    fn tick(&mut self, now: Instant, is_low_on_memory: bool, out: &mut Vec<Output>) {
         if self.view.leases.is_distrusted() {
             self.distrust_clock();
         }
         self.drop_old_log();
-        if let Some(beat) = self.heartbeats.tick(now, (self.applied, is_short)) {
+        if let Some(beat) = self.heartbeats.tick(now, (self.applied, is_low_on_memory)) {
             for peer in self.heartbeats.peers().collect::<Vec<_>>() {
-                send(To::Member(peer), Control::Beat { beat }, out);
+                send(Destination::Member(peer), Control::Beat { beat }, out);
             }
         }
         if self.log.as_ref().is_some_and(|log| !log.is_persisting()) {
@@ -401,32 +403,42 @@ impl Controller {
         match self.me {
             None => self.try_to_register(now, out),
             Some(me) => {
-                self.tell_leader(now, me, out);
+                self.send_meta_heartbeat(now, me, out);
                 let suspects: Vec<Member> = self.heartbeats.suspects(now).collect();
-                let right_until = self.meta_answered.after(RIGHT);
+                let right_until = self.meta_acked_at.after(REPORT_WINDOW);
                 let map = Arc::clone(&self.view.map);
-                let accusations =
-                    self.accuser.accuse(now, (me, &map), suspects.into_iter(), right_until);
-                for (accused, command) in accusations {
+                let failure_reports = self.failover.report_failures(
+                    now,
+                    (me, &map),
+                    suspects.into_iter(),
+                    right_until,
+                );
+                for (accused, command) in failure_reports {
                     let accused = Some(accused).filter(|&accused| map.is_alive(accused));
-                    self.ask_leader(now, command, accused, out);
+                    self.propose_to_leader(now, command, accused, out);
                 }
             }
         }
         self.tick_leading(now, out);
-        self.call_next(now, out);
+        self.recall_next(now, out);
     }
 
     /// Sends a message to a member, or handles it immediately if the member is this node.
-    fn send_or_take(&mut self, now: Instant, to: Member, control: Control, out: &mut Vec<Output>) {
+    fn send_or_handle(
+        &mut self,
+        now: Instant,
+        to: Member,
+        control: Control,
+        out: &mut Vec<Output>,
+    ) {
         if Some(to) == self.me {
             self.receive(now, Sender::Member(to), control, out);
         } else {
-            send(To::Member(to), control, out);
+            send(Destination::Member(to), control, out);
         }
     }
 
-    fn ask_leader(
+    fn propose_to_leader(
         &mut self,
         now: Instant,
         command: Command,
@@ -436,7 +448,7 @@ impl Controller {
         // The leader accepts proposals only from members. A command dropped before registration is
         // retried by its issuer.
         if let Some(leader) = self.leader().filter(|_| self.me.is_some()) {
-            self.send_or_take(now, leader, Control::Propose { command, accused }, out);
+            self.send_or_handle(now, leader, Control::Propose { command, suspect: accused }, out);
         }
     }
 
@@ -448,29 +460,31 @@ impl Controller {
             // A joining process sees its seeds as unregistered senders. A member accepts these
             // messages only from members.
             (
-                Control::LeaderIs { .. } | Control::MapEntries { .. } | Control::MapWhole { .. },
-                Sender::Stranger(_),
-            ) if self.me.is_some() => out.push(Output::Misbehaved { from }),
+                Control::LeaderIs { .. } | Control::MapEntries { .. } | Control::MapSnapshot { .. },
+                Sender::Unregistered(_),
+            ) if self.me.is_some() => out.push(Output::ProtocolViolation { from }),
             (Control::Beat { beat }, Sender::Member(member)) => {
                 self.on_beat(now, member, beat, out);
             }
-            (Control::MetaBeat { id, unheard, have }, Sender::Member(member)) => {
-                self.on_meta_beat(now, (member, id), (unheard, have), out);
+            (Control::MetaBeat { id, suspicions, map_idx: have }, Sender::Member(member)) => {
+                self.on_meta_beat(now, (member, id), (suspicions, have), out);
             }
-            (Control::MetaAnswer { id, term, is_voter }, Sender::Member(member)) => {
-                self.on_meta_answer(member, (id, term), is_voter);
+            (Control::MetaBeatReply { id, term, is_voter }, Sender::Member(member)) => {
+                self.on_meta_ack(member, (id, term), is_voter);
             }
-            (Control::WhoLeads, _) => self.say_leader(reply_to(from), out),
+            (Control::LeaderQuery, _) => self.send_leader(reply_to(from), out),
             (Control::LeaderIs { term, leader }, _) => self.learn_leader(term, leader),
-            (Control::MapAsk { have }, _) => self.send_map(reply_to(from), have, out),
+            (Control::MapRequest { map_idx: have }, _) => self.send_map(reply_to(from), have, out),
             (Control::MapEntries { entries }, _) => self.on_entries(now, from, &entries, out),
-            (Control::MapWhole { map }, _) => self.on_map(now, map, out),
-            (Control::Propose { command, accused }, _) => {
+            (Control::MapSnapshot { map }, _) => self.on_map(now, map, out),
+            (Control::Propose { command, suspect: accused }, _) => {
                 self.on_proposal(now, from, (command, accused), out);
             }
-            (Control::Wish { want, batch }, Sender::Member(_)) => {
+            (Control::MigrationOrder { action: want, batch }, Sender::Member(_)) => {
                 if let Some(primary) = self.me {
-                    out.push(Output::Wish { wish: MigrationOrder { primary, want, batch } });
+                    out.push(Output::Migrate {
+                        order: MigrationOrder { primary, action: want, batch },
+                    });
                 }
             }
             (Control::Raft { message }, Sender::Voter(id)) => {
@@ -478,7 +492,7 @@ impl Controller {
             }
             (Control::Load { report }, Sender::Member(member)) => {
                 if let Some(leading) = &mut self.leading {
-                    leading.lead.take_load(now, member, *report);
+                    leading.lead.on_load_report(now, member, *report);
                 }
             }
             (Control::NameTaken, _) => {
@@ -492,44 +506,50 @@ impl Controller {
             (
                 Control::Beat { .. }
                 | Control::MetaBeat { .. }
-                | Control::MetaAnswer { .. }
-                | Control::Wish { .. }
+                | Control::MetaBeatReply { .. }
+                | Control::MigrationOrder { .. }
                 | Control::Load { .. }
                 | Control::Raft { .. },
                 _,
-            ) => out.push(Output::Misbehaved { from }),
+            ) => out.push(Output::ProtocolViolation { from }),
         }
     }
 
-    fn on_beat(&mut self, now: Instant, from: Member, beat: Beat, out: &mut Vec<Output>) {
+    fn on_beat(
+        &mut self,
+        now: Instant,
+        from: Member,
+        beat: HeartbeatMessage,
+        out: &mut Vec<Output>,
+    ) {
         let is_applying = self.applied != self.view.map.idx && !without(Rule::FenceOrder);
-        if matches!(beat, Beat::Ask { .. }) && is_applying {
+        if matches!(beat, HeartbeatMessage::Request { .. }) && is_applying {
             // The shards are computing their fences. Defer the reply so as not to grant a lease
             // that they would miss.
-            self.asked.insert(from, beat);
+            self.deferred_beats.insert(from, beat);
             return;
         }
-        if let Beat::Ask { idx, .. } = beat
+        if let HeartbeatMessage::Request { idx, .. } = beat
             && !self.map.is_alive(from)
         {
             // The sender still follows a log that the cluster has abandoned. Send the map so that
             // it finds out.
-            self.send_map(To::Member(from), idx, out);
+            self.send_map(Destination::Member(from), idx, out);
         }
         let applied = self.applied;
         let leases = Arc::clone(&self.view.leases);
         match self.heartbeats.receive(now, (from, beat), &leases, || applied) {
             Reaction::None => {}
-            Reaction::Answer(beat) => send(To::Member(from), Control::Beat { beat }, out),
-            Reaction::AskMap => {
-                send(To::Member(from), Control::MapAsk { have: self.map.idx }, out);
+            Reaction::Reply(beat) => send(Destination::Member(from), Control::Beat { beat }, out),
+            Reaction::RequestMap => {
+                send(Destination::Member(from), Control::MapRequest { map_idx: self.map.idx }, out);
             }
         }
     }
 
     /// Invalidates all leases. Only heartbeats sent from now on can renew them.
     fn distrust_clock(&mut self) {
-        self.heartbeats.distrust();
+        self.heartbeats.discard_outstanding();
         self.meta_sent.clear();
         self.meta_sent_at = Instant(0);
         self.view.leases.distrust();
@@ -537,9 +557,9 @@ impl Controller {
     }
 
     fn refused(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
-        self.note_end(now, member);
+        self.note_process_exit(now, member);
         self.heartbeats.refused(member);
-        self.dialled(now, member, Dialled::Refused, out);
+        self.on_probed(now, member, ProbeOutcome::Refused, out);
         if self.leader() != Some(member) {
             return;
         }
@@ -551,17 +571,17 @@ impl Controller {
             let voters = log.membership().voters.iter().filter(|id| Some(**id) != gone);
             let rank = voters.take_while(|id| **id != mine).count();
             let rank = u32::try_from(rank).unwrap_or(u32::MAX);
-            self.campaign_at = Some(now.after(CAMPAIGN_RANK.saturating_mul(rank)));
+            self.campaign_at = Some(now.after(CAMPAIGN_DELAY_PER_RANK.saturating_mul(rank)));
         }
     }
 
     fn raft_id_of(&self, member: Member) -> Option<RaftId> {
         let record = self.map.node(member.node)?;
-        let is_it = record.incarnation == member.incarnation && record.announced.raft_id != 0;
-        is_it.then_some(RaftId(record.announced.raft_id))
+        let is_match = record.incarnation == member.incarnation && record.announced.raft_id != 0;
+        is_match.then_some(RaftId(record.announced.raft_id))
     }
 
-    /// Sends the shards' proposals to the leader, each kind at most once per [`REPEAT`].
+    /// Sends the shards' proposals to the leader, each kind at most once per [`PROPOSAL_RETRY_INTERVAL`].
     fn propose(
         &mut self,
         now: Instant,
@@ -570,7 +590,7 @@ impl Controller {
         out: &mut Vec<Output>,
     ) {
         let Some(me) = self.me else { return };
-        self.proposals.retain(|_, at| now.since(*at) < REPEAT);
+        self.proposals.retain(|_, at| now.since(*at) < PROPOSAL_RETRY_INTERVAL);
         for (proposal, slots) in proposals {
             if self.proposals.contains_key(&proposal) {
                 continue;
@@ -578,8 +598,8 @@ impl Controller {
             self.proposals.insert(proposal, now);
             let batch = Batch { slots, as_of };
             let command = match proposal {
-                Proposal::Add { who, transfer_id: stint } => {
-                    Command::AddReplica { batch, by: me, who, transfer_id: stint }
+                Proposal::Add { target: who, transfer_id } => {
+                    Command::AddReplica { batch, by: me, target: who, transfer_id }
                 }
                 Proposal::HandOver { to } => Command::HandOver { batch, by: me, to },
                 Proposal::Remove { victim } => {
@@ -587,7 +607,7 @@ impl Controller {
                 }
                 Proposal::Resign => Command::Resign { batch, by: me },
             };
-            self.ask_leader(now, command, None, out);
+            self.propose_to_leader(now, command, None, out);
         }
     }
 
@@ -599,7 +619,7 @@ impl Controller {
             return;
         }
         self.heartbeats.applied(self.applied, &self.view.leases);
-        for (member, beat) in std::mem::take(&mut self.asked) {
+        for (member, beat) in std::mem::take(&mut self.deferred_beats) {
             self.on_beat(now, member, beat, out);
         }
         if self.map.idx > self.view.map.idx {
@@ -619,7 +639,7 @@ impl Controller {
         if self.applied != self.view.map.idx || self.map.idx == self.view.map.idx {
             return;
         }
-        let leases = Arc::new(self.view.leases.among(&self.map));
+        let leases = Arc::new(self.view.leases.for_map(&self.map));
         self.view = Arc::new(View { map: Arc::clone(&self.map), me, leases });
         self.heartbeats.set_peers(now, &neighbors::peers(&self.map, me));
         if let Some(log) = &mut self.log {
@@ -635,32 +655,32 @@ impl Controller {
 
     /// Finds this process in the map by its name and nonce.
     fn find_myself(&self) -> Option<Member> {
-        let (node, record) = self.map.named(&self.identity.name)?;
+        let (node, record) = self.map.node_by_name(&self.identity.name)?;
         let is_me = record.announced.nonce == self.identity.announced.nonce;
         is_me.then(|| record.member(node))
     }
 
     /// Returns whether `to` accepts the map and the leader from this process. Members accept them
     /// only from other members.
-    fn is_believed_by(&self, to: To) -> bool {
-        self.me.is_some() || matches!(to, To::Stranger(_))
+    fn is_trusted_by(&self, to: Destination) -> bool {
+        self.me.is_some() || matches!(to, Destination::Unregistered(_))
     }
 
-    fn say_leader(&self, to: To, out: &mut Vec<Output>) {
-        if let Some((term, leader)) = self.leader.filter(|_| self.is_believed_by(to)) {
+    fn send_leader(&self, to: Destination, out: &mut Vec<Output>) {
+        if let Some((term, leader)) = self.leader.filter(|_| self.is_trusted_by(to)) {
             send(to, Control::LeaderIs { term, leader }, out);
         }
     }
 
-    fn send_map(&self, to: To, have: MapIdx, out: &mut Vec<Output>) {
-        if self.map.idx <= have || !self.is_believed_by(to) {
+    fn send_map(&self, to: Destination, have: MapIdx, out: &mut Vec<Output>) {
+        if self.map.idx <= have || !self.is_trusted_by(to) {
             return;
         }
         // The local log may lag behind a map that was received from another node.
         let log = self.log.as_ref().filter(|log| log.map().idx == self.map.idx);
         match log.map_or_else(|| self.history.since(have, &self.map), |log| log.since(have)) {
-            Since::Entries(entries) => send(to, Control::MapEntries { entries }, out),
-            Since::Map(map) => send(to, Control::MapWhole { map }, out),
+            CatchUp::Entries(entries) => send(to, Control::MapEntries { entries }, out),
+            CatchUp::Map(map) => send(to, Control::MapSnapshot { map }, out),
         }
     }
 
@@ -674,12 +694,12 @@ impl Controller {
         for entry in entries {
             match observe(&mut self.map, entry) {
                 Ok(Observed::Applied { .. }) => self.history.push(entry.clone()),
-                Ok(Observed::Known) => {}
+                Ok(Observed::AlreadyApplied) => {}
                 Ok(Observed::Gap { have }) => {
-                    send(reply_to(from), Control::MapAsk { have }, out);
+                    send(reply_to(from), Control::MapRequest { map_idx: have }, out);
                     break;
                 }
-                Err(_) => return out.push(Output::Misbehaved { from }),
+                Err(_) => return out.push(Output::ProtocolViolation { from }),
             }
         }
         self.publish(now, out);
@@ -696,15 +716,15 @@ impl Controller {
     }
 }
 
-fn send(to: To, control: Control, out: &mut Vec<Output>) {
+fn send(to: Destination, control: Control, out: &mut Vec<Output>) {
     out.push(Output::Send { to, control });
 }
 
-fn reply_to(from: Sender) -> To {
+fn reply_to(from: Sender) -> Destination {
     match from {
-        Sender::Member(member) => To::Member(member),
-        Sender::Voter(id) => To::Voter(id),
-        Sender::Stranger(connection) => To::Stranger(connection),
+        Sender::Member(member) => Destination::Member(member),
+        Sender::Voter(id) => Destination::Voter(id),
+        Sender::Unregistered(connection) => Destination::Unregistered(connection),
     }
 }
 
@@ -717,5 +737,5 @@ fn member_of(map: &Map, id: RaftId) -> Option<Member> {
 
 /// Returns the latest incarnation of `name` in the map, or 0 if the name is unknown.
 fn last_incarnation(map: &Map, name: &NodeName) -> Incarnation {
-    map.named(name).map_or(Incarnation(0), |(_, record)| record.incarnation)
+    map.node_by_name(name).map_or(Incarnation(0), |(_, record)| record.incarnation)
 }

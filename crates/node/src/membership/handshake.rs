@@ -48,12 +48,12 @@ impl fmt::Debug for Secret {
 
 /// The error for a secret that is too short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooShort {
+pub struct SecretTooShort {
     /// Actual length, in bytes.
     pub len: usize,
 }
 
-impl fmt::Display for TooShort {
+impl fmt::Display for SecretTooShort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -64,29 +64,29 @@ impl fmt::Display for TooShort {
     }
 }
 
-impl std::error::Error for TooShort {}
+impl std::error::Error for SecretTooShort {}
 
 impl Secret {
     /// Parses the contents of a secret file, ignoring surrounding whitespace.
     ///
     /// # Errors
     ///
-    /// [`TooShort`] if the secret has fewer than [`SECRET_LEN_MIN`] bytes.
-    pub fn parse(text: &str) -> Result<Self, TooShort> {
+    /// [`SecretTooShort`] if the secret has fewer than [`SECRET_LEN_MIN`] bytes.
+    pub fn parse(text: &str) -> Result<Self, SecretTooShort> {
         let text = text.trim();
         if text.len() < SECRET_LEN_MIN {
-            return Err(TooShort { len: text.len() });
+            return Err(SecretTooShort { len: text.len() });
         }
         // Hash the secret so that the HMAC key fits into one block.
         Ok(Self(Sha256::digest(text).to_vec()))
     }
 
-    fn proof(&self, side: Side, listens: &Nonce, dialled: &Nonce) -> [u8; PROOF_LEN] {
+    fn proof(&self, side: Side, listener: &Nonce, dialer: &Nonce) -> [u8; PROOF_LEN] {
         let label: &[u8] = match side {
-            Side::Listens => b"listens",
-            Side::Dialled => b"dialled",
+            Side::Listener => b"listens",
+            Side::Dialer => b"dialled",
         };
-        hmac(&self.0, &[label, listens, dialled])
+        hmac(&self.0, &[label, listener, dialer])
     }
 }
 
@@ -103,23 +103,23 @@ fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; PROOF_LEN] {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Side {
-    Listens,
-    Dialled,
+    Listener,
+    Dialer,
 }
 
 /// The reason why a handshake failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unproven {
+pub enum HandshakeError {
     /// The other side did not send the peer protocol's greeting.
-    NoNode,
+    NotAPeer,
     /// The secrets differ, or only one side has a secret.
     WrongSecret,
 }
 
-impl fmt::Display for Unproven {
+impl fmt::Display for HandshakeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NoNode => {
+            Self::NotAPeer => {
                 "the address is not a Ringhold peer port: is this the node's --peer address?"
             }
             Self::WrongSecret => {
@@ -130,7 +130,7 @@ impl fmt::Display for Unproven {
     }
 }
 
-impl std::error::Error for Unproven {}
+impl std::error::Error for HandshakeError {}
 
 /// The result of a handshake step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,50 +156,50 @@ pub struct Handshake {
 impl Handshake {
     /// Creates the listener's side and returns it with the greeting to send immediately.
     #[must_use]
-    pub fn listens(secret: Secret, own: Nonce) -> (Self, Vec<u8>) {
+    pub fn listener(secret: Secret, own: Nonce) -> (Self, Vec<u8>) {
         let greeting = [&GREETING[..], &own].concat();
-        (Self { secret, side: Side::Listens, own, other: None }, greeting)
+        (Self { secret, side: Side::Listener, own, other: None }, greeting)
     }
 
     /// Creates the dialer's side.
     #[must_use]
-    pub fn dialled(secret: Secret, own: Nonce) -> Self {
-        Self { secret, side: Side::Dialled, own, other: None }
+    pub fn dialer(secret: Secret, own: Nonce) -> Self {
+        Self { secret, side: Side::Dialer, own, other: None }
     }
 
     /// Consumes the next handshake message from the front of `input`, if it is complete.
     ///
     /// # Errors
     ///
-    /// [`Unproven`] if authentication fails. The caller must send the accompanying bytes and close
+    /// [`HandshakeError`] if authentication fails. The caller must send the accompanying bytes and close
     /// the connection.
-    pub fn step(&mut self, input: &mut Vec<u8>) -> Result<Step, (Unproven, Vec<u8>)> {
+    pub fn step(&mut self, input: &mut Vec<u8>) -> Result<Step, (HandshakeError, Vec<u8>)> {
         match (self.side, self.other) {
-            (Side::Listens, _) => {
+            (Side::Listener, _) => {
                 let Some(nonce) = input.first_chunk::<NONCE_LEN>().copied() else {
                     return Ok(Step::Wait);
                 };
                 let Some(proof) = take(input, NONCE_LEN) else { return Ok(Step::Wait) };
-                if !is_equal(&proof, &self.secret.proof(Side::Dialled, &self.own, &nonce)) {
-                    return Err((Unproven::WrongSecret, REFUSAL.to_vec()));
+                if !is_equal(&proof, &self.secret.proof(Side::Dialer, &self.own, &nonce)) {
+                    return Err((HandshakeError::WrongSecret, REFUSAL.to_vec()));
                 }
-                let proof = self.secret.proof(Side::Listens, &self.own, &nonce);
+                let proof = self.secret.proof(Side::Listener, &self.own, &nonce);
                 Ok(Step::Done(proof.to_vec()))
             }
-            (Side::Dialled, None) => {
+            (Side::Dialer, None) => {
                 let known = input.len().min(GREETING.len());
                 if input[..known] != GREETING[..known] {
-                    return Err((Unproven::NoNode, Vec::new()));
+                    return Err((HandshakeError::NotAPeer, Vec::new()));
                 }
                 let Some(nonce) = take(input, GREETING.len()) else { return Ok(Step::Wait) };
                 self.other = Some(nonce);
-                let proof = self.secret.proof(Side::Dialled, &nonce, &self.own);
+                let proof = self.secret.proof(Side::Dialer, &nonce, &self.own);
                 Ok(Step::Send([self.own, proof].concat()))
             }
-            (Side::Dialled, Some(nonce)) => {
+            (Side::Dialer, Some(nonce)) => {
                 let Some(proof) = take(input, 0) else { return Ok(Step::Wait) };
-                if !is_equal(&proof, &self.secret.proof(Side::Listens, &nonce, &self.own)) {
-                    return Err((Unproven::WrongSecret, Vec::new()));
+                if !is_equal(&proof, &self.secret.proof(Side::Listener, &nonce, &self.own)) {
+                    return Err((HandshakeError::WrongSecret, Vec::new()));
                 }
                 Ok(Step::Done(Vec::new()))
             }

@@ -61,11 +61,11 @@ impl GracefulLeave {
 
     /// Returns the next step, given the newest map that `me` has applied.
     pub fn poll(&mut self, now: Instant, map: &Map, me: Member, is_voter: bool) -> LeaveStep {
-        if !map.nodes().any(|(id, record)| id != me.node && record.takes_data()) {
+        if !map.nodes().any(|(id, record)| id != me.node && record.is_live_data_node()) {
             return LeaveStep::NoSuccessor;
         }
         let record = map.node(me.node);
-        if record.is_some_and(|record| record.state.gives_up()) {
+        if record.is_some_and(|record| record.state.is_draining()) {
             let is_needed = is_voter || self.holds_slots(map, me);
             return if is_needed { LeaveStep::Wait } else { LeaveStep::HandedOver };
         }
@@ -79,7 +79,7 @@ impl GracefulLeave {
 
     fn holds_slots(&self, map: &Map, me: Member) -> bool {
         match self.hand_over {
-            HandOver::Replicas => !map.is_empty_handed(me),
+            HandOver::Replicas => !map.holds_no_slots(me),
             HandOver::Primaries => map.slots().any(|slot| {
                 let config = map.slot(slot);
                 config.isr.contains(&me) && config.primary == Some(me)
@@ -101,13 +101,13 @@ pub fn departure(map: &Map, me: Member) -> Option<Command> {
 #[must_use]
 pub fn is_released(map: &Map, me: Member, is_voter: bool) -> bool {
     let state = map.node(me.node).map(|record| record.state);
-    state == Some(NodeState::Leaving) && !is_voter && map.is_empty_handed(me)
+    state == Some(NodeState::Leaving) && !is_voter && map.holds_no_slots(me)
 }
 
 #[cfg(test)]
 mod tests {
     use ringhold_cluster::map::node::{Announcement, NodeName};
-    use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Settings};
+    use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
     use ringhold_types::id::{Incarnation, MapIdx, NodeId};
     use ringhold_types::slot::SLOTS;
 
@@ -122,9 +122,9 @@ mod tests {
     /// Returns a map in which the first node holds every slot and the second holds none.
     fn two_nodes() -> Map {
         let name = |text| NodeName::new(text).expect("a valid name");
-        let (cluster, settings) = (ClusterId(1), Settings::STANDARD);
-        let founding = Founding { cluster, hash_seed: 1, settings, slots: SLOTS };
-        let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
+        let (cluster, settings) = (ClusterId(1), Settings::DEFAULT);
+        let founding = BootstrapParams { cluster, hash_seed: 1, settings, slots: SLOTS };
+        let mut map = Map::bootstrap(founding, name("a"), Announcement::of(1, 1, "a:1"));
         let announced = Box::new(Announcement::of(2, 2, "b:1"));
         apply(&mut map, Command::Register { name: name("b"), after: Incarnation(0), announced });
         map
@@ -143,18 +143,19 @@ mod tests {
         apply(&mut map, command);
         assert_eq!(leave.poll(later, &map, SECOND, true), LeaveStep::Wait, "its vote is needed");
         assert_eq!(leave.poll(later, &map, SECOND, false), LeaveStep::HandedOver);
-        assert_eq!(leave.poll(later, &map, FOUNDER, false), LeaveStep::NoSuccessor);
+        assert_eq!(leave.poll(later, &map, FIRST_MEMBER, false), LeaveStep::NoSuccessor);
     }
 
     #[test]
     fn draining_node_waits_while_it_holds_slots() {
         for hand_over in [HandOver::Replicas, HandOver::Primaries] {
             let (mut map, mut leave) = (two_nodes(), GracefulLeave::new(hand_over));
-            let LeaveStep::Propose(command) = leave.poll(Instant(1), &map, FOUNDER, false) else {
+            let LeaveStep::Propose(command) = leave.poll(Instant(1), &map, FIRST_MEMBER, false)
+            else {
                 panic!("an active node proposes to drain");
             };
             apply(&mut map, command);
-            assert_eq!(leave.poll(Instant(2), &map, FOUNDER, false), LeaveStep::Wait);
+            assert_eq!(leave.poll(Instant(2), &map, FIRST_MEMBER, false), LeaveStep::Wait);
         }
     }
 
@@ -168,8 +169,8 @@ mod tests {
         apply(&mut map, remove(SECOND.node));
         assert!(is_released(&map, SECOND, false), "it holds nothing");
         assert!(!is_released(&map, SECOND, true), "its vote is needed");
-        apply(&mut map, remove(FOUNDER.node));
+        apply(&mut map, remove(FIRST_MEMBER.node));
         apply(&mut map, Command::DeclareDead { member: SECOND, term: None });
-        assert!(!is_released(&map, FOUNDER, false), "no other node has its entries");
+        assert!(!is_released(&map, FIRST_MEMBER, false), "no other node has its entries");
     }
 }

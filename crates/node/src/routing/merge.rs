@@ -8,7 +8,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
-use crate::commands::keyspace::Place;
+use crate::commands::keyspace::ScanPosition;
 use crate::error::Fault;
 use crate::number;
 
@@ -32,10 +32,10 @@ pub(crate) enum Merge {
     /// a later call.
     Pages(HashSeed),
     /// Takes the first non-null reply.
-    Any,
+    FirstNonNull,
     /// Builds an array with one reply per command of a transaction. Each command has a merge rule
     /// and a number of parts.
-    Each(Vec<(Self, usize)>),
+    PerCommand(Vec<(Self, usize)>),
     /// Applies the inner rule to the parts of a write. An error in one part does not imply that
     /// nothing was written.
     Written(Box<Self>),
@@ -43,38 +43,39 @@ pub(crate) enum Merge {
 
 /// Counts of a command's write parts by outcome.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tally {
+pub(crate) struct WriteProgress {
     pub(crate) done: usize,
     pub(crate) in_doubt: usize,
-    pub(crate) all: usize,
+    pub(crate) total: usize,
 }
 
-impl Tally {
+impl WriteProgress {
     /// Returns the `INDOUBT` error for a command that stops with these counts.
-    pub(crate) fn text(self, cause: &str) -> String {
-        let Self { done, in_doubt, all } = self;
+    pub(crate) fn error_text(self, cause: &str) -> String {
+        let Self { done, in_doubt, total: all } = self;
         format!("INDOUBT {done} of {all} parts were done, {in_doubt} in doubt: {cause}")
     }
 }
 
-fn is_error(answer: &[u8]) -> bool {
-    matches!(answer.first(), Some(b'-' | b'!'))
+fn is_error(reply: &[u8]) -> bool {
+    matches!(reply.first(), Some(b'-' | b'!'))
 }
 
 /// Appends an `INDOUBT` error if one part of a write failed and any part was or may have been
 /// applied. Returns whether it did.
-pub(crate) fn tell_doubt(answers: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
-    let Some(error) = answers.iter().find(|answer| is_error(answer)) else { return false };
-    let done = answers.iter().filter(|answer| !is_error(answer)).count();
-    let in_doubt = answers.iter().filter(|it| Fault::told_by(it) == Some(Fault::InDoubt)).count();
+pub(crate) fn write_in_doubt(part_replies: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
+    let Some(error) = part_replies.iter().find(|reply| is_error(reply)) else { return false };
+    let done = part_replies.iter().filter(|reply| !is_error(reply)).count();
+    let in_doubt =
+        part_replies.iter().filter(|it| Fault::from_reply(it) == Some(Fault::InDoubt)).count();
     if done + in_doubt == 0 {
         return false;
     }
     // Keep only the error code, because the message may claim that nothing was executed.
     let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default();
     let cause = format!("a part failed with {}", code.escape_ascii());
-    let tally = Tally { done, in_doubt, all: answers.len() };
-    Encoder::new(out, Protocol::Two).error(&tally.text(&cause));
+    let progress = WriteProgress { done, in_doubt, total: part_replies.len() };
+    Encoder::new(out, Protocol::Two).error(&progress.error_text(&cause));
     true
 }
 
@@ -82,7 +83,7 @@ pub(crate) fn tell_doubt(answers: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
 const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
 
 /// Splits `bytes` into complete RESP replies.
-pub(crate) fn replies(bytes: &[u8]) -> Vec<&[u8]> {
+pub(crate) fn split_replies(bytes: &[u8]) -> Vec<&[u8]> {
     let (mut rest, mut found) = (bytes, Vec::new());
     let mut decoder = Decoder::new(LIMITS);
     while let Ok(Some(reply)) = decoder.decode(rest) {
@@ -100,48 +101,53 @@ pub(crate) fn head(reply: &[u8]) -> Option<Item<'_>> {
 /// Returns the encoded elements of an array reply.
 pub(crate) fn elements(reply: &[u8]) -> Vec<&[u8]> {
     let end = reply.iter().position(|&byte| byte == b'\n').map_or(reply.len(), |at| at + 1);
-    replies(&reply[end..])
+    split_replies(&reply[end..])
 }
 
-/// Merges `answers` according to `how` and appends the result, encoded in `protocol`.
-pub(crate) fn merge(how: &Merge, answers: Vec<Vec<u8>>, protocol: Protocol, out: &mut Vec<u8>) {
-    if let Merge::One = how {
-        return answers.into_iter().for_each(|answer| out.extend_from_slice(&answer));
+/// Merges `part_replies` according to `rule` and appends the result, encoded in `protocol`.
+pub(crate) fn merge(
+    rule: &Merge,
+    part_replies: Vec<Vec<u8>>,
+    protocol: Protocol,
+    out: &mut Vec<u8>,
+) {
+    if let Merge::One = rule {
+        return part_replies.into_iter().for_each(|reply| out.extend_from_slice(&reply));
     }
-    if let Merge::Each(commands) = how {
+    if let Merge::PerCommand(commands) = rule {
         Encoder::new(out, protocol).array(commands.len());
-        let mut answers = answers.into_iter();
-        for (how, parts) in commands {
-            merge(how, answers.by_ref().take(*parts).collect(), protocol, out);
+        let mut part_replies = part_replies.into_iter();
+        for (rule, parts) in commands {
+            merge(rule, part_replies.by_ref().take(*parts).collect(), protocol, out);
         }
         return;
     }
-    if matches!(how, Merge::Written(_)) && tell_doubt(&answers, out) {
+    if matches!(rule, Merge::Written(_)) && write_in_doubt(&part_replies, out) {
         return;
     }
-    if let Some(error) = answers.iter().find(|answer| is_error(answer)) {
+    if let Some(error) = part_replies.iter().find(|reply| is_error(reply)) {
         return out.extend_from_slice(error);
     }
-    match how {
-        Merge::One | Merge::Each(_) => {}
-        Merge::Written(how) => merge(how, answers, protocol, out),
+    match rule {
+        Merge::One | Merge::PerCommand(_) => {}
+        Merge::Written(rule) => merge(rule, part_replies, protocol, out),
         Merge::Last => {
-            let last = answers.last().and_then(|answer| replies(answer).pop());
+            let last = part_replies.last().and_then(|reply| split_replies(reply).pop());
             out.extend_from_slice(last.unwrap_or_default());
         }
         Merge::Sum => {
-            let count = |answer: &Vec<u8>| match head(answer) {
+            let count = |reply: &Vec<u8>| match head(reply) {
                 Some(Item::Integer(count)) => count,
                 _ => 0,
             };
-            Encoder::new(out, protocol).integer(answers.iter().map(count).sum());
+            Encoder::new(out, protocol).integer(part_replies.iter().map(count).sum());
         }
         Merge::AllOk => Encoder::new(out, protocol).ok(),
-        Merge::Interleave(places) => {
+        Merge::Interleave(part_order) => {
             let mut lists: Vec<_> =
-                answers.iter().map(|answer| elements(answer).into_iter()).collect();
-            Encoder::new(out, protocol).array(places.len());
-            for &part in places {
+                part_replies.iter().map(|reply| elements(reply).into_iter()).collect();
+            Encoder::new(out, protocol).array(part_order.len());
+            for &part in part_order {
                 match lists.get_mut(part).and_then(Iterator::next) {
                     Some(element) => out.extend_from_slice(element),
                     None => Encoder::new(out, protocol).null(),
@@ -149,19 +155,19 @@ pub(crate) fn merge(how: &Merge, answers: Vec<Vec<u8>>, protocol: Protocol, out:
             }
         }
         Merge::Concatenate => {
-            let is_null = |answer: &Vec<u8>| matches!(head(answer), Some(Item::Null));
-            if answers.iter().all(is_null) {
+            let is_null = |reply: &Vec<u8>| matches!(head(reply), Some(Item::Null));
+            if part_replies.iter().all(is_null) {
                 return Encoder::new(out, protocol).null();
             }
-            let all: Vec<_> = answers.iter().flat_map(|answer| elements(answer)).collect();
+            let all: Vec<_> = part_replies.iter().flat_map(|reply| elements(reply)).collect();
             Encoder::new(out, protocol).array(all.len());
             all.iter().for_each(|element| out.extend_from_slice(element));
         }
-        Merge::Pages(seed) => merge_pages(&answers, *seed, protocol, out),
-        Merge::Any => {
-            let some = answers.iter().find(|answer| !matches!(head(answer), Some(Item::Null)));
+        Merge::Pages(seed) => merge_pages(&part_replies, *seed, protocol, out),
+        Merge::FirstNonNull => {
+            let some = part_replies.iter().find(|reply| !matches!(head(reply), Some(Item::Null)));
             match some {
-                Some(answer) => out.extend_from_slice(answer),
+                Some(reply) => out.extend_from_slice(reply),
                 None => Encoder::new(out, protocol).null(),
             }
         }
@@ -170,13 +176,13 @@ pub(crate) fn merge(how: &Merge, answers: Vec<Vec<u8>>, protocol: Protocol, out:
 
 /// Merges `SCAN` pages. Each member returns its keys in cursor order along with its next cursor, so
 /// the merged page is complete up to the smallest of those cursors.
-fn merge_pages(answers: &[Vec<u8>], seed: HashSeed, protocol: Protocol, out: &mut Vec<u8>) {
-    let (mut next, mut keys) = (None::<Place>, Vec::new());
-    for answer in answers {
-        let [cursor, page] = elements(answer)[..] else { continue };
+fn merge_pages(part_replies: &[Vec<u8>], seed: HashSeed, protocol: Protocol, out: &mut Vec<u8>) {
+    let (mut next, mut keys) = (None::<ScanPosition>, Vec::new());
+    for reply in part_replies {
+        let [cursor, page] = elements(reply)[..] else { continue };
         if let Some(Item::Bulk(cursor)) = head(cursor)
-            && let Some(place) = number::parse_u64(cursor).and_then(Place::of_cursor)
-            && place != Place::START
+            && let Some(place) = number::parse_u64(cursor).and_then(ScanPosition::of_cursor)
+            && place != ScanPosition::START
         {
             next = Some(next.map_or(place, |least| least.min(place)));
         }
@@ -184,12 +190,12 @@ fn merge_pages(answers: &[Vec<u8>], seed: HashSeed, protocol: Protocol, out: &mu
     }
     if let Some(next) = next {
         keys.retain(
-            |key| matches!(head(key), Some(Item::Bulk(key)) if Place::of_key(key, seed) < next),
+            |key| matches!(head(key), Some(Item::Bulk(key)) if ScanPosition::of_key(key, seed) < next),
         );
     }
     let mut reply = Encoder::new(out, protocol);
     reply.array(2);
-    reply.bulk(next.map_or(0, Place::cursor).to_string().as_bytes());
+    reply.bulk(next.map_or(0, ScanPosition::cursor).to_string().as_bytes());
     reply.array(keys.len());
     keys.iter().for_each(|key| out.extend_from_slice(key));
 }
@@ -199,22 +205,22 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(how: &Merge, answers: &[&str], expected: &str) {
-        let answers = answers.iter().map(|answer| answer.as_bytes().to_vec()).collect();
+    fn check(rule: &Merge, part_replies: &[&str], expected: &str) {
+        let part_replies = part_replies.iter().map(|reply| reply.as_bytes().to_vec()).collect();
         let mut out = Vec::new();
-        merge(how, answers, Protocol::Two, &mut out);
+        merge(rule, part_replies, Protocol::Two, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), expected);
     }
 
     #[test]
-    fn answers_of_parts_are_one_reply() {
+    fn part_replies_are_merged_by_each_rule() {
         check(&Merge::One, &["$1\r\na\r\n"], "$1\r\na\r\n");
         check(&Merge::Last, &["+OK\r\n+QUEUED\r\n*1\r\n:5\r\n"], "*1\r\n:5\r\n");
         check(&Merge::Sum, &[":2\r\n", ":3\r\n"], ":5\r\n");
         check(&Merge::AllOk, &["+OK\r\n", "+OK\r\n"], "+OK\r\n");
-        let places = Merge::Interleave(vec![1, 0, 1]);
+        let part_order = Merge::Interleave(vec![1, 0, 1]);
         check(
-            &places,
+            &part_order,
             &["*1\r\n$1\r\na\r\n", "*2\r\n$1\r\nb\r\n$-1\r\n"],
             "*3\r\n$1\r\nb\r\n$1\r\na\r\n$-1\r\n",
         );
@@ -225,19 +231,19 @@ mod tests {
         );
         check(&Merge::Concatenate, &["$-1\r\n", "*1\r\n:2\r\n"], "*1\r\n:2\r\n");
         check(&Merge::Concatenate, &["$-1\r\n", "$-1\r\n"], "$-1\r\n");
-        check(&Merge::Any, &["$-1\r\n", "$1\r\nk\r\n"], "$1\r\nk\r\n");
-        check(&Merge::Any, &["$-1\r\n"], "$-1\r\n");
-        let each = Merge::Each(vec![(Merge::AllOk, 2), (Merge::Sum, 1)]);
+        check(&Merge::FirstNonNull, &["$-1\r\n", "$1\r\nk\r\n"], "$1\r\nk\r\n");
+        check(&Merge::FirstNonNull, &["$-1\r\n"], "$-1\r\n");
+        let each = Merge::PerCommand(vec![(Merge::AllOk, 2), (Merge::Sum, 1)]);
         check(&each, &["+OK\r\n", "+OK\r\n", ":1\r\n"], "*2\r\n+OK\r\n:1\r\n");
     }
 
     #[test]
-    fn pages_end_where_the_first_of_them_ends() {
+    fn scan_pages_are_merged_up_to_the_smallest_cursor() {
         let seed = HashSeed::new(7);
         let mut keys = ["a", "b", "c"];
-        keys.sort_by_key(|key| Place::of_key(key.as_bytes(), seed));
+        keys.sort_by_key(|key| ScanPosition::of_key(key.as_bytes(), seed));
         let [first, second, third] = keys;
-        let ends = Place::of_key(second.as_bytes(), seed).cursor();
+        let ends = ScanPosition::of_key(second.as_bytes(), seed).cursor();
         let page = |cursor: u64, keys: &[&str]| {
             let cursor = cursor.to_string();
             let keys: String = keys.iter().map(|key| format!("$1\r\n{key}\r\n")).collect();
@@ -256,9 +262,9 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_one_part_is_the_reply() {
+    fn error_in_one_part_becomes_the_reply() {
         check(&Merge::Sum, &[":2\r\n", "-ERR no\r\n"], "-ERR no\r\n");
-        let each = Merge::Each(vec![(Merge::Sum, 1), (Merge::One, 1)]);
+        let each = Merge::PerCommand(vec![(Merge::Sum, 1), (Merge::One, 1)]);
         check(&each, &["-ERR no\r\n", "+OK\r\n"], "*2\r\n-ERR no\r\n+OK\r\n");
     }
 }

@@ -23,8 +23,8 @@ use ringhold_wire::resp::table::{CommandId, Routing, Steps};
 
 use crate::args::Args;
 use crate::error::{Failure, Fault};
-use crate::routing::merge::Tally;
-use crate::routing::split::{self, words_of};
+use crate::routing::merge::WriteProgress;
+use crate::routing::split::{self, encode_args};
 use crate::session::resp::RespSession;
 
 /// Maps keys to slots and slots to primaries.
@@ -36,7 +36,7 @@ pub(crate) struct Placement<'a> {
 
 impl Placement<'_> {
     /// Returns the first of `slots` if they all have the same primary.
-    fn together(&self, slots: &[Slot]) -> Option<Slot> {
+    fn common_slot(&self, slots: &[Slot]) -> Option<Slot> {
         let (&first, rest) = slots.split_first()?;
         let primary = (self.primary_of)(first);
         rest.iter().all(|&slot| (self.primary_of)(slot) == primary).then_some(first)
@@ -54,12 +54,12 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    fn read(slot: Slot, namespace: NamespaceId, words: &[&[u8]]) -> Self {
-        Self { slot, namespace, bytes: words_of(words), is_write: false }
+    fn read(slot: Slot, namespace: NamespaceId, args: &[&[u8]]) -> Self {
+        Self { slot, namespace, bytes: encode_args(args), is_write: false }
     }
 
-    fn write(slot: Slot, namespace: NamespaceId, words: &[&[u8]]) -> Self {
-        Self { is_write: true, ..Self::read(slot, namespace, words) }
+    fn write(slot: Slot, namespace: NamespaceId, args: &[&[u8]]) -> Self {
+        Self { is_write: true, ..Self::read(slot, namespace, args) }
     }
 }
 
@@ -67,15 +67,15 @@ impl Request {
 #[derive(Debug)]
 pub(crate) enum Next {
     /// Execute these requests in any order. There is at least one.
-    Round(Vec<Request>),
+    Step(Vec<Request>),
     /// The command is finished. Send this reply to the client.
     Reply(Vec<u8>),
 }
 
 impl Next {
     /// Returns the `INDOUBT` reply for a command that stops after partial progress.
-    fn in_doubt(tally: Tally, cause: &str) -> Self {
-        Self::Reply(error(&tally.text(cause)))
+    fn in_doubt(progress: WriteProgress, cause: &str) -> Self {
+        Self::Reply(error(&progress.error_text(cause)))
     }
 }
 
@@ -83,7 +83,7 @@ impl Next {
 #[derive(Debug)]
 pub(crate) enum MultiStepCommand {
     /// One member has all the keys and executes the command unchanged.
-    Whole,
+    SingleNode,
     /// `COPY`, `RENAME` or `RENAMENX`.
     Copy(copy::Copying),
     /// `MSETNX`, or `EXEC` with watched keys.
@@ -125,9 +125,10 @@ impl MultiStepCommand {
         if routing == Routing::MultiStep(Steps::Watch) {
             return watch::begin(args, session, seed);
         }
-        if let Some(slot) = placement.together(split::scope(id, args, seed).slots()) {
-            let request = Request { slot, namespace, bytes: split::whole(args), is_write: true };
-            return Ok((Self::Whole, Next::Round(vec![request])));
+        if let Some(slot) = placement.common_slot(split::scope(id, args, seed).slots()) {
+            let request =
+                Request { slot, namespace, bytes: split::encode_command(args), is_write: true };
+            return Ok((Self::SingleNode, Next::Step(vec![request])));
         }
         if routing == Routing::MultiStep(Steps::ConditionalSet) {
             return conditional::begin_msetnx(args, session, seed);
@@ -137,12 +138,12 @@ impl MultiStepCommand {
 
     /// Consumes the replies of a step, one per request and in request order, and returns the next
     /// action.
-    pub(crate) fn advance(&mut self, mut answers: Vec<Vec<u8>>, session: &mut RespSession) -> Next {
+    pub(crate) fn advance(&mut self, mut replies: Vec<Vec<u8>>, session: &mut RespSession) -> Next {
         match self {
-            Self::Whole => Next::Reply(answers.pop().unwrap_or_default()),
-            Self::Copy(copying) => copying.advance(&answers.pop().unwrap_or_default()),
-            Self::Conditional(conditional) => conditional.advance(&answers),
-            Self::Watch(watching) => watching.advance(&answers, session),
+            Self::SingleNode => Next::Reply(replies.pop().unwrap_or_default()),
+            Self::Copy(copying) => copying.advance(&replies.pop().unwrap_or_default()),
+            Self::Conditional(conditional) => conditional.advance(&replies),
+            Self::Watch(watching) => watching.advance(&replies, session),
         }
     }
 
@@ -153,12 +154,12 @@ impl MultiStepCommand {
     }
 
     /// Returns the number of bytes retained for later steps.
-    pub(crate) fn held_len(&self) -> usize {
+    pub(crate) fn buffered_len(&self) -> usize {
         match self {
-            Self::Whole => 0,
-            Self::Copy(copying) => copying.held_len(),
-            Self::Conditional(conditional) => conditional.held_len(),
-            Self::Watch(watching) => watching.held_len(),
+            Self::SingleNode => 0,
+            Self::Copy(copying) => copying.buffered_len(),
+            Self::Conditional(conditional) => conditional.buffered_len(),
+            Self::Watch(watching) => watching.buffered_len(),
         }
     }
 }
@@ -172,23 +173,23 @@ pub(crate) fn error(text: &str) -> Vec<u8> {
 
 /// A failed request, derived from an error or an otherwise unexpected reply.
 #[derive(Debug)]
-struct Failed {
+struct StepError {
     /// The error text, starting with its code.
     text: String,
     /// Whether the request may have been executed.
     is_in_doubt: bool,
 }
 
-impl Failed {
-    fn of(answer: &[u8]) -> Self {
-        let Some(text) = answer.strip_prefix(b"-") else {
+impl StepError {
+    fn of(reply: &[u8]) -> Self {
+        let Some(text) = reply.strip_prefix(b"-") else {
             return Self {
                 text: "ERR unexpected reply from another node".into(),
                 is_in_doubt: true,
             };
         };
         let text = String::from_utf8_lossy(text.trim_ascii_end()).into_owned();
-        Self { is_in_doubt: Fault::told_by(answer) == Some(Fault::InDoubt), text }
+        Self { is_in_doubt: Fault::from_reply(reply) == Some(Fault::InDoubt), text }
     }
 
     /// Returns the reply for a command that has not written anything.

@@ -13,7 +13,7 @@
 //!     └────────────────────┴──▶ Failed
 //! ```
 //!
-//! If either node lacks memory for the reply, the part becomes `PutOff`.
+//! If either node lacks memory for the reply, the part becomes `Deferred`.
 //! [`crate::session::reply_queue::reservation`] decides when it returns to `Unsent`.
 
 use std::collections::BTreeSet;
@@ -28,22 +28,22 @@ use crate::error::Fault;
 use crate::forward_frame::{Outcome, set_map, set_ticket, ticket_after, ticket_of};
 use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::output::Output;
-use crate::routing::merge::{Merge, merge, tell_doubt};
+use crate::routing::merge::{Merge, merge, write_in_doubt};
 use crate::routing::multi_step::MultiStepCommand;
 use crate::routing::split::Kind;
-use crate::session::reply_queue::reservation::{Claim, PATIENCE};
-use crate::session::reply_queue::{ACK_TIMEOUT, HOLD, RETRY_EVERY, Words};
+use crate::session::reply_queue::reservation::{Claim, DEFERRAL_TIMEOUT};
+use crate::session::reply_queue::{ACK_TIMEOUT, HOLD_TIMEOUT, RETRY_INTERVAL, ReplyFormatter};
 
 /// Time after which a request to a member whose slot has failed over is considered lost. A failure
 /// to send the request would have been reported by then.
-pub(crate) const DESERTED: Duration = Duration::from_millis(100);
+pub(crate) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
 
 /// Maximum number of members that can be added to a command on all slots while it is in flight. If
 /// more join, the command fails.
-const NEWCOMERS_MAX: usize = 4;
+const NEW_MEMBERS_MAX: usize = 4;
 
 /// Replies up to this many bytes are always kept, because they may report the outcome of a write.
-const SHORT_ANSWER_LEN: usize = 256;
+const SHORT_REPLY_LEN: usize = 256;
 
 /// Maximum number of parts in flight, counted from the first unfinished part.
 const WINDOW: usize = 1024;
@@ -54,26 +54,26 @@ pub(crate) enum Route {
     /// The primary of a slot.
     Slot(Slot),
     /// A specific member. It is skipped if the map shows that its reply would be empty.
-    Member(Member, About),
+    Member(Member, Subject),
 }
 
 /// The subject of a request to a specific member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum About {
+pub(crate) enum Subject {
     /// The slots for which the member is the primary. The bytes are the reply of a member without
     /// such slots.
     Slots(&'static [u8]),
     /// The member itself, reported in an array. Even a member with only backups has a load and may
     /// have started operations.
-    Itself,
+    Node,
 }
 
-impl About {
+impl Subject {
     /// Returns the reply of `member` if it follows from the map, so that no request is needed.
-    fn known_answer(self, member: Member, view: &View) -> Option<&'static [u8]> {
+    fn known_reply(self, member: Member, view: &View) -> Option<&'static [u8]> {
         match self {
-            Self::Slots(nothing) => (!is_primary(view, member)).then_some(nothing),
-            Self::Itself => view.map.is_empty_handed(member).then_some(b"*0\r\n"),
+            Self::Slots(empty_reply) => (!is_primary(view, member)).then_some(empty_reply),
+            Self::Node => view.map.holds_no_slots(member).then_some(b"*0\r\n"),
         }
     }
 }
@@ -88,7 +88,7 @@ pub(crate) struct Part {
     is_write: bool,
     /// Whether the part is a write that is being repeated although it may already have been
     /// applied.
-    may_be_done: bool,
+    may_be_applied: bool,
     state: State,
 }
 
@@ -102,9 +102,9 @@ enum State {
     Sent(Member, MapIdx, Instant),
     /// Deferred for lack of memory for the reply, without any effect. It is resent no earlier than
     /// this time.
-    PutOff(Instant),
+    Deferred(Instant),
     /// Completed with this reply.
-    Answered(Vec<u8>),
+    Replied(Vec<u8>),
     /// Failed without a reply.
     Failed(Fault),
 }
@@ -113,7 +113,7 @@ impl Part {
     /// Creates an unsent part.
     pub(crate) fn new(frame: Vec<u8>, to: Route, is_write: bool) -> Self {
         let state = State::Unsent(MapIdx(0), Instant(0));
-        Self { frame, to, is_write, may_be_done: false, state }
+        Self { frame, to, is_write, may_be_applied: false, state }
     }
 
     /// Returns whether the part has never been sent.
@@ -122,18 +122,18 @@ impl Part {
     }
 
     /// Returns whether the part has a reply or has failed.
-    fn is_over(&self) -> bool {
-        matches!(self.state, State::Answered(_) | State::Failed(_))
+    fn is_finished(&self) -> bool {
+        matches!(self.state, State::Replied(_) | State::Failed(_))
     }
 
     /// Returns whether the part is in flight to a member whose slot has failed over, so that a
     /// reply may never arrive.
-    fn is_deserted(&self, view: &View, now: Instant) -> bool {
+    fn is_orphaned(&self, view: &View, now: Instant) -> bool {
         let (State::Sent(to, _, at), Route::Slot(slot)) = (&self.state, self.to) else {
             return false;
         };
         let config = view.map.slot(slot);
-        config.primary != Some(*to) && !config.is_clean && now.since(*at) >= DESERTED
+        config.primary != Some(*to) && !config.is_clean && now.since(*at) >= FAILOVER_GRACE
     }
 
     /// Schedules a part that was not executed to be resent once map `idx` is known.
@@ -142,43 +142,43 @@ impl Part {
     /// reject it again until something changes.
     fn send_again(&mut self, idx: MapIdx) {
         let after = match self.state {
-            State::Sent(.., at) => at.after(RETRY_EVERY),
-            State::Unsent(_, after) | State::PutOff(after) => after,
-            State::Answered(_) | State::Failed(_) => Instant(0),
+            State::Sent(.., at) => at.after(RETRY_INTERVAL),
+            State::Unsent(_, after) | State::Deferred(after) => after,
+            State::Replied(_) | State::Failed(_) => Instant(0),
         };
         self.state = State::Unsent(idx, after);
     }
 
     /// Schedules the part to be resent once map `idx` is known, even if it was already executed.
     fn repeat(&mut self, idx: MapIdx) {
-        let was_sent = matches!(self.state, State::Sent(..) | State::Answered(_));
-        self.may_be_done |= self.is_write && was_sent;
+        let was_sent = matches!(self.state, State::Sent(..) | State::Replied(_));
+        self.may_be_applied |= self.is_write && was_sent;
         self.send_again(idx);
     }
 
     /// Returns the fault to report if the wait for this part ends now, or `None` if it has a reply.
     fn fault(&self) -> Option<Fault> {
         match self.state {
-            State::Answered(_) => None,
-            _ if self.may_be_done => Some(Fault::InDoubt),
+            State::Replied(_) => None,
+            _ if self.may_be_applied => Some(Fault::InDoubt),
             State::Failed(fault) => Some(fault),
             State::Sent(..) if self.is_write => Some(Fault::InDoubt),
-            State::Sent(..) | State::Unsent(..) | State::PutOff(_) => Some(Fault::NotServed),
+            State::Sent(..) | State::Unsent(..) | State::Deferred(_) => Some(Fault::NotServed),
         }
     }
 
     /// Returns the part's reply, or the encoded error if there is none.
-    fn into_answer(self, words: &impl Words) -> Vec<u8> {
-        if let State::Answered(bytes) = self.state {
+    fn into_reply(self, formatter: &impl ReplyFormatter) -> Vec<u8> {
+        if let State::Replied(bytes) = self.state {
             return bytes;
         }
         let mut out = Output::default();
-        self.fault().into_iter().for_each(|fault| words.fault(fault, false, &mut out));
+        self.fault().into_iter().for_each(|fault| formatter.fault(fault, false, &mut out));
         out.bytes
     }
 
     /// Handles an unknown outcome: a write fails as in doubt, and a read is resent.
-    fn lose(&mut self) {
+    fn mark_lost(&mut self) {
         if self.is_write {
             self.state = State::Failed(Fault::InDoubt);
         } else {
@@ -197,12 +197,12 @@ impl Part {
         let State::Unsent(idx, after) = self.state else { return };
         let (to, map) = match self.to {
             Route::Slot(slot) => (view.map.slot(slot).primary, MapIdx(0)),
-            Route::Member(member, about) => {
+            Route::Member(member, subject) => {
                 // Do not skip a member based on an outdated map. With different maps, every member
                 // could appear to have no slots.
-                let known = about.known_answer(member, view).filter(|_| idx <= view.map.idx);
-                if let Some(answer) = known {
-                    self.state = State::Answered(answer.to_vec());
+                let known = subject.known_reply(member, view).filter(|_| idx <= view.map.idx);
+                if let Some(reply) = known {
+                    self.state = State::Replied(reply.to_vec());
                     return;
                 }
                 (Some(member), view.map.idx)
@@ -223,14 +223,14 @@ impl Part {
 
 /// Returns the error that replaces a part's reply once the total reply is too long.
 fn too_long() -> State {
-    State::Answered(format!("-{REPLIES_TOO_LONG}\r\n").into_bytes())
+    State::Replied(format!("-{REPLIES_TOO_LONG}\r\n").into_bytes())
 }
 
 /// Returns how many parts may be added for members that join later. A transaction allows none,
 /// because each of its commands has a fixed number of parts.
-fn newcomers_max(parts: &[Part], merge: &Merge) -> usize {
-    let is_of_members = parts.iter().any(|part| matches!(part.to, Route::Member(..)));
-    if is_of_members && !matches!(merge, Merge::Each(_)) { NEWCOMERS_MAX } else { 0 }
+fn new_members_max(parts: &[Part], merge: &Merge) -> usize {
+    let has_member_parts = parts.iter().any(|part| matches!(part.to, Route::Member(..)));
+    if has_member_parts && !matches!(merge, Merge::PerCommand(_)) { NEW_MEMBERS_MAX } else { 0 }
 }
 
 /// Returns whether `member` is the primary of any slot.
@@ -240,8 +240,8 @@ fn is_primary(view: &View, member: Member) -> bool {
 
 /// A multi-step command that is waiting for the replies of a step.
 #[derive(Debug)]
-pub(crate) struct Running {
-    pub(crate) procedure: MultiStepCommand,
+pub(crate) struct RunningCommand {
+    pub(crate) command: MultiStepCommand,
     /// Index of the client's connection.
     pub(crate) connection: usize,
     /// Whether the client has turned replies off.
@@ -255,55 +255,61 @@ pub(crate) struct Scatter {
     merge: Merge,
     /// Index of the map last used for the parts that are routed to members. All of them must use
     /// the same slot assignment.
-    by: MapIdx,
+    map_idx: MapIdx,
     /// Maximum number of parts. Each part needs a ticket, and all tickets are reserved up front.
     tickets: usize,
     /// The multi-step command that receives the replies instead of the client, if the parts are one
     /// of its steps.
-    running: Option<Box<Running>>,
+    running: Option<Box<RunningCommand>>,
     /// Whether the request touches more than one slot. The routes of its parts may not name all of
     /// those slots.
-    pub(crate) is_wide: bool,
+    pub(crate) is_multi_slot: bool,
     /// Total bytes of the retained replies.
-    pub(crate) answered_len: usize,
+    pub(crate) replies_len: usize,
     /// Number of leading parts that are known to be finished.
-    over: usize,
+    finished_count: usize,
     /// Whether a reply has arrived since the last poll.
-    has_moved: bool,
+    has_progressed: bool,
     /// When the wait for reply memory began, and when memory was last checked.
-    awaits_room: Option<(Instant, Instant)>,
+    memory_wait: Option<(Instant, Instant)>,
 }
 
 impl Scatter {
     pub(crate) fn new(parts: Vec<Part>, merge: Merge) -> Self {
-        let tickets = parts.len() + newcomers_max(&parts, &merge);
+        let tickets = parts.len() + new_members_max(&parts, &merge);
         Self {
             parts,
             merge,
-            by: MapIdx(0),
+            map_idx: MapIdx(0),
             tickets,
             running: None,
-            is_wide: false,
-            answered_len: 0,
-            over: 0,
-            has_moved: false,
-            awaits_room: None,
+            is_multi_slot: false,
+            replies_len: 0,
+            finished_count: 0,
+            has_progressed: false,
+            memory_wait: None,
         }
     }
 
     /// Creates one step of a multi-step command.
-    pub(crate) fn of_round(parts: Vec<Part>, running: Box<Running>) -> Self {
+    pub(crate) fn of_step(parts: Vec<Part>, running: Box<RunningCommand>) -> Self {
         Self { running: Some(running), ..Self::new(parts, Merge::One) }
     }
 
     /// Returns whether the parts are a step of a multi-step command.
-    pub(crate) fn are_round(&self) -> bool {
+    pub(crate) fn is_step(&self) -> bool {
         self.running.is_some()
     }
 
     /// Returns the multi-step command of this step, and each part's reply or error.
-    pub(crate) fn into_answers(self, words: &impl Words) -> Option<(Box<Running>, Vec<Vec<u8>>)> {
-        Some((self.running?, self.parts.into_iter().map(|part| part.into_answer(words)).collect()))
+    pub(crate) fn into_replies(
+        self,
+        formatter: &impl ReplyFormatter,
+    ) -> Option<(Box<RunningCommand>, Vec<Vec<u8>>)> {
+        Some((
+            self.running?,
+            self.parts.into_iter().map(|part| part.into_reply(formatter)).collect(),
+        ))
     }
 
     /// Assigns consecutive tickets to the parts, starting at `first`. The caller must have reserved
@@ -334,103 +340,105 @@ impl Scatter {
     }
 
     /// Returns whether all later requests of the connection must wait for this one.
-    pub(crate) fn are_spread(&self) -> bool {
-        self.parts.len() > 1 || self.is_wide || self.are_round()
+    pub(crate) fn is_barrier(&self) -> bool {
+        self.parts.len() > 1 || self.is_multi_slot || self.is_step()
     }
 
     /// Returns whether this is a write with several parts, which can be partially applied.
-    pub(crate) fn are_divided_write(&self) -> bool {
-        self.parts.len() > 1 && self.are_writes()
+    pub(crate) fn is_split_write(&self) -> bool {
+        self.parts.len() > 1 && self.has_writes()
     }
 
     /// Returns the bytes retained for resending or for later steps.
-    pub(crate) fn held_len(&self) -> usize {
-        let later = self.running.as_ref().map_or(0, |running| running.procedure.held_len());
+    pub(crate) fn buffered_len(&self) -> usize {
+        let later = self.running.as_ref().map_or(0, |running| running.command.buffered_len());
         later + self.parts.iter().map(|part| part.frame.len()).sum::<usize>()
     }
 
     /// Returns whether any part may change data.
-    pub(crate) fn are_writes(&self) -> bool {
+    pub(crate) fn has_writes(&self) -> bool {
         self.parts.iter().any(|part| part.is_write)
     }
 
     /// Returns whether every part has a reply or has failed.
-    pub(crate) fn are_over(&self) -> bool {
-        self.parts[self.over..].iter().all(Part::is_over)
+    pub(crate) fn is_finished(&self) -> bool {
+        self.parts[self.finished_count..].iter().all(Part::is_finished)
     }
 
     /// Returns whether any part in the window is waiting to be sent.
-    pub(crate) fn are_to_be_sent(&self) -> bool {
-        self.window().any(|part| matches!(part.state, State::Unsent(..) | State::PutOff(_)))
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.window().any(|part| matches!(part.state, State::Unsent(..) | State::Deferred(_)))
     }
 
     /// Returns whether any part in the window is deferred for lack of reply memory.
-    pub(crate) fn are_put_off(&self) -> bool {
-        self.window().any(|part| matches!(part.state, State::PutOff(_)))
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.window().any(|part| matches!(part.state, State::Deferred(_)))
     }
 
     /// Returns the parts that are allowed to be in flight.
     fn window(&self) -> impl Iterator<Item = &Part> {
-        self.parts[self.over..].iter().take(WINDOW)
+        self.parts[self.finished_count..].iter().take(WINDOW)
     }
 
     fn move_window(&mut self) {
-        self.over += self.parts[self.over..].iter().take_while(|part| part.is_over()).count();
+        self.finished_count +=
+            self.parts[self.finished_count..].iter().take_while(|part| part.is_finished()).count();
     }
 
     /// Returns whether the replies exceed the maximum reply length. A step is exempt, because it
     /// has at most one long reply per member.
-    fn are_full(&self) -> bool {
-        self.answered_len > REPLY_LEN_MAX && !self.are_round()
+    fn is_full(&self) -> bool {
+        self.replies_len > REPLY_LEN_MAX && !self.is_step()
     }
 
     /// Returns the memory claim for a reply to part `number` under `map`, if it does not depend on
     /// the position in the reply queue. Returns `None` for the reply to a read, which can be
     /// discarded.
     pub(crate) fn claim(&self, number: usize, map: MapIdx) -> Option<Claim> {
-        let is_awaited = |part: &&Part| matches!(part.state, State::Sent(_, by, _) if by == map);
-        let part = self.parts.get(number).filter(is_awaited).filter(|_| !self.are_full());
+        let is_awaited =
+            |part: &&Part| matches!(part.state, State::Sent(_, map_idx, _) if map_idx == map);
+        let part = self.parts.get(number).filter(is_awaited).filter(|_| !self.is_full());
         let Some(part) = part else { return Some(Claim::Nothing) };
         // The checks of a transaction end its watches, so they cannot be repeated.
-        let is_check = self.running.as_ref().is_some_and(|it| !it.procedure.awaits_value());
-        (part.is_write || is_check).then_some(Claim::Spare)
+        let is_check = self.running.as_ref().is_some_and(|it| !it.command.awaits_value());
+        (part.is_write || is_check).then_some(Claim::Reserve)
     }
 
     /// Schedules deferred parts for resending if memory is available, or fails them if the wait has
     /// timed out. Returns whether they can be resent.
-    pub(crate) fn resume(&mut self, now: Instant, has_room: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn resume(&mut self, now: Instant, has_capacity: impl FnOnce() -> bool) -> bool {
         // This is not called while the client is not reading replies, and that time does not count
         // toward the timeout.
-        let waiting = self.awaits_room.filter(|(_, last)| now.since(*last) < ACK_TIMEOUT);
+        let waiting = self.memory_wait.filter(|(_, last)| now.since(*last) < ACK_TIMEOUT);
         let since = waiting.map_or(now, |(since, _)| since);
-        self.awaits_room = Some((since, now));
-        let is_in_vain = now.since(since) >= PATIENCE;
-        if !is_in_vain && !has_room() {
+        self.memory_wait = Some((since, now));
+        let has_timed_out = now.since(since) >= DEFERRAL_TIMEOUT;
+        if !has_timed_out && !has_capacity() {
             return false;
         }
-        for part in self.parts[self.over..].iter_mut().take(WINDOW) {
+        for part in self.parts[self.finished_count..].iter_mut().take(WINDOW) {
             match part.state {
-                State::PutOff(_) if is_in_vain => part.state = State::Failed(Fault::NotServed),
+                State::Deferred(_) if has_timed_out => part.state = State::Failed(Fault::NotServed),
                 // Resume a part only if it can be sent now. Otherwise its retry period could end
                 // before the next poll.
-                State::PutOff(after) if after <= now => part.send_again(MapIdx(0)),
-                State::PutOff(_)
+                State::Deferred(after) if after <= now => part.send_again(MapIdx(0)),
+                State::Deferred(_)
                 | State::Unsent(..)
                 | State::Sent(..)
-                | State::Answered(_)
+                | State::Replied(_)
                 | State::Failed(_) => {}
             }
         }
-        !is_in_vain
+        !has_timed_out
     }
 
     /// Records that the reply to part `number` was discarded.
-    pub(crate) fn lose_answer(&mut self, number: usize) {
-        self.parts.get_mut(number).into_iter().for_each(Part::lose);
+    pub(crate) fn discard_reply(&mut self, number: usize) {
+        self.parts.get_mut(number).into_iter().for_each(Part::mark_lost);
     }
 
     /// Returns whether a request on any of `slots` would overtake one of the parts.
-    pub(crate) fn are_ahead(&self, slots: &[Slot]) -> bool {
+    pub(crate) fn conflicts_with(&self, slots: &[Slot]) -> bool {
         self.parts.iter().any(|part| match part.to {
             Route::Slot(slot) => slots.contains(&slot),
             Route::Member(..) => true,
@@ -439,39 +447,39 @@ impl Scatter {
 
     /// Handles a member's reply to part `number`, which was sent under `map`. Returns whether the
     /// reply was expected.
-    pub(crate) fn answer(&mut self, number: usize, map: MapIdx, outcome: Outcome<'_>) -> bool {
+    pub(crate) fn on_reply(&mut self, number: usize, map: MapIdx, outcome: Outcome<'_>) -> bool {
         // In a split command, a fault in one part affects the whole reply. The commands of a
         // transaction fail independently.
-        let is_divided = self.parts.len() > 1 && !matches!(self.merge, Merge::Each(_));
-        let is_full = self.are_full();
+        let is_split = self.parts.len() > 1 && !matches!(self.merge, Merge::PerCommand(_));
+        let is_full = self.is_full();
         let Some(part) = self.parts.get_mut(number) else { return false };
-        let State::Sent(_, by, at) = part.state else { return false };
-        if by != map {
+        let State::Sent(_, map_idx, at) = part.state else { return false };
+        if map_idx != map {
             return false;
         }
         match (outcome, part.to) {
-            (Outcome::Done(bytes) | Outcome::Lent(_, bytes), _) => {
-                part.state = match Fault::told_by(bytes).filter(|_| is_divided || part.may_be_done)
-                {
-                    Some(fault) => State::Failed(fault),
-                    None if is_full && bytes.len() > SHORT_ANSWER_LEN => too_long(),
-                    None => {
-                        self.answered_len += bytes.len();
-                        State::Answered(bytes.to_vec())
-                    }
-                };
-                (self.has_moved, self.awaits_room) = (true, None);
+            (Outcome::Done(bytes) | Outcome::Leased(_, bytes), _) => {
+                part.state =
+                    match Fault::from_reply(bytes).filter(|_| is_split || part.may_be_applied) {
+                        Some(fault) => State::Failed(fault),
+                        None if is_full && bytes.len() > SHORT_REPLY_LEN => too_long(),
+                        None => {
+                            self.replies_len += bytes.len();
+                            State::Replied(bytes.to_vec())
+                        }
+                    };
+                (self.has_progressed, self.memory_wait) = (true, None);
                 self.move_window();
             }
-            (Outcome::Later, _) => part.state = State::PutOff(at.after(RETRY_EVERY)),
-            (Outcome::Elsewhere(idx), Route::Slot(_)) => part.send_again(idx),
+            (Outcome::RetryLater, _) => part.state = State::Deferred(at.after(RETRY_INTERVAL)),
+            (Outcome::NotPrimary(idx), Route::Slot(_)) => part.send_again(idx),
             // The member's map is behind, so retry only this part. If the others were resent under
             // the same map, their first replies would be mistaken for the second.
-            (Outcome::Elsewhere(idx), Route::Member(..)) if idx <= by => part.send_again(idx),
+            (Outcome::NotPrimary(idx), Route::Member(..)) if idx <= map_idx => part.send_again(idx),
             // The slot assignment has changed, so resend to all members under one map.
-            (Outcome::Elsewhere(idx), Route::Member(..)) => {
+            (Outcome::NotPrimary(idx), Route::Member(..)) => {
                 part.send_again(idx);
-                self.ask_members_again(idx);
+                self.resend_to_members(idx);
             }
         }
         true
@@ -479,45 +487,45 @@ impl Scatter {
 
     /// Schedules the parts that are routed to members to be resent once a map of at least `idx` is
     /// known.
-    fn ask_members_again(&mut self, idx: MapIdx) {
-        let of_members = |part: &&mut Part| {
+    fn resend_to_members(&mut self, idx: MapIdx) {
+        let is_member_part = |part: &&mut Part| {
             let is_repeated = !part.is_new() && !matches!(part.state, State::Failed(_));
             matches!(part.to, Route::Member(..)) && is_repeated
         };
         let from = self.command_start();
-        self.parts[from..].iter_mut().filter(of_members).for_each(|part| part.repeat(idx));
-        self.over = self.over.min(from);
+        self.parts[from..].iter_mut().filter(is_member_part).for_each(|part| part.repeat(idx));
+        self.finished_count = self.finished_count.min(from);
         self.move_window();
     }
 
     /// Returns the index of the first part of the transaction's current command. Repeating an
     /// earlier command would reorder it after this one.
     fn command_start(&self) -> usize {
-        let Merge::Each(commands) = &self.merge else { return 0 };
+        let Merge::PerCommand(commands) = &self.merge else { return 0 };
         let ends = commands.iter().scan(0, |end, (_, count)| {
             *end += count;
             Some(*end)
         });
-        ends.take_while(|&end| end <= self.over).last().unwrap_or(0)
+        ends.take_while(|&end| end <= self.finished_count).last().unwrap_or(0)
     }
 
     /// Adds a part for each member that has become a primary since the request was split, because
     /// it now owns slots that other members had.
-    fn ask_newcomers(&mut self, view: &View) {
-        let is_asked = |parts: &[Part], member| {
-            parts.iter().any(|part| matches!(part.to, Route::Member(asked, _) if asked == member))
+    fn add_new_members(&mut self, view: &View) {
+        let has_part = |parts: &[Part], member| {
+            parts.iter().any(|part| matches!(part.to, Route::Member(target, _) if target == member))
         };
         for member in view.map.members().filter(|&member| is_primary(view, member)) {
-            if is_asked(&self.parts, member) {
+            if has_part(&self.parts, member) {
                 continue;
             }
             let number = self.parts.len();
-            let of_members = |part: &&Part| matches!(part.to, Route::Member(..));
-            let like = self.parts.iter().find(of_members).filter(|_| number < self.tickets);
-            let Some(Part { frame, to: Route::Member(_, about), is_write, .. }) = like else {
-                return self.give_up();
+            let is_member_part = |part: &&Part| matches!(part.to, Route::Member(..));
+            let template = self.parts.iter().find(is_member_part).filter(|_| number < self.tickets);
+            let Some(Part { frame, to: Route::Member(_, subject), is_write, .. }) = template else {
+                return self.fail_pending();
             };
-            let mut part = Part::new(frame.clone(), Route::Member(member, *about), *is_write);
+            let mut part = Part::new(frame.clone(), Route::Member(member, *subject), *is_write);
             let first = self.parts.first().and_then(|part| ticket_of(&part.frame));
             if let (Some(first), Ok(number)) = (first, u32::try_from(number)) {
                 set_ticket(&mut part.frame, ticket_after(first, number));
@@ -528,8 +536,8 @@ impl Scatter {
 
     /// Fails all parts that have no reply. Writes fail as in doubt, because an earlier attempt may
     /// have been applied.
-    fn give_up(&mut self) {
-        let is_open = |part: &&mut Part| !matches!(part.state, State::Answered(_));
+    fn fail_pending(&mut self) {
+        let is_open = |part: &&mut Part| !matches!(part.state, State::Replied(_));
         for part in self.parts.iter_mut().filter(is_open) {
             let fault = if part.is_write { Fault::InDoubt } else { Fault::NotServed };
             part.state = State::Failed(fault);
@@ -537,7 +545,7 @@ impl Scatter {
     }
 
     /// Handles a failure to send part `number`. Returns whether the part was in flight.
-    pub(crate) fn was_not_sent(&mut self, number: usize) -> bool {
+    pub(crate) fn on_send_failed(&mut self, number: usize) -> bool {
         let part = self.parts.get_mut(number);
         let Some(part) = part.filter(|part| matches!(part.state, State::Sent(..))) else {
             return false;
@@ -548,21 +556,22 @@ impl Scatter {
 
     /// Handles the possible loss of requests to `member` or of their replies. Returns whether any
     /// part was affected.
-    pub(crate) fn lose(&mut self, member: Member) -> bool {
-        let is_with = |part: &&mut Part| matches!(part.state, State::Sent(to, ..) if to == member);
-        let lost = self.parts.iter_mut().filter(is_with);
-        lost.map(Part::lose).count() > 0
+    pub(crate) fn mark_lost(&mut self, member: Member) -> bool {
+        let is_in_flight =
+            |part: &&mut Part| matches!(part.state, State::Sent(to, ..) if to == member);
+        let lost = self.parts.iter_mut().filter(is_in_flight);
+        lost.map(Part::mark_lost).count() > 0
     }
 
     /// Sends all parts that are due, using the newest map. `since` is the start of the retry
     /// period.
-    pub(crate) fn look(
+    pub(crate) fn poll(
         &mut self,
         (now, since): (Instant, &mut Instant),
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
-        if std::mem::take(&mut self.has_moved) && self.window().any(Part::is_new) {
+        if std::mem::take(&mut self.has_progressed) && self.window().any(Part::is_new) {
             // Parts that were waiting for earlier ones get a full retry period of their own.
             *since = now;
         }
@@ -570,14 +579,14 @@ impl Scatter {
             let is_known = matches!(part.state, State::Unsent(idx, _) if idx <= view.map.idx);
             matches!(part.to, Route::Member(..)) && is_known
         };
-        if self.by != view.map.idx && self.window().any(is_to_be_sent) {
-            if self.by != MapIdx(0) {
-                self.ask_members_again(view.map.idx);
-                self.ask_newcomers(view);
+        if self.map_idx != view.map.idx && self.window().any(is_to_be_sent) {
+            if self.map_idx != MapIdx(0) {
+                self.resend_to_members(view.map.idx);
+                self.add_new_members(view);
             }
-            self.by = view.map.idx;
+            self.map_idx = view.map.idx;
         }
-        self.send_window((now, now.since(*since) >= HOLD), view, send);
+        self.send_window((now, now.since(*since) >= HOLD_TIMEOUT), view, send);
     }
 
     /// Sends the parts that do not have to wait for others. If `is_late`, the retry period is over
@@ -588,41 +597,47 @@ impl Scatter {
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
-        let (is_full, mut barred) = (self.are_full(), BTreeSet::new());
-        let are_queued = matches!(self.merge, Merge::Each(_));
-        for (number, part) in self.parts.iter_mut().enumerate().skip(self.over) {
+        let (is_full, mut blocked_slots) = (self.is_full(), BTreeSet::new());
+        let is_transaction = matches!(self.merge, Merge::PerCommand(_));
+        for (number, part) in self.parts.iter_mut().enumerate().skip(self.finished_count) {
             match part.to {
-                _ if number >= self.over + WINDOW => break,
-                Route::Slot(slot) if barred.contains(&slot) => continue,
-                Route::Member(..) if are_queued && number > self.over => break,
+                _ if number >= self.finished_count + WINDOW => break,
+                Route::Slot(slot) if blocked_slots.contains(&slot) => continue,
+                Route::Member(..) if is_transaction && number > self.finished_count => break,
                 Route::Slot(_) | Route::Member(..) => {}
             }
-            if part.is_deserted(view, now) {
-                part.lose();
+            if part.is_orphaned(view, now) {
+                part.mark_lost();
             }
             if is_full && !part.is_write && matches!(part.state, State::Unsent(..)) {
                 part.state = too_long();
             }
             part.send((now, is_late), view, send);
-            self.over += usize::from(number == self.over && part.is_over());
+            self.finished_count += usize::from(number == self.finished_count && part.is_finished());
             // This part may still be resent, and later commands of the transaction must not
             // overtake it.
-            if are_queued && !part.is_over() {
+            if is_transaction && !part.is_finished() {
                 let Route::Slot(slot) = part.to else { break };
-                barred.insert(slot);
+                blocked_slots.insert(slot);
             }
         }
     }
 
     /// Appends the merged reply, or the error if a part failed.
-    pub(crate) fn answer_client(self, words: &impl Words, is_head: bool, out: &mut Output) {
+    pub(crate) fn write_reply(
+        self,
+        formatter: &impl ReplyFormatter,
+        is_head: bool,
+        out: &mut Output,
+    ) {
         let fault = self.parts.iter().find_map(Part::fault);
-        let is_divided_write = self.are_divided_write();
-        let answers: Vec<_> = self.parts.into_iter().map(|part| part.into_answer(words)).collect();
+        let is_split_write = self.is_split_write();
+        let replies: Vec<_> =
+            self.parts.into_iter().map(|part| part.into_reply(formatter)).collect();
         match fault {
-            None => merge(&self.merge, answers, words.protocol(), &mut out.bytes),
-            Some(_) if is_divided_write && tell_doubt(&answers, &mut out.bytes) => {}
-            Some(fault) => words.fault(fault, is_head, out),
+            None => merge(&self.merge, replies, formatter.protocol(), &mut out.bytes),
+            Some(_) if is_split_write && write_in_doubt(&replies, &mut out.bytes) => {}
+            Some(fault) => formatter.fault(fault, is_head, out),
         }
     }
 }

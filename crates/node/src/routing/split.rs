@@ -15,7 +15,7 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::routing::merge::Merge;
 use crate::session::queue::Queue;
-use crate::session::reply_queue::{About, Route};
+use crate::session::reply_queue::{Route, Subject};
 
 /// The data that a request touches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(crate) enum Scope {
     /// Keys in several slots, listed in ascending order.
     Slots(Vec<Slot>),
     /// Entries in all slots.
-    Everywhere,
+    AllSlots,
 }
 
 impl Scope {
@@ -46,7 +46,7 @@ impl Scope {
         match self {
             Self::Slot(slot) => std::slice::from_ref(slot),
             Self::Slots(slots) => slots,
-            Self::Session | Self::Everywhere => &[],
+            Self::Session | Self::AllSlots => &[],
         }
     }
 }
@@ -55,7 +55,7 @@ impl Scope {
 pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
     let command = id.resolve(args.get(1));
     if matches!(command.routing, Routing::AllSlots { .. } | Routing::AllNodes) {
-        return Scope::Everywhere;
+        return Scope::AllSlots;
     }
     let mut slots = args.keys(command).map(|key| seed.key(key).slot);
     match (slots.next(), slots.next()) {
@@ -80,7 +80,7 @@ pub(crate) enum Kind {
     /// May change data, and has a short reply.
     Write,
     /// May change data and return a value.
-    Exchange,
+    WriteReturningValue,
 }
 
 /// Classifies a command by its name and arguments.
@@ -93,7 +93,7 @@ pub(crate) fn kind(id: CommandId, args: Args<'_>) -> Kind {
     };
     match command.is_write() {
         false => Kind::Read,
-        true if returns_value => Kind::Exchange,
+        true if returns_value => Kind::WriteReturningValue,
         true => Kind::Write,
     }
 }
@@ -110,21 +110,21 @@ pub(crate) fn scope_of_queue(
             Scope::Session => {}
             Scope::Slot(slot) => slots.push(slot),
             Scope::Slots(more) => slots.extend(more),
-            Scope::Everywhere => return Scope::Everywhere,
+            Scope::AllSlots => return Scope::AllSlots,
         }
     }
     Scope::of_slots(slots)
 }
 
 /// One part of a command: its destination and its RESP encoding.
-pub(crate) type PartOf = (Route, Vec<u8>);
+pub(crate) type RoutedCommand = (Route, Vec<u8>);
 
 /// The parts of a request, the rule for merging their replies and, for a transaction, the kind of
 /// each part.
-pub(crate) type Divided = (Vec<PartOf>, Merge, Vec<Kind>);
+pub(crate) type SplitRequest = (Vec<RoutedCommand>, Merge, Vec<Kind>);
 
 /// The key hash seed and the members that hold data.
-pub(crate) type Among<'a> = (HashSeed, &'a [Member]);
+pub(crate) type Topology<'a> = (HashSeed, &'a [Member]);
 
 /// Splits a command by slot or by member. Returns the parts and the rule for merging their replies.
 ///
@@ -135,31 +135,34 @@ pub(crate) type Among<'a> = (HashSeed, &'a [Member]);
 pub(crate) fn split(
     id: CommandId,
     args: Args<'_>,
-    (seed, members): Among<'_>,
-) -> Result<(Vec<PartOf>, Merge), Failure> {
+    (seed, members): Topology<'_>,
+) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
     let command = id.resolve(args.get(1));
-    let (how, about) = match command.routing {
+    let (rule, subject) = match command.routing {
         Routing::AllSlots { combine, empty } => {
-            (merge_of(command, combine, Vec::new(), seed), About::Slots(empty))
+            (merge_of(command, combine, Vec::new(), seed), Subject::Slots(empty))
         }
-        Routing::AllNodes => (Merge::Concatenate, About::Itself),
+        Routing::AllNodes => (Merge::Concatenate, Subject::Node),
         Routing::Single | Routing::AnyNode | Routing::PerSlot(_) | Routing::MultiStep(_) => {
             return split_by_keys(id, args, seed);
         }
     };
-    let bytes = whole(args);
-    Ok((members.iter().map(|&member| (Route::Member(member, about), bytes.clone())).collect(), how))
+    let bytes = encode_command(args);
+    Ok((
+        members.iter().map(|&member| (Route::Member(member, subject), bytes.clone())).collect(),
+        rule,
+    ))
 }
 
-/// Returns the merge for a command's combine rule. `places` holds the part of each key.
-fn merge_of(command: &Command, combine: Combine, places: Vec<usize>, seed: HashSeed) -> Merge {
+/// Returns the merge for a command's combine rule. `part_order` holds the part of each key.
+fn merge_of(command: &Command, combine: Combine, part_order: Vec<usize>, seed: HashSeed) -> Merge {
     let merge = match combine {
         Combine::Sum => Merge::Sum,
         Combine::AllOk => Merge::AllOk,
-        Combine::InKeyOrder => Merge::Interleave(places),
+        Combine::InKeyOrder => Merge::Interleave(part_order),
         Combine::Concatenate => Merge::Concatenate,
         Combine::ScanPages => Merge::Pages(seed),
-        Combine::FirstNonNull => Merge::Any,
+        Combine::FirstNonNull => Merge::FirstNonNull,
     };
     if command.is_write() { Merge::Written(merge.into()) } else { merge }
 }
@@ -168,9 +171,9 @@ fn split_by_keys(
     id: CommandId,
     args: Args<'_>,
     seed: HashSeed,
-) -> Result<(Vec<PartOf>, Merge), Failure> {
+) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
     if let Scope::Slot(slot) = scope(id, args, seed) {
-        return Ok((vec![(Route::Slot(slot), whole(args))], Merge::One));
+        return Ok((vec![(Route::Slot(slot), encode_command(args))], Merge::One));
     }
     let command = id.command();
     let (Routing::PerSlot(combine), &[KeySpec { step, .. }]) = (command.routing, command.keys)
@@ -186,7 +189,7 @@ fn split_by_keys(
     }
     let mut parts: Vec<(Slot, Vec<&[u8]>)> = Vec::new();
     let mut part_of: BTreeMap<Slot, usize> = BTreeMap::new();
-    let mut places = Vec::new();
+    let mut part_order = Vec::new();
     for idx in (1..args.len()).step_by(step) {
         let slot = seed.key(args.get(idx)).slot;
         let part = *part_of.entry(slot).or_insert_with(|| {
@@ -194,10 +197,10 @@ fn split_by_keys(
             parts.len() - 1
         });
         parts[part].1.extend((idx..idx + step).map(|idx| args.get(idx)));
-        places.push(part);
+        part_order.push(part);
     }
-    let parts = parts.into_iter().map(|(slot, words)| (Route::Slot(slot), words_of(&words)));
-    Ok((parts.collect(), merge_of(command, combine, places, seed)))
+    let parts = parts.into_iter().map(|(slot, argv)| (Route::Slot(slot), encode_args(&argv)));
+    Ok((parts.collect(), merge_of(command, combine, part_order, seed)))
 }
 
 /// Splits the commands of a transaction, each of which is then executed independently.
@@ -205,12 +208,15 @@ fn split_by_keys(
 /// # Errors
 ///
 /// [`Failure`] if a command cannot be executed that way.
-pub(crate) fn split_queue(queue: &Queue, (seed, members): Among<'_>) -> Result<Divided, Failure> {
+pub(crate) fn split_queue(
+    queue: &Queue,
+    (seed, members): Topology<'_>,
+) -> Result<SplitRequest, Failure> {
     let (mut parts, mut commands, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
     let home = queue.iter().find_map(|(id, args)| scope(id, args, seed).slots().first().copied());
     for (id, args) in queue.iter() {
-        let (more, how) = if is_answered_anywhere(id) {
-            (vec![(Route::Slot(home.unwrap_or(Slot::MIN)), whole(args))], Merge::One)
+        let (more, rule) = if runs_on_any_node(id) {
+            (vec![(Route::Slot(home.unwrap_or(Slot::MIN)), encode_command(args))], Merge::One)
         } else if matches!(scope(id, args, seed), Scope::Session) {
             return Err(Failure::owned(format!(
                 "ERR '{}' cannot be in a transaction whose keys are on several nodes",
@@ -219,38 +225,38 @@ pub(crate) fn split_queue(queue: &Queue, (seed, members): Among<'_>) -> Result<D
         } else {
             split(id, args, (seed, members))?
         };
-        commands.push((how, more.len()));
+        commands.push((rule, more.len()));
         parts.extend(more);
         kinds.resize(parts.len(), kind(id, args));
     }
-    Ok((parts, Merge::Each(commands), kinds))
+    Ok((parts, Merge::PerCommand(commands), kinds))
 }
 
 /// Returns whether a queued keyless command has the same effect on every member.
-pub(crate) fn is_answered_anywhere(id: CommandId) -> bool {
+pub(crate) fn runs_on_any_node(id: CommandId) -> bool {
     id.command().routing == Routing::AnyNode
 }
 
 /// Encodes a transaction as one request: `MULTI`, the queued commands and `EXEC`.
-pub(crate) fn transaction(queue: &Queue) -> Vec<u8> {
-    let mut bytes = words_of(&[b"MULTI"]);
+pub(crate) fn encode_transaction(queue: &Queue) -> Vec<u8> {
+    let mut bytes = encode_args(&[b"MULTI"]);
     for (_, args) in queue.iter() {
-        bytes.extend_from_slice(&whole(args));
+        bytes.extend_from_slice(&encode_command(args));
     }
     command(&mut bytes, &[b"EXEC"]);
     bytes
 }
 
 /// Encodes a decoded command as RESP.
-pub(crate) fn whole(args: Args<'_>) -> Vec<u8> {
-    let words: Vec<&[u8]> = (0..args.len()).map(|idx| args.get(idx)).collect();
-    words_of(&words)
+pub(crate) fn encode_command(args: Args<'_>) -> Vec<u8> {
+    let argv: Vec<&[u8]> = (0..args.len()).map(|idx| args.get(idx)).collect();
+    encode_args(&argv)
 }
 
 /// Encodes a list of arguments as a RESP command.
-pub(crate) fn words_of(words: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn encode_args(argv: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    command(&mut bytes, words);
+    command(&mut bytes, argv);
     bytes
 }
 
@@ -260,17 +266,17 @@ mod tests {
 
     use super::*;
 
-    fn with_args<R>(words: &[&str], act: impl FnOnce(CommandId, Args<'_>) -> R) -> R {
-        let input: Vec<u8> = words.concat().into_bytes();
+    fn with_args<R>(argv: &[&str], act: impl FnOnce(CommandId, Args<'_>) -> R) -> R {
+        let input: Vec<u8> = argv.concat().into_bytes();
         let mut at = 0;
-        let ranges: Vec<_> = words
+        let ranges: Vec<_> = argv
             .iter()
-            .map(|word| {
-                at += word.len();
-                at - word.len()..at
+            .map(|arg| {
+                at += arg.len();
+                at - arg.len()..at
             })
             .collect();
-        let id = find(words[0].as_bytes()).expect("known command");
+        let id = find(argv[0].as_bytes()).expect("known command");
         act(id, Args { input: &input, ranges: &ranges })
     }
 
@@ -279,32 +285,32 @@ mod tests {
     }
 
     #[test]
-    fn a_command_touches_the_slots_of_its_keys() {
+    fn scope_is_the_slots_of_the_keys() {
         let slot = |key: &str| Slot::of_key(key.as_bytes());
-        let scope_of = |words: &[&str]| with_args(words, |id, args| scope(id, args, seed()));
+        let scope_of = |argv: &[&str]| with_args(argv, |id, args| scope(id, args, seed()));
         assert_eq!(scope_of(&["PING"]), Scope::Session);
         assert_eq!(scope_of(&["GET", "a"]), Scope::Slot(slot("a")));
         assert_eq!(scope_of(&["MSET", "{a}1", "x", "{a}2", "y"]), Scope::Slot(slot("a")));
         assert_eq!(scope_of(&["OBJECT", "FREQ", "a"]), Scope::Slot(slot("a")));
-        assert_eq!(scope_of(&["DBSIZE"]), Scope::Everywhere);
-        assert_eq!(scope_of(&["SCAN", "0"]), Scope::Everywhere);
+        assert_eq!(scope_of(&["DBSIZE"]), Scope::AllSlots);
+        assert_eq!(scope_of(&["SCAN", "0"]), Scope::AllSlots);
         let mut both = vec![slot("a"), slot("b")];
         both.sort();
         assert_eq!(scope_of(&["DEL", "a", "b", "a"]), Scope::Slots(both));
     }
 
     #[test]
-    fn parts_have_the_words_of_their_slots() {
-        let (parts, how) =
+    fn each_part_has_the_arguments_of_its_slot() {
+        let (parts, rule) =
             with_args(&["MGET", "a", "b", "{a}2"], |id, args| split(id, args, (seed(), &[])))
                 .expect("MGET can be split");
-        assert!(matches!(how, Merge::Interleave(places) if places == [0, 1, 0]));
+        assert!(matches!(rule, Merge::Interleave(part_order) if part_order == [0, 1, 0]));
         let texts: Vec<_> = parts.iter().map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
         assert_eq!(
             texts,
             ["*3\r\n$4\r\nMGET\r\n$1\r\na\r\n$4\r\n{a}2\r\n", "*2\r\n$4\r\nMGET\r\n$1\r\nb\r\n"]
         );
-        let refused = with_args(&["RENAME", "a", "b"], |id, args| split(id, args, (seed(), &[])));
-        assert!(refused.is_err(), "the parts of RENAME depend on each other");
+        let rejected = with_args(&["RENAME", "a", "b"], |id, args| split(id, args, (seed(), &[])));
+        assert!(rejected.is_err(), "the parts of RENAME depend on each other");
     }
 }

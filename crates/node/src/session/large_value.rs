@@ -20,29 +20,29 @@ use std::ops::Range;
 
 use ringhold_store::entry::UpdateError;
 use ringhold_store::hash::KeyHash;
-use ringhold_store::large::{Coming, LargeWriter};
+use ringhold_store::large::{Arrival, LargeWriter};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
-use ringhold_wire::resp::decode::Awaited;
+use ringhold_wire::resp::decode::PendingArg;
 use ringhold_wire::resp::table::{CommandId, Streamed, find};
 
 use crate::args::LargeArg;
 use crate::shard::Key;
-use crate::shard::access::{ShardLocks, with_room};
+use crate::shard::access::{ShardLocks, with_eviction};
 
 /// Minimum length of a value that is streamed into pages, in bytes.
 pub const STREAMED_LEN_MIN: usize = 64 * 1024;
 
 /// Maximum length of the request bytes before a streamed value. They are copied once per value, so
 /// this limit keeps a client from causing large copies with little input.
-pub(crate) const BEFORE_LEN_MAX: usize = 256 * 1024;
+pub(crate) const PREFIX_LEN_MAX: usize = 256 * 1024;
 
 /// A value that is being streamed, together with the earlier values of the same command.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct StreamedValue {
     /// The earlier values, which are complete.
-    before: Vec<LargeArg>,
+    earlier: Vec<LargeArg>,
     /// Index of the value among the command's arguments, or 0 for an HTTP body.
     arg: usize,
     /// The value's pages, or the reason why it is being discarded.
@@ -53,44 +53,44 @@ pub(crate) struct Incoming {
     remaining: usize,
 }
 
-impl Incoming {
+impl StreamedValue {
     /// Allocates pages for a value of `len` bytes for `key`, evicting entries if necessary.
     pub(crate) fn begin<C: ShardLocks>(
-        cells: &C,
+        shards: &C,
         key: Key<'_>,
         arg: usize,
         len: usize,
         now: Now,
     ) -> Self {
-        let mut cell = cells.write(cells.shard_of(key.at.slot));
-        let pages = with_room(cells, &mut cell, now, |cell| {
-            cell.begin_large(key.namespace, (len, Coming::InParts), now)
+        let mut shard = shards.write(shards.shard_of(key.at.slot));
+        let pages = with_eviction(shards, &mut shard, now, |shard| {
+            shard.begin_large(key.namespace, (len, Arrival::Streamed), now)
         });
-        Self { before: Vec::new(), arg, pages, len, remaining: len }
+        Self { earlier: Vec::new(), arg, pages, len, remaining: len }
     }
 
     /// Returns whether the allocation failed only temporarily, and could succeed once other uploads
     /// finish.
-    pub(crate) fn is_crowded_out(&self) -> bool {
+    pub(crate) fn is_temporarily_full(&self) -> bool {
         matches!(self.pages, Err(UpdateError::Full { retry: true }))
     }
 
     /// Attaches the values that were received earlier for the same command.
-    pub(crate) fn after(self, before: Self) -> Self {
-        Self { before: before.into_args(), ..self }
+    pub(crate) fn with_earlier(self, earlier: Self) -> Self {
+        Self { earlier: earlier.into_args(), ..self }
     }
 
     /// Creates a value of `len` bytes that is discarded as it arrives, because the client may not
     /// write it.
-    pub(crate) fn dropped(arg: usize, len: usize) -> Self {
+    pub(crate) fn discarded(arg: usize, len: usize) -> Self {
         let pages = Err(UpdateError::Full { retry: false });
-        Self { before: Vec::new(), arg, pages, len, remaining: len }
+        Self { earlier: Vec::new(), arg, pages, len, remaining: len }
     }
 
     /// Creates a value that is discarded as it arrives, because it exceeds the maximum value
     /// length.
     pub(crate) fn too_long(arg: usize, len: usize, max: usize) -> Self {
-        Self { pages: Err(UpdateError::TooLarge { len, max }), ..Self::dropped(arg, len) }
+        Self { pages: Err(UpdateError::TooLarge { len, max }), ..Self::discarded(arg, len) }
     }
 
     /// Returns whether the value exceeds the maximum length, so that any node would reject it.
@@ -101,11 +101,11 @@ impl Incoming {
     /// Returns the number of bytes received, including earlier values.
     pub(crate) fn received_len(&self) -> usize {
         let len_of = |arg: &LargeArg| arg.writer.as_ref().map_or(0, LargeWriter::len);
-        self.before.iter().map(len_of).sum::<usize>() + self.len - self.remaining
+        self.earlier.iter().map(len_of).sum::<usize>() + self.len - self.remaining
     }
 
     /// Returns whether the whole value has arrived.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.remaining == 0
     }
 
@@ -118,7 +118,7 @@ impl Incoming {
         Some(&mut spare[..len])
     }
 
-    /// Records that `len` bytes were written into [`Incoming::spare`].
+    /// Records that `len` bytes were written into [`StreamedValue::spare`].
     pub(crate) fn advance(&mut self, len: usize) {
         if let Ok(pages) = &mut self.pages {
             pages.advance(len);
@@ -138,10 +138,10 @@ impl Incoming {
 
     /// Converts the values into command arguments, in order.
     pub(crate) fn into_args(self) -> Vec<LargeArg> {
-        let mut args = self.before;
+        let mut args = self.earlier;
         args.push(match self.pages {
-            Ok(pages) => LargeArg { idx: self.arg, writer: Some(pages), refusal: None },
-            Err(error) => LargeArg { idx: self.arg, writer: None, refusal: Some(error) },
+            Ok(pages) => LargeArg { idx: self.arg, writer: Some(pages), error: None },
+            Err(error) => LargeArg { idx: self.arg, writer: None, error: Some(error) },
         });
         args
     }
@@ -151,11 +151,11 @@ impl Incoming {
 /// a value that can be streamed.
 pub(crate) fn value_awaited(
     rest: &[u8],
-    awaited: &Awaited<'_>,
+    awaited: &PendingArg<'_>,
 ) -> Option<(CommandId, Range<usize>)> {
     let id = find(rest.get(awaited.args.first()?.clone())?)?;
-    let is_apart = awaited.len >= STREAMED_LEN_MIN && awaited.line <= BEFORE_LEN_MAX;
-    let key = id.command().streamed.key_of(awaited.args.len()).filter(|_| is_apart)?;
+    let is_streamed = awaited.len >= STREAMED_LEN_MIN && awaited.line <= PREFIX_LEN_MAX;
+    let key = id.command().streamed.key_of(awaited.args.len()).filter(|_| is_streamed)?;
     Some((id, awaited.args.get(key)?.clone()))
 }
 
@@ -166,18 +166,18 @@ pub(crate) fn has_many_values(id: CommandId) -> bool {
 
 /// Returns whether a command's value is buffered instead of streamed when other uploads occupy the
 /// memory.
-pub(crate) fn may_be_gathered(id: CommandId) -> bool {
+pub(crate) fn may_be_buffered(id: CommandId) -> bool {
     matches!(id.command().streamed, Streamed::Pairs | Streamed::Fragment(_))
 }
 
 /// Returns whether a value for `slot` is streamed into this node's pages.
 ///
 /// A value for another member is buffered and forwarded whole. In a cluster, the same applies if
-/// the command has other keys (`has_others`), because they may be on other members.
+/// the command has other keys (`has_other_keys`), because they may be on other members.
 #[must_use]
-pub fn is_received_here<C: ShardLocks>(cells: &C, slot: Slot, has_others: bool) -> bool {
-    let cell = cells.read(cells.shard_of(slot));
-    cell.is_alone() || !has_others && cell.is_ours(slot)
+pub fn is_streamed_locally<C: ShardLocks>(shards: &C, slot: Slot, has_other_keys: bool) -> bool {
+    let shard = shards.read(shards.shard_of(slot));
+    shard.is_standalone() || !has_other_keys && shard.is_primary(slot)
 }
 
 /// An HTTP request body that is streamed into the store's pages by a caller other than a worker's
@@ -185,7 +185,7 @@ pub fn is_received_here<C: ShardLocks>(cells: &C, slot: Slot, has_others: bool) 
 ///
 /// Memory is charged to the store page by page, or all at once if the length is known. Dropping the
 /// body releases it. If memory runs out, the body is discarded and the session from
-/// [`Session::http_with`](crate::session::Session::http_with) responds with the reason.
+/// [`Session::http_with_body`](crate::session::Session::http_with) responds with the reason.
 #[derive(Debug)]
 pub struct Body {
     namespace: NamespaceId,
@@ -196,11 +196,11 @@ pub struct Body {
 
 impl Body {
     /// Starts receiving the body of a request for `key`. `len` is its length in bytes, if known.
-    pub fn begin<C: ShardLocks>(cells: &C, key: Key<'_>, len: Option<usize>, now: Now) -> Self {
+    pub fn begin<C: ShardLocks>(shards: &C, key: Key<'_>, len: Option<usize>, now: Now) -> Self {
         let Key { namespace, at, .. } = key;
-        let mut cell = cells.write(cells.shard_of(at.slot));
-        let pages = with_room(cells, &mut cell, now, |cell| {
-            cell.begin_large(namespace, (len.unwrap_or(0), Coming::InParts), now)
+        let mut shard = shards.write(shards.shard_of(at.slot));
+        let pages = with_eviction(shards, &mut shard, now, |shard| {
+            shard.begin_large(namespace, (len.unwrap_or(0), Arrival::Streamed), now)
         });
         Self { namespace, at, pages, filled: 0 }
     }
@@ -208,13 +208,13 @@ impl Body {
     /// Appends `bytes`. Returns false if there is no memory for them, in which case the request can
     /// be answered without reading the rest of the body.
     #[must_use]
-    pub fn write<C: ShardLocks>(&mut self, cells: &C, bytes: &[u8], now: Now) -> bool {
+    pub fn write<C: ShardLocks>(&mut self, shards: &C, bytes: &[u8], now: Now) -> bool {
         let len = self.filled.saturating_add(bytes.len());
         let Ok(pages) = &mut self.pages else { return false };
         if len > pages.len() {
-            let mut cell = cells.write(cells.shard_of(self.at.slot));
-            let grown = with_room(cells, &mut cell, now, |cell| {
-                cell.grow_large(self.namespace, pages, (len, Coming::InParts), now)
+            let mut shard = shards.write(shards.shard_of(self.at.slot));
+            let grown = with_eviction(shards, &mut shard, now, |shard| {
+                shard.grow_large(self.namespace, pages, (len, Arrival::Streamed), now)
             });
             if let Err(error) = grown {
                 self.pages = Err(error);
@@ -239,10 +239,16 @@ impl Body {
     }
 
     /// Converts the body into a completely received value.
-    pub(crate) fn into_incoming(mut self) -> Incoming {
+    pub(crate) fn into_streamed_value(mut self) -> StreamedValue {
         if let Ok(pages) = &mut self.pages {
             pages.truncate();
         }
-        Incoming { before: Vec::new(), arg: 0, pages: self.pages, len: self.filled, remaining: 0 }
+        StreamedValue {
+            earlier: Vec::new(),
+            arg: 0,
+            pages: self.pages,
+            len: self.filled,
+            remaining: 0,
+        }
     }
 }

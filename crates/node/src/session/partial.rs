@@ -8,16 +8,16 @@ use crate::session::{ProtocolState, Session};
 
 /// Requests shorter than this many bytes are decoded again after every read, which is cheaper than
 /// computing the missing length.
-const GATHERED_LEN_MIN: usize = 32 * 1024;
+const BUFFERED_LEN_MIN: usize = 32 * 1024;
 
 /// Returns how many more bytes must arrive before the request at the start of `rest` can be
 /// complete. Returns 0 if that is unknown or the request is short. `rest` must be the input that
 /// the session's decoder saw last.
 pub(crate) fn missing_len(session: &mut Session, rest: &[u8], value_len_max: usize) -> usize {
-    if rest.len() < GATHERED_LEN_MIN {
+    if rest.len() < BUFFERED_LEN_MIN {
         return 0;
     }
-    match &mut session.speaks {
+    match &mut session.protocol {
         ProtocolState::Resp(resp) => {
             let missing = resp.decoder.missing_len(rest, resp.limits(value_len_max));
             // One byte over the limit is enough to reject the command.

@@ -10,8 +10,8 @@ use crate::args::Args;
 pub(crate) const QUEUE_LEN_MAX: usize = 64 * 1024 * 1024;
 
 /// Bookkeeping overhead per argument and per command, in bytes, including spare vector capacity.
-const ARG_LEN: usize = 32;
-const COMMAND_LEN: usize = 48;
+const ARG_OVERHEAD_LEN: usize = 32;
+const COMMAND_OVERHEAD_LEN: usize = 48;
 
 /// The commands of an open transaction.
 #[derive(Debug, Default)]
@@ -22,15 +22,15 @@ pub(crate) struct Queue {
     /// Each command with its arguments, as a range of `args`.
     commands: Vec<(CommandId, Range<usize>)>,
     /// Whether queuing a command failed, which makes `EXEC` abort.
-    pub(crate) is_broken: bool,
+    pub(crate) has_error: bool,
 }
 
 impl Queue {
     /// Queues a command. Returns false if the transaction would exceed [`QUEUE_LEN_MAX`].
     #[must_use]
     pub(crate) fn push(&mut self, id: CommandId, args: Args<'_>) -> bool {
-        let more: usize = (0..args.len()).map(|idx| args.get(idx).len() + ARG_LEN).sum();
-        if self.held_len() + more + COMMAND_LEN > QUEUE_LEN_MAX {
+        let more: usize = (0..args.len()).map(|idx| args.get(idx).len() + ARG_OVERHEAD_LEN).sum();
+        if self.buffered_len() + more + COMMAND_OVERHEAD_LEN > QUEUE_LEN_MAX {
             return false;
         }
         let first = self.args.len();
@@ -44,8 +44,10 @@ impl Queue {
     }
 
     /// Returns the memory that the queue uses, in bytes.
-    pub(crate) fn held_len(&self) -> usize {
-        self.bytes.len() + ARG_LEN * self.args.len() + COMMAND_LEN * self.commands.len()
+    pub(crate) fn buffered_len(&self) -> usize {
+        self.bytes.len()
+            + ARG_OVERHEAD_LEN * self.args.len()
+            + COMMAND_OVERHEAD_LEN * self.commands.len()
     }
 
     /// Returns the number of queued commands.

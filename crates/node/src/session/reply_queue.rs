@@ -29,9 +29,9 @@ use ringhold_wire::resp::Protocol;
 use crate::error::Fault;
 use crate::forward_frame::Outcome;
 use crate::output::{Insert, Output};
-use crate::routing::scatter::DESERTED;
-pub(crate) use crate::routing::scatter::{About, Part, Route, Running, Scatter};
-use reservation::ANSWERS_LEN_MAX;
+use crate::routing::scatter::FAILOVER_GRACE;
+pub(crate) use crate::routing::scatter::{Part, Route, RunningCommand, Scatter, Subject};
+use reservation::PEER_REPLIES_LEN_MAX;
 pub(crate) use reservation::{Claim, Resume};
 
 /// Maximum number of queued replies per connection.
@@ -41,26 +41,26 @@ const TEXT_LEN_MAX: usize = 1024 * 1024;
 /// Maximum bytes of forwarded requests per connection, not counting the latest request.
 const FRAMES_LEN_MAX: usize = 8 * 1024 * 1024;
 /// How long a request that no member can execute is retried.
-pub(crate) const HOLD: Duration = Duration::from_secs(1);
+pub(crate) const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which an executed write that has not been acknowledged is reported as in doubt.
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between retries of a request that no member can execute.
-pub(crate) const RETRY_EVERY: Duration = Duration::from_millis(5);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The event that a reply waits for.
 #[derive(Debug)]
-pub(crate) enum Waits {
+pub(crate) enum Dependency {
     /// Only the release of earlier replies.
-    Turn,
+    EarlierReplies,
     /// The commit of one or more operations, with one ticket each.
     Commits {
         /// Number of operations not yet committed.
-        left: u32,
+        remaining: u32,
         /// Whether the request may have changed data.
         is_write: bool,
         /// For a read, the request to send to the next primary. The reply is invalid if this member
         /// stops being the primary before the commit.
-        again: Option<Box<Scatter>>,
+        retry: Option<Box<Scatter>>,
     },
     /// The commits of consecutive writes whose replies have the same length, with one ticket each.
     Writes {
@@ -70,17 +70,17 @@ pub(crate) enum Waits {
         missing: u64,
     },
     /// Replies from other members, with one ticket per part.
-    Others(Box<Scatter>),
+    Peers(Box<Scatter>),
 }
 
-impl Waits {
+impl Dependency {
     /// Returns the number of tickets that the entry uses.
     pub(crate) fn tickets(&self) -> u32 {
         match self {
-            Self::Turn => 0,
-            Self::Commits { left, .. } => *left,
+            Self::EarlierReplies => 0,
+            Self::Commits { remaining, .. } => *remaining,
             Self::Writes { count, .. } => *count,
-            Self::Others(parts) => parts.tickets(),
+            Self::Peers(parts) => parts.tickets(),
         }
     }
 
@@ -89,18 +89,18 @@ impl Waits {
         if let Self::Writes { count, .. } = self { *count as usize } else { 1 }
     }
 
-    fn others(&self) -> Option<&Scatter> {
-        if let Self::Others(parts) = self { Some(parts) } else { None }
+    fn scatter(&self) -> Option<&Scatter> {
+        if let Self::Peers(parts) = self { Some(parts) } else { None }
     }
 
-    fn others_mut(&mut self) -> Option<&mut Scatter> {
-        if let Self::Others(parts) = self { Some(parts) } else { None }
+    fn scatter_mut(&mut self) -> Option<&mut Scatter> {
+        if let Self::Peers(parts) = self { Some(parts) } else { None }
     }
 
-    fn held_len(&self) -> usize {
+    fn buffered_len(&self) -> usize {
         match self {
-            Self::Turn | Self::Writes { .. } | Self::Commits { again: None, .. } => 0,
-            Self::Commits { again: Some(parts), .. } | Self::Others(parts) => parts.held_len(),
+            Self::EarlierReplies | Self::Writes { .. } | Self::Commits { retry: None, .. } => 0,
+            Self::Commits { retry: Some(parts), .. } | Self::Peers(parts) => parts.buffered_len(),
         }
     }
 }
@@ -122,21 +122,21 @@ pub enum Progress {
 
 /// The metadata of a pending reply.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingReply {
     /// The first of its ticket numbers.
-    pub(crate) first: u32,
-    pub(crate) waits: Waits,
+    pub(crate) first_ticket: u32,
+    pub(crate) dependency: Dependency,
     /// Whether the client has turned replies off.
     pub(crate) is_silent: bool,
     /// Whether the request is an HTTP `HEAD`, whose response has no body.
     pub(crate) is_head: bool,
 }
 
-impl Waiting {
+impl PendingReply {
     /// Creates the entry for a write that waits for one commit.
     pub(crate) fn of_write(first: u32) -> Self {
-        let waits = Waits::Writes { count: 1, missing: 1 };
-        Self { first, waits, is_silent: false, is_head: false }
+        let dependency = Dependency::Writes { count: 1, missing: 1 };
+        Self { first_ticket: first, dependency, is_silent: false, is_head: false }
     }
 
     /// Extends a run of write replies, `len` bytes in total, by a reply of `next` bytes. The new
@@ -145,7 +145,7 @@ impl Waiting {
     /// Returns false if the reply needs its own entry, because its length differs or the run is
     /// full.
     pub(crate) fn join(&mut self, len: usize, next: usize) -> bool {
-        let Waits::Writes { count, missing } = &mut self.waits else { return false };
+        let Dependency::Writes { count, missing } = &mut self.dependency else { return false };
         if *count >= WRITES_MAX || next * *count as usize != len {
             return false;
         }
@@ -157,12 +157,12 @@ impl Waiting {
 
 #[derive(Debug)]
 struct Reply {
-    waiting: Waiting,
+    pending_reply: PendingReply,
     tickets: u32,
     fault: Option<Fault>,
     since: Instant,
     /// Bytes retained for resending the request.
-    held_len: usize,
+    buffered_len: usize,
     /// Number of bytes that the reply occupies in the queue's `text`.
     len: usize,
     /// The reply's large values, with offsets relative to its first byte.
@@ -172,13 +172,15 @@ struct Reply {
 impl Reply {
     /// Returns the first ticket number after those of this entry.
     fn ticket_next(&self) -> u32 {
-        self.waiting.first.wrapping_add(self.tickets)
+        self.pending_reply.first_ticket.wrapping_add(self.tickets)
     }
 
     /// Removes the leading committed writes from a partially committed run. Returns their number
     /// and the total length of their replies.
-    fn part_with_done(&mut self) -> Option<(u32, usize)> {
-        let Waits::Writes { count, missing } = &mut self.waiting.waits else { return None };
+    fn take_committed_prefix(&mut self) -> Option<(u32, usize)> {
+        let Dependency::Writes { count, missing } = &mut self.pending_reply.dependency else {
+            return None;
+        };
         let done = missing.trailing_zeros();
         if self.fault.is_some() || done == 0 || done >= *count {
             return None;
@@ -186,20 +188,20 @@ impl Reply {
         let len = self.len / *count as usize * done as usize;
         *count -= done;
         *missing >>= done;
-        self.waiting.first = self.waiting.first.wrapping_add(done);
+        self.pending_reply.first_ticket = self.pending_reply.first_ticket.wrapping_add(done);
         self.tickets -= done;
         self.len -= len;
         Some((done, len))
     }
 
     /// Returns whether the reply can be sent once the earlier replies have been.
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.fault.is_some()
-            || match &self.waiting.waits {
-                Waits::Turn => true,
-                Waits::Commits { left, .. } => *left == 0,
-                Waits::Writes { missing, .. } => *missing == 0,
-                Waits::Others(parts) => parts.are_over(),
+            || match &self.pending_reply.dependency {
+                Dependency::EarlierReplies => true,
+                Dependency::Commits { remaining, .. } => *remaining == 0,
+                Dependency::Writes { missing, .. } => *missing == 0,
+                Dependency::Peers(parts) => parts.is_finished(),
             }
     }
 }
@@ -212,17 +214,17 @@ pub(crate) struct ReplyQueue {
     /// Number of client replies in all entries.
     count: usize,
     /// Number of entries that wait for other members.
-    asked: usize,
+    forwarded_count: usize,
     /// Bytes of requests retained for resending.
     frames_len: usize,
     /// Bytes of replies received from other members.
-    answers_len: usize,
+    peer_replies_len: usize,
     /// Whether any request has been deferred since the queue was last empty.
-    has_put_off: bool,
+    has_deferred: bool,
 }
 
 /// Encodes replies that do not come from a shard in the client's protocol.
-pub(crate) trait Words {
+pub(crate) trait ReplyFormatter {
     /// Returns the RESP version for merged replies.
     fn protocol(&self) -> Protocol;
     /// Appends the error reply for `fault`. If `is_head`, an HTTP response has no body.
@@ -232,11 +234,11 @@ pub(crate) trait Words {
 impl ReplyQueue {
     /// Returns whether the queue has reached a limit, so that the connection must wait until
     /// replies have been released.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.count >= REPLIES_MAX
             || self.text.len() >= TEXT_LEN_MAX
             || self.frames_len >= FRAMES_LEN_MAX
-            || self.answers_len >= ANSWERS_LEN_MAX
+            || self.peer_replies_len >= PEER_REPLIES_LEN_MAX
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -244,52 +246,52 @@ impl ReplyQueue {
     }
 
     /// Returns the memory that the queue uses, in bytes.
-    pub(crate) fn held_len(&self) -> usize {
-        self.text.len() + self.frames_len + self.answers_len
+    pub(crate) fn buffered_len(&self) -> usize {
+        self.text.len() + self.frames_len + self.peer_replies_len
     }
 
     /// Returns the bytes of buffered replies from other members.
-    pub(crate) fn answers_len(&self) -> usize {
-        self.answers_len
+    pub(crate) fn peer_replies_len(&self) -> usize {
+        self.peer_replies_len
     }
 
     /// Returns whether any entry is a request that was forwarded to other members.
     #[inline]
-    pub(crate) fn has_asked(&self) -> bool {
-        self.asked > 0
+    pub(crate) fn has_forwarded(&self) -> bool {
+        self.forwarded_count > 0
     }
 
     /// Returns whether a new request must check its ordering against the queue, which rules out the
     /// fast path.
     #[inline]
-    pub(crate) fn is_behind(&self) -> bool {
-        self.has_asked() || self.is_crowded()
+    pub(crate) fn may_block(&self) -> bool {
+        self.has_forwarded() || self.is_full()
     }
 
-    fn others(&self) -> impl Iterator<Item = &Scatter> {
-        let pending = self.replies.iter().filter(|reply| !reply.is_over());
-        pending.filter_map(|reply| reply.waiting.waits.others())
+    fn scatter(&self) -> impl Iterator<Item = &Scatter> {
+        let pending = self.replies.iter().filter(|reply| !reply.is_finished());
+        pending.filter_map(|reply| reply.pending_reply.dependency.scatter())
     }
 
     /// Returns whether a request on any of `slots` must wait, because it would overtake an earlier
     /// forwarded request.
-    pub(crate) fn is_ahead(&self, slots: &[Slot]) -> bool {
-        self.has_asked() && self.others().any(|parts| parts.are_ahead(slots))
+    pub(crate) fn conflicts_with(&self, slots: &[Slot]) -> bool {
+        self.has_forwarded() && self.scatter().any(|parts| parts.conflicts_with(slots))
     }
 
     /// Returns whether a multi-slot request or a multi-step command is in flight, which blocks all
     /// later requests.
-    pub(crate) fn is_spread(&self) -> bool {
-        self.has_asked() && self.others().any(Scatter::are_spread)
+    pub(crate) fn has_barrier(&self) -> bool {
+        self.has_forwarded() && self.scatter().any(Scatter::is_barrier)
     }
 
     /// Returns whether a multi-step command or a split write is in progress. Such a command blocks
     /// later requests, so it is always the last entry.
-    pub(crate) fn must_go_on(&self) -> bool {
+    pub(crate) fn must_complete(&self) -> bool {
         let Some(last) = self.replies.back() else { return false };
         let is_open =
-            |parts: &Scatter| parts.are_round() || !last.is_over() && parts.are_divided_write();
-        last.waiting.waits.others().is_some_and(is_open)
+            |parts: &Scatter| parts.is_step() || !last.is_finished() && parts.is_split_write();
+        last.pending_reply.dependency.scatter().is_some_and(is_open)
     }
 
     /// Reserves capacity for `count` more replies and `len` more bytes.
@@ -302,9 +304,10 @@ impl ReplyQueue {
     pub(crate) fn push_ready(&mut self, bytes: &[u8], inserts: &[Insert], at: usize, now: Instant) {
         if !bytes.is_empty() || !inserts.is_empty() {
             let first = self.replies.back().map_or(0, Reply::ticket_next);
-            let waits = Waits::Turn;
-            let waiting = Waiting { first, waits, is_silent: false, is_head: false };
-            self.push(waiting, bytes, inserts, at, now);
+            let dependency = Dependency::EarlierReplies;
+            let pending_reply =
+                PendingReply { first_ticket: first, dependency, is_silent: false, is_head: false };
+            self.push(pending_reply, bytes, inserts, at, now);
         }
     }
 
@@ -312,7 +315,7 @@ impl ReplyQueue {
     /// offsets in `inserts` are relative.
     pub(crate) fn push(
         &mut self,
-        waiting: Waiting,
+        pending_reply: PendingReply,
         bytes: &[u8],
         inserts: &[Insert],
         at: usize,
@@ -323,29 +326,29 @@ impl ReplyQueue {
         {
             // Tickets are counted from the first entry, and this one was queued without a ticket to
             // start from.
-            only.waiting.first = waiting.first;
+            only.pending_reply.first_ticket = pending_reply.first_ticket;
         }
         self.text.extend(bytes);
-        self.count += waiting.waits.replies();
-        self.asked += usize::from(waiting.waits.others().is_some());
-        let held_len = waiting.waits.held_len();
-        self.frames_len += held_len;
+        self.count += pending_reply.dependency.replies();
+        self.forwarded_count += usize::from(pending_reply.dependency.scatter().is_some());
+        let buffered_len = pending_reply.dependency.buffered_len();
+        self.frames_len += buffered_len;
         let inserts = inserts.iter().cloned();
         self.replies.push_back(Reply {
-            tickets: waiting.waits.tickets(),
-            waiting,
+            tickets: pending_reply.dependency.tickets(),
+            pending_reply,
             fault: None,
             since: now,
-            held_len,
+            buffered_len,
             len: bytes.len(),
             inserts: inserts.map(|insert| Insert { at: insert.at - at, ..insert }).collect(),
         });
     }
 
     /// Returns the index of the entry that has, or would have, ticket `number`.
-    fn row_of(&self, number: u32) -> Option<usize> {
+    fn entry_idx_of(&self, number: u32) -> Option<usize> {
         // Tickets increase in reply order, and a number is reused only after four billion others.
-        let base = self.replies.front()?.waiting.first;
+        let base = self.replies.front()?.pending_reply.first_ticket;
         let number = number.wrapping_sub(base);
         let is_before = |reply: &Reply| reply.ticket_next().wrapping_sub(base) <= number;
         Some(self.replies.partition_point(is_before))
@@ -354,10 +357,10 @@ impl ReplyQueue {
     /// Returns the unfinished entry that has ticket `number`, and the ticket's index within that
     /// entry.
     fn find(&mut self, number: u32) -> Option<(&mut Reply, usize)> {
-        let at = self.row_of(number)?;
-        let base = self.replies.front()?.waiting.first;
-        let reply = self.replies.get_mut(at).filter(|reply| !reply.is_over())?;
-        let first = reply.waiting.first.wrapping_sub(base);
+        let at = self.entry_idx_of(number)?;
+        let base = self.replies.front()?.pending_reply.first_ticket;
+        let reply = self.replies.get_mut(at).filter(|reply| !reply.is_finished())?;
+        let first = reply.pending_reply.first_ticket.wrapping_sub(base);
         let part = number.wrapping_sub(base).checked_sub(first)?;
         Some((reply, part as usize))
     }
@@ -366,17 +369,17 @@ impl ReplyQueue {
     /// a retry ready to send.
     pub(crate) fn release(&mut self, number: u32, release: Release) -> Progress {
         let Some((reply, part)) = self.find(number) else { return Progress::Nothing };
-        if let Waits::Writes { missing, .. } = &mut reply.waiting.waits {
+        if let Dependency::Writes { missing, .. } = &mut reply.pending_reply.dependency {
             if release == Release::Done {
                 *missing &= !(1 << part);
                 return match *missing {
                     0 => Progress::All,
-                    left if left & 1 == 0 => Progress::Some,
+                    remaining if remaining & 1 == 0 => Progress::Some,
                     _ => Progress::Nothing,
                 };
             }
-            if let Some(at) = self.row_of(number) {
-                self.take_apart(at);
+            if let Some(at) = self.entry_idx_of(number) {
+                self.split_writes(at);
             }
         }
         match self.release_one(number, release) {
@@ -388,41 +391,45 @@ impl ReplyQueue {
     /// Splits the run of writes at index `at` into one entry per write, because their outcomes
     /// differ.
     #[cold]
-    fn take_apart(&mut self, at: usize) {
-        let Some(Waits::Writes { count, missing }) =
-            self.replies.get(at).map(|it| &it.waiting.waits)
+    fn split_writes(&mut self, at: usize) {
+        let Some(Dependency::Writes { count, missing }) =
+            self.replies.get(at).map(|it| &it.pending_reply.dependency)
         else {
             return;
         };
         let (count, missing) = (*count, *missing);
         let mut behind = self.replies.split_off(at);
-        let Some(row) = behind.pop_front() else { return };
+        let Some(entry) = behind.pop_front() else { return };
         for part in 0..count {
-            let left = u32::from(missing >> part & 1 == 1);
-            let first = row.waiting.first.wrapping_add(part);
-            let waits = Waits::Commits { left, is_write: true, again: None };
-            let waiting = Waiting { first, waits, is_silent: false, is_head: false };
-            let (len, inserts) = (row.len / count as usize, Vec::new());
-            self.replies.push_back(Reply { waiting, tickets: 1, len, inserts, ..row });
+            let remaining = u32::from(missing >> part & 1 == 1);
+            let first = entry.pending_reply.first_ticket.wrapping_add(part);
+            let dependency = Dependency::Commits { remaining, is_write: true, retry: None };
+            let pending_reply =
+                PendingReply { first_ticket: first, dependency, is_silent: false, is_head: false };
+            let (len, inserts) = (entry.len / count as usize, Vec::new());
+            self.replies.push_back(Reply { pending_reply, tickets: 1, len, inserts, ..entry });
         }
         self.replies.append(&mut behind);
     }
 
     fn release_one(&mut self, number: u32, release: Release) -> bool {
         let Some((reply, _)) = self.find(number) else { return false };
-        let Waits::Commits { left, again, .. } = &mut reply.waiting.waits else { return false };
-        match (release, again.take()) {
+        let Dependency::Commits { remaining, retry, .. } = &mut reply.pending_reply.dependency
+        else {
+            return false;
+        };
+        match (release, retry.take()) {
             (Release::Done, kept) => {
-                *left -= 1;
-                *again = kept;
+                *remaining -= 1;
+                *retry = kept;
                 // Report progress only for the last commit, because a command on all slots waits
                 // for thousands.
-                return *left == 0;
+                return *remaining == 0;
             }
             (Release::InDoubt, _) => reply.fault = Some(Fault::InDoubt),
             (Release::NotExecuted, Some(parts)) => {
-                reply.waiting.waits = Waits::Others(parts);
-                self.asked += 1;
+                reply.pending_reply.dependency = Dependency::Peers(parts);
+                self.forwarded_count += 1;
             }
             (Release::NotExecuted, None) => reply.fault = Some(Fault::NotServed),
         }
@@ -430,115 +437,130 @@ impl ReplyQueue {
     }
 
     /// Handles a reply from another member. Returns whether the session needs to be polled.
-    pub(crate) fn answer(&mut self, number: u32, map: MapIdx, outcome: Outcome<'_>) -> bool {
+    pub(crate) fn on_reply(&mut self, number: u32, map: MapIdx, outcome: Outcome<'_>) -> bool {
         let found = self.find(number);
-        let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others_mut()?, part)));
+        let parts = found
+            .and_then(|(reply, part)| Some((reply.pending_reply.dependency.scatter_mut()?, part)));
         let Some((parts, part)) = parts else { return false };
-        let before = parts.answered_len;
-        let is_awaited = parts.answer(part, map, outcome);
-        self.answers_len += parts.answered_len - before;
-        self.has_put_off |= matches!(outcome, Outcome::Later);
+        let before = parts.replies_len;
+        let is_awaited = parts.on_reply(part, map, outcome);
+        self.peer_replies_len += parts.replies_len - before;
+        self.has_deferred |= matches!(outcome, Outcome::RetryLater);
         is_awaited
     }
 
     /// Handles a failure to send the request with ticket `number`. Returns whether the session
     /// needs to be polled.
-    pub(crate) fn was_not_sent(&mut self, number: u32) -> bool {
+    pub(crate) fn on_send_failed(&mut self, number: u32) -> bool {
         let found = self.find(number);
-        let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others_mut()?, part)));
-        parts.is_some_and(|(parts, part)| parts.was_not_sent(part))
+        let parts = found
+            .and_then(|(reply, part)| Some((reply.pending_reply.dependency.scatter_mut()?, part)));
+        parts.is_some_and(|(parts, part)| parts.on_send_failed(part))
     }
 
     /// Marks all unanswered requests to `member` as having an unknown outcome. Returns whether the
     /// session needs to be polled.
-    pub(crate) fn lose(&mut self, member: Member) -> bool {
-        let others = self.replies.iter_mut().filter_map(|reply| reply.waiting.waits.others_mut());
-        others.filter_map(|parts| parts.lose(member).then_some(())).count() > 0
+    pub(crate) fn mark_lost(&mut self, member: Member) -> bool {
+        let scatter = self
+            .replies
+            .iter_mut()
+            .filter_map(|reply| reply.pending_reply.dependency.scatter_mut());
+        scatter.filter_map(|parts| parts.mark_lost(member).then_some(())).count() > 0
     }
 
     /// Sends the forwarded requests that are due, using the newest map, and fails entries that have
     /// timed out.
-    pub(crate) fn look(
+    pub(crate) fn poll(
         &mut self,
         now: Instant,
         view: &View,
         mut send: impl FnMut(Member, Vec<u8>),
     ) {
-        if self.has_asked() {
-            for reply in self.replies.iter_mut().filter(|reply| !reply.is_over()) {
-                if let Some(parts) = reply.waiting.waits.others_mut() {
-                    parts.look((now, &mut reply.since), view, &mut send);
+        if self.has_forwarded() {
+            for reply in self.replies.iter_mut().filter(|reply| !reply.is_finished()) {
+                if let Some(parts) = reply.pending_reply.dependency.scatter_mut() {
+                    parts.poll((now, &mut reply.since), view, &mut send);
                 }
             }
         }
-        while let Some(at) = self.replies.iter().position(|reply| !reply.is_over())
+        while let Some(at) = self.replies.iter().position(|reply| !reply.is_finished())
             && now.since(self.replies[at].since) >= ACK_TIMEOUT
-            && !self.replies[at].waiting.waits.others().is_some_and(Scatter::are_put_off)
+            && !self.replies[at]
+                .pending_reply
+                .dependency
+                .scatter()
+                .is_some_and(Scatter::has_deferred)
         {
-            if let Waits::Writes { .. } = self.replies[at].waiting.waits {
+            if let Dependency::Writes { .. } = self.replies[at].pending_reply.dependency {
                 // Some writes of the run may already be committed.
-                self.take_apart(at);
+                self.split_writes(at);
                 continue;
             }
             let reply = &mut self.replies[at];
-            let is_write = match &reply.waiting.waits {
-                Waits::Turn => false,
-                Waits::Writes { .. } => true,
-                Waits::Commits { is_write, .. } => *is_write,
-                Waits::Others(parts) => parts.are_writes(),
+            let is_write = match &reply.pending_reply.dependency {
+                Dependency::EarlierReplies => false,
+                Dependency::Writes { .. } => true,
+                Dependency::Commits { is_write, .. } => *is_write,
+                Dependency::Peers(parts) => parts.has_writes(),
             };
             reply.fault = Some(if is_write { Fault::InDoubt } else { Fault::NotServed });
         }
     }
 
     /// Removes and returns the current step of a multi-step command if it has completed. Call this
-    /// before [`ReplyQueue::leave`].
+    /// before [`ReplyQueue::drain_ready`].
     #[inline]
-    pub(crate) fn take_round(&mut self) -> Option<Box<Scatter>> {
-        if !self.has_asked() {
+    pub(crate) fn take_finished_step(&mut self) -> Option<Box<Scatter>> {
+        if !self.has_forwarded() {
             return None;
         }
-        let is_round = |reply: &Reply| reply.waiting.waits.others().is_some_and(Scatter::are_round);
-        let reply = self.replies.pop_back_if(|reply| is_round(reply) && reply.is_over())?;
+        let is_step =
+            |reply: &Reply| reply.pending_reply.dependency.scatter().is_some_and(Scatter::is_step);
+        let reply = self.replies.pop_back_if(|reply| is_step(reply) && reply.is_finished())?;
         self.count -= 1;
-        self.asked -= 1;
-        self.frames_len -= reply.held_len;
-        let Waits::Others(parts) = reply.waiting.waits else { return None };
-        self.answers_len -= parts.answered_len;
+        self.forwarded_count -= 1;
+        self.frames_len -= reply.buffered_len;
+        let Dependency::Peers(parts) = reply.pending_reply.dependency else { return None };
+        self.peer_replies_len -= parts.replies_len;
         Some(parts)
     }
 
     /// Returns when the queue must be polled next, even if no event arrives.
-    pub(crate) fn care_at(&self, now: Instant) -> Option<Instant> {
-        if self.has_asked() && self.others().any(Scatter::are_to_be_sent) {
-            return Some(now.after(RETRY_EVERY));
+    pub(crate) fn next_poll_at(&self, now: Instant) -> Option<Instant> {
+        if self.has_forwarded() && self.scatter().any(Scatter::has_unsent) {
+            return Some(now.after(RETRY_INTERVAL));
         }
-        let oldest = self.replies.iter().find(|reply| !reply.is_over())?;
+        let oldest = self.replies.iter().find(|reply| !reply.is_finished())?;
         let end = oldest.since.after(ACK_TIMEOUT);
-        Some(if self.has_asked() { end.min(now.after(DESERTED)) } else { end })
+        Some(if self.has_forwarded() { end.min(now.after(FAILOVER_GRACE)) } else { end })
     }
 
     /// Moves the replies that are ready to `out`, in order.
-    pub(crate) fn leave(&mut self, words: &impl Words, out: &mut Output) {
+    pub(crate) fn drain_ready(&mut self, formatter: &impl ReplyFormatter, out: &mut Output) {
         // Number of bytes of `text` that have been released.
-        let mut left = 0;
-        while let Some(reply) = self.replies.pop_front_if(|reply| reply.is_over()) {
+        let mut released_len = 0;
+        while let Some(reply) = self.replies.pop_front_if(|reply| reply.is_finished()) {
             let (start, inserts) = (out.bytes.len(), out.inserts.len());
-            let Waiting { waits, is_silent, is_head, .. } = reply.waiting;
-            self.frames_len -= reply.held_len;
-            self.count -= waits.replies();
-            let own = left..left + reply.len;
-            left = own.end;
-            match (reply.fault, waits) {
+            let PendingReply { dependency, is_silent, is_head, .. } = reply.pending_reply;
+            self.frames_len -= reply.buffered_len;
+            self.count -= dependency.replies();
+            let own = released_len..released_len + reply.len;
+            released_len = own.end;
+            match (reply.fault, dependency) {
                 // Ignore the entry's fault, because each part derives its own error from a timeout.
-                (_, Waits::Others(parts)) => {
-                    self.asked -= 1;
-                    self.answers_len -= parts.answered_len;
-                    parts.answer_client(words, is_head, out);
+                (_, Dependency::Peers(parts)) => {
+                    self.forwarded_count -= 1;
+                    self.peer_replies_len -= parts.replies_len;
+                    parts.write_reply(formatter, is_head, out);
                 }
-                (Some(fault), _) => words.fault(fault, is_head, out),
-                (None, Waits::Turn | Waits::Commits { .. } | Waits::Writes { .. }) => {
-                    copy(&self.text, own, &mut out.bytes);
+                (Some(fault), _) => formatter.fault(fault, is_head, out),
+                (
+                    None,
+                    Dependency::EarlierReplies
+                    | Dependency::Commits { .. }
+                    | Dependency::Writes { .. },
+                ) => {
+                    copy_range(&self.text, own, &mut out.bytes);
                     let placed = |insert: Insert| Insert { at: start + insert.at, ..insert };
                     out.inserts.extend(reply.inserts.into_iter().map(placed));
                 }
@@ -547,14 +569,14 @@ impl ReplyQueue {
                 out.truncate(start, inserts);
             }
         }
-        if let Some(row) = self.replies.front_mut()
-            && let Some((count, len)) = row.part_with_done()
+        if let Some(entry) = self.replies.front_mut()
+            && let Some((count, len)) = entry.take_committed_prefix()
         {
             self.count -= count as usize;
-            copy(&self.text, left..left + len, &mut out.bytes);
-            left += len;
+            copy_range(&self.text, released_len..released_len + len, &mut out.bytes);
+            released_len += len;
         }
-        self.text.drain(..left);
+        self.text.drain(..released_len);
         if self.text.is_empty() {
             self.text.shrink_to(0);
         }
@@ -562,7 +584,7 @@ impl ReplyQueue {
 }
 
 /// Appends the range `part` of `text` to `out`.
-fn copy(text: &VecDeque<u8>, part: Range<usize>, out: &mut Vec<u8>) {
+fn copy_range(text: &VecDeque<u8>, part: Range<usize>, out: &mut Vec<u8>) {
     let (front, back) = text.as_slices();
     let of_back = |at: usize| at.saturating_sub(front.len());
     let of_front = |at: usize| at.min(front.len());

@@ -9,10 +9,10 @@ use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::{Decoder, LIMITS_UNAUTHENTICATED, Limits, limits};
-use ringhold_wire::resp::prefix_cache::Repeat;
+use ringhold_wire::resp::prefix_cache::PrefixCache;
 
 use crate::client_registry::{ClientRecord, ClientState};
-use crate::commands::keyspace::Listing;
+use crate::commands::keyspace::KeysProgress;
 use crate::session::large_value::value_awaited;
 use crate::session::queue::Queue;
 use crate::shard::watch::Token;
@@ -20,7 +20,7 @@ use crate::shard::watch::Token;
 /// Maximum number of keys that one connection can watch.
 pub(crate) const WATCHED_MAX: usize = 16_384;
 /// Overhead per watched key in bytes, for its entries in the session and in its shard.
-const WATCHED_LEN: usize = 192;
+const WATCH_OVERHEAD_LEN: usize = 192;
 
 /// The options and transaction state of a RESP connection.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub struct RespSession {
     /// Whether the client has to authenticate.
     pub is_password_required: bool,
     /// The `CLIENT REPLY` mode.
-    pub replies: Replies,
+    pub reply_mode: ReplyMode,
     /// Whether `CLIENT NO-TOUCH` is on, so that reads do not count as accesses to a key.
     pub is_no_touch: bool,
     /// Whether the connection uses the Redis Cluster protocol, in which requests for keys on other
@@ -59,11 +59,11 @@ pub struct RespSession {
     /// The `WAIT` command that is blocking the connection.
     pub(crate) wait: Option<Wait>,
     /// The state of a partially executed `KEYS` command.
-    pub(crate) listing: Option<Box<Listing>>,
+    pub(crate) listing: Option<Box<KeysProgress>>,
     /// Remembers the decoding progress within an incomplete command.
     pub(crate) decoder: Decoder,
     /// The prefixes of recent commands, for faster decoding.
-    pub(crate) repeat: Repeat,
+    pub(crate) repeat: PrefixCache,
 }
 
 /// A blocked command. Later commands of the connection wait for it.
@@ -72,7 +72,7 @@ pub(crate) struct Wait {
     /// The deadline, or `None` to block until the client is unblocked.
     pub(crate) until: Option<Instant>,
     /// Whether a reply is sent when the wait ends.
-    pub(crate) is_answered: bool,
+    pub(crate) has_reply: bool,
 }
 
 /// A key watched with `WATCH`.
@@ -88,7 +88,7 @@ pub(crate) struct Watched {
 
 /// The reply mode set by `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replies {
+pub enum ReplyMode {
     /// Replies are sent.
     On,
     /// Replies are discarded.
@@ -105,7 +105,7 @@ impl RespSession {
             namespace: NamespaceId::DEFAULT,
             is_authenticated: !is_password_required,
             is_password_required,
-            replies: Replies::On,
+            reply_mode: ReplyMode::On,
             is_no_touch: false,
             is_cluster_view: false,
             is_read_only: false,
@@ -117,13 +117,13 @@ impl RespSession {
             wait: None,
             listing: None,
             decoder: Decoder::new(),
-            repeat: Repeat::new(),
+            repeat: PrefixCache::new(),
         }
     }
 
     /// Adds a key that the next `EXEC` depends on.
     pub(crate) fn watch(&mut self, watched: Watched) {
-        self.watched_len += watched.key.len() + WATCHED_LEN;
+        self.watched_len += watched.key.len() + WATCH_OVERHEAD_LEN;
         self.watched.insert((watched.token.namespace, watched.at.hash), watched);
     }
 
@@ -139,7 +139,7 @@ impl RespSession {
         self.protocol = Protocol::Two;
         self.namespace = NamespaceId::DEFAULT;
         self.is_authenticated = !self.is_password_required;
-        self.replies = Replies::On;
+        self.reply_mode = ReplyMode::On;
         self.is_no_touch = false;
         self.is_read_only = false;
         self.queue = None;
@@ -149,10 +149,10 @@ impl RespSession {
 
     /// Returns the bytes buffered for a transaction or a partially executed command.
     #[inline]
-    pub(crate) fn held_len(&self) -> usize {
+    pub(crate) fn buffered_len(&self) -> usize {
         self.watched_len
-            + self.queue.as_ref().map_or(0, |queue| queue.held_len())
-            + self.listing.as_ref().map_or(0, |listing| listing.held_len())
+            + self.queue.as_ref().map_or(0, |queue| queue.buffered_len())
+            + self.listing.as_ref().map_or(0, |listing| listing.buffered_len())
     }
 
     /// Returns the state to publish in the client record.
@@ -178,7 +178,7 @@ impl RespSession {
     pub(crate) fn is_plain(&self) -> bool {
         self.is_authenticated
             && self.queue.is_none()
-            && self.replies == Replies::On
+            && self.reply_mode == ReplyMode::On
             && !self.is_no_touch
     }
 
@@ -193,11 +193,11 @@ impl RespSession {
     /// discarded as it arrives and rejected afterward.
     ///
     /// `rest` must be the input that the decoder saw last.
-    pub(crate) fn awaits_too_much(&self, rest: &[u8], len_max: usize) -> bool {
-        let awaited = self.decoder.awaited(rest, self.limits(VALUE_LEN_CEILING));
+    pub(crate) fn awaits_oversized_arg(&self, rest: &[u8], len_max: usize) -> bool {
+        let awaited = self.decoder.pending_arg(rest, self.limits(VALUE_LEN_CEILING));
         awaited.is_some_and(|awaited| {
-            let is_gathered = self.queue.is_some() || value_awaited(rest, &awaited).is_none();
-            awaited.len > len_max && is_gathered
+            let is_buffered = self.queue.is_some() || value_awaited(rest, &awaited).is_none();
+            awaited.len > len_max && is_buffered
         })
     }
 }

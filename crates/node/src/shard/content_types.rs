@@ -18,7 +18,7 @@ pub const CONTENT_TYPES_MAX: usize = 4096;
 /// them.
 pub const CONTENT_TYPE_LEN_MAX: usize = ContentType::TEXT_LEN_MAX;
 /// The content type assumed for a value that has none.
-const UNKNOWN: &[u8] = b"application/octet-stream";
+const DEFAULT_CONTENT_TYPE: &[u8] = b"application/octet-stream";
 /// Content type of a negative cache entry: an empty entry with which the client library records
 /// that a key has no value.
 pub const ABSENT: &str = "application/vnd.ringhold.absent";
@@ -27,19 +27,19 @@ const SEPARATOR: u8 = b'\n';
 
 /// The error for a content type and encoding that together exceed [`CONTENT_TYPE_LEN_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooLong;
+pub struct ContentTypeTooLong;
 
 /// A content type that is not borrowed from an entry, for example that of a pending write or an
 /// earlier read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OwnContentType {
+pub enum OwnedContentType {
     /// An interned content type.
     Row(ContentTypeId),
     /// The content type, optionally followed by a line feed and the encoding.
     Text(Box<[u8]>),
 }
 
-impl OwnContentType {
+impl OwnedContentType {
     /// No content type.
     pub const NONE: Self = Self::Row(ContentTypeId::NONE);
 
@@ -47,7 +47,7 @@ impl OwnContentType {
     #[must_use]
     pub fn of(content_type: ContentType<'_>) -> Self {
         match content_type {
-            ContentType::Row(id) => Self::Row(id),
+            ContentType::Interned(id) => Self::Row(id),
             ContentType::Text(text) => Self::Text(text.into()),
         }
     }
@@ -56,7 +56,7 @@ impl OwnContentType {
     #[must_use]
     pub fn borrow(&self) -> ContentType<'_> {
         match self {
-            Self::Row(id) => ContentType::Row(*id),
+            Self::Row(id) => ContentType::Interned(*id),
             Self::Text(text) => ContentType::Text(text),
         }
     }
@@ -82,16 +82,16 @@ impl ContentTypes {
     ///
     /// # Errors
     ///
-    /// [`TooLong`] if together they exceed [`CONTENT_TYPE_LEN_MAX`].
-    pub fn keep(
+    /// [`ContentTypeTooLong`] if together they exceed [`CONTENT_TYPE_LEN_MAX`].
+    pub fn intern(
         &self,
         content_type: Option<&[u8]>,
         encoding: Option<&[u8]>,
-    ) -> Result<OwnContentType, TooLong> {
+    ) -> Result<OwnedContentType, ContentTypeTooLong> {
         if content_type.is_none() && encoding.is_none() {
-            return Ok(OwnContentType::NONE);
+            return Ok(OwnedContentType::NONE);
         }
-        let content_type = content_type.unwrap_or(UNKNOWN).trim_ascii();
+        let content_type = content_type.unwrap_or(DEFAULT_CONTENT_TYPE).trim_ascii();
         let encoding = encoding.unwrap_or_default().trim_ascii();
         let mut text = content_type.to_vec();
         if !encoding.is_empty() {
@@ -99,30 +99,30 @@ impl ContentTypes {
             text.extend_from_slice(encoding);
         }
         if text.len() > CONTENT_TYPE_LEN_MAX {
-            return Err(TooLong);
+            return Err(ContentTypeTooLong);
         }
-        Ok(self.keep_text(&text))
+        Ok(self.intern_text(&text))
     }
 
     /// Interns a content type in the text form that [`ContentTypes::text`] produced on another
     /// node.
     #[must_use]
     #[inline]
-    pub fn keep_text(&self, text: &[u8]) -> OwnContentType {
+    pub fn intern_text(&self, text: &[u8]) -> OwnedContentType {
         if text.is_empty() {
-            return OwnContentType::NONE;
+            return OwnedContentType::NONE;
         }
         let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(&number) = numbers.get(text) {
-            return OwnContentType::Row(ContentTypeId(number));
+            return OwnedContentType::Row(ContentTypeId(number));
         }
         let number = numbers.len() + 1;
         let (Some(row), Ok(id)) = (self.rows.get(number), u16::try_from(number)) else {
-            return OwnContentType::Text(text.into());
+            return OwnedContentType::Text(text.into());
         };
         row.get_or_init(|| fields_of(text));
         numbers.insert(text.into(), id);
-        OwnContentType::Row(ContentTypeId(id))
+        OwnedContentType::Row(ContentTypeId(id))
     }
 
     /// Returns the node-independent text form: the content type, optionally followed by a line feed
@@ -132,7 +132,7 @@ impl ContentTypes {
     pub fn text<'a>(&self, content_type: ContentType<'a>) -> Cow<'a, [u8]> {
         match content_type {
             ContentType::NONE => Cow::Borrowed(&[]),
-            ContentType::Row(id) => {
+            ContentType::Interned(id) => {
                 let row = self.rows.get(usize::from(id.0)).and_then(OnceLock::get);
                 Cow::Owned(row.map(|fields| text_of(fields)).unwrap_or_default())
             }
@@ -147,7 +147,7 @@ impl ContentTypes {
     pub fn fields(&self, content_type: ContentType<'_>) -> Option<Cow<'_, [u8]>> {
         match content_type {
             ContentType::NONE => None,
-            ContentType::Row(id) => {
+            ContentType::Interned(id) => {
                 let row = self.rows.get(usize::from(id.0))?.get();
                 row.map(|fields| Cow::Borrowed(&**fields))
             }
@@ -159,7 +159,7 @@ impl ContentTypes {
 /// Returns whether `text` is a valid result of [`ContentTypes::text`], and therefore safe to use in
 /// response headers.
 #[must_use]
-pub fn is_text(text: &[u8]) -> bool {
+pub fn is_valid_text(text: &[u8]) -> bool {
     let is_value =
         |part: &[u8]| part.iter().all(|&byte| byte == b'\t' || byte >= b' ' && byte != 0x7F);
     text.len() <= CONTENT_TYPE_LEN_MAX && text.splitn(2, |&byte| byte == SEPARATOR).all(is_value)

@@ -54,9 +54,9 @@ const PUT_PLAIN: u8 = 7;
 const RESERVE: u8 = 8;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than one.
-const PART_CHANGES_USUAL: usize = 63;
+const PART_CHANGES_TYPICAL: usize = 63;
 /// Length of a plain put's header, in bytes.
-const PLAIN_LEN: usize = 17;
+const PLAIN_HEADER_LEN: usize = 17;
 
 /// Encodes the changes of one operation into an effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,23 +70,23 @@ impl Writer {
     /// Starts an operation executed at slot time `clock`.
     #[must_use]
     pub fn new(clock: UnixTime) -> Self {
-        Self::on(EffectBuffer::default(), clock)
+        Self::with_buffer(EffectBuffer::default(), clock)
     }
 
     /// Starts a transfer part of about `len` bytes, for a slot with `entries` entries in
     /// `namespace`.
-    pub(crate) fn of_part(
+    pub(crate) fn for_transfer_part(
         clock: UnixTime,
         (namespace, entries): (NamespaceId, u64),
         len: usize,
     ) -> Self {
-        let mut writer = Self::on(EffectBuffer::with_capacity(len), clock);
+        let mut writer = Self::with_buffer(EffectBuffer::with_capacity(len), clock);
         writer.reserve(namespace, entries);
         writer
     }
 
     /// Starts an operation in a reused buffer.
-    pub(crate) fn on(mut buffer: EffectBuffer, clock: UnixTime) -> Self {
+    pub(crate) fn with_buffer(mut buffer: EffectBuffer, clock: UnixTime) -> Self {
         buffer.bytes.extend_from_slice(&clock.as_millis().to_le_bytes());
         Self { start: buffer.bytes.len(), buffer }
     }
@@ -201,14 +201,14 @@ impl Writer {
             && (put.kind, put.client_flags, put.deadlines) == (0, 0, Deadlines::default())
             && put.content_type.is_empty()
         {
-            let mut head = [PUT_PLAIN; PLAIN_LEN];
-            head[1..3].copy_from_slice(&namespace.0.to_le_bytes());
-            head[3..5].copy_from_slice(&key_len.to_le_bytes());
-            head[5..9].copy_from_slice(&value_len.to_le_bytes());
-            head[9..].copy_from_slice(&put.version.0.to_le_bytes());
+            let mut header = [PUT_PLAIN; PLAIN_HEADER_LEN];
+            header[1..3].copy_from_slice(&namespace.0.to_le_bytes());
+            header[3..5].copy_from_slice(&key_len.to_le_bytes());
+            header[5..9].copy_from_slice(&value_len.to_le_bytes());
+            header[9..].copy_from_slice(&put.version.0.to_le_bytes());
             let out = &mut self.buffer.bytes;
-            out.reserve(head.len() + put.key.len() + value.len());
-            out.extend_from_slice(&head);
+            out.reserve(header.len() + put.key.len() + value.len());
+            out.extend_from_slice(&header);
             out.extend_from_slice(put.key);
             return out.extend_from_slice(value);
         }
@@ -324,7 +324,7 @@ pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
     let mut effects = Effects::new();
     while !reader.is_empty() {
         if effects.len() == 1 {
-            effects.reserve(PART_CHANGES_USUAL);
+            effects.reserve(PART_CHANGES_TYPICAL);
         }
         effects.push(effect(&mut reader)?);
     }
@@ -334,7 +334,7 @@ pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
 /// Decodes an effect that consists of a single plain put. Returns `None` for any other or invalid
 /// input.
 #[inline]
-pub(crate) fn plain_put(bytes: &[u8]) -> Option<Plain<'_>> {
+pub(crate) fn plain_put(bytes: &[u8]) -> Option<PlainPut<'_>> {
     let [PUT_PLAIN, rest @ ..] = bytes.get(size_of::<u64>()..)? else { return None };
     let mut reader = Reader::new(rest);
     plain(&mut reader).ok().filter(|_| reader.is_empty())
@@ -343,7 +343,7 @@ pub(crate) fn plain_put(bytes: &[u8]) -> Option<Plain<'_>> {
 /// Counts the changes that write an entry and therefore need memory. For invalid input, counts up
 /// to the first error.
 #[must_use]
-pub(crate) fn written(bytes: &[u8]) -> usize {
+pub(crate) fn write_count(bytes: &[u8]) -> usize {
     let mut reader = Reader::new(bytes);
     if reader.take(size_of::<u64>()).is_err() {
         return 0;
@@ -360,7 +360,7 @@ pub(crate) fn first_key(bytes: &[u8], seed: HashSeed) -> Option<(NamespaceId, u6
     reader.take(size_of::<u64>()).ok()?;
     let tag = u8::decode(&mut reader).ok()?;
     if tag == PUT_PLAIN {
-        let Plain { namespace, key, .. } = plain(&mut reader).ok()?;
+        let PlainPut { namespace, key, .. } = plain(&mut reader).ok()?;
         return Some((namespace, seed.hash(key)));
     }
     let namespace = NamespaceId::decode(&mut reader).ok()?;
@@ -370,7 +370,7 @@ pub(crate) fn first_key(bytes: &[u8], seed: HashSeed) -> Option<(NamespaceId, u6
 }
 
 /// A decoded plain put.
-pub(crate) struct Plain<'a> {
+pub(crate) struct PlainPut<'a> {
     pub(crate) namespace: NamespaceId,
     pub(crate) version: Version,
     pub(crate) key: &'a [u8],
@@ -379,8 +379,9 @@ pub(crate) struct Plain<'a> {
 
 /// Decodes a plain put after its tag.
 #[inline(always)]
-fn plain<'a>(reader: &mut Reader<'a>) -> Result<Plain<'a>, Malformed> {
-    let [n0, n1, k0, k1, v0, v1, v2, v3, version @ ..] = reader.array::<{ PLAIN_LEN - 1 }>()?;
+fn plain<'a>(reader: &mut Reader<'a>) -> Result<PlainPut<'a>, Malformed> {
+    let [n0, n1, k0, k1, v0, v1, v2, v3, version @ ..] =
+        reader.array::<{ PLAIN_HEADER_LEN - 1 }>()?;
     let value_len = usize::try_from(u32::from_le_bytes([v0, v1, v2, v3])).unwrap_or(usize::MAX);
     let version = Version(u64::from_le_bytes(version));
     if version > VERSION_MAX {
@@ -389,7 +390,7 @@ fn plain<'a>(reader: &mut Reader<'a>) -> Result<Plain<'a>, Malformed> {
     if value_len > VALUE_LEN_CEILING {
         return Err(Malformed::OutOfRange { what: "value" });
     }
-    Ok(Plain {
+    Ok(PlainPut {
         namespace: NamespaceId(u16::from_le_bytes([n0, n1])),
         version,
         key: reader.take(usize::from(u16::from_le_bytes([k0, k1])))?,
@@ -401,7 +402,7 @@ fn plain<'a>(reader: &mut Reader<'a>) -> Result<Plain<'a>, Malformed> {
 fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
     let tag = u8::decode(reader)?;
     if tag == PUT_PLAIN {
-        let Plain { namespace, version, key, value } = plain(reader)?;
+        let PlainPut { namespace, version, key, value } = plain(reader)?;
         return Ok(Effect::Put {
             namespace,
             key,
@@ -460,7 +461,7 @@ fn bytes<'a>(
 /// injection.
 fn content_type<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
     let text = bytes(reader, "content type", ContentType::TEXT_LEN_MAX)?;
-    if content_types::is_text(text) {
+    if content_types::is_valid_text(text) {
         Ok(text)
     } else {
         Err(Malformed::OutOfRange { what: "content type" })

@@ -25,12 +25,12 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now, UnixTime};
 
 /// Bytes charged per lease, including the tree's overhead.
-const CHARGE: u64 = 160;
+const LEASE_OVERHEAD: u64 = 160;
 
 /// Maximum number of waiters to wake, across all leases of a shard. Additional callers poll.
 const WAITING_MAX: usize = 1024;
 /// Polling interval for callers that will not be woken.
-const RETRY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of leases per shard.
 const LEASES_MAX: usize = 4096;
@@ -43,7 +43,7 @@ pub enum Claim {
     /// Another caller holds the lease, at most until this time.
     Held(UnixTime),
     /// The lease limit or the memory budget is exhausted.
-    NoRoom,
+    NoCapacity,
 }
 
 /// The replicated state of a lease.
@@ -75,7 +75,7 @@ pub struct Leases {
     /// The last token issued. Tokens follow the wall clock, so they are not reused after a restart.
     last: u64,
     /// Lower bound on the deadlines of all leases.
-    first_end: UnixTime,
+    earliest_deadline: UnixTime,
     /// Total number of wakers across all leases.
     waiting: usize,
     budget: Arc<Budget>,
@@ -85,7 +85,13 @@ impl Leases {
     /// Creates an empty table whose leases are charged to `budget`.
     #[must_use]
     pub fn new(budget: Arc<Budget>) -> Self {
-        Self { rows: BTreeMap::new(), last: 0, first_end: UnixTime(u64::MAX), waiting: 0, budget }
+        Self {
+            rows: BTreeMap::new(),
+            last: 0,
+            earliest_deadline: UnixTime(u64::MAX),
+            waiting: 0,
+            budget,
+        }
     }
 
     /// Returns whether there are no leases.
@@ -101,13 +107,13 @@ impl Leases {
         self.rows.len()
     }
 
-    /// Grants the caller the lease on a key for the duration `within`, unless another caller holds
+    /// Grants the caller the lease on a key for the duration `duration`, unless another caller holds
     /// it.
     pub fn claim(
         &mut self,
         (namespace, at): (NamespaceId, KeyHash),
         now: Now,
-        within: Duration,
+        duration: Duration,
         ttl: Option<Duration>,
     ) -> Claim {
         let row = (namespace, at.hash);
@@ -116,19 +122,19 @@ impl Leases {
             return Claim::Held(end);
         }
         let number = (self.last + 1).max(now.unix_micros);
-        let grant = Grant { number, end: now.unix().after(within), ttl };
-        if self.keep((namespace, at), grant) { Claim::Granted(grant) } else { Claim::NoRoom }
+        let grant = Grant { number, end: now.unix().after(duration), ttl };
+        if self.insert((namespace, at), grant) { Claim::Granted(grant) } else { Claim::NoCapacity }
     }
 
     /// Stores a granted lease, replacing any other lease on the key. Returns false if there is no
     /// capacity, which leaves the key without a lease.
-    pub fn keep(&mut self, (namespace, at): (NamespaceId, KeyHash), grant: Grant) -> bool {
+    pub fn insert(&mut self, (namespace, at): (NamespaceId, KeyHash), grant: Grant) -> bool {
         self.remove((namespace, at.hash));
-        if self.rows.len() >= LEASES_MAX || !self.budget.charge(CHARGE) {
+        if self.rows.len() >= LEASES_MAX || !self.budget.charge(LEASE_OVERHEAD) {
             return false;
         }
         self.last = self.last.max(grant.number);
-        self.first_end = self.first_end.min(grant.end);
+        self.earliest_deadline = self.earliest_deadline.min(grant.end);
         let lease = Lease { grant, slot: at.slot, waiting: Vec::new() };
         self.rows.insert((namespace, at.hash), lease);
         true
@@ -151,7 +157,7 @@ impl Leases {
     /// # Errors
     ///
     /// [`LeaseLost`] if the lease has ended.
-    pub fn terms(
+    pub fn fill_ttl(
         &self,
         (namespace, at): (NamespaceId, KeyHash),
         number: u64,
@@ -177,7 +183,7 @@ impl Leases {
         let end = Some(lease.grant.end).filter(|&end| end > now.unix())?;
         if !lease.waiting.iter().any(|waiting| waiting.will_wake(waker)) {
             if self.waiting >= WAITING_MAX {
-                return Some(end.min(now.unix().after(RETRY)));
+                return Some(end.min(now.unix().after(POLL_INTERVAL)));
             }
             lease.waiting.push(waker.clone());
             self.waiting += 1;
@@ -196,7 +202,7 @@ impl Leases {
     }
 
     /// Ends all leases of a slot whose local state is no longer valid.
-    pub fn forget_slot(&mut self, slot: Slot) {
+    pub fn invalidate_slot(&mut self, slot: Slot) {
         self.retain(|_, lease| lease.slot != slot);
     }
 
@@ -207,17 +213,17 @@ impl Leases {
 
     /// Removes expired leases.
     pub fn tick(&mut self, now: Now) {
-        if self.first_end > now.unix() {
+        if self.earliest_deadline > now.unix() {
             return;
         }
         self.retain(|_, lease| lease.grant.end > now.unix());
         let ends = self.rows.values().map(|lease| lease.grant.end);
-        self.first_end = ends.min().unwrap_or(UnixTime(u64::MAX));
+        self.earliest_deadline = ends.min().unwrap_or(UnixTime(u64::MAX));
     }
 
     fn remove(&mut self, row: (NamespaceId, u64)) -> bool {
         let Some(lease) = self.rows.remove(&row) else { return false };
-        self.budget.release(CHARGE);
+        self.budget.release(LEASE_OVERHEAD);
         self.waiting -= lease.waiting.len();
         lease.waiting.into_iter().for_each(Waker::wake);
         true
@@ -228,7 +234,7 @@ impl Leases {
         self.rows.retain(|row, lease| {
             let stays = is_kept(row, lease);
             if !stays {
-                budget.release(CHARGE);
+                budget.release(LEASE_OVERHEAD);
                 *waiting -= lease.waiting.len();
                 std::mem::take(&mut lease.waiting).into_iter().for_each(Waker::wake);
             }

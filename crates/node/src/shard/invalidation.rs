@@ -33,7 +33,7 @@ use crate::shard::access::ShardLocks;
 /// Number of parts into which a slot's keys are divided. A set of parts fits in one byte.
 pub const PARTS: usize = 8;
 /// How long changes are tracked after the last poll.
-pub const ASKED_WITHIN: Duration = Duration::from_secs(10);
+pub const TRACKING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Format version, the first byte of an encoded reply.
 const FORMAT: u8 = 1;
 
@@ -63,14 +63,14 @@ impl fmt::Display for Position {
 
 /// The error for text that is not a valid [`Position`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoPosition;
+pub struct InvalidPosition;
 
 impl FromStr for Position {
-    type Err = NoPosition;
+    type Err = InvalidPosition;
 
-    fn from_str(text: &str) -> Result<Self, NoPosition> {
-        let (process, number) = text.split_once('-').ok_or(NoPosition)?;
-        let number_of = |text| u64::from_str_radix(text, 16).map_err(|_| NoPosition);
+    fn from_str(text: &str) -> Result<Self, InvalidPosition> {
+        let (process, number) = text.split_once('-').ok_or(InvalidPosition)?;
+        let number_of = |text| u64::from_str_radix(text, 16).map_err(|_| InvalidPosition);
         Ok(Self { process: number_of(process)?, number: number_of(number)? })
     }
 }
@@ -133,12 +133,12 @@ impl Decode for Invalidations {
 
 /// Numbers and serves the invalidation polls of one process.
 #[derive(Debug)]
-pub struct Questions {
+pub struct InvalidationPolls {
     process: u64,
     last: AtomicU64,
 }
 
-impl Questions {
+impl InvalidationPolls {
     /// Creates the counter. `process` is a random number that distinguishes this process from
     /// others.
     #[must_use]
@@ -148,33 +148,33 @@ impl Questions {
 
     /// Serves a poll on a member of `cluster`. `since` is the client's previous position, if any.
     /// `now` must have been read after the poll arrived.
-    pub fn answer(
+    pub fn poll(
         &self,
-        (cells, cluster): (&impl ShardLocks, ClusterId),
+        (shards, cluster): (&impl ShardLocks, ClusterId),
         since: Option<Position>,
         now: Now,
     ) -> Invalidations {
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let next = Position { process: self.process, number };
         let since = since.filter(|since| since.process == self.process && since.number < number);
-        let mut news =
+        let mut invalidations =
             Invalidations { cluster, next, is_gap: since.is_none(), ..Invalidations::default() };
         let since = since.map_or(0, |since| since.number);
-        for idx in 0..cells.count() {
-            cells.write(idx).tell_changes((since, number), now, &mut news);
+        for idx in 0..shards.count() {
+            shards.write(idx).collect_invalidations((since, number), now, &mut invalidations);
         }
-        news
+        invalidations
     }
 }
 
 /// The change marks of one shard.
 #[derive(Debug)]
-pub(crate) struct Marks {
+pub(crate) struct ChangeMarks {
     /// Number of the latest poll that this shard has seen.
     last: u64,
     /// Number of the poll with which tracking started.
     first: u64,
-    asked_at: Instant,
+    polled_at: Instant,
     /// Mark of each part of each slot, indexed by slot number / shard count.
     parts: Box<[[u64; PARTS]]>,
     /// Highest mark of each slot, so that unchanged slots can be skipped quickly.
@@ -182,13 +182,13 @@ pub(crate) struct Marks {
     shards_log2: u32,
 }
 
-impl Marks {
+impl ChangeMarks {
     /// Creates the marks for a shard with `slots` slots. Tracking starts at poll `number`.
     pub(crate) fn new(slots: usize, shards_log2: u32, number: u64) -> Self {
         Self {
             last: number,
             first: number,
-            asked_at: Instant::default(),
+            polled_at: Instant::default(),
             parts: vec![[0; PARTS]; slots].into_boxed_slice(),
             slots: vec![0; slots].into_boxed_slice(),
             shards_log2,
@@ -196,14 +196,14 @@ impl Marks {
     }
 
     /// Records a poll.
-    pub(crate) fn ask(&mut self, number: u64, now: Instant) {
+    pub(crate) fn record_poll(&mut self, number: u64, now: Instant) {
         self.last = self.last.max(number);
-        self.asked_at = now;
+        self.polled_at = now;
     }
 
     /// Returns whether clients have stopped polling.
-    pub(crate) fn is_over(&self, now: Instant) -> bool {
-        now.since(self.asked_at) > ASKED_WITHIN
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
+        now.since(self.polled_at) > TRACKING_TIMEOUT
     }
 
     /// Returns whether changes since poll `since` may have been missed.
@@ -225,7 +225,7 @@ impl Marks {
     /// Marks a change in `slot`. Never inlined, to keep the write path small on the many nodes that
     /// are never polled.
     #[inline(never)]
-    pub(crate) fn note(&mut self, slot: Slot, change: &Change<'_>) {
+    pub(crate) fn mark_change(&mut self, slot: Slot, change: &Change<'_>) {
         if without(Rule::ChangesTold) {
             return;
         }
@@ -239,12 +239,12 @@ impl Marks {
                 self.parts[idx][part_of(key)] = self.last;
                 self.slots[idx] = self.last;
             }
-            Change::Clear => self.note_slot(slot),
+            Change::Clear => self.mark_slot(slot),
         }
     }
 
     /// Marks all parts of `slot` as changed.
-    pub(crate) fn note_slot(&mut self, slot: Slot) {
+    pub(crate) fn mark_slot(&mut self, slot: Slot) {
         let idx = slot.index() >> self.shards_log2;
         self.parts[idx] = [self.last; PARTS];
         self.slots[idx] = self.last;
@@ -252,14 +252,14 @@ impl Marks {
 
     /// Marks `slot` as changed because this member's role in it changed, and changes made elsewhere
     /// are not tracked here.
-    pub(crate) fn note_role(&mut self, slot: Slot) {
+    pub(crate) fn mark_role_change(&mut self, slot: Slot) {
         if !without(Rule::ServingTold) {
-            self.note_slot(slot);
+            self.mark_slot(slot);
         }
     }
 
     /// Marks all slots as changed.
-    pub(crate) fn note_all(&mut self) {
+    pub(crate) fn mark_all(&mut self) {
         self.parts.fill([self.last; PARTS]);
         self.slots.fill(self.last);
     }

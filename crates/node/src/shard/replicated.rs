@@ -19,8 +19,8 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::replication::message::{Message, Stamp};
 use ringhold_cluster::replication::{
-    Additions, Executed, Kept, Outbox, Proposals, Refused, Replicas, Role as ReplicaRole,
-    SlotStore, Want,
+    Additions, ApplyError, Executed, MigrationStep, Outbox, Proposals, Replicas,
+    Role as ReplicaRole, SlotStore, StoreRole,
 };
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::entry::{Change, Decision, Put, Role, Value};
@@ -33,9 +33,9 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now, UnixTime};
 use smallvec::SmallVec;
 
-use super::{CellLog, Order, ShardState};
+use super::{OrderingMode, ShardLog, ShardState};
 use crate::shard::content_types::ContentTypes;
-use crate::shard::effect::{self, Effect, Plain, VERSION_MAX, Writer};
+use crate::shard::effect::{self, Effect, PlainPut, VERSION_MAX, Writer};
 use crate::shard::fill_leases::Grant;
 
 /// Bytes of entries that one step of a slot scan emits. Entries with the same hash fragment are
@@ -44,21 +44,21 @@ const SCAN_STEP_LEN: usize = 16 * 1024;
 /// Target size in bytes of a transfer part. The last entry may exceed it.
 const PART_LEN: usize = 4 * 1024;
 /// Uncommitted operations may use at most 1/n of the memory limit.
-const TAILS_PART: u64 = 16;
+const LOG_MEMORY_DIVISOR: u64 = 16;
 /// Maximum bytes of uncommitted operations per shard.
-const TAILS_LEN_MAX: usize = 4 << 20;
+const LOG_LEN_MAX: usize = 4 << 20;
 /// A slot clock that is ahead of the node's runs slower by 1/n until the two agree, so it never
 /// goes backward.
-const SLEW_PART: u64 = 100;
+const SLEW_DIVISOR: u64 = 100;
 /// Two nodes' clocks drift apart by at most 1/n of the elapsed time: each may be off by 4%, plus 3%
 /// for slewing.
-const DRIFT_PART: u64 = 8;
+const DRIFT_DIVISOR: u64 = 8;
 /// Interval in microseconds at which the offsets of clocks that have caught up are removed.
-const CLEAR_EVERY_US: u64 = 1_000_000;
+const PRUNE_INTERVAL_US: u64 = 1_000_000;
 
 /// The replication state of a shard.
 #[derive(Debug)]
-pub(super) struct Copied {
+pub(super) struct Replication {
     replicas: Replicas,
     /// Pending messages and events.
     out: Outbox,
@@ -71,16 +71,16 @@ pub(super) struct Copied {
     /// The acknowledgment modes of all non-strict namespaces.
     modes: Vec<(NamespaceId, AckMode)>,
     /// Bytes needed by the last operation that was rejected for lack of memory, or 0.
-    lacking: u64,
+    needed_len: u64,
     /// Whether memory had to be freed since the last tick.
-    is_crowded: bool,
+    is_under_pressure: bool,
     /// The eviction count at the last tick.
     evicted: u64,
     /// Bytes currently charged for uncommitted operations.
-    tails_len: u64,
+    log_len: u64,
     /// A map index and, according to that map, the numbers of slots for which this member is the
     /// primary and a backup.
-    parts: (MapIdx, (u64, u64)),
+    slot_counts: (MapIdx, (u64, u64)),
 }
 
 /// Per-slot clocks in Unix microseconds, which continue across primary changes
@@ -92,29 +92,29 @@ pub(super) struct Copied {
 #[derive(Debug)]
 struct Clocks {
     /// Observed clock offset of each slot's remote primary, indexed by slot number / shard count.
-    seen: Box<[Ahead]>,
+    seen: Box<[ClockOffset]>,
     /// Upper bound on the offsets in `seen`.
-    furthest_seen: Ahead,
+    furthest_seen: ClockOffset,
     shards_log2: u32,
     /// Offsets of the local primary slots whose clocks are, or recently were, ahead of the node's.
-    ahead: BTreeMap<Slot, Ahead>,
+    ahead: BTreeMap<Slot, ClockOffset>,
     /// The largest offset in `ahead`.
-    furthest: Ahead,
+    furthest: ClockOffset,
     /// Node time at which `ahead` was last pruned.
-    cleared_at: u64,
+    pruned_at: u64,
 }
 
 /// How far a slot's clock was ahead of the node's (`by`) at node time `at`, both in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
-struct Ahead {
+struct ClockOffset {
     by: u64,
     at: u64,
 }
 
-impl Ahead {
+impl ClockOffset {
     /// Returns the offset that remains at node time `micros`, after slewing.
-    fn left(self, micros: u64) -> u64 {
-        self.by.saturating_sub(micros.saturating_sub(self.at) / SLEW_PART)
+    fn remaining(self, micros: u64) -> u64 {
+        self.by.saturating_sub(micros.saturating_sub(self.at) / SLEW_DIVISOR)
     }
 }
 
@@ -125,21 +125,21 @@ impl Clocks {
         if self.ahead.is_empty() {
             return micros;
         }
-        micros + self.ahead.get(&slot).map_or(0, |ahead| ahead.left(micros))
+        micros + self.ahead.get(&slot).map_or(0, |ahead| ahead.remaining(micros))
     }
 
     /// Records that the remote primary of `slot` reported `clock_us` at node time `micros`.
     fn observe(&mut self, slot: Slot, clock_us: u64, micros: u64) {
         let by = clock_us.saturating_sub(micros);
-        let furthest = self.furthest_seen.left(micros);
+        let furthest = self.furthest_seen.remaining(micros);
         if by == 0 && furthest == 0 {
             return;
         }
         let seen = &mut self.seen[slot.index() >> self.shards_log2];
         // A delayed stamp understates the offset, so keep the known offset, less the possible drift
         // since it was observed.
-        let known = seen.by.saturating_sub(micros.saturating_sub(seen.at).div_ceil(DRIFT_PART));
-        *seen = Ahead { by: by.max(known), at: micros };
+        let known = seen.by.saturating_sub(micros.saturating_sub(seen.at).div_ceil(DRIFT_DIVISOR));
+        *seen = ClockOffset { by: by.max(known), at: micros };
         if by > furthest {
             self.furthest_seen = *seen;
         }
@@ -148,19 +148,19 @@ impl Clocks {
     /// Continues the clock of `slot` from the previous primary's, as this member becomes the
     /// primary.
     fn take_over(&mut self, slot: Slot, micros: u64) {
-        let by = self.seen[slot.index() >> self.shards_log2].left(micros);
+        let by = self.seen[slot.index() >> self.shards_log2].remaining(micros);
         if micros + by > self.of(slot, micros) {
-            self.ahead.insert(slot, Ahead { by, at: micros });
-            self.furthest = Ahead { by: by.max(self.furthest.left(micros)), at: micros };
+            self.ahead.insert(slot, ClockOffset { by, at: micros });
+            self.furthest = ClockOffset { by: by.max(self.furthest.remaining(micros)), at: micros };
         }
     }
 
     /// Removes the offsets that have reached zero. This runs only periodically, because there are
     /// thousands after a failover.
     fn tick(&mut self, micros: u64) {
-        if micros.saturating_sub(self.cleared_at) >= CLEAR_EVERY_US {
-            self.cleared_at = micros;
-            self.ahead.retain(|_, ahead| ahead.left(micros) > 0);
+        if micros.saturating_sub(self.pruned_at) >= PRUNE_INTERVAL_US {
+            self.pruned_at = micros;
+            self.ahead.retain(|_, ahead| ahead.remaining(micros) > 0);
         }
     }
 }
@@ -202,7 +202,7 @@ fn hash_of(hash: u64) -> u64 {
     hash | 1
 }
 
-impl Copied {
+impl Replication {
     pub(super) fn begin(&mut self, now: Instant) {
         self.now = now;
     }
@@ -223,8 +223,8 @@ impl Copied {
 
     /// Returns whether a read of this key can be answered immediately.
     #[inline]
-    pub(super) fn tells_at_once(&self, at: KeyHash, now: Now) -> bool {
-        self.replicas.may_tell(at.slot, now.instant, hash_of(at.hash))
+    pub(super) fn may_reply_immediately(&self, at: KeyHash, now: Now) -> bool {
+        self.replicas.may_reply_now(at.slot, now.instant, hash_of(at.hash))
     }
 
     /// Returns whether all namespaces are in strict mode.
@@ -239,13 +239,13 @@ impl Copied {
     }
 
     /// Records that memory had to be freed.
-    pub(super) fn note_crowded(&mut self) {
-        self.is_crowded = true;
+    pub(super) fn note_memory_pressure(&mut self) {
+        self.is_under_pressure = true;
     }
 
     /// Returns whether another member that must store the writes to `slot` is almost out of memory.
-    pub(super) fn is_short_of_room(&self, slot: Slot) -> bool {
-        self.replicas.is_short_of_room(slot)
+    pub(super) fn is_replica_low_on_memory(&self, slot: Slot) -> bool {
+        self.replicas.is_backup_low_on_memory(slot)
     }
 
     /// Returns the time of `slot` in microseconds at node time `micros`.
@@ -262,7 +262,7 @@ impl Copied {
         (version, stamp): (Version, Stamp),
         seed: HashSeed,
     ) {
-        if !self.replicas.is_followed(slot) {
+        if !self.replicas.has_followers(slot) {
             return;
         }
         let key = match change {
@@ -288,7 +288,7 @@ impl Copied {
         grant: Grant,
         stamp: Stamp,
     ) {
-        if self.replicas.is_followed(at.slot) {
+        if self.replicas.has_followers(at.slot) {
             let touched = (at.slot, Some(hash_of(at.hash)));
             self.record(touched, stamp, |writer, _| writer.lease(namespace, at.hash, grant));
         }
@@ -304,18 +304,19 @@ impl Copied {
         let clock = UnixTime(stamp.clock_us / 1000);
         if let Some(step) = self.step.as_mut().filter(|step| step.slot == slot) {
             let replicas = &mut self.replicas;
-            let writer = step.writer.get_or_insert_with(|| Writer::on(replicas.buffer(), clock));
+            let writer =
+                step.writer.get_or_insert_with(|| Writer::with_buffer(replicas.buffer(), clock));
             write(writer, &self.content_types);
             step.touched = step.touched.and(key);
             step.stamp = stamp;
             return;
         }
-        let mut writer = Writer::on(self.replicas.buffer(), clock);
+        let mut writer = Writer::with_buffer(self.replicas.buffer(), clock);
         write(&mut writer, &self.content_types);
-        self.take(slot, writer, Touched::None.and(key), stamp);
+        self.append_operation(slot, writer, Touched::None.and(key), stamp);
     }
 
-    fn take(&mut self, slot: Slot, writer: Writer, touched: Touched, stamp: Stamp) {
+    fn append_operation(&mut self, slot: Slot, writer: Writer, touched: Touched, stamp: Stamp) {
         let executed = Executed { effect: writer.finish(), touched: touched.hash(), stamp };
         self.replicas.append(slot, executed, &mut self.out);
     }
@@ -324,47 +325,47 @@ impl Copied {
 impl ShardState {
     /// Enables replication on this shard. From now on, the published views determine this member's
     /// role in each slot.
-    pub fn copy(&mut self, mut replicas: Replicas, content_types: Arc<ContentTypes>) {
-        let share = self.shard.limit() / TAILS_PART / self.shard.count();
-        replicas.bound_tails(usize::try_from(share).unwrap_or(usize::MAX).min(TAILS_LEN_MAX));
+    pub fn enable_replication(&mut self, mut replicas: Replicas, content_types: Arc<ContentTypes>) {
+        let share = self.store.limit() / LOG_MEMORY_DIVISOR / self.store.shard_count();
+        replicas.set_logs_len_max(usize::try_from(share).unwrap_or(usize::MAX).min(LOG_LEN_MAX));
         let modes = admission::modes_of(&replicas.view().map);
         // Discard the change marks, since the shard may now belong to a different cluster.
         self.log.marks = None;
-        self.log.order = Order::Copied(Box::new(Copied {
+        self.log.mode = OrderingMode::Replicated(Box::new(Replication {
             replicas,
             out: Outbox::default(),
             now: Instant::default(),
             step: None,
             clocks: Clocks {
-                furthest: Ahead::default(),
-                furthest_seen: Ahead::default(),
-                seen: vec![Ahead::default(); self.log.versions.len()].into_boxed_slice(),
+                furthest: ClockOffset::default(),
+                furthest_seen: ClockOffset::default(),
+                seen: vec![ClockOffset::default(); self.log.versions.len()].into_boxed_slice(),
                 shards_log2: self.log.shards_log2,
                 ahead: BTreeMap::new(),
-                cleared_at: 0,
+                pruned_at: 0,
             },
             content_types,
             modes,
-            lacking: 0,
-            is_crowded: false,
+            needed_len: 0,
+            is_under_pressure: false,
             evicted: 0,
-            tails_len: 0,
-            parts: (MapIdx(0), (0, 0)),
+            log_len: 0,
+            slot_counts: (MapIdx(0), (0, 0)),
         }));
     }
 
     /// Returns the replication state of the shard's slots, or `None` on a standalone node.
     #[must_use]
     pub fn replicas(&self) -> Option<&Replicas> {
-        self.copied().map(|copied| &copied.replicas)
+        self.replication().map(|replication| &replication.replicas)
     }
 
-    /// Prefetches the replication state of `slot` into the CPU cache. See [`Replicas::fetch`].
+    /// Prefetches the replication state of `slot` into the CPU cache. See [`Replicas::prefetch_for_read`].
     #[inline]
-    pub(crate) fn fetch_order(&self, slot: Slot, may_write: bool) {
+    pub(crate) fn prefetch_replication(&self, slot: Slot, may_write: bool) {
         match self.replicas() {
-            Some(replicas) if may_write => replicas.fetch_to_write(slot),
-            Some(replicas) => replicas.fetch(slot),
+            Some(replicas) if may_write => replicas.prefetch_for_write(slot),
+            Some(replicas) => replicas.prefetch_for_read(slot),
             None => {}
         }
         if may_write {
@@ -372,53 +373,61 @@ impl ShardState {
         }
     }
 
-    /// Runs the second prefetch stage, once the first has completed. See [`Replicas::fetch_more`].
+    /// Runs the second prefetch stage, once the first has completed. See [`Replicas::prefetch_indirect`].
     #[inline]
-    pub(crate) fn fetch_more_order(&self, slot: Slot) {
+    pub(crate) fn prefetch_replication_more(&self, slot: Slot) {
         if let Some(replicas) = self.replicas() {
-            replicas.fetch_more(slot);
+            replicas.prefetch_indirect(slot);
         }
     }
 
-    fn copied(&self) -> Option<&Copied> {
-        if let Order::Copied(copied) = &self.log.order { Some(copied) } else { None }
+    fn replication(&self) -> Option<&Replication> {
+        if let OrderingMode::Replicated(replication) = &self.log.mode {
+            Some(replication)
+        } else {
+            None
+        }
     }
 
-    fn copied_mut(&mut self) -> Option<&mut Copied> {
-        if let Order::Copied(copied) = &mut self.log.order { Some(copied) } else { None }
+    fn replication_mut(&mut self) -> Option<&mut Replication> {
+        if let OrderingMode::Replicated(replication) = &mut self.log.mode {
+            Some(replication)
+        } else {
+            None
+        }
     }
 
     /// Returns the pending replication outputs for the caller to drain, or `None` on a standalone
     /// node.
     pub fn outbox(&mut self) -> Option<&mut Outbox> {
-        self.copied_mut().map(|copied| &mut copied.out)
+        self.replication_mut().map(|replication| &mut replication.out)
     }
 
     /// Begins a step. All changes to `slot` until [`ShardState::end_step`] form one operation.
     pub fn begin_step(&mut self, slot: Slot) {
-        if let Some(copied) = self.copied_mut() {
-            assert!(copied.step.is_none(), "steps must not be nested");
+        if let Some(replication) = self.replication_mut() {
+            assert!(replication.step.is_none(), "steps must not be nested");
             let (touched, stamp) = (Touched::None, Stamp::default());
-            copied.step = Some(Step { slot, writer: None, touched, stamp });
+            replication.step = Some(Step { slot, writer: None, touched, stamp });
         }
     }
 
     /// Ends the current step and appends its changes, if any, to the replication log.
     pub fn end_step(&mut self) {
-        let Some(copied) = self.copied_mut() else { return };
-        let Some(step) = copied.step.take() else { return };
+        let Some(replication) = self.replication_mut() else { return };
+        let Some(step) = replication.step.take() else { return };
         if let Some(writer) = step.writer {
-            copied.take(step.slot, writer, step.touched, step.stamp);
+            replication.append_operation(step.slot, writer, step.touched, step.stamp);
         }
     }
 
     /// Applies a newer view.
     pub fn set_view(&mut self, now: Now, view: Arc<View>) {
-        self.with_copies(now, |replicas, store, out| {
+        self.with_replication(now, |replicas, store, out| {
             replicas.set_view(now.instant, view, store, out);
         });
-        if let Some(copied) = self.copied_mut() {
-            copied.modes = admission::modes_of(&copied.replicas.view().map);
+        if let Some(replication) = self.replication_mut() {
+            replication.modes = admission::modes_of(&replication.replicas.view().map);
         }
     }
 
@@ -434,7 +443,7 @@ impl ShardState {
             // Freeing memory creates local operations, which the shard can execute only between
             // remote ones. So stop at a message that needs memory.
             let mut stopped_at = None;
-            self.with_copies(now, |replicas, store, out| {
+            self.with_replication(now, |replicas, store, out| {
                 for (message, probe) in messages.by_ref() {
                     if !store.is_ready_for(message) {
                         stopped_at = Some(message);
@@ -445,18 +454,18 @@ impl ShardState {
                 }
             });
             let Some(message) = stopped_at else { return };
-            self.receive_with_room(now, from, message);
+            self.receive_with_eviction(now, from, message);
         }
     }
 
     /// Runs the replication timers (see [`Replicas::tick`]). Returns the largest amount by which
     /// the clock of a slot that was taken over is ahead of the node's.
-    pub fn tick_copies(&mut self, now: Now) -> Duration {
-        self.with_copies(now, |replicas, store, out| replicas.tick(now.instant, store, out));
-        self.ask_for_room();
-        let Some(copied) = self.copied_mut() else { return Duration::ZERO };
-        copied.clocks.tick(now.unix_micros);
-        Duration::from_micros(copied.clocks.furthest.left(now.unix_micros))
+    pub fn tick_replication(&mut self, now: Now) -> Duration {
+        self.with_replication(now, |replicas, store, out| replicas.tick(now.instant, store, out));
+        self.request_evictions();
+        let Some(replication) = self.replication_mut() else { return Duration::ZERO };
+        replication.clocks.tick(now.unix_micros);
+        Duration::from_micros(replication.clocks.furthest.remaining(now.unix_micros))
     }
 
     /// Returns whether any slot is being transferred to another member. See [`Replicas::transfer`].
@@ -467,61 +476,66 @@ impl ShardState {
 
     /// Sends slot data to syncing replicas. See [`Replicas::transfer`].
     pub fn transfer(&mut self, now: Now, len_left: &mut isize) {
-        self.with_copies(now, |replicas, store, out| {
+        self.with_replication(now, |replicas, store, out| {
             replicas.transfer(now.instant, len_left, store, out);
         });
     }
 
     /// Adds this shard's pending metadata proposals to `proposals`. See [`Replicas::propose`].
     pub fn propose(&mut self, now: Now, additions: Additions, proposals: &mut Proposals) {
-        if let Some(copied) = self.copied_mut() {
-            copied.replicas.propose(now.instant, additions, proposals);
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.propose(now.instant, additions, proposals);
         }
     }
 
     /// Sends the operations executed since the last call.
     pub fn flush(&mut self, now: Now) {
-        let Order::Copied(copied) = &mut self.log.order else { return };
-        copied.replicas.flush(now.instant, &mut copied.out);
-        let len = copied.replicas.tails_len() as u64;
-        if len != copied.tails_len {
-            self.shard.recharge(mem::replace(&mut copied.tails_len, len), len);
+        let OrderingMode::Replicated(replication) = &mut self.log.mode else { return };
+        replication.replicas.flush(now.instant, &mut replication.out);
+        let len = replication.replicas.logs_len() as u64;
+        if len != replication.log_len {
+            self.store.update_charge(mem::replace(&mut replication.log_len, len), len);
         }
     }
 
     /// Accepts a migration order from the metadata leader for version `ver` of a slot's
     /// configuration.
-    pub fn want(&mut self, slot: Slot, ver: MapIdx, want: Want) {
-        if let Some(copied) = self.copied_mut() {
-            copied.replicas.want(slot, ver, want);
+    pub fn want(&mut self, slot: Slot, ver: MapIdx, want: MigrationStep) {
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.request_migration_step(slot, ver, want);
         }
     }
 
     /// Handles the replacement of a broken connection to `member`.
     pub fn reconnected(&mut self, now: Now, member: Member) {
-        if let Some(copied) = self.copied_mut() {
-            copied.replicas.reconnected(now.instant, member, &mut copied.out);
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.reconnected(now.instant, member, &mut replication.out);
         }
     }
 
     /// Calls `act` with the replication state, the slot data and the outbox. Does nothing on a
     /// standalone node.
-    fn with_copies<'m>(
+    fn with_replication<'m>(
         &mut self,
         now: Now,
-        act: impl FnOnce(&mut Replicas, &mut Copies<'_, 'm>, &mut Outbox),
+        act: impl FnOnce(&mut Replicas, &mut ReplicaStore<'_, 'm>, &mut Outbox),
     ) {
         self.log.begin(now);
-        let order = mem::replace(&mut self.log.order, Order::Applied(Version::default()));
-        let Order::Copied(mut copied) = order else {
-            self.log.order = order;
+        let order = mem::replace(&mut self.log.mode, OrderingMode::Applying(Version::default()));
+        let OrderingMode::Replicated(mut replication) = order else {
+            self.log.mode = order;
             return;
         };
-        let Copied { replicas, out, clocks, content_types, lacking, .. } = &mut *copied;
-        let (shard, log) = (&mut self.shard, &mut self.log);
+        let Replication { replicas, out, clocks, content_types, needed_len, .. } =
+            &mut *replication;
+        let (shard, log) = (&mut self.store, &mut self.log);
         let probe = &Probe::NONE;
-        act(replicas, &mut Copies { shard, log, clocks, content_types, lacking, probe }, out);
-        self.log.order = Order::Copied(copied);
+        act(
+            replicas,
+            &mut ReplicaStore { shard, log, clocks, content_types, needed_len, probe },
+            out,
+        );
+        self.log.mode = OrderingMode::Replicated(replication);
     }
 }
 
@@ -529,33 +543,33 @@ impl ShardState {
 impl ShardState {
     /// Sets the clock of `slot` ahead of the node's, as if taken over from a primary with a fast
     /// clock.
-    pub(crate) fn put_ahead(&mut self, slot: Slot, now: Now, by_us: u64) {
-        self.with_copies(now, |_, store, _| {
+    pub(crate) fn set_clock_ahead(&mut self, slot: Slot, now: Now, by_us: u64) {
+        self.with_replication(now, |_, store, _| {
             store.observe(slot, Stamp { clock_us: now.unix_micros + by_us, version: 0 });
-            store.set_kept(slot, Kept::Primary);
+            store.set_role(slot, StoreRole::Primary);
         });
     }
 }
 
 /// The [`SlotStore`] through which replication reads and modifies a shard's data.
-struct Copies<'a, 'm> {
+struct ReplicaStore<'a, 'm> {
     shard: &'a mut Shard,
-    log: &'a mut CellLog,
+    log: &'a mut ShardLog,
     clocks: &'a mut Clocks,
     content_types: &'a ContentTypes,
-    lacking: &'a mut u64,
+    needed_len: &'a mut u64,
     /// Prefetched lookup of the next entry to change, if any.
     probe: &'m Probe,
 }
 
-impl Copies<'_, '_> {
+impl ReplicaStore<'_, '_> {
     /// Returns an upper bound on the memory needed to apply `changes`, whose encoding is `len`
     /// bytes long.
-    fn need_of(&self, slot: Slot, changes: &[Effect<'_>], len: usize) -> u64 {
+    fn memory_needed(&self, slot: Slot, changes: &[Effect<'_>], len: usize) -> u64 {
         // Fast path for the common single put.
         if let [Effect::Put { namespace, .. }] = changes {
-            let of_space = self.shard.need_of_space(*namespace);
-            return self.shard.need_of_copies(slot, 1, len).saturating_add(of_space);
+            let namespace_len = self.shard.namespace_bytes_needed(*namespace);
+            return self.shard.backup_bytes_needed(slot, 1, len).saturating_add(namespace_len);
         }
         let mut namespaces = SmallVec::<[NamespaceId; 4]>::new();
         let mut written = 0;
@@ -570,13 +584,14 @@ impl Copies<'_, '_> {
         if written == 0 {
             return 0;
         }
-        let spaces = namespaces.into_iter().map(|namespace| self.shard.need_of_space(namespace));
-        spaces.fold(self.shard.need_of_copies(slot, written, len), u64::saturating_add)
+        let namespace_lens =
+            namespaces.into_iter().map(|namespace| self.shard.namespace_bytes_needed(namespace));
+        namespace_lens.fold(self.shard.backup_bytes_needed(slot, written, len), u64::saturating_add)
     }
 
     /// Sets the version of the next entry to be written.
     fn apply_as(&mut self, version: Version) {
-        if let Order::Applied(next) = &mut self.log.order {
+        if let OrderingMode::Applying(next) = &mut self.log.mode {
             *next = version;
         }
     }
@@ -586,7 +601,7 @@ impl Copies<'_, '_> {
     }
 
     /// Emits the fill leases of `slot` as one operation.
-    fn hand_out_leases(&self, slot: Slot, clock: UnixTime, emit: &mut dyn FnMut(EffectBytes)) {
+    fn emit_leases(&self, slot: Slot, clock: UnixTime, emit: &mut dyn FnMut(EffectBytes)) {
         let mut writer = Writer::new(clock);
         for (namespace, hash, grant) in self.log.leases.of_slot(slot) {
             writer.lease(namespace, hash, grant);
@@ -617,7 +632,7 @@ impl Copies<'_, '_> {
             Effect::Lease { namespace, hash, grant } => {
                 // If there is no capacity, the lease counts as ended after a failover to this
                 // member, and its holder requests a new one.
-                self.log.leases.keep((namespace, KeyHash { slot, hash }), grant);
+                self.log.leases.insert((namespace, KeyHash { slot, hash }), grant);
                 return true;
             }
         };
@@ -631,11 +646,15 @@ impl Copies<'_, '_> {
         let own_type;
         let decision = match *change {
             Effect::Put { kind, client_flags, deadlines, content_type, value, .. } => {
-                own_type = self.content_types.keep_text(content_type);
+                own_type = self.content_types.intern_text(content_type);
                 let content_type = own_type.borrow();
                 let value = Value::Bytes(value);
                 let put = Put { value, kind, deadlines, client_flags, content_type };
-                if self.shard.add_copy((namespace, key, at), &put, clock, self.log).is_some() {
+                if self
+                    .shard
+                    .insert_backup_entry((namespace, key, at), &put, clock, self.log)
+                    .is_some()
+                {
                     return true;
                 }
                 Decision::Put(put)
@@ -654,10 +673,10 @@ impl Copies<'_, '_> {
     /// changing anything, in all other cases.
     fn replace(&mut self, slot: Slot, effect: &[u8]) -> bool {
         // A write must end the key's fill lease, which this path does not do.
-        if self.probe.at().slot != slot || !self.log.leases.is_empty() {
+        if self.probe.key_hash().slot != slot || !self.log.leases.is_empty() {
             return false;
         }
-        let Some(Plain { namespace, key, version, value }) = effect::plain_put(effect) else {
+        let Some(PlainPut { namespace, key, version, value }) = effect::plain_put(effect) else {
             return false;
         };
         self.apply_as(version);
@@ -670,27 +689,31 @@ impl Copies<'_, '_> {
     }
 }
 
-impl SlotStore for Copies<'_, '_> {
-    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), Refused> {
+impl SlotStore for ReplicaStore<'_, '_> {
+    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
         if self.replace(slot, effect) {
             return Ok(());
         }
-        let (clock, changes) = effect::read(effect).map_err(|_| Refused::Malformed)?;
+        let (clock, changes) = effect::read(effect).map_err(|_| ApplyError::Malformed)?;
         let is_here = |key: &[u8]| Slot::of_key(key) == slot;
         if !changes.iter().all(|change| change.key().is_none_or(is_here)) {
-            return Err(Refused::Malformed);
+            return Err(ApplyError::Malformed);
         }
-        let need = self.need_of(slot, &changes, effect.len());
-        if need > 0 && !self.shard.has_room_for_copies(slot, need) {
+        let need = self.memory_needed(slot, &changes, effect.len());
+        if need > 0 && !self.shard.can_fit_replicated(slot, need) {
             // `u64::MAX` means that there are too many namespaces, which freeing memory cannot fix.
-            *self.lacking = if need < u64::MAX { need } else { 0 };
-            return Err(Refused::NoRoom);
+            *self.needed_len = if need < u64::MAX { need } else { 0 };
+            return Err(ApplyError::OutOfMemory);
         }
         for (number, change) in changes.iter().enumerate() {
             if !self.change(slot, clock, change) {
                 // Memory was checked for all changes, so only the first should fail. A partly
                 // applied operation invalidates the replica.
-                return Err(if number == 0 { Refused::NoRoom } else { Refused::Malformed });
+                return Err(if number == 0 {
+                    ApplyError::OutOfMemory
+                } else {
+                    ApplyError::Malformed
+                });
             }
         }
         // Grow the table for the following parts only now, because the memory check for this part
@@ -704,22 +727,22 @@ impl SlotStore for Copies<'_, '_> {
     fn clear(&mut self, slot: Slot) {
         let namespaces: Vec<NamespaceId> = self.shard.namespaces().collect();
         namespaces.into_iter().for_each(|namespace| self.shard.clear(namespace, slot, self.log));
-        self.log.leases.forget_slot(slot);
+        self.log.leases.invalidate_slot(slot);
         self.clocks.ahead.remove(&slot);
     }
 
-    fn set_kept(&mut self, slot: Slot, kept: Kept) {
+    fn set_role(&mut self, slot: Slot, kept: StoreRole) {
         let role = match kept {
-            Kept::Primary | Kept::Nothing => Role::Primary,
-            Kept::Backup => Role::Backup,
+            StoreRole::Primary | StoreRole::Nothing => Role::Primary,
+            StoreRole::Backup => Role::Backup,
         };
-        if kept == Kept::Primary {
+        if kept == StoreRole::Primary {
             self.clocks.take_over(slot, self.log.micros);
         } else {
             self.clocks.ahead.remove(&slot);
         }
         if let Some(marks) = &mut self.log.marks {
-            marks.note_role(slot);
+            marks.mark_role_change(slot);
         }
         self.shard.set_role(slot, role);
     }
@@ -730,14 +753,14 @@ impl SlotStore for Copies<'_, '_> {
         cursor: Option<u64>,
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
-        let (first, from) = place_of(cursor.unwrap_or(0));
+        let (first, from) = split_cursor(cursor.unwrap_or(0));
         let mut namespaces: SmallVec<[NamespaceId; 8]> =
             self.shard.namespaces().filter(|namespace| *namespace >= first).collect();
         namespaces.sort_unstable();
         let clock = UnixTime(self.clocks.of(slot, self.log.micros) / 1000);
         let mut namespaces = namespaces.into_iter().peekable();
         let Some(namespace) = namespaces.next() else {
-            self.hand_out_leases(slot, clock, emit);
+            self.emit_leases(slot, clock, emit);
             return None;
         };
         let from = if namespace == first { from } else { 0 };
@@ -746,7 +769,8 @@ impl SlotStore for Copies<'_, '_> {
         let all = (namespace, self.shard.slot_stats(namespace, slot).entries);
         let mut part = None;
         let next = self.shard.scan(namespace, slot, from, SCAN_STEP_LEN, clock, |entry| {
-            let writer = part.get_or_insert_with(|| Writer::of_part(clock, all, 2 * PART_LEN));
+            let writer =
+                part.get_or_insert_with(|| Writer::for_transfer_part(clock, all, 2 * PART_LEN));
             writer.entry(namespace, &entry, self.content_types);
             if let Some(writer) = part.take_if(|writer| writer.len() >= PART_LEN) {
                 emit(writer.finish());
@@ -760,7 +784,7 @@ impl SlotStore for Copies<'_, '_> {
             None => match namespaces.peek() {
                 Some(&namespace) => Some(cursor_of(namespace, 0)),
                 None => {
-                    self.hand_out_leases(slot, clock, emit);
+                    self.emit_leases(slot, clock, emit);
                     None
                 }
             },
@@ -784,7 +808,7 @@ fn cursor_of(namespace: NamespaceId, fragment: u32) -> u64 {
     u64::from(namespace.0) << 32 | u64::from(fragment)
 }
 
-fn place_of(cursor: u64) -> (NamespaceId, u32) {
+fn split_cursor(cursor: u64) -> (NamespaceId, u32) {
     let namespace = u16::try_from(cursor >> 32).unwrap_or(u16::MAX);
     (NamespaceId(namespace), u32::try_from(cursor & 0xFFFF_FFFF).unwrap_or(u32::MAX))
 }

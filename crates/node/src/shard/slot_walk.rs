@@ -33,30 +33,30 @@ impl<'a> SlotWalk<'a> {
     }
 
     /// Returns whether the walk should visit `slot`.
-    pub(crate) fn has(&self, slot: Slot) -> bool {
+    pub(crate) fn includes(&self, slot: Slot) -> bool {
         self.refused.is_none() && self.view.map.slot(slot).primary == Some(self.view.me)
     }
 
-    /// Returns whether the command may access `slot`. The result holds until the lock on `cell` is
+    /// Returns whether the command may access `slot`. The result holds until the lock on `shard` is
     /// released.
-    pub(crate) fn enter(&mut self, cell: &ShardState, slot: Slot) -> bool {
-        if !self.has(slot) {
+    pub(crate) fn enter(&mut self, shard: &ShardState, slot: Slot) -> bool {
+        if !self.includes(slot) {
             return false;
         }
-        let may_write = if self.is_write { cell.may_write(slot, self.now) } else { Ok(()) };
-        self.refused = may_write.and_then(|()| cell.may_read(slot, None, self.now)).err();
+        let may_write = if self.is_write { shard.may_write(slot, self.now) } else { Ok(()) };
+        self.refused = may_write.and_then(|()| shard.may_read(slot, None, self.now)).err();
         self.refused.is_none()
     }
 
     /// Checks admission for all slots of a shard.
-    pub(crate) fn look_at(&mut self, cell: &ShardState) {
-        for slot in cell.slots() {
-            self.enter(cell, slot);
+    pub(crate) fn check_shard(&mut self, shard: &ShardState) {
+        for slot in shard.slots() {
+            self.enter(shard, slot);
         }
     }
 
     /// Records that the reply depends on the current state of `slot`.
-    pub(crate) fn leave(&mut self, cell: &ShardState, slot: Slot) {
-        self.gates.extend(cell.gate(slot, None, &[]).map(|gate| (slot, gate)));
+    pub(crate) fn leave(&mut self, shard: &ShardState, slot: Slot) {
+        self.gates.extend(shard.gate(slot, None, &[]).map(|gate| (slot, gate)));
     }
 }

@@ -6,7 +6,7 @@
 //! which is allowed, but a change is never missed.
 //!
 //! A watch on behalf of another member's client is *detached*, because no local session owns it. It
-//! ends with its transaction, after [`DETACHED_LIFE`], or when there are too many. A key that was
+//! ends with its transaction, after [`DETACHED_TIMEOUT`], or when there are too many. A key that was
 //! not watched continuously counts as changed.
 //!
 //! Invariant: a key has a row if and only if it is being watched.
@@ -20,7 +20,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 /// Time after which a detached watch expires, since its client may be gone.
-pub const DETACHED_LIFE: Duration = Duration::from_secs(600);
+pub const DETACHED_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of detached watches per node, divided evenly among the shards. Beyond that, the
 /// oldest is dropped. Each takes about 150 bytes.
 pub const DETACHED_MAX: usize = 1 << 18;
@@ -50,7 +50,7 @@ encoded_struct!(Issuer { member, epoch });
 /// The watched keys of a shard.
 #[derive(Debug, Default)]
 pub struct Watches {
-    rows: BTreeMap<(NamespaceId, u64), Row>,
+    rows: BTreeMap<(NamespaceId, u64), WatchedKey>,
     /// The detached watches with their deadlines, keyed by stamp.
     detached: BTreeMap<u64, (NamespaceId, KeyHash, Instant)>,
     /// The last stamp issued.
@@ -58,7 +58,7 @@ pub struct Watches {
 }
 
 #[derive(Debug)]
-struct Row {
+struct WatchedKey {
     slot: Slot,
     watchers: u32,
     /// Stamp of the last change, or of the first watch, since earlier changes are unknown.
@@ -79,7 +79,7 @@ impl Watches {
     /// the key has an entry.
     pub fn add(&mut self, namespace: NamespaceId, at: KeyHash, is_present: bool) -> u64 {
         self.stamp += 1;
-        let row = self.rows.entry((namespace, at.hash)).or_insert(Row {
+        let row = self.rows.entry((namespace, at.hash)).or_insert(WatchedKey {
             slot: at.slot,
             watchers: 0,
             changed: self.stamp,
@@ -103,7 +103,7 @@ impl Watches {
 
     /// Detaches a watch, and ends the oldest detached watch if there are now more than `count_max`.
     pub fn detach(&mut self, at: KeyHash, token: Token, now: Instant, count_max: usize) {
-        self.detached.insert(token.stamp, (token.namespace, at, now.after(DETACHED_LIFE)));
+        self.detached.insert(token.stamp, (token.namespace, at, now.after(DETACHED_TIMEOUT)));
         if self.detached.len() > count_max
             && let Some(&oldest) = self.detached.keys().next()
         {
@@ -134,7 +134,7 @@ impl Watches {
     }
 
     /// Records a change to a key. `is_present` is whether the key has an entry afterward.
-    pub fn note(&mut self, namespace: NamespaceId, hash: u64, is_present: bool) {
+    pub fn note_change(&mut self, namespace: NamespaceId, hash: u64, is_present: bool) {
         if let Some(row) = self.rows.get_mut(&(namespace, hash)) {
             self.stamp += 1;
             row.changed = self.stamp;

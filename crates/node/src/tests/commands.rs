@@ -27,8 +27,8 @@ pub(super) fn check(table: &[(&str, &str)]) {
 #[track_caller]
 pub(super) fn check_in(world: &mut World, table: &[(&str, &str)]) {
     for (line, reply) in table {
-        world.turn(format!("{line}\r\n").as_bytes());
-        let text = String::from_utf8_lossy(&world.turn.output().bytes).into_owned();
+        world.run_batch(format!("{line}\r\n").as_bytes());
+        let text = String::from_utf8_lossy(&world.batch.output().bytes).into_owned();
         let is_line = reply.starts_with(['+', '-']);
         let text = if is_line { text.trim_end().to_owned() } else { text.replace("\r\n", " ") };
         assert_eq!(text.trim_end(), *reply, "{line}");
@@ -38,10 +38,10 @@ pub(super) fn check_in(world: &mut World, table: &[(&str, &str)]) {
 pub(super) const NIL: &str = "$-1";
 pub(super) const OK: &str = "+OK";
 pub(super) const SYNTAX: &str = "-ERR syntax error";
-pub(super) const NO_INTEGER: &str = "-ERR value is not an integer or out of range";
+pub(super) const NOT_INTEGER: &str = "-ERR value is not an integer or out of range";
 
 #[test]
-fn setex_and_setnx_set() {
+fn setex_and_setnx_store_values() {
     check(&[
         ("SETEX a 100 1", OK),
         ("GET a", "$1 1"),
@@ -54,7 +54,7 @@ fn setex_and_setnx_set() {
 }
 
 #[test]
-fn a_key_that_is_not_watched_any_more_stops_no_transaction() {
+fn unwatched_key_does_not_abort_a_transaction() {
     check(&[
         ("WATCH a", OK),
         ("SET a 1", OK),
@@ -71,7 +71,7 @@ fn a_key_that_is_not_watched_any_more_stops_no_transaction() {
 }
 
 #[test]
-fn settings_that_clients_and_frameworks_ask_for_are_told() {
+fn config_get_returns_settings_that_clients_query() {
     check(&[
         ("CONFIG GET databases", "*2 $9 databases $2 16"),
         ("CONFIG GET save", "*2 $4 save $0"),
@@ -82,7 +82,7 @@ fn settings_that_clients_and_frameworks_ask_for_are_told() {
 }
 
 #[test]
-fn set_has_ends_and_conditions() {
+fn set_supports_deadlines_and_conditions() {
     check(&[
         ("SET a 1 EXAT 2600000000", OK),
         ("EXPIRETIME a", ":2600000000"),
@@ -96,7 +96,7 @@ fn set_has_ends_and_conditions() {
         ("GET a", NIL),
         ("SET a 1 EXAT 0", "-ERR invalid expire time in 'set' command"),
         ("SET a 1 PXAT -1", "-ERR invalid expire time in 'set' command"),
-        ("SET a 1 EXAT x", NO_INTEGER),
+        ("SET a 1 EXAT x", NOT_INTEGER),
         ("SET a 1 EXAT 5 PXAT 5", SYNTAX),
         ("SET a 1 EXAT", SYNTAX),
         ("SET a old", OK),
@@ -113,7 +113,7 @@ fn set_has_ends_and_conditions() {
 }
 
 #[test]
-fn a_key_is_deleted_if_it_equals() {
+fn delifeq_deletes_only_a_matching_value() {
     check(&[
         ("SET a v", OK),
         ("DELIFEQ a other", ":0"),
@@ -124,7 +124,7 @@ fn a_key_is_deleted_if_it_equals() {
 }
 
 #[test]
-fn getex_reads_and_changes_the_end() {
+fn getex_returns_the_value_and_changes_the_ttl() {
     check(&[
         ("SET a v", OK),
         ("GETEX a", "$1 v"),
@@ -148,7 +148,7 @@ fn getex_reads_and_changes_the_end() {
 }
 
 #[test]
-fn the_words_of_a_command_are_checked_before_its_numbers() {
+fn option_syntax_is_checked_before_numbers() {
     const INVALID: &str = "-ERR invalid expire time in 'set' command";
     const MIXED: &str = "-ERR NX and XX, GT or LT options at the same time are not compatible";
     check(&[
@@ -171,7 +171,7 @@ fn the_words_of_a_command_are_checked_before_its_numbers() {
         ("GETEX none PERSIST EX 10", SYNTAX),
         ("GETEX a EX 10 PERSIST", SYNTAX),
         ("GETEX a EX 0", "-ERR invalid expire time in 'getex' command"),
-        ("GETEX a EX x", NO_INTEGER),
+        ("GETEX a EX x", NOT_INTEGER),
         ("GETEX a EX 10 EX 30", "$1 2"),
         ("TTL a", ":30"),
         ("GETEX a PERSIST PERSIST", "$1 2"),
@@ -179,12 +179,12 @@ fn the_words_of_a_command_are_checked_before_its_numbers() {
         ("EXPIREAT a x NX XX", MIXED),
         ("PEXPIRE a x NX GT", MIXED),
         ("EXPIRE a x bad", "-ERR Unsupported option bad"),
-        ("EXPIRE none x", NO_INTEGER),
+        ("EXPIRE none x", NOT_INTEGER),
         ("EXPIRE a 10 NX NX", ":1"),
         // COPY, MEMORY and CLIENT KILL instead validate each argument in order.
         ("CLIENT KILL ID x BAD", "-ERR client-id should be greater than 0"),
         ("CLIENT KILL ID 99 BAD", SYNTAX),
-        ("MEMORY USAGE a SAMPLES x bad", NO_INTEGER),
+        ("MEMORY USAGE a SAMPLES x bad", NOT_INTEGER),
         ("MEMORY USAGE a SAMPLES 1 bad", SYNTAX),
         ("COPY a b DB 16 bad", "-ERR DB index is out of range"),
         (
@@ -195,7 +195,7 @@ fn the_words_of_a_command_are_checked_before_its_numbers() {
 }
 
 #[test]
-fn a_refused_exec_ends_the_transaction_and_other_refusals_break_it() {
+fn rejected_commands_abort_the_transaction() {
     const REFUSED: &str =
         "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
     const BROKEN: &str = "-EXECABORT Transaction discarded because of previous errors.";
@@ -226,7 +226,7 @@ fn a_refused_exec_ends_the_transaction_and_other_refusals_break_it() {
 }
 
 #[test]
-fn several_keys_are_set_together_or_not_at_all() {
+fn multi_key_writes_are_all_or_nothing() {
     check(&[
         ("MSETNX a 1 b 2", ":1"),
         ("MSETNX b 3 c 4", ":0"),
@@ -244,7 +244,7 @@ fn several_keys_are_set_together_or_not_at_all() {
 }
 
 #[test]
-fn numbers_are_counted_down_and_in_fractions() {
+fn decrements_and_float_increments_match_redis() {
     check(&[
         ("DECR n", ":-1"),
         ("DECRBY n 4", ":-5"),
@@ -252,7 +252,7 @@ fn numbers_are_counted_down_and_in_fractions() {
         ("DECR n", "-ERR increment or decrement would overflow"),
         ("DECRBY n -9223372036854775808", "-ERR decrement would overflow"),
         ("SET n x", OK),
-        ("DECR n", NO_INTEGER),
+        ("DECR n", NOT_INTEGER),
         ("SET f 10.5", OK),
         ("INCRBYFLOAT f 0.1", "$4 10.6"),
         ("INCRBYFLOAT f -5", "$3 5.6"),
@@ -268,7 +268,7 @@ fn numbers_are_counted_down_and_in_fractions() {
 }
 
 #[test]
-fn ends_are_set_under_conditions_and_read() {
+fn expire_honors_its_conditions() {
     check(&[
         ("SET a v", OK),
         ("TYPE a", "+string"),
@@ -306,7 +306,7 @@ fn ends_are_set_under_conditions_and_read() {
         ),
         ("EXPIRE a 1 GT LT", "-ERR GT and LT options at the same time are not compatible"),
         ("EXPIRE a 1 FOO", "-ERR Unsupported option FOO"),
-        ("EXPIRE a x", NO_INTEGER),
+        ("EXPIRE a x", NOT_INTEGER),
         ("PEXPIRE a 9223372036854775807", "-ERR invalid expire time in 'pexpire' command"),
         ("EXPIREAT a 1", ":1"),
         ("EXISTS a", ":0"),
@@ -332,7 +332,7 @@ fn keys_are_listed_by_pattern_and_type() {
 }
 
 #[test]
-fn a_client_describes_itself() {
+fn client_info_reflects_connection_settings() {
     let mut world = World::resp();
     check_in(
         &mut world,
@@ -351,7 +351,7 @@ fn a_client_describes_itself() {
             ("CLIENT NO-EVICT x", SYNTAX),
             ("CLIENT UNBLOCK 99999", ":0"),
             ("CLIENT UNBLOCK 99999 TIMEOUT", ":0"),
-            ("CLIENT UNBLOCK x", NO_INTEGER),
+            ("CLIENT UNBLOCK x", NOT_INTEGER),
             ("CLIENT UNBLOCK 1 FOO", "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
             ("CLIENT PAUSE 1 FOO", "-ERR CLIENT PAUSE mode must be WRITE or ALL"),
             ("CLIENT PAUSE x", "-ERR timeout is not an integer or out of range"),
@@ -359,8 +359,8 @@ fn a_client_describes_itself() {
             ("SELECT 2", OK),
         ],
     );
-    world.turn(b"CLIENT INFO\r\n");
-    let text = String::from_utf8_lossy(&world.turn.output().bytes).into_owned();
+    world.run_batch(b"CLIENT INFO\r\n");
+    let text = String::from_utf8_lossy(&world.batch.output().bytes).into_owned();
     for field in [
         "id=1 addr=a:1 laddr=b:2 ",
         " name=me age=0 idle=0 flags=eT db=2 ",
@@ -385,7 +385,7 @@ fn a_client_describes_itself() {
 }
 
 #[test]
-fn the_server_describes_itself() {
+fn server_commands_match_redis() {
     let time = format!("*2 $10 {NOW_S} $1 0");
     check(&[
         ("TIME", time.as_str()),
@@ -393,7 +393,7 @@ fn the_server_describes_itself() {
         ("ROLE", "*3 $6 master :0 *0"),
         ("WAIT 0 0", ":0"),
         ("WAIT -1 300", ":0"),
-        ("WAIT x 0", NO_INTEGER),
+        ("WAIT x 0", NOT_INTEGER),
         ("WAIT 0 x", "-ERR timeout is not an integer or out of range"),
         ("WAIT 0 -1", "-ERR timeout is negative"),
         ("COMMAND GETKEYSANDFLAGS SET a b", "*1 *2 $1 a *2 +OW +update"),
@@ -437,8 +437,8 @@ fn the_server_describes_itself() {
     ]);
     let mut world = World::resp();
     let commands = |world: &mut World| {
-        world.turn(b"INFO stats\r\n");
-        let text = String::from_utf8_lossy(&world.turn.output().bytes).into_owned();
+        world.run_batch(b"INFO stats\r\n");
+        let text = String::from_utf8_lossy(&world.batch.output().bytes).into_owned();
         let line = text.lines().find_map(|line| line.strip_prefix("total_commands_processed:"));
         line.expect("INFO has the field").parse::<u64>().expect("the field is a number")
     };
@@ -449,14 +449,14 @@ fn the_server_describes_itself() {
 }
 
 #[test]
-fn names_of_commands_are_an_array_in_either_version_of_the_protocol() {
+fn command_list_is_an_array_in_resp3() {
     let mut world = World::resp();
-    world.turn(b"HELLO 3\r\n");
+    world.run_batch(b"HELLO 3\r\n");
     check_in(&mut world, &[("COMMAND LIST FILTERBY PATTERN config|r*", "*1 $16 config|resetstat")]);
 }
 
 #[test]
-fn the_arguments_of_commands_are_described() {
+fn docs_and_help_describe_arguments() {
     let nx = "*8 $4 name $2 nx $4 type $10 pure-token $12 display_text $2 nx $5 token $2 NX";
     let yes = "*8 $4 name $2 on $4 type $10 pure-token $12 display_text $2 on $5 token $2 ON";
     let mut world = World::resp();
@@ -470,17 +470,17 @@ fn the_arguments_of_commands_are_described() {
         ("MEMORY HELP", "+USAGE key [SAMPLES count] "),
         ("CLIENT HELP", "+GETNAME +    Returns the name"),
     ] {
-        world.turn(format!("{line}\r\n").as_bytes());
-        let text = String::from_utf8_lossy(&world.turn.output().bytes).replace("\r\n", " ");
+        world.run_batch(format!("{line}\r\n").as_bytes());
+        let text = String::from_utf8_lossy(&world.batch.output().bytes).replace("\r\n", " ");
         assert!(text.contains(part), "{part} is not in {text}");
     }
 }
 
 #[test]
-fn info_has_what_exporters_read() {
+fn info_has_the_fields_that_exporters_read() {
     let mut world = World::resp();
-    world.turn(b"INFO\r\n");
-    let text = String::from_utf8_lossy(&world.turn.output().bytes).into_owned();
+    world.run_batch(b"INFO\r\n");
+    let text = String::from_utf8_lossy(&world.batch.output().bytes).into_owned();
     for line in [
         "clients_in_timeout_table:0",
         "mem_replication_backlog:0",
@@ -502,7 +502,7 @@ fn info_has_what_exporters_read() {
 }
 
 #[test]
-fn keys_have_notes_and_commands_categories_as_in_redis() {
+fn key_notes_and_acl_categories_match_redis() {
     let mut world = World::resp();
     for (line, part) in [
         (
@@ -516,18 +516,18 @@ fn keys_have_notes_and_commands_categories_as_in_redis() {
         ("COMMAND INFO command", "*2\r\n+@connection\r\n+@slow\r\n"),
         ("COMMAND INFO command|count", "*2\r\n+@connection\r\n+@slow\r\n"),
     ] {
-        world.turn(format!("{line}\r\n").as_bytes());
-        let text = String::from_utf8_lossy(&world.turn.output().bytes).into_owned();
+        world.run_batch(format!("{line}\r\n").as_bytes());
+        let text = String::from_utf8_lossy(&world.batch.output().bytes).into_owned();
         assert!(text.contains(part), "{part} is not in {text}");
     }
 }
 
 #[test]
-fn a_key_over_the_limit_is_refused_by_reads_too() {
+fn oversized_key_is_rejected_by_reads_and_writes() {
     let mut world = World::resp();
     let (long, longest) = ("k".repeat(65_536), "k".repeat(65_535));
     let refused = "-ERR key of 65536 bytes exceeds the limit of 65535 bytes\r\n";
-    for words in [
+    for elements in [
         &["GET", &long][..],
         &["MGET", "a", &long, "b"],
         &["EXISTS", "a", &long],
@@ -540,9 +540,9 @@ fn a_key_over_the_limit_is_refused_by_reads_too() {
         &["DEL", "a", &long],
         &["WATCH", "a", &long],
     ] {
-        let mut command = format!("*{}\r\n", words.len());
-        for word in words {
-            command.extend([&format!("${}\r\n", word.len()), *word, "\r\n"]);
+        let mut command = format!("*{}\r\n", elements.len());
+        for element in elements {
+            command.extend([&format!("${}\r\n", element.len()), *element, "\r\n"]);
         }
         let (first, rest) = command.split_at(command.len().min(60_000));
         world.check(first, "");
@@ -559,18 +559,18 @@ fn a_key_over_the_limit_is_refused_by_reads_too() {
 }
 
 #[test]
-fn a_time_to_live_counts_from_the_clock_of_the_slot() {
-    let ahead = |world: &World| {
+fn ttl_is_measured_on_the_slot_clock() {
+    let advance_slot_clock = |world: &World| {
         let slot = Slot::of_key(b"k");
         let view =
             View { map: Arc::new(Map::unknown()), me: Member::default(), leases: Arc::default() };
-        let (idx, count) = (world.cells.shard_of(slot), world.cells.count());
-        let mut cell = world.cells.write(idx);
-        cell.copy(Replicas::new(Arc::new(view), idx, count), Arc::default());
-        cell.put_ahead(slot, world.now, 5_000_000);
+        let (idx, count) = (world.shards.shard_of(slot), world.shards.count());
+        let mut shard = world.shards.write(idx);
+        shard.enable_replication(Replicas::new(Arc::new(view), idx, count), Arc::default());
+        shard.set_clock_ahead(slot, world.now, 5_000_000);
     };
     let mut world = World::resp();
-    ahead(&world);
+    advance_slot_clock(&world);
     let table = [
         ("SET k 1 PX 1000", OK),
         ("PTTL k", ":1000"),
@@ -585,83 +585,84 @@ fn a_time_to_live_counts_from_the_clock_of_the_slot() {
     ];
     check_in(&mut world, &table);
     let mut world = World::http();
-    ahead(&world);
-    let mut ask = |line: &str| {
+    advance_slot_clock(&world);
+    let mut send = |line: &str| {
         let request = format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n1");
-        world.turn(request.as_bytes());
-        String::from_utf8_lossy(&world.turn.output().bytes).into_owned()
+        world.run_batch(request.as_bytes());
+        String::from_utf8_lossy(&world.batch.output().bytes).into_owned()
     };
     for line in ["PUT /v1/keys/k?ttl=3s", "POST /v1/keys/k:touch?ttl=3s"] {
-        assert!(ask(line).starts_with("HTTP/1.1 20"), "{line}");
-        let read = ask("GET /v1/keys/k");
+        assert!(send(line).starts_with("HTTP/1.1 20"), "{line}");
+        let read = send("GET /v1/keys/k");
         assert!(read.contains("max-age=2\r\n"), "{line}: {read}");
     }
 }
 
 #[test]
-fn keys_of_many_entries_leaves_others_their_turns() {
+fn keys_yields_on_a_large_database() {
     let (mut world, count) = (World::resp(), 2 * KEYS_STEP + 1);
     for first in (0..count).step_by(500) {
         let sets = (first..count.min(first + 500)).map(|number| format!("SET k{number} v\r\n"));
-        world.turn(sets.collect::<String>().as_bytes());
+        world.run_batch(sets.collect::<String>().as_bytes());
     }
-    let answer_of = |world: &mut World, line: &str| {
-        world.turn(line.as_bytes());
-        let mut turns = 1;
-        while world.turn.output().bytes.is_empty() {
-            assert!(world.one.0.has_work() && turns < 10, "KEYS makes progress");
-            world.turn(b"");
-            turns += 1;
+    let reply_to = |world: &mut World, line: &str| {
+        world.run_batch(line.as_bytes());
+        let mut batches = 1;
+        while world.batch.output().bytes.is_empty() {
+            assert!(world.one.0.has_work() && batches < 10, "KEYS makes progress");
+            world.run_batch(b"");
+            batches += 1;
         }
-        (turns, String::from_utf8_lossy(&world.turn.output().bytes).into_owned())
+        (batches, String::from_utf8_lossy(&world.batch.output().bytes).into_owned())
     };
     for _ in 0..2 {
-        let (turns, answer) = answer_of(&mut world, "KEYS *\r\nGET k1\r\n");
-        assert_eq!((turns, answer.matches("\r\nk").count() as u64), (3, count));
-        assert!(answer.starts_with(&format!("*{count}\r\n$")) && answer.ends_with("\r\nv\r\n"));
+        let (batches, reply) = reply_to(&mut world, "KEYS *\r\nGET k1\r\n");
+        assert_eq!((batches, reply.matches("\r\nk").count() as u64), (3, count));
+        assert!(reply.starts_with(&format!("*{count}\r\n$")) && reply.ends_with("\r\nv\r\n"));
     }
-    assert_eq!(answer_of(&mut world, "KEYS k77\r\n"), (3, "*1\r\n$3\r\nk77\r\n".to_owned()));
-    let (turns, answer) = answer_of(&mut world, "MULTI\r\nKEYS k77\r\nEXEC\r\n");
-    assert_eq!((turns, answer.ends_with("*1\r\n*1\r\n$3\r\nk77\r\n")), (1, true), "{answer}");
+    assert_eq!(reply_to(&mut world, "KEYS k77\r\n"), (3, "*1\r\n$3\r\nk77\r\n".to_owned()));
+    let (batches, reply) = reply_to(&mut world, "MULTI\r\nKEYS k77\r\nEXEC\r\n");
+    assert_eq!((batches, reply.ends_with("*1\r\n*1\r\n$3\r\nk77\r\n")), (1, true), "{reply}");
 }
 
 #[test]
-fn few_keys_are_all_found_among_many_slots() {
+fn keys_and_scan_find_all_keys_in_sparse_slots() {
     let mut world = World::resp();
     let mut keys: Vec<String> = (0..50).map(|number| format!("key:{number}")).collect();
     keys.iter().for_each(|key| world.check(&format!("SET {key} v\r\n"), "+OK\r\n"));
     keys.sort_unstable();
-    let words = |world: &mut World, command: &str| -> Vec<String> {
-        world.turn(command.as_bytes());
-        let answer = String::from_utf8_lossy(&world.turn.output().bytes).into_owned();
-        answer
+    let elements = |world: &mut World, command: &str| -> Vec<String> {
+        world.run_batch(command.as_bytes());
+        let reply = String::from_utf8_lossy(&world.batch.output().bytes).into_owned();
+        reply
             .split("\r\n")
-            .filter(|word| !word.starts_with(['*', '$']))
+            .filter(|element| !element.starts_with(['*', '$']))
             .map(str::to_owned)
             .collect()
     };
-    let of = |words: &[String]| -> Vec<String> {
-        let mut found: Vec<_> = words.iter().filter(|word| word.starts_with("key:")).collect();
+    let sorted_keys = |elements: &[String]| -> Vec<String> {
+        let mut found: Vec<_> =
+            elements.iter().filter(|element| element.starts_with("key:")).collect();
         found.sort_unstable();
         found.into_iter().cloned().collect()
     };
-    assert_eq!(of(&words(&mut world, "KEYS *\r\n")), keys);
+    assert_eq!(sorted_keys(&elements(&mut world, "KEYS *\r\n")), keys);
     let (mut found, mut cursor) = (Vec::new(), "0".to_owned());
     loop {
-        let page = words(&mut world, &format!("SCAN {cursor} COUNT 3\r\n"));
-        found.extend(of(&page));
+        let page = elements(&mut world, &format!("SCAN {cursor} COUNT 3\r\n"));
+        found.extend(sorted_keys(&page));
         cursor.clone_from(&page[0]);
         if cursor == "0" {
             break;
         }
     }
-    assert_eq!(of(&found), keys);
+    assert_eq!(sorted_keys(&found), keys);
 }
 
 #[test]
-fn a_connection_with_many_long_requests_leaves_others_their_turn() {
+fn pipeline_of_expensive_commands_yields() {
     let value = "v".repeat(60_000);
-    for (request, answer) in [
+    for (request, reply) in [
         ("KEYS *\r\n", "*1\r\n$1\r\nk\r\n"),
         ("MULTI\r\nKEYS *\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*1\r\n*1\r\n$1\r\nk\r\n"),
         ("COPY k k2 REPLACE\r\nDEL k2\r\n", ":1\r\n:1\r\n"),
@@ -669,17 +670,17 @@ fn a_connection_with_many_long_requests_leaves_others_their_turn() {
     ] {
         let mut world = World::resp();
         world.check(&format!("SET k {value}\r\n"), "+OK\r\n");
-        world.turn(request.repeat(1_000).as_bytes());
-        let mut answered = 0;
+        world.run_batch(request.repeat(1_000).as_bytes());
+        let mut replied_len = 0;
         loop {
-            let len = world.turn.output().bytes.len();
-            assert!(len < 500 * answer.len(), "{len} bytes in one batch: {request}");
-            answered += len;
+            let len = world.batch.output().bytes.len();
+            assert!(len < 500 * reply.len(), "{len} bytes in one batch: {request}");
+            replied_len += len;
             if !world.one.0.has_work() {
                 break;
             }
-            world.turn(b"");
+            world.run_batch(b"");
         }
-        assert_eq!(answered, 1_000 * answer.len(), "{request}");
+        assert_eq!(replied_len, 1_000 * reply.len(), "{request}");
     }
 }

@@ -13,21 +13,21 @@ use crate::routing::multi_step::{MultiStepCommand, Next, Placement};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;
 use crate::shard::Key;
-use crate::shard::watch::{DETACHED_LIFE, DETACHED_MAX, DETACHED_MIN, Issuer};
+use crate::shard::watch::{DETACHED_MAX, DETACHED_MIN, DETACHED_TIMEOUT, Issuer};
 
 /// The event injected into one step.
 #[derive(Clone, Copy)]
 enum Event {
     /// The step runs normally.
-    Calm,
+    Normal,
     /// Another client runs these commands before the step.
-    Other(&'static str),
+    Concurrent(&'static str),
     /// The step's requests are rejected without being executed.
     Refused,
     /// The step's requests are executed, but their replies are lost.
     Lost,
 }
-use Event::{Calm, Lost, Other, Refused};
+use Event::{Concurrent, Lost, Normal, Refused};
 
 struct Cluster {
     world: World,
@@ -38,9 +38,9 @@ fn queue_of(commands: &str) -> Queue {
     let mut queue = Queue::default();
     for line in commands.split("; ") {
         let mut at = 0;
-        let range = |word: &str| {
-            at += word.len() + 1;
-            at - word.len() - 1..at - 1
+        let range = |arg: &str| {
+            at += arg.len() + 1;
+            at - arg.len() - 1..at - 1
         };
         let ranges: Vec<_> = line.split(' ').map(range).collect();
         let args = Args { input: line.as_bytes(), ranges: &ranges };
@@ -50,7 +50,7 @@ fn queue_of(commands: &str) -> Queue {
 }
 
 /// Formats a reply on one line, without bulk string lengths.
-fn shown(reply: &[u8]) -> String {
+fn format_reply(reply: &[u8]) -> String {
     let text = String::from_utf8_lossy(reply).replace("$-1", "_");
     text.lines().filter(|line| !line.starts_with('$')).collect::<Vec<_>>().join(" ")
 }
@@ -59,19 +59,19 @@ impl Cluster {
     fn new(commands: &str) -> Self {
         let mut world = World::resp();
         let record = Arc::new(ClientRecord::new(0, "a:1".into(), "b:2".into(), world.now.unix()));
-        world.one.0 = Session::of_node(Arc::clone(&record), NamespaceId::DEFAULT);
+        world.one.0 = Session::internal(Arc::clone(&record), NamespaceId::DEFAULT);
         let mut cluster = Self { world, client: RespSession::new(record, false) };
-        cluster.other(commands);
+        cluster.run_concurrent(commands);
         cluster
     }
 
     fn execute(&mut self, bytes: &[u8]) -> Vec<u8> {
-        self.world.turn(bytes);
-        self.world.turn.output().bytes.clone()
+        self.world.run_batch(bytes);
+        self.world.batch.output().bytes.clone()
     }
 
-    fn other(&mut self, commands: &str) -> String {
-        shown(&self.execute(format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes()))
+    fn run_concurrent(&mut self, commands: &str) -> String {
+        format_reply(&self.execute(format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes()))
     }
 
     /// Runs a command with `events` injected into its first steps, and returns its reply.
@@ -81,7 +81,7 @@ impl Cluster {
         let queue = queue_of(line);
         let command = queue.iter().next().expect("the line has a command");
         let placement = Placement { seed: hash_seed(), primary_of };
-        let (mut procedure, mut next) =
+        let (mut multi_step, mut next) =
             match MultiStepCommand::begin(command, &self.client, placement) {
                 Ok(begun) => begun,
                 Err(failure) => return format!("-{}", failure.0),
@@ -89,23 +89,23 @@ impl Cluster {
         let mut events = events.iter().copied();
         loop {
             let requests = match next {
-                Next::Round(requests) => requests,
-                Next::Reply(reply) => return shown(&reply),
+                Next::Step(requests) => requests,
+                Next::Reply(reply) => return format_reply(&reply),
             };
-            let event = events.next().unwrap_or(Calm);
-            if let Other(commands) = event {
-                self.other(commands);
+            let event = events.next().unwrap_or(Normal);
+            if let Concurrent(commands) = event {
+                self.run_concurrent(commands);
             }
-            let answers = requests.iter().map(|request| match event {
-                Calm | Other(_) => self.execute(&request.bytes),
+            let replies = requests.iter().map(|request| match event {
+                Normal | Concurrent(_) => self.execute(&request.bytes),
                 Refused => b"-TRYAGAIN\r\n".to_vec(),
                 Lost => {
                     self.execute(&request.bytes);
                     b"-INDOUBT\r\n".to_vec()
                 }
             });
-            let answers = answers.collect();
-            next = procedure.advance(answers, &mut self.client);
+            let replies = replies.collect();
+            next = multi_step.advance(replies, &mut self.client);
         }
     }
 
@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     fn watched(&self) -> usize {
-        self.world.cells.0.iter().map(|cell| cell.borrow().watched()).sum()
+        self.world.shards.0.iter().map(|shard| shard.borrow().watched()).sum()
     }
 }
 
@@ -132,40 +132,40 @@ fn check(commands: &str, events: &[Event], expected: &str, values: &str) {
         None => cluster.run(commands, events),
     };
     assert!(reply.starts_with(expected), "{reply}");
-    assert_eq!(cluster.other("GET a; GET b; GET c"), values);
-    cluster.world.cells.0.iter().for_each(|cell| cell.borrow().check_invariants());
+    assert_eq!(cluster.run_concurrent("GET a; GET b; GET c"), values);
+    cluster.world.shards.0.iter().for_each(|shard| shard.borrow().check_invariants());
 }
 
 const HALF: &str = "-INDOUBT 1 of 2 parts were done, 0 in doubt";
 
 #[test]
-fn a_fault_in_any_round_of_a_rename_keeps_the_value() {
+fn rename_keeps_the_value_after_a_fault_in_any_step() {
     let rename = "RENAME a b";
     check(rename, &[], "+OK", "_ 1 _");
     check(rename, &[Refused], "-TRYAGAIN", "1 _ _");
-    check(rename, &[Calm, Refused], "-TRYAGAIN", "1 _ _");
-    check(rename, &[Calm, Lost], "-INDOUBT 0 of 2 parts were done, 1 in doubt", "1 1 _");
-    check(rename, &[Calm, Calm, Refused], HALF, "1 1 _");
-    check(rename, &[Calm, Calm, Lost], "-INDOUBT 1 of 2 parts were done, 1 in doubt", "_ 1 _");
-    check("COPY a b", &[Calm, Lost], "-INDOUBT 0 of 1 parts were done, 1 in doubt", "1 1 _");
+    check(rename, &[Normal, Refused], "-TRYAGAIN", "1 _ _");
+    check(rename, &[Normal, Lost], "-INDOUBT 0 of 2 parts were done, 1 in doubt", "1 1 _");
+    check(rename, &[Normal, Normal, Refused], HALF, "1 1 _");
+    check(rename, &[Normal, Normal, Lost], "-INDOUBT 1 of 2 parts were done, 1 in doubt", "_ 1 _");
+    check("COPY a b", &[Normal, Lost], "-INDOUBT 0 of 1 parts were done, 1 in doubt", "1 1 _");
 }
 
 #[test]
-fn a_rename_leaves_a_source_that_was_changed() {
-    check("RENAME a b", &[Calm, Other("INCR a")], HALF, "2 1 _");
-    check("RENAME a b", &[Calm, Calm, Other("EXPIRE a 9")], HALF, "1 1 _");
-    check("RENAME a b", &[Calm, Other("RENAME a c")], HALF, "_ 1 1");
-    check("RENAME a b", &[Calm, Calm, Other("RENAME b a")], HALF, "1 _ _");
+fn rename_does_not_delete_a_modified_source() {
+    check("RENAME a b", &[Normal, Concurrent("INCR a")], HALF, "2 1 _");
+    check("RENAME a b", &[Normal, Normal, Concurrent("EXPIRE a 9")], HALF, "1 1 _");
+    check("RENAME a b", &[Normal, Concurrent("RENAME a c")], HALF, "_ 1 1");
+    check("RENAME a b", &[Normal, Normal, Concurrent("RENAME b a")], HALF, "1 _ _");
 }
 
 #[test]
 fn an_old_value_does_not_replace_a_newer_target() {
-    let overtaken = Other("SET a 2; RENAME a b");
-    check("RENAME a b", &[Calm, overtaken], "-ERR no such key", "_ 2 _");
-    check("COPY a b REPLACE", &[Other("SET b 0"), Calm, Calm, overtaken], ":0", "_ 2 _");
-    check("RENAME a b", &[Calm, Other("MSET a 2 b 3")], "+OK", "_ 2 _");
-    check("RENAMENX a b", &[Calm, Other("SET b 2")], ":0", "1 2 _");
-    check("RENAME a b", &[Other("SET b 2"); 16], "-TRYAGAIN", "1 2 _");
+    let overtaken = Concurrent("SET a 2; RENAME a b");
+    check("RENAME a b", &[Normal, overtaken], "-ERR no such key", "_ 2 _");
+    check("COPY a b REPLACE", &[Concurrent("SET b 0"), Normal, Normal, overtaken], ":0", "_ 2 _");
+    check("RENAME a b", &[Normal, Concurrent("MSET a 2 b 3")], "+OK", "_ 2 _");
+    check("RENAMENX a b", &[Normal, Concurrent("SET b 2")], ":0", "1 2 _");
+    check("RENAME a b", &[Concurrent("SET b 2"); 16], "-TRYAGAIN", "1 2 _");
 }
 
 #[test]
@@ -173,11 +173,11 @@ fn msetnx_overwrites_nothing() {
     let msetnx = "MSETNX c 5 b 6";
     check(msetnx, &[], ":1", "1 6 5");
     check("MSETNX a 5 b 6", &[], ":0", "1 _ _");
-    check(msetnx, &[Calm, Other("SET b 2")], ":0", "1 2 _");
-    check(msetnx, &[Calm, Other("SET c 2")], HALF, "1 6 2");
-    check(msetnx, &[Calm, Refused], "-TRYAGAIN", "1 _ _");
-    check(msetnx, &[Calm, Lost], "-INDOUBT 0 of 2 parts were done, 1 in doubt", "1 6 _");
-    check(msetnx, &[Calm, Calm, Refused], HALF, "1 6 _");
+    check(msetnx, &[Normal, Concurrent("SET b 2")], ":0", "1 2 _");
+    check(msetnx, &[Normal, Concurrent("SET c 2")], HALF, "1 6 2");
+    check(msetnx, &[Normal, Refused], "-TRYAGAIN", "1 _ _");
+    check(msetnx, &[Normal, Lost], "-INDOUBT 0 of 2 parts were done, 1 in doubt", "1 6 _");
+    check(msetnx, &[Normal, Normal, Refused], HALF, "1 6 _");
     check("MSETNX b 5 c", &[], "-ERR wrong number", "1 _ _");
 }
 
@@ -185,26 +185,26 @@ fn msetnx_overwrites_nothing() {
 fn any_change_before_exec_aborts_even_if_it_was_undone() {
     for change in ["SET a 1", "EXPIRE a 9; PERSIST a", "SET b 1; DEL b", "FLUSHDB; SET a 1"] {
         for queued in ["SET c 5", "MSET a 5 c 5", "INCR a", "GET c"] {
-            check(&format!("WATCH a b; {queued}"), &[Other(change)], "*-1", "1 _ _");
+            check(&format!("WATCH a b; {queued}"), &[Concurrent(change)], "*-1", "1 _ _");
         }
     }
-    check("WATCH b; SET b 5", &[Other("SET {b}neighbour 1")], "*1 +OK", "1 5 _");
+    check("WATCH b; SET b 5", &[Concurrent("SET {b}neighbour 1")], "*1 +OK", "1 5 _");
 }
 
 #[test]
 fn a_watched_key_is_checked_with_its_write() {
     let all = "WATCH b d; MSET a 5 b 6 c 7; PING; MGET c a";
     check(all, &[], "*3 +OK +PONG *2 7 5", "5 6 7");
-    check(all, &[Calm, Other("SET b 2")], "*-1", "1 2 _");
-    check(all, &[Calm, Calm, Other("SET b 2")], "*3", "5 2 7");
+    check(all, &[Normal, Concurrent("SET b 2")], "*-1", "1 2 _");
+    check(all, &[Normal, Normal, Concurrent("SET b 2")], "*3", "5 2 7");
     check(all, &[Refused], "-TRYAGAIN", "1 _ _");
-    check(all, &[Calm, Lost], "-INDOUBT 0 of 3 parts were done, 1 in doubt", "1 6 _");
-    check(all, &[Calm, Calm, Refused], "-INDOUBT 1 of 3 parts", "1 6 _");
-    check("WATCH a b; MSET a 5 c 7", &[Calm, Other("SET a 2")], "*-1", "2 _ _");
+    check(all, &[Normal, Lost], "-INDOUBT 0 of 3 parts were done, 1 in doubt", "1 6 _");
+    check(all, &[Normal, Normal, Refused], "-INDOUBT 1 of 3 parts", "1 6 _");
+    check("WATCH a b; MSET a 5 c 7", &[Normal, Concurrent("SET a 2")], "*-1", "2 _ _");
 }
 
 #[test]
-fn a_transaction_that_cannot_be_divided_is_refused_whole() {
+fn unsplittable_transaction_is_rejected_entirely() {
     for command in ["RENAME a b", "FLUSHDB", "SELECT 1"] {
         check(&format!("WATCH a; SET c 5; {command}"), &[], "-ERR ", "1 _ _");
     }
@@ -215,10 +215,11 @@ fn a_transaction_that_cannot_be_divided_is_refused_whole() {
 }
 
 #[test]
-fn rounds_work_although_their_commands_are_disabled_for_clients() {
+fn steps_may_use_commands_disabled_for_clients() {
     let mut cluster = Cluster::new("SET a 1");
     let names = ["CLUSTER", "EXISTS"].map(str::to_owned);
-    cluster.world.node.disabled_commands = Disabled::of(&names).expect("the commands exist");
+    cluster.world.node.disabled_commands =
+        DisabledCommands::of(&names).expect("the commands exist");
     assert_eq!(cluster.run("RENAME a b", &[]), "+OK");
     assert_eq!(cluster.run("MSETNX a 1 c 1", &[]), ":1");
 }
@@ -235,20 +236,20 @@ fn detached_watches_end_with_their_transaction() {
 }
 
 #[test]
-fn a_watch_that_has_expired_aborts_although_the_key_is_watched_again() {
+fn expired_watch_aborts_even_if_the_key_is_watched_again() {
     let mut cluster = Cluster::new("PING");
     cluster.run("WATCH a", &[]);
-    let World { now, cells, .. } = &mut cluster.world;
-    now.instant = now.instant.after(DETACHED_LIFE);
-    for cell in &cells.0 {
-        let _tick = cell.borrow_mut().tick(*now, 1);
+    let World { now, shards: cells, .. } = &mut cluster.world;
+    now.instant = now.instant.after(DETACHED_TIMEOUT);
+    for shard in &cells.0 {
+        let _tick = shard.borrow_mut().tick(*now, 1);
     }
     assert_eq!(cluster.watched(), 0);
-    assert_eq!(cluster.exec("SET a 5", &[Other("SET a 2; CLUSTER KEY-WATCH a")]), "*-1");
+    assert_eq!(cluster.exec("SET a 5", &[Concurrent("SET a 2; CLUSTER KEY-WATCH a")]), "*-1");
 }
 
 #[test]
-fn the_token_of_another_primary_aborts() {
+fn watch_token_from_another_primary_aborts() {
     let mut cluster = Cluster::new("PING");
     cluster.run("WATCH a", &[]);
     for watched in cluster.client.watched.values_mut() {
@@ -259,18 +260,18 @@ fn the_token_of_another_primary_aborts() {
 }
 
 #[test]
-fn the_oldest_of_too_many_detached_watches_ends() {
-    let World { cells, now, .. } = World::resp();
-    let (count_max, mut cell) =
+fn oldest_detached_watch_is_evicted_at_the_limit() {
+    let World { shards: cells, now, .. } = World::resp();
+    let (count_max, mut shard) =
         (DETACHED_MAX / cells.count(), cells.write(cells.shard_of(Slot::of_key(b"a"))));
     let watch = |number| {
         let bytes = format!("{{a}}{number}").into_bytes();
         let at = hash_seed().key(&bytes);
-        let token = cell.watch(Key { namespace: NamespaceId::DEFAULT, bytes: &bytes, at }, now);
-        cell.detach_watch(at, token, now);
+        let token = shard.watch(Key { namespace: NamespaceId::DEFAULT, bytes: &bytes, at }, now);
+        shard.detach_watch(at, token, now);
         (at, token)
     };
     let all: Vec<_> = (0..=count_max).map(watch).collect();
-    assert_eq!(cell.watched(), count_max);
-    assert!(cell.is_changed(all[0].0, all[0].1) && !cell.is_changed(all[1].0, all[1].1));
+    assert_eq!(shard.watched(), count_max);
+    assert!(shard.is_changed(all[0].0, all[0].1) && !shard.is_changed(all[1].0, all[1].1));
 }

@@ -22,7 +22,7 @@ fn with_hash(world: World) -> World {
         client_flags: 0,
         content_type: ContentType::NONE,
     };
-    let mut shard = world.cells.write(world.cells.shard_of(at.slot));
+    let mut shard = world.shards.write(world.shards.shard_of(at.slot));
     shard.update(key, world.now, |_| Decision::Put(put)).unwrap();
     drop(shard);
     world
@@ -72,8 +72,8 @@ fn http_string_operations_reject_other_types() {
     let mut world = with_hash(World::http());
     for (method, suffix) in [("GET", ""), ("GET", ""), ("POST", ":incr"), ("POST", ":append")] {
         let head = format!("{method} /v1/keys/h{suffix} HTTP/1.1\r\nhost: localhost\r\n\r\n");
-        world.turn(head.as_bytes());
-        let response = String::from_utf8_lossy(&world.turn.output().bytes);
+        world.run_batch(head.as_bytes());
+        let response = String::from_utf8_lossy(&world.batch.output().bytes);
         assert!(response.starts_with("HTTP/1.1 409"), "{method} {suffix}: {response}");
         assert!(response.contains("wrong-type"), "{response}");
     }

@@ -4,14 +4,14 @@
 use ringhold_types::time::Duration;
 
 use super::World;
-use super::commands::{NIL, NO_INTEGER, OK, SYNTAX, check, check_in};
+use super::commands::{NIL, NOT_INTEGER, OK, SYNTAX, check, check_in};
 use crate::session::Session;
 
 const STALE: &str = "-ERR update version is stale";
-const NO_VERSION: &str = "-ERR version is not an integer or out of range";
+const INVALID_VERSION: &str = "-ERR version is not an integer or out of range";
 
 #[test]
-fn a_value_is_replaced_or_deleted_if_it_has_a_version() {
+fn exset_and_excad_require_a_matching_version() {
     check(&[
         ("EXGET a", NIL),
         ("EXSET a v", OK),
@@ -36,7 +36,7 @@ fn a_value_is_replaced_or_deleted_if_it_has_a_version() {
 }
 
 #[test]
-fn a_transaction_compares_what_its_commands_wrote() {
+fn version_checks_see_earlier_writes_in_a_transaction() {
     check(&[
         ("EXSET a v", OK),
         ("MULTI", OK),
@@ -53,7 +53,7 @@ fn a_transaction_compares_what_its_commands_wrote() {
 }
 
 #[test]
-fn ends_are_set_and_told() {
+fn exget_reports_the_ttl_set_by_exset() {
     let mut world = World::resp();
     check_in(
         &mut world,
@@ -72,18 +72,18 @@ fn ends_are_set_and_told() {
             ("EXGET b WITHTTL", "*3 $1 v :1800000000000000 :1035201227774"),
         ],
     );
-    let later = |world: &mut World, millis| {
+    let advance = |world: &mut World, millis| {
         world.now.instant = world.now.instant.after(Duration::from_millis(millis));
         world.now.unix_micros += millis * 1000;
     };
-    later(&mut world, 2500);
+    advance(&mut world, 2500);
     check_in(&mut world, &[("EXGET a WITHTTL", "*3 $1 w :1800000000000003 :-500")]);
-    later(&mut world, 2500);
+    advance(&mut world, 2500);
     check_in(&mut world, &[("EXGET a WITHTTL", NIL)]);
 }
 
 #[test]
-fn what_ends_in_the_past_is_written_and_gone() {
+fn write_with_a_past_deadline_succeeds_and_expires() {
     check(&[
         ("EXSET a v PXAT 1", OK),
         ("EXGET a", NIL),
@@ -98,7 +98,7 @@ fn what_ends_in_the_past_is_written_and_gone() {
 }
 
 #[test]
-fn a_counter_begins_and_ends_as_it_is_told() {
+fn exincrby_honors_initial_value_and_ttl_options() {
     check(&[
         ("EXINCRBY n 5", ":5"),
         ("EXINCRBY n -7 WITHVERSION", "*2 :-2 :1800000000000001"),
@@ -116,12 +116,12 @@ fn a_counter_begins_and_ends_as_it_is_told() {
         ("PTTL m", ":-1"),
         ("EXINCRBY m 9223372036854775807", "-ERR increment or decrement would overflow"),
         ("SET m x", OK),
-        ("EXINCRBY m 1", NO_INTEGER),
+        ("EXINCRBY m 1", NOT_INTEGER),
     ]);
 }
 
 #[test]
-fn wrong_words_are_refused() {
+fn invalid_arguments_are_rejected() {
     const INVALID: &str = "-ERR invalid expire time in 'exset' command";
     check(&[
         ("EXGET", "-ERR wrong number of arguments for 'exget' command"),
@@ -130,9 +130,9 @@ fn wrong_words_are_refused() {
         ("EXSET a v NX XX", SYNTAX),
         ("EXSET a v VER", SYNTAX),
         ("EXSET a v VER 1 VER 1", SYNTAX),
-        ("EXSET a v VER x", NO_VERSION),
-        ("EXSET a v VER -1", NO_VERSION),
-        ("EXSET a v VER 72057594037927936", NO_VERSION),
+        ("EXSET a v VER x", INVALID_VERSION),
+        ("EXSET a v VER -1", INVALID_VERSION),
+        ("EXSET a v VER 72057594037927936", INVALID_VERSION),
         ("EXSET a v ABS 1", SYNTAX),
         ("EXSET a v FLAGS 1", SYNTAX),
         ("EXSET a v DEF 1", SYNTAX),
@@ -142,9 +142,9 @@ fn wrong_words_are_refused() {
         ("EXSET a v PX 0", INVALID),
         ("EXSET a v PX 1 STALEFOR 0", INVALID),
         ("EXSET a v STALEFOR 1", "-ERR STALEFOR needs a time to live: add EX or PX"),
-        ("EXCAD a x", NO_VERSION),
-        ("EXINCRBY a x", NO_INTEGER),
-        ("EXINCRBY a 1 DEF x", NO_INTEGER),
+        ("EXCAD a x", INVALID_VERSION),
+        ("EXINCRBY a x", NOT_INTEGER),
+        ("EXINCRBY a 1 DEF x", NOT_INTEGER),
         ("EXINCRBY a 1 STALEFOR 1", SYNTAX),
         ("EXINCRBY a 1 MAX 1", SYNTAX),
         ("EXISTS a", ":0"),
@@ -152,12 +152,12 @@ fn wrong_words_are_refused() {
 }
 
 #[test]
-fn what_only_remembers_that_there_is_nothing_is_nothing() {
+fn exget_reads_a_negative_cache_entry_as_null() {
     let mut world = World::http();
     let absent = "PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\
         Content-Type: application/vnd.ringhold.absent\r\n\r\n";
-    world.turn(absent.as_bytes());
-    world.turn(absent.replace("absent", "other").replace("/a ", "/b ").as_bytes());
+    world.run_batch(absent.as_bytes());
+    world.run_batch(absent.replace("absent", "other").replace("/a ", "/b ").as_bytes());
     let resp = World::resp().one.0;
     drop::<Session>(std::mem::replace(&mut world.one.0, resp));
     check_in(

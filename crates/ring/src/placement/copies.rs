@@ -19,7 +19,7 @@ use crate::augmenting_paths::{Cost, Exchange, even_out};
 use crate::owners::{NodeIdx, Owners};
 
 /// The replica assignment of all slots during placement.
-pub(super) struct Copies<'a> {
+pub(super) struct ReplicaAssignment<'a> {
     task: &'a Task<'a>,
     /// The owners of each slot, pinned owners first.
     pub(super) owners: Vec<Owners>,
@@ -33,7 +33,7 @@ pub(super) struct Copies<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
     /// Replicas on a node that did not hold the slot before.
-    Newcomers,
+    NewReplicas,
     /// Primaries, from nodes above the first bound to nodes below the second.
     Primaries(Bound, Bound),
     /// Backup replicas.
@@ -43,7 +43,7 @@ enum Pass {
 }
 
 const PASSES: [Pass; 6] = [
-    Pass::Newcomers,
+    Pass::NewReplicas,
     Pass::Primaries(Bound::Ceil, Bound::Floor),
     Pass::Primaries(Bound::Floor, Bound::Floor),
     Pass::Primaries(Bound::Ceil, Bound::Ceil),
@@ -51,7 +51,7 @@ const PASSES: [Pass; 6] = [
     Pass::All,
 ];
 
-impl<'a> Copies<'a> {
+impl<'a> ReplicaAssignment<'a> {
     /// Creates the assignment from the current replicas that may stay.
     pub(super) fn kept(task: &'a Task<'a>, target: Vec<u64>) -> Self {
         let held = |(before, pins): (&Owners, &Owners)| {
@@ -62,19 +62,19 @@ impl<'a> Copies<'a> {
         for (owners, pins) in owners.iter().zip(&task.pins) {
             owners.iter().skip(pins.len()).for_each(|owner| load[owner.index()] += 1);
         }
-        let mut copies = Self { task, owners, load, target };
+        let mut assignment = Self { task, owners, load, target };
         let mut last = None;
-        for slot in 0..copies.owners.len() {
-            while let Some(node) = copies.victim(slot, last) {
-                copies.owners[slot].remove(node);
-                copies.load[node.index()] -= 1;
+        for slot in 0..assignment.owners.len() {
+            while let Some(node) = assignment.victim(slot, last) {
+                assignment.owners[slot].remove(node);
+                assignment.load[node.index()] -= 1;
                 last = Some(node);
             }
         }
         if last.is_some() {
-            even_out(&mut copies, task.candidates.len(), Cost::Free);
+            even_out(&mut assignment, task.candidates.len(), Cost::Free);
         }
-        copies
+        assignment
     }
 
     /// Gives every slot its full number of replicas and brings every node to its target.
@@ -84,7 +84,7 @@ impl<'a> Copies<'a> {
             if (0..self.load.len()).any(|rank| self.surplus(NodeIdx::at(rank)) > 0) {
                 self.move_some(pass, primaries);
             }
-            if pass == Pass::Newcomers {
+            if pass == Pass::NewReplicas {
                 even_out(self, self.task.candidates.len(), Cost::Free);
             }
         }
@@ -96,8 +96,8 @@ impl<'a> Copies<'a> {
     fn victim(&self, slot: usize, last: Option<NodeIdx>) -> Option<NodeIdx> {
         let (owners, candidates) = (&self.owners[slot], self.task.candidates);
         let unpinned = || owners.iter().copied().skip(self.task.pins[slot].len());
-        let is_crowded = |node: &NodeIdx| {
-            candidates.copies_in(owners, candidates.zones[node.index()]) > candidates.per_zone
+        let is_zone_overfull = |node: &NodeIdx| {
+            candidates.replicas_in(owners, candidates.zones[node.index()]) > candidates.per_zone
         };
         // Ties go to the last owner, which spares the primary.
         let too_many = |node: &NodeIdx| {
@@ -105,51 +105,51 @@ impl<'a> Copies<'a> {
             let goes_on = Some(*node) == last && self.surplus(*node) > 0;
             (goes_on, load.saturating_sub(self.target[node.index()]))
         };
-        let crowded = unpinned().filter(is_crowded).max_by_key(too_many);
+        let overfull = unpinned().filter(is_zone_overfull).max_by_key(too_many);
         let is_long = owners.len() > candidates.replicas;
-        crowded.or_else(|| unpinned().max_by_key(too_many).filter(|_| is_long))
+        overfull.or_else(|| unpinned().max_by_key(too_many).filter(|_| is_long))
     }
 
     fn fill(&mut self, primaries: &mut Primaries) {
         let (task, candidates) = (self.task, self.task.candidates);
-        let may_lead = |copies: &Self, primaries: &Primaries, node: NodeIdx| {
-            copies.lack(node) > 0 && primaries.is_below(node, Bound::Floor)
+        let needs_primaries = |assignment: &Self, primaries: &Primaries, node: NodeIdx| {
+            assignment.deficit(node) > 0 && primaries.is_below(node, Bound::Floor)
         };
-        let mut open = OpenRing::new(task.points, candidates, |node| self.lack(node) > 0);
-        let mut leaders =
-            OpenRing::new(task.points, candidates, |node| may_lead(self, primaries, node));
-        let everywhere = self.everywhere();
+        let mut open = OpenRing::new(task.points, candidates, |node| self.deficit(node) > 0);
+        let mut primary_candidates =
+            OpenRing::new(task.points, candidates, |node| needs_primaries(self, primaries, node));
+        let required_holders = self.required_holders();
         for &(position, slot) in &task.order {
             while self.owners[slot].len() < candidates.replicas {
                 let owners = &self.owners[slot];
-                if primaries.of[slot].is_none() {
+                if primaries.by_slot[slot].is_none() {
                     // Choose the primary now, so that the new replica can go to a node that needs
                     // primaries if no existing owner does.
                     let lacks = |node: &NodeIdx| primaries.is_below(*node, Bound::Floor);
                     primaries.set(slot, owners.iter().copied().find(lacks));
                 }
-                let must = self.must_join(&everywhere, &open, position, owners);
-                let leader = if must.is_none() && primaries.of[slot].is_none() {
-                    leaders.first(candidates, position, owners)
+                let must = self.must_join(&required_holders, &open, position, owners);
+                let new_primary = if must.is_none() && primaries.by_slot[slot].is_none() {
+                    primary_candidates.first(candidates, position, owners)
                 } else {
                     None
                 };
                 let node = must
-                    .or(leader)
+                    .or(new_primary)
                     .or_else(|| open.first(candidates, position, owners))
-                    .or_else(|| self.beyond_bounds(position, owners));
+                    .or_else(|| self.fallback_node(position, owners));
                 let Some(node) = node else { break };
                 self.owners[slot].push(node);
                 self.load[node.index()] += 1;
-                if leader.is_some() {
-                    primaries.set(slot, leader);
+                if new_primary.is_some() {
+                    primaries.set(slot, new_primary);
                 }
-                if self.lack(node) == 0 {
+                if self.deficit(node) == 0 {
                     open.close(candidates, node);
                 }
-                for node in [Some(node), primaries.of[slot]].into_iter().flatten() {
-                    if !may_lead(self, primaries, node) {
-                        leaders.close(candidates, node);
+                for node in [Some(node), primaries.by_slot[slot]].into_iter().flatten() {
+                    if !needs_primaries(self, primaries, node) {
+                        primary_candidates.close(candidates, node);
                     }
                 }
             }
@@ -172,7 +172,7 @@ impl<'a> Copies<'a> {
 
     /// Returns the nodes that must hold every slot, and the zones that must hold their maximum
     /// number of replicas of every slot.
-    fn everywhere(&self) -> (Vec<NodeIdx>, Vec<usize>) {
+    fn required_holders(&self) -> (Vec<NodeIdx>, Vec<usize>) {
         let (candidates, slots) = (self.task.candidates, self.task.slots());
         let mut zone_targets = alloc::vec![0; candidates.zone_count];
         for (&zone, target) in candidates.zones.iter().zip(&self.target) {
@@ -186,7 +186,7 @@ impl<'a> Copies<'a> {
 
     /// Returns a fallback node for a slot that no node below its target may hold. Exceeds the
     /// per-zone limit only if pinned owners leave no other choice.
-    fn beyond_bounds(&self, position: u64, owners: &Owners) -> Option<NodeIdx> {
+    fn fallback_node(&self, position: u64, owners: &Owners) -> Option<NodeIdx> {
         let (points, candidates) = (self.task.points, self.task.candidates);
         points
             .first(position, |node| candidates.may_join(node, owners))
@@ -195,26 +195,26 @@ impl<'a> Copies<'a> {
 
     fn move_some(&mut self, pass: Pass, primaries: &mut Primaries) {
         let (task, candidates) = (self.task, self.task.candidates);
-        let is_open = |copies: &Self, primaries: &Primaries, node: NodeIdx| {
-            let may_lead = match pass {
+        let is_open = |assignment: &Self, primaries: &Primaries, node: NodeIdx| {
+            let needs_primaries = match pass {
                 Pass::Primaries(_, to) => primaries.is_below(node, to),
-                Pass::Newcomers | Pass::Backups | Pass::All => true,
+                Pass::NewReplicas | Pass::Backups | Pass::All => true,
             };
-            copies.lack(node) > 0 && may_lead
+            assignment.deficit(node) > 0 && needs_primaries
         };
         let mut open =
             OpenRing::new(task.points, candidates, |node| is_open(self, primaries, node));
         for &(position, slot) in &task.order {
             let present = self.owners[slot];
             for &from in present.iter().skip(task.pins[slot].len()) {
-                let is_primary = primaries.of[slot] == Some(from);
-                let is_meant = match pass {
-                    Pass::Newcomers => !task.before[slot].contains(&from),
+                let is_primary = primaries.by_slot[slot] == Some(from);
+                let is_selected = match pass {
+                    Pass::NewReplicas => !task.before[slot].contains(&from),
                     Pass::Primaries(bound, _) => is_primary && primaries.is_above(from, bound),
                     Pass::Backups => !is_primary,
                     Pass::All => true,
                 };
-                if !is_meant || self.surplus(from) == 0 {
+                if !is_selected || self.surplus(from) == 0 {
                     continue;
                 }
                 let mut others = self.owners[slot];
@@ -222,8 +222,8 @@ impl<'a> Copies<'a> {
                 let Some(to) = open.first(candidates, position, &others) else { continue };
                 self.pass(slot, from, to);
                 if is_primary {
-                    let heir = matches!(pass, Pass::Primaries(..)).then_some(to);
-                    primaries.set(slot, heir);
+                    let successor = matches!(pass, Pass::Primaries(..)).then_some(to);
+                    primaries.set(slot, successor);
                 }
                 if !is_open(self, primaries, to) {
                     open.close(candidates, to);
@@ -233,7 +233,7 @@ impl<'a> Copies<'a> {
     }
 }
 
-impl Exchange for Copies<'_> {
+impl Exchange for ReplicaAssignment<'_> {
     fn slots_by_node(&self) -> Vec<Vec<usize>> {
         let mut slots = alloc::vec![Vec::new(); self.load.len()];
         for (slot, owners) in self.owners.iter().enumerate() {
@@ -248,7 +248,7 @@ impl Exchange for Copies<'_> {
         self.load[node.index()].saturating_sub(self.target[node.index()])
     }
 
-    fn lack(&self, node: NodeIdx) -> u64 {
+    fn deficit(&self, node: NodeIdx) -> u64 {
         self.target[node.index()].saturating_sub(self.load[node.index()])
     }
 
@@ -269,7 +269,7 @@ impl Exchange for Copies<'_> {
         self.load[to.index()] += 1;
     }
 
-    fn takers(
+    fn recipients(
         &self,
         cost: Cost,
         (from, slots): (NodeIdx, &[usize]),
@@ -281,7 +281,7 @@ impl Exchange for Copies<'_> {
         // Collect the slots that may go to any node at this cost, and count how many of them are at
         // the limit in each zone.
         let mut open = Vec::new();
-        let mut crowded = alloc::vec![0; candidates.zone_count];
+        let mut overfull = alloc::vec![0; candidates.zone_count];
         for &slot in slots {
             let before = &self.task.before[slot];
             if cost == Cost::Free && before.contains(&from) {
@@ -294,17 +294,17 @@ impl Exchange for Copies<'_> {
             others.remove(from);
             for (idx, other) in others.iter().enumerate() {
                 let zone = candidates.zones[other.index()];
-                let is_first = candidates.copies_in(&others[..idx], zone) == 0;
-                let is_full = candidates.copies_in(&others, zone) >= candidates.per_zone;
-                crowded[zone] += usize::from(is_first && is_full);
+                let is_first = candidates.replicas_in(&others[..idx], zone) == 0;
+                let is_full = candidates.replicas_in(&others, zone) >= candidates.per_zone;
+                overfull[zone] += usize::from(is_first && is_full);
             }
         }
         for node in (0..self.load.len()).map(NodeIdx::at) {
-            let has_room = crowded[candidates.zones[node.index()]] < open.len();
+            let has_capacity = overfull[candidates.zones[node.index()]] < open.len();
             if found.len() >= limit {
                 return;
             }
-            if has_room
+            if has_capacity
                 && is_wanted(node)
                 && open.iter().any(|&slot| self.may_pass(slot, from, node))
             {

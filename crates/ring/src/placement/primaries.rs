@@ -24,7 +24,7 @@ pub(super) enum Bound {
 /// The primary assignment of all slots during placement.
 pub(super) struct Primaries {
     /// The primary of each slot, if one has been chosen.
-    pub(super) of: Vec<Option<NodeIdx>>,
+    pub(super) by_slot: Vec<Option<NodeIdx>>,
     /// Whether each slot's primary is pinned. Pinned primaries do not count toward `load`.
     is_pinned: Vec<bool>,
     load: Vec<u64>,
@@ -37,9 +37,10 @@ impl Primaries {
     /// upper bound.
     pub(super) fn new(task: &Task<'_>, load: Vec<u64>, floor: Vec<u64>, ceil: Vec<u64>) -> Self {
         let is_pinned: Vec<bool> = task.pins.iter().map(|pins| !pins.is_empty()).collect();
-        let present = task.leaders.iter().zip(&task.pins);
-        let of = present.map(|(&leader, pins)| pins.primary().or(leader)).collect();
-        Self { of, is_pinned, load, floor, ceil }
+        let present = task.current_primaries.iter().zip(&task.pins);
+        let by_slot =
+            present.map(|(&current_primary, pins)| pins.primary().or(current_primary)).collect();
+        Self { by_slot, is_pinned, load, floor, ceil }
     }
 
     /// Returns whether `node` has fewer primaries than `bound`.
@@ -61,7 +62,7 @@ impl Primaries {
 
     /// Sets or clears the primary of an unpinned slot.
     pub(super) fn set(&mut self, slot: usize, node: Option<NodeIdx>) {
-        if let Some(old) = core::mem::replace(&mut self.of[slot], node) {
+        if let Some(old) = core::mem::replace(&mut self.by_slot[slot], node) {
             self.load[old.index()] -= 1;
         }
         if let Some(new) = node {
@@ -72,12 +73,12 @@ impl Primaries {
     /// Gives every slot a primary from its `owners` and brings every node within its bounds.
     pub(super) fn place(&mut self, task: &Task<'_>, owners: &[Owners]) {
         for (slot, owners) in owners.iter().enumerate() {
-            if self.of[slot].is_some_and(|node| !owners.contains(&node)) {
+            if self.by_slot[slot].is_some_and(|node| !owners.contains(&node)) {
                 self.set(slot, None);
             }
         }
         for &(_, slot) in &task.order {
-            if self.of[slot].is_none() {
+            if self.by_slot[slot].is_none() {
                 self.set(slot, self.best(&owners[slot]));
             }
         }
@@ -110,12 +111,12 @@ impl Stage<'_> {
     /// Makes every possible direct hand-over.
     fn hand_over(&mut self, cost: Cost) {
         for &(_, slot) in &self.task.order {
-            let Some(from) = self.primaries.of[slot] else { continue };
+            let Some(from) = self.primaries.by_slot[slot] else { continue };
             if self.surplus(from) == 0 || self.primaries.is_pinned[slot] {
                 continue;
             }
             let fits = |&to: &NodeIdx| {
-                self.lack(to) > 0 && (cost == Cost::Any || self.is_free(slot, from, to))
+                self.deficit(to) > 0 && (cost == Cost::Any || self.is_free(slot, from, to))
             };
             if let Some(to) = self.owners[slot].iter().copied().find(fits) {
                 self.pass(slot, from, to);
@@ -127,7 +128,7 @@ impl Stage<'_> {
 impl Exchange for Stage<'_> {
     fn slots_by_node(&self) -> Vec<Vec<usize>> {
         let mut slots = alloc::vec![Vec::new(); self.primaries.load.len()];
-        for (slot, primary) in self.primaries.of.iter().enumerate() {
+        for (slot, primary) in self.primaries.by_slot.iter().enumerate() {
             if let Some(primary) = primary.filter(|_| !self.primaries.is_pinned[slot]) {
                 slots[primary.index()].push(slot);
             }
@@ -140,17 +141,17 @@ impl Exchange for Stage<'_> {
         self.primaries.load[node.index()].saturating_sub(bound)
     }
 
-    fn lack(&self, node: NodeIdx) -> u64 {
+    fn deficit(&self, node: NodeIdx) -> u64 {
         let bound = self.primaries.bound(self.below)[node.index()];
         bound.saturating_sub(self.primaries.load[node.index()])
     }
 
     fn may_pass(&self, slot: usize, from: NodeIdx, to: NodeIdx) -> bool {
-        from != to && self.primaries.of[slot] == Some(from) && self.owners[slot].contains(&to)
+        from != to && self.primaries.by_slot[slot] == Some(from) && self.owners[slot].contains(&to)
     }
 
     fn is_free(&self, slot: usize, from: NodeIdx, to: NodeIdx) -> bool {
-        let before = self.task.leaders[slot];
+        let before = self.task.current_primaries[slot];
         before == Some(to) || before != Some(from)
     }
 
@@ -158,7 +159,7 @@ impl Exchange for Stage<'_> {
         self.primaries.set(slot, Some(to));
     }
 
-    fn takers(
+    fn recipients(
         &self,
         cost: Cost,
         (from, slots): (NodeIdx, &[usize]),

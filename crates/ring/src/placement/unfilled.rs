@@ -69,8 +69,9 @@ impl OpenRing {
     ) -> Option<NodeIdx> {
         // A walk that finds nothing circles the whole ring, so check the zones first if there are
         // few. With more zones than owners, some zone always has capacity.
-        let has_room = |&zone: &usize| candidates.copies_in(others, zone) < candidates.per_zone;
-        if self.zones.len() <= others.len() && !self.zones.iter().any(has_room) {
+        let has_capacity =
+            |&zone: &usize| candidates.replicas_in(others, zone) < candidates.per_zone;
+        if self.zones.len() <= others.len() && !self.zones.iter().any(has_capacity) {
             return None;
         }
         let fits = |node: NodeIdx| self.is_open[node.index()] && candidates.may_join(node, others);
@@ -85,7 +86,7 @@ impl OpenRing {
         others: &Owners,
         zone: usize,
     ) -> Option<NodeIdx> {
-        let is_full = candidates.copies_in(others, zone) >= candidates.per_zone;
+        let is_full = candidates.replicas_in(others, zone) >= candidates.per_zone;
         if is_full || self.by_zone[zone] == 0 {
             return None;
         }

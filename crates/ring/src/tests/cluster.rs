@@ -10,7 +10,7 @@ use ringhold_types::slot::Slot;
 
 use crate::node::Node;
 use crate::owners::{NodeIdx, Owners};
-use crate::placement::{Override, Placement, Request, place_some};
+use crate::placement::{Override, Placement, Request, place_first_slots};
 
 /// A node of the test cluster.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl Cluster {
 
     pub(super) fn place(&self, overrides: &[Override<'_>]) -> Placement {
         let (nodes, present, replicas) = (&self.nodes(), &self.owners, self.replicas);
-        place_some(&Request { nodes, present, replicas, overrides }).expect("valid request")
+        place_first_slots(&Request { nodes, present, replicas, overrides }).expect("valid request")
     }
 
     pub(super) fn add(&mut self, member: Member) -> Placement {
@@ -92,18 +92,18 @@ impl Cluster {
                 "per-zone limit exceeded: {self:?}"
             );
         }
-        let [held, led] = self.loads(&placement.owners);
+        let [replica_counts, primary_counts] = self.loads(&placement.owners);
         let shares = self.shares().into_iter().zip(self.primary_shares());
         for (idx, (share, primaries)) in shares.enumerate() {
             assert!(
-                is_rounded(held[idx], share),
+                is_rounded(replica_counts[idx], share),
                 "node {idx} has {} replicas for a share of {share} in {self}",
-                held[idx]
+                replica_counts[idx]
             );
             assert!(
-                is_rounded(led[idx], primaries),
+                is_rounded(primary_counts[idx], primaries),
                 "node {idx} has {} primaries for a share of {primaries} in {self}",
-                led[idx]
+                primary_counts[idx]
             );
         }
         self.check_counts(placement);

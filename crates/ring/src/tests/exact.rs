@@ -18,22 +18,22 @@ struct Network {
 
 struct Edge {
     to: usize,
-    room: i64,
+    capacity: i64,
     cost: i64,
 }
 
 /// Reward for each unit that a node is required to have. It outweighs all moves together.
-const MUST: i64 = 1_000_000;
+const REQUIRED_REWARD: i64 = 1_000_000;
 
 impl Network {
-    fn new(places: usize) -> Self {
-        Self { edges: Vec::new(), starts: alloc::vec![Vec::new(); places] }
+    fn new(vertices: usize) -> Self {
+        Self { edges: Vec::new(), starts: alloc::vec![Vec::new(); vertices] }
     }
 
-    fn edge(&mut self, from: usize, to: usize, room: i64, cost: i64) {
-        for (from, to, room, cost) in [(from, to, room, cost), (to, from, 0, -cost)] {
+    fn edge(&mut self, from: usize, to: usize, capacity: i64, cost: i64) {
+        for (from, to, capacity, cost) in [(from, to, capacity, cost), (to, from, 0, -cost)] {
             self.starts[from].push(self.edges.len());
-            self.edges.push(Edge { to, room, cost });
+            self.edges.push(Edge { to, capacity, cost });
         }
     }
 
@@ -42,13 +42,14 @@ impl Network {
         let mut cost = 0;
         while amount > 0 {
             let (step, path) = self.cheapest_path();
-            let room = path.iter().map(|&idx| self.edges[idx].room).min().unwrap_or(0).min(amount);
+            let capacity =
+                path.iter().map(|&idx| self.edges[idx].capacity).min().unwrap_or(0).min(amount);
             for idx in path {
-                self.edges[idx].room -= room;
-                self.edges[idx ^ 1].room += room;
+                self.edges[idx].capacity -= capacity;
+                self.edges[idx ^ 1].capacity += capacity;
             }
-            amount -= room;
-            cost += step * room;
+            amount -= capacity;
+            cost += step * capacity;
         }
         cost
     }
@@ -57,22 +58,22 @@ impl Network {
         let mut reached: Vec<Option<(i64, usize)>> = alloc::vec![None; self.starts.len()];
         reached[0] = Some((0, usize::MAX));
         let mut queue = VecDeque::from([0]);
-        while let Some(place) = queue.pop_front() {
-            let so_far = reached[place].expect("reached").0;
-            for &idx in &self.starts[place] {
+        while let Some(vertex) = queue.pop_front() {
+            let so_far = reached[vertex].expect("reached").0;
+            for &idx in &self.starts[vertex] {
                 let edge = &self.edges[idx];
                 let next = so_far + edge.cost;
-                if edge.room > 0 && reached[edge.to].is_none_or(|(best, _)| next < best) {
+                if edge.capacity > 0 && reached[edge.to].is_none_or(|(best, _)| next < best) {
                     reached[edge.to] = Some((next, idx));
                     queue.push_back(edge.to);
                 }
             }
         }
-        let (mut path, mut place) = (Vec::new(), 1);
-        while place != 0 {
-            let (_, idx) = reached[place].expect("a placement exists");
+        let (mut path, mut vertex) = (Vec::new(), 1);
+        while vertex != 0 {
+            let (_, idx) = reached[vertex].expect("a placement exists");
             path.push(idx);
-            place = self.edges[idx ^ 1].to;
+            vertex = self.edges[idx ^ 1].to;
         }
         (reached[1].expect("a placement exists").0, path)
     }
@@ -82,18 +83,18 @@ impl Network {
     fn rounded(&mut self, from: usize, share: f64) -> i64 {
         let floor = (share + 1e-4).floor();
         #[expect(clippy::cast_possible_truncation, reason = "a replica count is small")]
-        let must = floor as i64;
-        self.edge(from, 1, must, -MUST);
+        let required = floor as i64;
+        self.edge(from, 1, required, -REQUIRED_REWARD);
         if share - floor > 1e-4 {
             self.edge(from, 1, 1, 0);
         }
-        must
+        required
     }
 }
 
 /// Returns the minimum number of replicas that must be copied, starting from the owners in
 /// `before`. Slots with the same owners share one vertex.
-pub(super) fn copies_min(before: &Cluster) -> u64 {
+pub(super) fn replica_moves_min(before: &Cluster) -> u64 {
     let nodes = before.members.len();
     let eligible = before.members.iter().filter(|member| member.is_eligible).count();
     let copies = signed(usize::from(before.replicas).min(eligible));
@@ -107,8 +108,8 @@ pub(super) fn copies_min(before: &Cluster) -> u64 {
     for (class, (owners, &slots)) in classes.iter().enumerate() {
         network.edge(0, class_at(class), copies * slots, 0);
         for zone in 0..zones.len() {
-            let room = signed(before.per_zone()) * slots;
-            network.edge(class_at(class), zone_at(class, zone), room, 0);
+            let capacity = signed(before.per_zone()) * slots;
+            network.edge(class_at(class), zone_at(class, zone), capacity, 0);
         }
         for (node, member) in before.members.iter().enumerate().filter(|(_, one)| one.is_eligible) {
             let zone = zones.binary_search(&member.zone.as_str()).expect("known zone");
@@ -116,11 +117,11 @@ pub(super) fn copies_min(before: &Cluster) -> u64 {
             network.edge(zone_at(class, zone), node_at(node), slots, i64::from(is_new));
         }
     }
-    let mut must = 0;
+    let mut required = 0;
     for (node, share) in before.shares().into_iter().enumerate() {
-        must += network.rounded(node_at(node), share);
+        required += network.rounded(node_at(node), share);
     }
-    let cost = network.cost(copies * signed(before.owners.len())) + must * MUST;
+    let cost = network.cost(copies * signed(before.owners.len())) + required * REQUIRED_REWARD;
     u64::try_from(cost).expect("every node gets its share")
 }
 
@@ -137,11 +138,11 @@ pub(super) fn primaries_min(before: &Cluster, placed: &Placement) -> u64 {
             network.edge(2 + nodes + class, 2 + owner.index(), slots, i64::from(is_change));
         }
     }
-    let mut must = 0;
+    let mut required = 0;
     for (node, share) in before.primary_shares().into_iter().enumerate() {
-        must += network.rounded(2 + node, share);
+        required += network.rounded(2 + node, share);
     }
-    let cost = network.cost(signed(before.owners.len())) + must * MUST;
+    let cost = network.cost(signed(before.owners.len())) + required * REQUIRED_REWARD;
     u64::try_from(cost).expect("every node gets its share")
 }
 
@@ -180,7 +181,7 @@ fn check(members: &[Member], slots: usize, replicas: u8) {
 }
 
 fn check_one(before: &Cluster, placed: &Placement) {
-    let copies = copies_min(before);
+    let copies = replica_moves_min(before);
     assert!(placed.copies.min <= copies, "{:?}, optimum {copies}: {before}", placed.copies);
     // Allow one extra move, because shares are rounded before the search for augmenting paths.
     let made = placed.copies.made;
@@ -194,12 +195,12 @@ fn check_one(before: &Cluster, placed: &Placement) {
 }
 
 #[test]
-fn small_rings_of_few_slots_move_what_the_cheapest_flow_moves() {
+fn small_rings_with_few_slots_match_the_min_cost_flow() {
     each_case(|members, replicas| check(&members[..5], 84, replicas));
 }
 
 #[test]
-fn small_rings_of_all_slots_move_what_the_cheapest_flow_moves() {
+fn small_rings_with_all_slots_match_the_min_cost_flow() {
     for (weights, zones, replicas) in [(0, 3, 2), (2, 0, 2), (2, 5, 3), (4, 4, 2), (3, 2, 3)] {
         check(&case(weights, zones)[..5], 16_384, replicas);
     }

@@ -22,40 +22,43 @@ fn node(name: &str) -> Node<'_> {
 }
 
 #[test]
-fn wrong_questions_are_refused() {
+fn invalid_requests_are_rejected() {
     let present = alloc::vec![Owners::NONE; 16_384];
-    let ask = |nodes: &[Node<'_>], replicas: u8| {
+    let try_place = |nodes: &[Node<'_>], replicas: u8| {
         let request = Request { nodes, present: &present, replicas, overrides: &[] };
         place(&request).map(|placed| placed.copies.made)
     };
     let long = "n".repeat(256);
-    assert_eq!(ask(&[], 2), Err(RingError::Empty));
-    assert_eq!(ask(&[Node { is_eligible: false, ..node("a") }], 2), Err(RingError::Empty));
-    assert_eq!(ask(&[node("a"), node("a")], 2), Err(RingError::DuplicateNode { name: "a".into() }));
-    assert_eq!(ask(&[node("")], 2), Err(RingError::NameLen { len: 0, max: 255 }));
-    assert_eq!(ask(&[node(&long)], 2), Err(RingError::NameLen { len: 256, max: 255 }));
+    assert_eq!(try_place(&[], 2), Err(RingError::Empty));
+    assert_eq!(try_place(&[Node { is_eligible: false, ..node("a") }], 2), Err(RingError::Empty));
+    assert_eq!(
+        try_place(&[node("a"), node("a")], 2),
+        Err(RingError::DuplicateNode { name: "a".into() })
+    );
+    assert_eq!(try_place(&[node("")], 2), Err(RingError::NameLen { len: 0, max: 255 }));
+    assert_eq!(try_place(&[node(&long)], 2), Err(RingError::NameLen { len: 256, max: 255 }));
     let zone = Node { zone: &long[..65], ..node("a") };
-    assert_eq!(ask(&[zone], 2), Err(RingError::ZoneLen { len: 65, max: 64 }));
+    assert_eq!(try_place(&[zone], 2), Err(RingError::ZoneLen { len: 65, max: 64 }));
     for replicas in [0, 9] {
         let error = RingError::ReplicasOutOfRange { replicas, max: 8 };
-        assert_eq!(ask(&[node("a")], replicas), Err(error));
+        assert_eq!(try_place(&[node("a")], replicas), Err(error));
     }
     let names: Vec<String> = (0..1025).map(|idx| format!("{idx}")).collect();
     let many: Vec<Node<'_>> = names.iter().map(|name| node(name)).collect();
-    assert_eq!(ask(&many, 1), Err(RingError::TooManyNodes { count: 1025, max: 1024 }));
-    assert_eq!(ask(&many[..1024], 1), Ok(16_384));
+    assert_eq!(try_place(&many, 1), Err(RingError::TooManyNodes { count: 1025, max: 1024 }));
+    assert_eq!(try_place(&many[..1024], 1), Ok(16_384));
 }
 
 #[test]
-fn owners_that_are_no_nodes_are_refused() {
+fn unknown_owner_indices_are_rejected() {
     let nodes = [node("a")];
-    let stranger: Owners = [NodeIdx(1)].into_iter().collect();
+    let unknown_owner: Owners = [NodeIdx(1)].into_iter().collect();
     let mut present = alloc::vec![Owners::NONE; 16_384];
-    let overrides = [Override { slot: slot(0), owners: stranger, reason: "" }];
+    let overrides = [Override { slot: slot(0), owners: unknown_owner, reason: "" }];
     let request = Request { nodes: &nodes, present: &present, replicas: 1, overrides: &overrides };
     let error = RingError::UnknownIndex { node: 1, nodes: 1 };
     assert_eq!(place(&request).map(drop), Err(error.clone()));
-    present[5] = stranger;
+    present[5] = unknown_owner;
     let request = Request { nodes: &nodes, present: &present, replicas: 1, overrides: &[] };
     assert_eq!(place(&request).map(drop), Err(error));
     let request = Request { nodes: &nodes, present: &present[..9], replicas: 1, overrides: &[] };
@@ -75,7 +78,7 @@ fn owners_are_distinct_and_bounded() {
 }
 
 #[test]
-fn a_ring_refuses_what_it_cannot_do_and_stays_as_it_was() {
+fn ring_is_unchanged_after_an_invalid_operation() {
     assert_eq!(Ring::new(0).map(drop), Err(RingError::ReplicasOutOfRange { replicas: 0, max: 8 }));
     let mut ring = Ring::new(2).expect("valid replica count");
     assert!(ring.locate(b"key").is_empty());
@@ -93,7 +96,7 @@ fn a_ring_refuses_what_it_cannot_do_and_stays_as_it_was() {
 }
 
 #[test]
-fn a_ring_keeps_keys_where_they_are_when_other_nodes_leave() {
+fn removing_a_node_moves_only_its_own_slots() {
     let mut ring = Ring::new(2).expect("valid replica count");
     for name in ["a", "b", "c", "d"] {
         ring.add_node(name, 1.0, name).expect("valid node");
@@ -122,7 +125,7 @@ fn a_ring_keeps_keys_where_they_are_when_other_nodes_leave() {
 }
 
 #[test]
-fn the_hash_never_changes() {
+fn ring_hash_is_stable() {
     // Changing these values would move every slot of a running cluster.
     assert_eq!(position(Slot::MIN), 0xE220_A839_7B1D_CDAF);
     assert_eq!(position(slot(1)), 0x910A_2DEC_8902_5CC1);
@@ -135,7 +138,7 @@ fn the_hash_never_changes() {
 }
 
 #[test]
-fn natural_owners_are_of_distinct_zones() {
+fn natural_owners_are_in_distinct_zones() {
     let nodes = [("a", "x"), ("b", "x"), ("c", "x"), ("d", "y")];
     let nodes = nodes.map(|(name, zone)| Node { zone, ..node(name) });
     for slot in Slot::all().step_by(100) {
@@ -146,7 +149,7 @@ fn natural_owners_are_of_distinct_zones() {
 }
 
 #[test]
-fn the_primary_is_asked_first_then_backups_then_anybody() {
+fn route_tries_primary_then_backups_then_other_nodes() {
     let owners = [NodeIdx(4), NodeIdx(2), NodeIdx(7)];
     let others = [NodeIdx(0), NodeIdx(1)];
     let mut tried = Vec::new();

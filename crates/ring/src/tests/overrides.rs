@@ -27,7 +27,7 @@ fn changed(owners: &[Owners], others: &[Owners]) -> Vec<usize> {
 }
 
 #[test]
-fn pinned_owners_are_the_owners_and_nothing_else_moves() {
+fn overrides_apply_and_no_other_slot_moves() {
     let cluster = settled(2);
     let from_first = |number: &u16| {
         let owners = &cluster.owners[usize::from(*number)];
@@ -48,7 +48,7 @@ fn pinned_owners_are_the_owners_and_nothing_else_moves() {
 }
 
 #[test]
-fn a_pinned_primary_leaves_the_other_copies_to_placement() {
+fn pinned_primary_leaves_the_backups_to_placement() {
     let cluster = settled(3);
     let number = 77;
     let backup = cluster.owners[77][1];
@@ -60,7 +60,7 @@ fn a_pinned_primary_leaves_the_other_copies_to_placement() {
 }
 
 #[test]
-fn pinned_nodes_that_may_own_nothing_are_passed_over() {
+fn ineligible_pinned_nodes_are_skipped() {
     let mut cluster = settled(2);
     cluster.members[3].is_eligible = false;
     let placed = cluster.place(&[pin(slot(9), &[3, 4])]);
@@ -69,14 +69,14 @@ fn pinned_nodes_that_may_own_nothing_are_passed_over() {
 }
 
 #[test]
-fn of_two_overrides_of_a_slot_the_last_counts() {
+fn last_override_of_a_slot_wins() {
     let cluster = settled(1);
     let placed = cluster.place(&[pin(slot(9), &[3]), pin(slot(9), &[4])]);
     assert_eq!(*placed.owners[9], [NodeIdx(4)]);
 }
 
 #[test]
-fn pins_hold_against_zones_and_every_slot_keeps_its_copies() {
+fn overrides_beat_zones_and_slots_stay_fully_replicated() {
     let mut cluster = Cluster::new(16_384, 3);
     cluster.members = case(2, 4);
     cluster.settle();

@@ -15,7 +15,7 @@ fn carry_out(owners: &mut Owners, change: &Change, is_safe: impl Fn(&Owners)) {
     }
     if let Some(primary) = change.primary {
         assert!(owners.contains(&primary), "the new primary must hold the slot");
-        *owners = owners.led_by(primary);
+        *owners = owners.with_primary(primary);
         is_safe(owners);
     }
     for &node in change.remove.iter() {
@@ -45,7 +45,7 @@ fn check(before: &Cluster, wanted: &[Owners]) {
 }
 
 #[test]
-fn a_plan_leads_to_what_is_wanted_and_no_slot_drops_below_its_copies() {
+fn plan_reaches_the_target_without_losing_redundancy() {
     each_case(|members, replicas| {
         let mut cluster = Cluster::new(60, replicas);
         check(&cluster.clone(), &cluster.owners);
@@ -64,7 +64,7 @@ fn a_plan_leads_to_what_is_wanted_and_no_slot_drops_below_its_copies() {
 }
 
 #[test]
-fn a_plan_counts_what_placement_counts() {
+fn plan_counts_match_placement_counts() {
     let mut cluster = Cluster::new(16_384, 2);
     cluster.members = case(2, 1);
     cluster.settle();
@@ -76,7 +76,7 @@ fn a_plan_counts_what_placement_counts() {
 }
 
 #[test]
-fn each_recipient_gets_its_part_of_each_batch() {
+fn every_batch_is_spread_evenly_over_recipients() {
     let mut cluster = Cluster::new(16_384, 1);
     cluster.members = case(0, 0)[..3].to_vec();
     cluster.settle();
@@ -91,7 +91,7 @@ fn each_recipient_gets_its_part_of_each_batch() {
 }
 
 #[test]
-fn a_move_names_who_gives_and_who_receives() {
+fn moves_pair_sources_with_destinations() {
     let owners = |nodes: &[u16]| -> Owners { nodes.iter().map(|&node| NodeIdx(node)).collect() };
     let check = |before: &[u16], after: &[u16], expected: &[(Option<u16>, Option<u16>)]| {
         let plan = Plan::between(&[owners(before)], &[owners(after)]);

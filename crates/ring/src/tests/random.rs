@@ -21,7 +21,11 @@ const SHAPES: [(u64, u64, u64, u8); 8] = [
 ];
 
 /// Generates a random node. Lower-numbered zones are more likely.
-fn draw(prng: &mut Prng, (_, zones, weight_max, _): (u64, u64, u64, u8), idx: u64) -> Member {
+fn random_member(
+    prng: &mut Prng,
+    (_, zones, weight_max, _): (u64, u64, u64, u8),
+    idx: u64,
+) -> Member {
     let zone = prng.below(zones).min(prng.below(zones));
     let hundredths = 100.max(weight_max - prng.below(weight_max));
     let hundredths = u16::try_from(hundredths).expect("valid weight");
@@ -33,11 +37,11 @@ fn rings_of_up_to_a_thousand_nodes_keep_the_contract() {
     let mut prng = Prng::new(2026);
     for shape in SHAPES {
         let mut cluster = Cluster::new(16_384, shape.3);
-        cluster.members = (0..shape.0).map(|idx| draw(&mut prng, shape, idx)).collect();
+        cluster.members = (0..shape.0).map(|idx| random_member(&mut prng, shape, idx)).collect();
         cluster.settle();
         for idx in 0..4 {
             if idx % 2 == 0 {
-                cluster.add(draw(&mut prng, shape, shape.0 + idx));
+                cluster.add(random_member(&mut prng, shape, shape.0 + idx));
             } else {
                 let gone = prng.below(cluster.members.len() as u64);
                 cluster.remove(usize::try_from(gone).expect("index fits in usize"));
@@ -47,15 +51,15 @@ fn rings_of_up_to_a_thousand_nodes_keep_the_contract() {
 }
 
 #[test]
-fn a_change_of_a_large_ring_moves_at_most_1_05_of_the_minimum() {
+fn large_ring_change_moves_within_5_percent_of_the_minimum() {
     let mut prng = Prng::new(7);
     for (nodes, zones) in [(10, 1), (30, 3), (100, 1), (100, 5), (1000, 1)] {
         let shape = (nodes, zones, 100, 2);
         let mut cluster = Cluster::new(16_384, 2);
-        cluster.members = (0..nodes).map(|idx| draw(&mut prng, shape, idx)).collect();
+        cluster.members = (0..nodes).map(|idx| random_member(&mut prng, shape, idx)).collect();
         cluster.settle();
         let removed = cluster.remove(0);
-        let added = cluster.add(draw(&mut prng, shape, nodes));
+        let added = cluster.add(random_member(&mut prng, shape, nodes));
         for placed in [removed, added] {
             let (made, min) = (placed.copies.made, placed.copies.min);
             assert!(
@@ -71,7 +75,7 @@ fn a_change_of_a_large_ring_moves_at_most_1_05_of_the_minimum() {
 }
 
 #[test]
-fn a_thousand_changes_do_not_wear_it_out() {
+fn movement_stays_near_minimal_over_a_thousand_changes() {
     let mut prng = Prng::new(1000);
     let mut cluster = Cluster::new(2048, 2);
     for idx in 0..1000 {
@@ -99,7 +103,7 @@ fn a_thousand_changes_of_weights_and_zones_keep_the_contract() {
         let nodes = cluster.members.len() as u64;
         let any =
             |prng: &mut Prng| usize::try_from(prng.below(nodes)).expect("index fits in usize");
-        let newcomer = draw(&mut prng, (0, 5, 1000, 0), idx);
+        let newcomer = random_member(&mut prng, (0, 5, 1000, 0), idx);
         if nodes < 3 || (nodes < 20 && prng.chance(1, 3)) {
             cluster.add(newcomer);
         } else if prng.chance(1, 2) {
@@ -116,13 +120,13 @@ fn a_thousand_changes_of_weights_and_zones_keep_the_contract() {
 }
 
 #[test]
-fn the_order_of_the_list_of_nodes_does_not_show() {
+fn placement_is_independent_of_node_order() {
     let mut prng = Prng::new(3);
     for shape in [(50, 4, 1000, 3), (5, 1, 100, 2)] {
         let mut cluster = Cluster::new(16_384, shape.3);
-        cluster.members = (0..shape.0).map(|idx| draw(&mut prng, shape, idx)).collect();
+        cluster.members = (0..shape.0).map(|idx| random_member(&mut prng, shape, idx)).collect();
         cluster.settle();
-        cluster.members.push(draw(&mut prng, shape, shape.0));
+        cluster.members.push(random_member(&mut prng, shape, shape.0));
         cluster.members[2].is_eligible = false;
         let placed = cluster.place(&[]);
         // Node `order[idx]` of the original list becomes node `idx` of the shuffled list.
@@ -133,14 +137,14 @@ fn the_order_of_the_list_of_nodes_does_not_show() {
                 usize::try_from(prng.below(last as u64 + 1)).expect("index fits in usize"),
             );
         }
-        let turned = |owners: &Owners| -> Owners {
+        let renumbered = |owners: &Owners| -> Owners {
             let place = |node: &NodeIdx| order.iter().position(|&old| old == node.index());
             owners.iter().filter_map(place).map(NodeIdx::at).collect()
         };
         let mut other = cluster.clone();
         other.members = order.iter().map(|&idx| cluster.members[idx].clone()).collect();
-        other.owners = cluster.owners.iter().map(turned).collect();
-        let expected: Vec<Owners> = placed.owners.iter().map(turned).collect();
+        other.owners = cluster.owners.iter().map(renumbered).collect();
+        let expected: Vec<Owners> = placed.owners.iter().map(renumbered).collect();
         assert!(
             other.place(&[]).owners == expected,
             "the owners should be the same after renumbering"
@@ -153,7 +157,8 @@ fn nothing_moves_when_nothing_changed() {
     let mut prng = Prng::new(4);
     for shape in SHAPES {
         let mut cluster = Cluster::new(16_384, shape.3);
-        cluster.members = (0..shape.0.min(100)).map(|idx| draw(&mut prng, shape, idx)).collect();
+        cluster.members =
+            (0..shape.0.min(100)).map(|idx| random_member(&mut prng, shape, idx)).collect();
         let first = cluster.settle();
         let second = cluster.settle();
         assert!(first.owners == second.owners, "{cluster}");

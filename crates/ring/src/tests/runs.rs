@@ -15,7 +15,7 @@ fn ranges(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_primary_has_a_few_ranges_of_slots() {
+fn each_primary_has_few_slot_ranges() {
     for nodes in [2, 3, 6, 30] {
         let node = |idx: usize| member(&format!("node-{idx}"), 100, "");
         let mut at_once = Cluster::new(16_384, 2);
@@ -32,7 +32,7 @@ fn a_primary_has_a_few_ranges_of_slots() {
 }
 
 #[test]
-fn nodes_that_come_and_go_do_not_scatter_slots() {
+fn node_churn_does_not_fragment_slot_ranges() {
     let mut prng = Prng::new(5);
     for (nodes, zones) in [(3, 3), (6, 1), (6, 2)] {
         let node = |idx: usize| member(&format!("node-{idx}"), 100, &format!("{}", idx % zones));

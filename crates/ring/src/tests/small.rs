@@ -60,7 +60,7 @@ fn every_small_ring_keeps_the_contract_through_every_change() {
 }
 
 #[test]
-fn a_change_among_equal_nodes_moves_the_share_of_that_node_and_no_more() {
+fn change_among_equal_nodes_moves_only_that_nodes_share() {
     for zones in [0, 1] {
         for replicas in 1..=3 {
             let mut cluster = Cluster::new(16_384, replicas);
@@ -81,7 +81,7 @@ fn a_change_among_equal_nodes_moves_the_share_of_that_node_and_no_more() {
 }
 
 #[test]
-fn more_replicas_are_added_and_fewer_taken_away_without_other_moves() {
+fn changing_the_replica_count_causes_no_other_moves() {
     let mut cluster = Cluster::new(16_384, 1);
     cluster.members = case(0, 1);
     cluster.settle();
@@ -94,7 +94,7 @@ fn more_replicas_are_added_and_fewer_taken_away_without_other_moves() {
 }
 
 #[test]
-fn fewer_nodes_than_replicas_all_own_everything() {
+fn every_node_owns_every_slot_when_replicas_exceed_nodes() {
     let mut cluster = Cluster::new(100, 8);
     for (idx, newcomer) in case(3, 5).into_iter().enumerate() {
         cluster.add(newcomer);
@@ -103,7 +103,7 @@ fn fewer_nodes_than_replicas_all_own_everything() {
 }
 
 #[test]
-fn balance_yields_to_zones() {
+fn zones_take_priority_over_balance() {
     // Zone b must hold half of the replicas, although its only node has a tenth of the weight.
     let mut cluster = Cluster::new(1000, 2);
     cluster.members =

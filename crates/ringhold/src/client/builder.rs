@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use ringhold_node::client_policy::{Budget, Spread, Table};
+use ringhold_node::client_policy::{HotKeySet, RetryBudget, RoutingTable};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::endpoint::Link;
-use super::get_or_load::Flights;
-use super::invalidation::ask_all;
-use super::limiter::Turns;
-use super::map::{PATIENCE, PAUSE, fetch, follow};
-use super::near::{self, Near, Rule};
-use super::request::{Ask, Request};
+use super::endpoint::Endpoint;
+use super::get_or_load::PendingLoads;
+use super::invalidation::start_polling;
+use super::limiter::Limiter;
+use super::map::{FETCH_TIMEOUT, RETRY_DELAY, fetch, follow_map};
+use super::near::{self, NearCache, Rule};
+use super::request::{Op, Request};
 use super::{Client, ClientError, Inner, KEYS, Problem, Routes, Tried, path_of};
-use crate::clock::Moment;
+use crate::clock::CoarseInstant;
 use crate::node::Node;
 use crate::random::random_u64;
 use crate::settings::ListenAddress;
@@ -46,7 +46,7 @@ pub enum Transport {
 
 /// The password and protocol used to connect to nodes.
 #[derive(Clone, Default)]
-pub(super) struct Access {
+pub(super) struct ConnectionOptions {
     pub(super) password: Option<String>,
     pub(super) transport: Transport,
 }
@@ -54,7 +54,7 @@ pub(super) struct Access {
 /// A builder for a [`Client`] with custom settings.
 #[derive(Clone)]
 pub struct ClientBuilder {
-    pub(super) access: Access,
+    pub(super) options: ConnectionOptions,
     pub(super) timeout: Duration,
     pub(super) hedge_after: Duration,
     near: Vec<Rule>,
@@ -63,9 +63,9 @@ pub struct ClientBuilder {
 
 impl fmt::Debug for ClientBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { access, timeout, hedge_after, near, near_bytes } = self;
+        let Self { options, timeout, hedge_after, near, near_bytes } = self;
         f.debug_struct("ClientBuilder")
-            .field("transport", &access.transport)
+            .field("transport", &options.transport)
             .field("timeout", timeout)
             .field("hedge_after", hedge_after)
             .field("near", near)
@@ -83,18 +83,18 @@ impl Default for ClientBuilder {
 impl ClientBuilder {
     pub(super) const fn new() -> Self {
         Self {
-            access: Access { password: None, transport: Transport::Http },
+            options: ConnectionOptions { password: None, transport: Transport::Http },
             timeout: TIMEOUT,
             hedge_after: HEDGE_AFTER,
             near: Vec::new(),
-            near_bytes: near::BYTES,
+            near_bytes: near::DEFAULT_CAPACITY,
         }
     }
 
     /// Sets the password, which must match an entry in the nodes' `--password-file`.
     #[must_use]
     pub fn password(mut self, password: impl Into<String>) -> Self {
-        self.access.password = Some(password.into());
+        self.options.password = Some(password.into());
         self
     }
 
@@ -112,7 +112,7 @@ impl ClientBuilder {
     /// ```
     #[must_use]
     pub const fn transport(mut self, transport: Transport) -> Self {
-        self.access.transport = transport;
+        self.options.transport = transport;
         self
     }
 
@@ -185,20 +185,20 @@ impl ClientBuilder {
         self,
         nodes: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Client, ClientError> {
-        let (mut seeds, mut unfit) = (Vec::new(), Vec::new());
+        let (mut seeds, mut invalid) = (Vec::new(), Vec::new());
         for node in nodes {
-            match self.link(&node.into()) {
-                Ok(link) => seeds.push(Arc::new(link)),
-                Err(tried) => unfit.push(tried),
+            match self.endpoint(&node.into()) {
+                Ok(endpoint) => seeds.push(Arc::new(endpoint)),
+                Err(tried) => invalid.push(tried),
             }
         }
-        let (begun, mut has_waited) = (Moment::now(), false);
+        let (start_time, mut has_waited) = (CoarseInstant::now(), false);
         loop {
-            let mut tried = unfit.clone();
-            match self.ask_for_map(&seeds, &mut tried).await {
+            let mut tried = invalid.clone();
+            match self.fetch_first_map(&seeds, &mut tried).await {
                 Ok(routes) => {
-                    let read = Request::on(KEYS, b"k", Ask::Value);
-                    if routes.links.iter().any(|link| link.is_up(&read)) {
+                    let read = Request::on(KEYS, b"k", Op::Value);
+                    if routes.endpoints.iter().any(|endpoint| endpoint.is_up(&read)) {
                         return Ok(self.client(seeds, routes));
                     }
                     // No node is reachable over the selected transport.
@@ -210,9 +210,9 @@ impl ClientBuilder {
                 }
                 Err(Some(error @ ClientError::Incompatible { .. })) => return Err(error),
                 // A node that has just started has no map yet.
-                Err(Some(_)) if begun.elapsed() < PATIENCE || !has_waited => {
+                Err(Some(_)) if start_time.elapsed() < FETCH_TIMEOUT || !has_waited => {
                     has_waited = true;
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 Err(_) => return Err(ClientError::Unreachable { tried }),
             }
@@ -225,15 +225,15 @@ impl ClientBuilder {
     ///
     /// Returns the most informative failure, if any. In order of priority: a password is required,
     /// a node is not ready yet, a node runs an incompatible version.
-    async fn ask_for_map(
+    async fn fetch_first_map(
         &self,
-        seeds: &[Arc<Link>],
+        seeds: &[Arc<Endpoint>],
         tried: &mut Vec<Tried>,
     ) -> Result<Routes, Option<ClientError>> {
-        let mut telling: Option<ClientError> = None;
+        let mut best_error: Option<ClientError> = None;
         for seed in seeds {
-            let asked = fetch(seed, None, (seeds, &[]), &self.access);
-            let why = match timeout(PATIENCE, asked).await {
+            let fetching = fetch(seed, None, (seeds, &[]), &self.options);
+            let why = match timeout(FETCH_TIMEOUT, fetching).await {
                 Ok(Ok(routes)) => return Ok(routes),
                 Ok(Err(ClientError::Unreachable { tried: this })) => {
                     tried.extend(this);
@@ -241,8 +241,8 @@ impl ClientBuilder {
                 }
                 Ok(Err(error)) => {
                     let why = error.to_string();
-                    if telling_of(&error) > telling.as_ref().map_or(0, telling_of) {
-                        telling = Some(error);
+                    if error_priority(&error) > best_error.as_ref().map_or(0, error_priority) {
+                        best_error = Some(error);
                     }
                     why
                 }
@@ -250,7 +250,7 @@ impl ClientBuilder {
             };
             tried.push(Tried { node: seed.authority.to_string(), why });
         }
-        Err(telling)
+        Err(best_error)
     }
 
     /// Creates a client for an in-process node. See [`Node::client`].
@@ -261,67 +261,67 @@ impl ClientBuilder {
     pub fn of(self, node: &Node) -> Client {
         let http = node.http().iter().find(|address| matches!(address, ListenAddress::Tcp(_)));
         let authority = http.map_or_else(|| "localhost".to_owned(), ToString::to_string);
-        let mut link = Link::new(&authority, self.access.password.as_deref());
-        link.local = Some(node.local());
-        self.client_of_one(link)
+        let mut endpoint = Endpoint::new(&authority, self.options.password.as_deref());
+        endpoint.local = Some(node.local());
+        self.client_of_one(endpoint)
     }
 
     /// Creates a client for one node without connecting, so the node may still be down.
-    pub(super) fn connect_later(self, node: &str) -> Result<Client, ClientError> {
-        let unfit = |tried| ClientError::Unreachable { tried: vec![tried] };
-        let link = self.link(node).map_err(unfit)?;
-        Ok(self.client_of_one(link))
+    pub(super) fn connect_lazily(self, node: &str) -> Result<Client, ClientError> {
+        let invalid = |tried| ClientError::Unreachable { tried: vec![tried] };
+        let endpoint = self.endpoint(node).map_err(invalid)?;
+        Ok(self.client_of_one(endpoint))
     }
 
-    fn client_of_one(self, link: Link) -> Client {
-        let seeds = vec![Arc::new(link)];
+    fn client_of_one(self, endpoint: Endpoint) -> Client {
+        let seeds = vec![Arc::new(endpoint)];
         let routes = Routes {
             cluster: String::new(),
             idx: 0,
-            table: Table::unknown(1),
-            links: seeds.clone(),
+            table: RoutingTable::unknown(1),
+            endpoints: seeds.clone(),
         };
         self.client(seeds, routes)
     }
 
-    fn link(&self, node: &str) -> Result<Link, Tried> {
+    fn endpoint(&self, node: &str) -> Result<Endpoint, Tried> {
         let address = node.strip_prefix("http://").unwrap_or(node).trim_end_matches('/');
         let is_sendable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
-        let password = self.access.password.as_deref();
+        let password = self.options.password.as_deref();
         if is_sendable(address) && password.is_none_or(is_sendable) {
-            return Ok(Link::new(address, password));
+            return Ok(Endpoint::new(address, password));
         }
         let why = "the address or the password contains a character that is not printable ASCII"
             .to_owned();
         Err(Tried { node: node.to_owned(), why })
     }
 
-    fn client(self, seeds: Vec<Arc<Link>>, routes: Routes) -> Client {
-        let local = seeds.iter().find_map(|link| link.local.clone());
+    fn client(self, seeds: Vec<Arc<Endpoint>>, routes: Routes) -> Client {
+        let local = seeds.iter().find_map(|endpoint| endpoint.local.clone());
         let is_remote = local.is_none();
         let inner = Arc::new(Inner {
             routes: RwLock::new(Arc::new(routes)),
             seeds,
             local,
-            near: Near::new(&self.near, self.near_bytes),
+            near: NearCache::new(&self.near, self.near_bytes),
             settings: self,
-            budget: Budget::new(),
-            turns: Turns::new(),
-            trouble: Arc::new(Notify::new()),
-            flights: Flights::default(),
-            spread: Spread::new(random_u64().unwrap_or_default()),
+            budget: RetryBudget::new(),
+            limiter: Limiter::new(),
+            map_refresh: Arc::new(Notify::new()),
+            pending_loads: PendingLoads::default(),
+            hot_keys: HotKeySet::new(random_u64().unwrap_or_default()),
         });
         if is_remote {
             // An in-process node routes requests itself, so only a remote client follows the map.
-            tokio::spawn(follow(Arc::downgrade(&inner)));
-            ask_all(&inner);
+            tokio::spawn(follow_map(Arc::downgrade(&inner)));
+            start_polling(&inner);
         }
         Client { inner, path: KEYS.into() }
     }
 }
 
 /// Ranks how well one node's error explains a failed connection. 0 means no better than any other.
-const fn telling_of(error: &ClientError) -> u8 {
+const fn error_priority(error: &ClientError) -> u8 {
     match error {
         ClientError::Refused(Problem { status: 401, .. }) => 3,
         ClientError::Refused(Problem { status: 503, .. }) => 2,

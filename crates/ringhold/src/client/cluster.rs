@@ -9,11 +9,11 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::http::ESCAPED;
-use super::request::{Request, Words};
+use super::request::{RawHttp, Request};
 use super::{Client, ClientError, refused};
 
 /// Interval between polls of an operation.
-const STEP: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 const JSON: &str = "content-type: application/json\r\n";
 
 /// The state of a cluster, as seen by one of its nodes.
@@ -109,9 +109,9 @@ impl Operation {
         let id = percent_encode(self.progress.id.as_bytes(), ESCAPED);
         let path = format!("/v1/cluster/operations/{id}");
         let request = Request { avoid: &self.avoid, ..Request::read(&path, "") };
-        self.progress = self.client.ask_json(&request).await?;
+        self.progress = self.client.request_json(&request).await?;
         if self.progress.state != "running" {
-            self.client.forget_near();
+            self.client.clear_near_cache();
         }
         Ok(&self.progress)
     }
@@ -124,7 +124,7 @@ impl Operation {
     /// See [`Operation::update`]. To resume waiting after an error, clone the handle first.
     pub async fn end(mut self) -> Result<Progress, ClientError> {
         while self.progress.state == "running" {
-            sleep(STEP).await;
+            sleep(POLL_PERIOD).await;
             self.update().await?;
         }
         Ok(self.progress)
@@ -138,7 +138,7 @@ impl Client {
     ///
     /// Returns any [`ClientError`] except [`ClientError::Unknown`].
     pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
-        self.ask_json(&Request::read("/v1/cluster?slots=false", "")).await
+        self.request_json(&Request::read("/v1/cluster?slots=false", "")).await
     }
 
     /// Adds a running standby node to the cluster. `peer` is its peer address, as `HOST:PORT`.
@@ -164,8 +164,8 @@ impl Client {
     /// - [`ClientError::Unknown`] if the change may or may not have started.
     pub async fn add_node(&self, peer: &str) -> Result<Operation, ClientError> {
         let body = json!({ "peer": peer }).to_string();
-        let words = Words { fields: JSON, body: Some(body.as_bytes()), ..Words::of("POST") };
-        self.operate(&Request::write("/v1/cluster/nodes", words)).await
+        let raw = RawHttp { fields: JSON, body: Some(body.as_bytes()), ..RawHttp::of("POST") };
+        self.start_operation(&Request::write("/v1/cluster/nodes", raw)).await
     }
 
     /// Removes the node called `name` from the cluster.
@@ -184,22 +184,28 @@ impl Client {
         let path = format!("/v1/cluster/nodes/{escaped}?mode={mode}");
         let mut nodes = self.cluster().await?.nodes.into_iter();
         let avoid = nodes.find(|node| node.name == name).map(|node| node.http).unwrap_or_default();
-        let remove = Request::write(&path, Words::of("DELETE"));
-        self.operate(&Request { avoid: &avoid, ..remove }).await
+        let remove = Request::write(&path, RawHttp::of("DELETE"));
+        self.start_operation(&Request { avoid: &avoid, ..remove }).await
     }
 
-    pub(super) async fn operate(&self, request: &Request<'_>) -> Result<Operation, ClientError> {
-        let progress = self.ask_json(request).await?;
+    pub(super) async fn start_operation(
+        &self,
+        request: &Request<'_>,
+    ) -> Result<Operation, ClientError> {
+        let progress = self.request_json(request).await?;
         Ok(Operation { client: self.clone(), avoid: request.avoid.to_vec(), progress })
     }
 
-    async fn ask_json<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<T, ClientError> {
+    async fn request_json<T: DeserializeOwned>(
+        &self,
+        request: &Request<'_>,
+    ) -> Result<T, ClientError> {
         // The cluster may take several seconds to commit a change.
-        let answer = self.inner.exchange(&Request { is_held: true, ..*request }).await?;
-        if !matches!(answer.status, 200 | 202) {
-            return Err(refused(&answer));
+        let response = self.inner.exchange(&Request { is_long_poll: true, ..*request }).await?;
+        if !matches!(response.status, 200 | 202) {
+            return Err(refused(&response));
         }
-        serde_json::from_slice(&answer.body)
+        serde_json::from_slice(&response.body)
             .map_err(|error| ClientError::Value { why: error.to_string() })
     }
 }

@@ -98,7 +98,7 @@ impl<'a, C: Codec> Coded<'a, C> {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<T>, ClientError> {
         let Some(value) = self.client.get(key).await? else { return Ok(None) };
-        C::decode(&value).map(Some).map_err(|error| wrong(&error))
+        C::decode(&value).map(Some).map_err(|error| value_error(&error))
     }
 
     /// Encodes a value and stores it when awaited. See [`Client::set`].
@@ -112,12 +112,12 @@ impl<'a, C: Codec> Coded<'a, C> {
         key: &'a (impl AsRef<[u8]> + ?Sized),
         value: &(impl Serialize + ?Sized),
     ) -> Set<'a> {
-        let value = C::encode(value).map(Cow::Owned).map_err(|error| wrong(&error));
+        let value = C::encode(value).map(Cow::Owned).map_err(|error| value_error(&error));
         self.client.store(key.as_ref(), value)
     }
 }
 
-fn wrong(error: &impl fmt::Display) -> ClientError {
+fn value_error(error: &impl fmt::Display) -> ClientError {
     ClientError::Value { why: error.to_string() }
 }
 

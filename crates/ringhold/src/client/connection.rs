@@ -6,7 +6,7 @@
 //! place in the queue. Its response is read and discarded, so it is never matched to another
 //! request.
 //!
-//! The connection uses HTTP or RESP: [`Language`] encodes requests and [`ResponseDecoder`] decodes
+//! The connection uses HTTP or RESP: [`WireProtocol`] encodes requests and [`ResponseDecoder`] decodes
 //! responses.
 //!
 //! When the connection closes, each pending request learns whether the node may have processed it.
@@ -25,9 +25,9 @@ use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
 
-use super::oneshot::{Answers, Reply, reply};
+use super::oneshot::{ResponseReceiver, ResponseSender, response_channel};
 use super::request::{Kind, Request};
-use super::response::Answer;
+use super::response::Response;
 use super::{http, resp};
 
 /// Timeout for establishing a connection.
@@ -36,7 +36,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_LEN: usize = 8 * 1024;
 /// Number of timer ticks without I/O progress, while requests are pending, after which the
 /// connection is closed.
-const SILENT_BEATS: u32 = 360;
+const UNRESPONSIVE_TICKS_MAX: u32 = 360;
 /// Initial size of the read buffer, in bytes.
 const INPUT_LEN: usize = HEAD_LEN_MAX + 1;
 /// Maximum response body length in bytes: the largest configurable value plus overhead.
@@ -44,18 +44,18 @@ pub(super) const BODY_LEN_MAX: usize = 513 * 1024 * 1024;
 /// Maximum size of the read buffer, in bytes: the largest body plus its framing.
 const INPUT_LEN_MAX: usize = BODY_LEN_MAX + INPUT_LEN;
 /// Maximum capacity that an empty buffer retains, in bytes.
-const KEPT_LEN_MAX: usize = 1024 * 1024;
+const RETAINED_LEN_MAX: usize = 1024 * 1024;
 
 /// The protocol of a connection, with its per-connection data.
 #[derive(Debug)]
-pub(super) enum Language {
+pub(super) enum WireProtocol {
     /// HTTP, with the header lines to include in every request.
     Http { fields: Vec<u8> },
     /// RESP, with an optional command to send first.
     Resp { greeting: Vec<u8> },
 }
 
-impl Language {
+impl WireProtocol {
     fn encode(&self, request: &Request<'_>, out: &mut Vec<u8>) {
         match self {
             Self::Http { fields } => http::encode(request, fields, out),
@@ -73,28 +73,28 @@ enum ResponseDecoder {
 
 /// A complete, decoded response.
 #[derive(Debug)]
-pub(super) struct Said {
-    pub(super) answer: Answer,
+pub(super) struct DecodedResponse {
+    pub(super) response: Response,
     /// Whether the node processes no further requests on this connection.
     pub(super) is_last: bool,
 }
 
 /// The reason why a request got no response.
 #[derive(Clone, Debug)]
-pub(super) enum Broken {
+pub(super) enum TransportError {
     /// The node definitely did not process the request.
-    NotAsked(Arc<str>),
+    NotProcessed(Arc<str>),
     /// The node may have processed the request.
-    Silence(Arc<str>),
+    NoResponse(Arc<str>),
 }
 
 /// A request that awaits its response.
 #[derive(Debug)]
 struct Waiter {
-    reply: Answers,
+    reply: ResponseSender,
     /// Timer ticks until the caller is notified that the response is late. 0 once it has been
     /// notified.
-    patience: u32,
+    late_after: u32,
     kind: Kind,
     /// Offset of the request's first byte in the connection's output stream.
     start: u64,
@@ -111,15 +111,15 @@ struct State {
     /// Number of pending requests that the task has picked up, and the number of their bytes not
     /// yet written to the socket.
     taken: usize,
-    untaken: usize,
+    unwritten_len: usize,
     /// The task's waker, while the task is idle.
     waker: Option<Waker>,
     /// Whether the handle was dropped, so that no more requests will arrive.
-    is_left: bool,
+    is_dropped: bool,
     /// The reason why the connection is closed, or `None` if it is open. It can be reopened.
     ended: Option<Arc<str>>,
     /// Number of times that the connection has been opened.
-    life: u64,
+    generation: u64,
 }
 
 /// The reason why a connection rejected a request.
@@ -134,29 +134,31 @@ pub(super) enum NotSent {
 /// A handle to a connection. It starts closed and can be reopened after each close. Dropping the
 /// handle closes the connection once no caller is waiting.
 #[derive(Debug)]
-pub(super) struct Pipe {
+pub(super) struct Connection {
     state: Arc<Mutex<State>>,
-    beat_log2: u32,
+    tick_log2: u32,
 }
 
-impl Pipe {
+impl Connection {
     /// Creates a closed connection. While requests are pending, its timer ticks every `2^beat_log2`
     /// nanoseconds to detect late responses.
-    pub(super) fn new(beat_log2: u32) -> Self {
+    pub(super) fn new(tick_log2: u32) -> Self {
         let state = State { ended: Some("the connection is not open".into()), ..State::default() };
-        Self { state: Arc::new(Mutex::new(state)), beat_log2 }
+        Self { state: Arc::new(Mutex::new(state)), tick_log2 }
     }
 
     /// Spawns a task that connects to `authority` (`HOST:PORT`), unless the connection is already
-    /// open. Calls `told` with the result of the attempt.
+    /// open. Calls `on_connect` with the result of the attempt.
     pub(super) fn open(
         &self,
-        (authority, language): (&Arc<str>, &Language),
-        told: impl FnOnce(Result<(), &Arc<str>>) + Send + 'static,
+        (authority, protocol): (&Arc<str>, &WireProtocol),
+        on_connect: impl FnOnce(Result<(), &Arc<str>>) + Send + 'static,
     ) {
-        let (ear, out) = match language {
-            Language::Http { .. } => (ResponseDecoder::Http(http::HttpDecoder::new()), Vec::new()),
-            Language::Resp { greeting } => (
+        let (decoder, out) = match protocol {
+            WireProtocol::Http { .. } => {
+                (ResponseDecoder::Http(http::HttpDecoder::new()), Vec::new())
+            }
+            WireProtocol::Resp { greeting } => (
                 ResponseDecoder::Resp(Box::new(resp::RespDecoder::new(!greeting.is_empty()))),
                 greeting.clone(),
             ),
@@ -165,62 +167,62 @@ impl Pipe {
         if state.ended.is_none() {
             return;
         }
-        let life = state.life + 1;
-        *state = State { life, appended: length(out.len()), out, ..State::default() };
+        let generation = state.generation + 1;
+        *state = State { generation, appended: length(out.len()), out, ..State::default() };
         drop(state);
-        let (authority, beat) = (Arc::clone(authority), Duration::from_nanos(1 << self.beat_log2));
-        let shared = Shared { state: Arc::clone(&self.state), life };
+        let (authority, tick) = (Arc::clone(authority), Duration::from_nanos(1 << self.tick_log2));
+        let shared = Shared { state: Arc::clone(&self.state), generation };
         tokio::spawn(async move {
             let mut connecting = pin!(connect(&authority));
             let connected = loop {
-                match timeout(beat, &mut connecting).await {
+                match timeout(tick, &mut connecting).await {
                     Ok(connected) => break connected,
-                    Err(_) => say_late(&mut shared.state.lock().waiting),
+                    Err(_) => notify_late(&mut shared.state.lock().waiting),
                 }
             };
             match connected {
                 Ok(stream) => {
-                    told(Ok(()));
-                    Task::new((stream, ear), shared, beat).await;
+                    on_connect(Ok(()));
+                    Task::new((stream, decoder), shared, tick).await;
                 }
                 Err(why) => {
-                    told(Err(&why));
+                    on_connect(Err(&why));
                     shared.end(VecDeque::new(), (0, &why));
                 }
             }
         });
     }
 
-    /// Queues a request. `language` must be the protocol that the connection was opened with.
+    /// Queues a request. `protocol` must be the protocol that the connection was opened with.
     ///
-    /// The caller is notified if no response arrives within `patience`, accurate to a few ticks.
+    /// The caller is notified if no response arrives within `late_after`, accurate to a few ticks.
     ///
     /// # Errors
     ///
     /// Returns [`NotSent`] if the connection is closed or `waiting_max` requests are already
     /// pending.
-    pub(super) fn ask(
+    pub(super) fn send(
         &self,
         request: &Request<'_>,
-        language: &Language,
-        (patience, waiting_max): (Duration, usize),
-    ) -> Result<Reply, NotSent> {
-        let beats = nanos(patience) >> self.beat_log2;
+        protocol: &WireProtocol,
+        (late_after, waiting_max): (Duration, usize),
+    ) -> Result<ResponseReceiver, NotSent> {
+        let ticks = nanos(late_after) >> self.tick_log2;
         let mut state = self.state.lock();
         if let Some(why) = &state.ended {
             return Err(NotSent::Ended(Arc::clone(why)));
         }
-        let unsent = state.untaken + state.out.len();
+        let unsent = state.unwritten_len + state.out.len();
         if state.taken + state.waiting.len() + unsent / REQUEST_LEN >= waiting_max {
             return Err(NotSent::Busy);
         }
         let before = state.out.len();
-        language.encode(request, &mut state.out);
+        protocol.encode(request, &mut state.out);
         let start = state.appended;
         state.appended += length(state.out.len() - before);
-        let (answers, reply) = reply();
-        let patience = u32::try_from(beats).unwrap_or(u32::MAX).saturating_add(2);
-        let waiter = Waiter { reply: answers, patience, kind: request.kind(), start };
+        let (sender, reply) = response_channel();
+        let late_after = u32::try_from(ticks).unwrap_or(u32::MAX).saturating_add(2);
+        let waiter = Waiter { reply: sender, late_after, kind: request.kind(), start };
         state.waiting.push_back(waiter);
         let waker = state.waker.take();
         drop(state);
@@ -231,10 +233,10 @@ impl Pipe {
     }
 }
 
-impl Drop for Pipe {
+impl Drop for Connection {
     fn drop(&mut self) {
         let mut state = self.state.lock();
-        state.is_left = true;
+        state.is_dropped = true;
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -246,7 +248,7 @@ impl Drop for Pipe {
 /// The task's handle to the shared state, valid for one opening of the connection.
 struct Shared {
     state: Arc<Mutex<State>>,
-    life: u64,
+    generation: u64,
 }
 
 impl Shared {
@@ -254,7 +256,7 @@ impl Shared {
     /// `seen` may have been processed.
     fn end(&self, mut waiting: VecDeque<Waiter>, (seen, why): (u64, &Arc<str>)) {
         let mut state = self.state.lock();
-        if state.life == self.life {
+        if state.generation == self.generation {
             state.ended.get_or_insert_with(|| Arc::clone(why));
             state.out = Vec::new();
             waiting.append(&mut state.waiting);
@@ -262,9 +264,12 @@ impl Shared {
         drop(state);
         for waiter in waiting {
             let why = Arc::clone(why);
-            let broken =
-                if waiter.start < seen { Broken::Silence(why) } else { Broken::NotAsked(why) };
-            waiter.reply.answer(Err(broken));
+            let error = if waiter.start < seen {
+                TransportError::NoResponse(why)
+            } else {
+                TransportError::NotProcessed(why)
+            };
+            waiter.reply.complete(Err(error));
         }
     }
 }
@@ -291,11 +296,11 @@ pub(super) async fn connect(authority: &str) -> Result<TcpStream, Arc<str>> {
 }
 
 /// Counts down one tick for each pending request and notifies those that have become late.
-fn say_late(waiting: &mut VecDeque<Waiter>) {
-    for waiter in waiting.iter_mut().filter(|waiter| waiter.patience > 0) {
-        waiter.patience -= 1;
-        if waiter.patience == 0 {
-            waiter.reply.say_late();
+fn notify_late(waiting: &mut VecDeque<Waiter>) {
+    for waiter in waiting.iter_mut().filter(|waiter| waiter.late_after > 0) {
+        waiter.late_after -= 1;
+        if waiter.late_after == 0 {
+            waiter.reply.notify_late();
         }
     }
 }
@@ -310,27 +315,27 @@ fn length(len: usize) -> u64 {
 
 /// The reason why a connection closes.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum CloseReason {
     /// The node announced the close in its last response and processes no further requests.
-    Parted,
-    Broken(Arc<str>),
+    Graceful,
+    Failed(Arc<str>),
 }
 
-impl End {
-    pub(super) fn unasked() -> Self {
-        Self::Broken("the node sent an unexpected response".into())
+impl CloseReason {
+    pub(super) fn unexpected_response() -> Self {
+        Self::Failed("the node sent an unexpected response".into())
     }
 }
 
-impl From<ResponseError> for End {
+impl From<ResponseError> for CloseReason {
     fn from(error: ResponseError) -> Self {
-        Self::Broken(error.to_string().into())
+        Self::Failed(error.to_string().into())
     }
 }
 
-impl From<std::io::Error> for End {
+impl From<std::io::Error> for CloseReason {
     fn from(error: std::io::Error) -> Self {
-        Self::Broken(error.to_string().into())
+        Self::Failed(error.to_string().into())
     }
 }
 
@@ -343,60 +348,64 @@ struct Task {
     written: usize,
     sent: u64,
     /// Whether a write has failed, so that nothing more can be sent.
-    is_deaf: bool,
+    is_write_closed: bool,
     waiting: VecDeque<Waiter>,
     input: Vec<u8>,
     /// The range of `input` that has not been decoded yet.
     start: usize,
     end: usize,
-    ear: ResponseDecoder,
-    beat: Duration,
+    decoder: ResponseDecoder,
+    tick: Duration,
     /// The tick timer. It runs only while requests are pending.
-    next_beat: Option<Pin<Box<Sleep>>>,
+    next_tick: Option<Pin<Box<Sleep>>>,
     /// Number of ticks since the last I/O progress.
-    silent: u32,
+    idle_ticks: u32,
 }
 
 impl Task {
-    fn new((stream, ear): (TcpStream, ResponseDecoder), shared: Shared, beat: Duration) -> Self {
+    fn new(
+        (stream, decoder): (TcpStream, ResponseDecoder),
+        shared: Shared,
+        tick: Duration,
+    ) -> Self {
         Self {
             stream,
             shared,
             out: Vec::new(),
             written: 0,
             sent: 0,
-            is_deaf: false,
+            is_write_closed: false,
             waiting: VecDeque::new(),
             input: vec![0; INPUT_LEN],
             start: 0,
             end: 0,
-            ear,
-            beat,
-            next_beat: None,
-            silent: 0,
+            decoder,
+            tick,
+            next_tick: None,
+            idle_ticks: 0,
         }
     }
 
     /// Picks up newly queued requests. Returns false if there are none, after registering the waker
     /// for the next caller.
-    fn take(&mut self, context: &Context<'_>) -> Result<bool, End> {
+    fn take(&mut self, context: &Context<'_>) -> Result<bool, CloseReason> {
         let mut state = self.shared.state.lock();
         let is_new = !state.waiting.is_empty();
         self.waiting.append(&mut state.waiting);
         state.taken = self.waiting.len();
-        state.untaken = self.out.len() - self.written;
+        state.unwritten_len = self.out.len() - self.written;
         if self.written == self.out.len() && !state.out.is_empty() {
             self.out.clear();
             self.written = 0;
-            if self.out.capacity() > KEPT_LEN_MAX {
+            if self.out.capacity() > RETAINED_LEN_MAX {
                 self.out = Vec::new();
             }
             std::mem::swap(&mut self.out, &mut state.out);
-            state.untaken = self.out.len();
+            state.unwritten_len = self.out.len();
             return Ok(true);
         }
-        if state.is_left && self.waiting.iter().all(|waiter| waiter.reply.is_left()) {
-            return Err(End::Broken("the connection is no longer needed".into()));
+        if state.is_dropped && self.waiting.iter().all(|waiter| waiter.reply.is_closed()) {
+            return Err(CloseReason::Failed("the connection is no longer needed".into()));
         }
         if !is_new {
             state.waker = Some(context.waker().clone());
@@ -407,7 +416,7 @@ impl Task {
     /// Writes as much pending output as possible. Returns whether any bytes were written.
     fn write(&mut self, context: &mut Context<'_>) -> bool {
         let before = self.written;
-        while self.written < self.out.len() && !self.is_deaf {
+        while self.written < self.out.len() && !self.is_write_closed {
             let rest = &self.out[self.written..];
             match Pin::new(&mut self.stream).poll_write(context, rest) {
                 Poll::Pending => break,
@@ -418,7 +427,7 @@ impl Task {
                 // Keep reading: a node that rejects a large body responds and closes without
                 // reading all of it.
                 Poll::Ready(Err(_)) => {
-                    self.is_deaf = true;
+                    self.is_write_closed = true;
                     break;
                 }
             }
@@ -427,8 +436,8 @@ impl Task {
     }
 
     /// Reads available input and delivers complete responses. Returns whether any bytes arrived.
-    fn read(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
-        self.make_room()?;
+    fn read(&mut self, context: &mut Context<'_>) -> Result<bool, CloseReason> {
+        self.reserve_input()?;
         let mut free = ReadBuf::new(&mut self.input[self.end..]);
         match Pin::new(&mut self.stream).poll_read(context, &mut free) {
             Poll::Pending => return Ok(false),
@@ -437,19 +446,19 @@ impl Task {
         let len = free.filled().len();
         if len == 0 {
             self.closed()?;
-            return Err(End::Broken("the node closed the connection".into()));
+            return Err(CloseReason::Failed("the node closed the connection".into()));
         }
         self.end += len;
-        self.silent = 0;
+        self.idle_ticks = 0;
         self.decode()?;
         Ok(true)
     }
 
     /// Ensures that the read buffer has free space after the undecoded bytes.
-    fn make_room(&mut self) -> Result<(), End> {
+    fn reserve_input(&mut self) -> Result<(), CloseReason> {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
-            if self.input.len() > KEPT_LEN_MAX {
+            if self.input.len() > RETAINED_LEN_MAX {
                 self.input = vec![0; INPUT_LEN];
             }
         } else if self.end == self.input.len() {
@@ -459,7 +468,7 @@ impl Task {
                 // Only RESP gets here, because it decodes a large value once it is complete. An
                 // HTTP head always fits, and bodies are consumed incrementally.
                 if self.end >= INPUT_LEN_MAX {
-                    return Err(End::Broken("the response is too large".into()));
+                    return Err(CloseReason::Failed("the response is too large".into()));
                 }
                 self.input.resize((2 * self.end).min(INPUT_LEN_MAX), 0);
             }
@@ -468,17 +477,19 @@ impl Task {
     }
 
     /// Decodes and delivers the responses in the read buffer.
-    fn decode(&mut self) -> Result<(), End> {
+    fn decode(&mut self) -> Result<(), CloseReason> {
         while self.start < self.end {
             let kind = self.waiting.front().map(|waiter| waiter.kind);
             let bytes = &self.input[self.start..self.end];
-            let (used, said) = match &mut self.ear {
-                ResponseDecoder::Http(ear) => ear.hear(bytes, kind.ok_or_else(End::unasked)?)?,
-                ResponseDecoder::Resp(ear) => ear.hear(bytes, kind)?,
+            let (used, decoded) = match &mut self.decoder {
+                ResponseDecoder::Http(decoder) => {
+                    decoder.decode(bytes, kind.ok_or_else(CloseReason::unexpected_response)?)?
+                }
+                ResponseDecoder::Resp(decoder) => decoder.decode(bytes, kind)?,
             };
             self.start += used;
-            match said {
-                Some(said) => self.hand_out(said)?,
+            match decoded {
+                Some(decoded) => self.deliver(decoded)?,
                 None if used == 0 => break,
                 None => {}
             }
@@ -487,49 +498,59 @@ impl Task {
     }
 
     /// Handles end of stream, which may complete an HTTP body.
-    fn closed(&mut self) -> Result<(), End> {
-        let said = if let ResponseDecoder::Http(ear) = &mut self.ear { ear.closed() } else { None };
-        said.map_or(Ok(()), |said| self.hand_out(said))
+    fn closed(&mut self) -> Result<(), CloseReason> {
+        let decoded = if let ResponseDecoder::Http(decoder) = &mut self.decoder {
+            decoder.closed()
+        } else {
+            None
+        };
+        decoded.map_or(Ok(()), |decoded| self.deliver(decoded))
     }
 
-    fn hand_out(&mut self, Said { answer, is_last }: Said) -> Result<(), End> {
+    fn deliver(
+        &mut self,
+        DecodedResponse { response, is_last }: DecodedResponse,
+    ) -> Result<(), CloseReason> {
         if let Some(waiter) = self.waiting.pop_front() {
-            waiter.reply.answer(Ok(answer));
+            waiter.reply.complete(Ok(response));
         }
-        if is_last { Err(End::Parted) } else { Ok(()) }
+        if is_last { Err(CloseReason::Graceful) } else { Ok(()) }
     }
 
     /// Processes timer ticks: reports late responses, and closes the connection if the node stays
     /// unresponsive.
-    fn watch(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+    fn poll_timer(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         loop {
-            let next_beat = match &mut self.next_beat {
-                Some(next_beat) => next_beat,
+            let next_tick = match &mut self.next_tick {
+                Some(next_tick) => next_tick,
                 None if self.waiting.is_empty() => return Ok(()),
-                None => self.next_beat.insert(Box::pin(sleep(self.beat))),
+                None => self.next_tick.insert(Box::pin(sleep(self.tick))),
             };
-            if next_beat.as_mut().poll(context).is_pending() {
+            if next_tick.as_mut().poll(context).is_pending() {
                 return Ok(());
             }
-            self.next_beat = None;
-            self.silent = if self.waiting.is_empty() { 0 } else { self.silent + 1 };
-            say_late(&mut self.waiting);
-            if self.silent >= SILENT_BEATS {
-                let why = format!("the node was unresponsive for {:.0?}", self.beat * SILENT_BEATS);
-                return Err(End::Broken(why.into()));
+            self.next_tick = None;
+            self.idle_ticks = if self.waiting.is_empty() { 0 } else { self.idle_ticks + 1 };
+            notify_late(&mut self.waiting);
+            if self.idle_ticks >= UNRESPONSIVE_TICKS_MAX {
+                let why = format!(
+                    "the node was unresponsive for {:.0?}",
+                    self.tick * UNRESPONSIVE_TICKS_MAX
+                );
+                return Err(CloseReason::Failed(why.into()));
             }
         }
     }
 
-    fn advance(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+    fn advance(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         loop {
             let is_written = self.write(context);
             if is_written {
-                self.silent = 0;
+                self.idle_ticks = 0;
             }
             let is_read = self.read(context)?;
             if !is_written && !is_read && !self.take(context)? {
-                return self.watch(context);
+                return self.poll_timer(context);
             }
         }
     }
@@ -546,10 +567,10 @@ impl Future for Task {
         };
         let waiting = std::mem::take(&mut task.waiting);
         match ended {
-            End::Parted => {
+            CloseReason::Graceful => {
                 task.shared.end(waiting, (0, &"the node is closing its connections".into()));
             }
-            End::Broken(why) => task.shared.end(waiting, (task.sent, &why)),
+            CloseReason::Failed(why) => task.shared.end(waiting, (task.sent, &why)),
         }
         Poll::Ready(())
     }

@@ -6,41 +6,41 @@ use std::time::Duration;
 
 use ringhold_types::slot::Slot;
 
-use super::connection::{Language, Pipe};
-use super::pool::{Lane, Sent};
+use super::connection::{Connection, WireProtocol};
+use super::pool::{Pool, Sent};
 use super::request::Request;
 use super::{local, resp};
-use crate::http::Local;
+use crate::http::LocalDispatcher;
 
 /// The error text for a node that has no RESP address.
 const NO_RESP: &str =
     "the node has no RESP address, which Transport::Resp requires: start it with --resp";
 
 /// The client's access to one node.
-pub(super) struct Link {
+pub(super) struct Endpoint {
     /// The node's HTTP address, as `HOST:PORT`.
     pub(super) authority: Arc<str>,
     /// The node's handle if it runs in this process. Key requests then need no connection.
-    pub(super) local: Option<Arc<Local>>,
+    pub(super) local: Option<Arc<LocalDispatcher>>,
     /// Whether a task is polling this node for invalidations.
-    pub(super) is_asked: AtomicBool,
-    http: Lane,
+    pub(super) is_polled: AtomicBool,
+    http: Pool,
     /// The RESP pool. Set from the map if the transport is RESP. It holds `None` if the node has no
     /// RESP address.
-    resp: OnceLock<Option<Lane>>,
+    resp: OnceLock<Option<Pool>>,
 }
 
-impl Link {
+impl Endpoint {
     pub(super) fn new(authority: &str, password: Option<&str>) -> Self {
         let mut fields = format!("host: {authority}\r\n");
         if let Some(password) = password {
             fields.extend(["authorization: Bearer ", password, "\r\n"]);
         }
-        let http = Lane::new(authority, Language::Http { fields: fields.into_bytes() });
+        let http = Pool::new(authority, WireProtocol::Http { fields: fields.into_bytes() });
         Self {
             authority: Arc::clone(&http.authority),
             local: None,
-            is_asked: AtomicBool::new(false),
+            is_polled: AtomicBool::new(false),
             http,
             resp: OnceLock::new(),
         }
@@ -48,22 +48,23 @@ impl Link {
 
     /// Routes requests that RESP supports to `authority`, or makes them fail if it is `None`.
     /// Returns false if a different address is already set.
-    pub(super) fn speak_resp(&self, authority: Option<&str>, password: Option<&str>) -> bool {
-        let lane =
-            |authority| Lane::new(authority, Language::Resp { greeting: resp::greeting(password) });
-        let resp = self.resp.get_or_init(|| authority.map(lane));
-        resp.as_ref().map(|lane| &*lane.authority) == authority
+    pub(super) fn set_resp_address(&self, authority: Option<&str>, password: Option<&str>) -> bool {
+        let pool = |authority| {
+            Pool::new(authority, WireProtocol::Resp { greeting: resp::greeting(password) })
+        };
+        let resp = self.resp.get_or_init(|| authority.map(pool));
+        resp.as_ref().map(|pool| &*pool.authority) == authority
     }
 
     /// Returns the header lines included in every HTTP request.
     pub(super) fn fields(&self) -> &[u8] {
-        if let Language::Http { fields } = &self.http.language { fields } else { &[] }
+        if let WireProtocol::Http { fields } = &self.http.protocol { fields } else { &[] }
     }
 
     /// Returns the pool for a request, or `None` if the node lacks the required address.
-    fn lane(&self, request: &Request<'_>) -> Option<&Lane> {
+    fn pool(&self, request: &Request<'_>) -> Option<&Pool> {
         match self.resp.get() {
-            Some(resp) if resp::can_say(request) => resp.as_ref(),
+            Some(resp) if resp::supports(request) => resp.as_ref(),
             _ => Some(&self.http),
         }
     }
@@ -72,7 +73,7 @@ impl Link {
     pub(super) fn is_up(&self, request: &Request<'_>) -> bool {
         match &self.local {
             Some(local) => !local::is_stopped(local),
-            None => self.lane(request).is_some_and(Lane::is_up),
+            None => self.pool(request).is_some_and(Pool::is_up),
         }
     }
 
@@ -81,45 +82,45 @@ impl Link {
         if let Some(local) = &self.local {
             return local::is_stopped(local).then(|| local::STOPPED.into());
         }
-        let Some(lane) = self.lane(request) else { return Some(NO_RESP.into()) };
-        let why = lane.why_down()?;
-        Some(match &lane.language {
-            Language::Http { .. } => why,
-            Language::Resp { .. } => {
-                let address = &lane.authority;
+        let Some(pool) = self.pool(request) else { return Some(NO_RESP.into()) };
+        let why = pool.why_down()?;
+        Some(match &pool.protocol {
+            WireProtocol::Http { .. } => why,
+            WireProtocol::Resp { .. } => {
+                let address = &pool.authority;
                 format!("cannot reach RESP at {address}, which Transport::Resp requires: {why}")
                     .into()
             }
         })
     }
 
-    /// Sends a request whose response counts as late after `patience`.
+    /// Sends a request whose response counts as late after `late_after`.
     ///
     /// # Errors
     ///
     /// Returns the reason if the request was not sent.
-    pub(super) fn ask(
+    pub(super) fn send(
         &self,
         request: &Request<'_>,
         slot: Slot,
-        patience: Duration,
+        late_after: Duration,
     ) -> Result<Sent, Arc<str>> {
         let Some(local) = self.local.as_ref().filter(|_| request.key.is_some()) else {
-            return self.lane(request).ok_or(NO_RESP)?.ask(request, slot, patience);
+            return self.pool(request).ok_or(NO_RESP)?.send(request, slot, late_after);
         };
         if local::is_stopped(local) {
             return Err(local::STOPPED.into());
         }
-        if local.under_way() >= local::UNDER_WAY_MAX {
+        if local.in_flight() >= local::IN_FLIGHT_MAX {
             return Err("too many requests in flight to the in-process node".into());
         }
-        let reply = local::ask(local, request, self.fields(), patience);
-        Ok(Sent { reply, pipe: None })
+        let reply = local::send(local, request, self.fields(), late_after);
+        Ok(Sent { reply, connection: None })
     }
 
     /// Returns a dedicated connection to the pool after its response has arrived.
-    pub(super) fn give_back(&self, pipe: Option<Pipe>) {
+    pub(super) fn release(&self, connection: Option<Connection>) {
         // Only HTTP requests use dedicated connections.
-        self.http.give_back(pipe);
+        self.http.release(connection);
     }
 }

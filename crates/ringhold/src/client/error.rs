@@ -73,8 +73,8 @@ pub struct Problem {
 impl Problem {
     /// Parses the body of an error response.
     pub(super) fn read(status: u16, body: &[u8]) -> Self {
-        let told: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-        let text = |field: &str| told[field].as_str().unwrap_or_default().to_owned();
+        let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+        let text = |field: &str| json[field].as_str().unwrap_or_default().to_owned();
         Self { status, code: text("code"), detail: text("detail") }
     }
 }

@@ -5,20 +5,20 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringhold_wire::http::response::{Asked, Body, Decoder};
+use ringhold_wire::http::response::{Body, Decoder, RequestMethod};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::connection::connect;
-use super::endpoint::Link;
+use super::endpoint::Endpoint;
 use super::http::encode;
-use super::request::{Request, Words};
+use super::request::{RawHttp, Request};
 use super::{Client, ClientError, Tried};
 
 /// Timeout after which the client switches to another node. A healthy node sends data at least
 /// every ten seconds.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum length of an event or of the response head, in bytes.
 const EVENT_LEN_MAX: usize = 1 << 20;
 
@@ -49,7 +49,7 @@ pub struct ClusterEvent {
 pub struct Events {
     client: Client,
     /// Selects the node to read from. Advances after each failure.
-    turn: usize,
+    node_cursor: usize,
     /// Id of the last event received, which is where a new stream resumes. `None` starts at the
     /// current map.
     last: Option<String>,
@@ -73,7 +73,13 @@ impl Client {
     /// ```
     #[must_use]
     pub fn events(&self) -> Events {
-        Events { client: self.clone(), turn: 0, last: None, stream: None, ready: VecDeque::new() }
+        Events {
+            client: self.clone(),
+            node_cursor: 0,
+            last: None,
+            stream: None,
+            ready: VecDeque::new(),
+        }
     }
 }
 
@@ -94,18 +100,18 @@ impl Events {
                 return Ok(event);
             }
             let routes = self.client.inner.routes();
-            let link = &routes.links[self.turn % routes.links.len()];
+            let endpoint = &routes.endpoints[self.node_cursor % routes.endpoints.len()];
             let result = match &mut self.stream {
                 Some(stream) => stream.read(&mut self.ready, &mut self.last).await,
-                none => Stream::open(link, self.last.as_deref()).await.map(|stream| {
+                none => Stream::open(endpoint, self.last.as_deref()).await.map(|stream| {
                     *none = Some(stream);
                 }),
             };
             if let Err(why) = result {
-                tried.push(Tried { node: link.authority.to_string(), why: why.to_string() });
+                tried.push(Tried { node: endpoint.authority.to_string(), why: why.to_string() });
                 self.stream = None;
-                self.turn += 1;
-                if tried.len() > routes.links.len() {
+                self.node_cursor += 1;
+                if tried.len() > routes.endpoints.len() {
                     return Err(ClientError::Unreachable { tried });
                 }
             }
@@ -125,19 +131,19 @@ struct Stream {
 }
 
 impl Stream {
-    async fn open(link: &Link, last: Option<&str>) -> Result<Self, Arc<str>> {
-        let tcp = connect(&link.authority).await?;
+    async fn open(endpoint: &Endpoint, last: Option<&str>) -> Result<Self, Arc<str>> {
+        let tcp = connect(&endpoint.authority).await?;
         let fields = last.map(|id| format!("last-event-id: {id}\r\n")).unwrap_or_default();
         let mut bytes = Vec::new();
-        let words = Words { fields: &fields, ..Words::of("GET") };
-        encode(&Request::write("/v1/cluster/events", words), link.fields(), &mut bytes);
+        let raw = RawHttp { fields: &fields, ..RawHttp::of("GET") };
+        encode(&Request::write("/v1/cluster/events", raw), endpoint.fields(), &mut bytes);
         let mut rest = &*bytes;
         while !rest.is_empty() {
-            tcp.writable().await.map_err(told)?;
+            tcp.writable().await.map_err(to_message)?;
             match tcp.try_write(rest) {
                 Ok(len) => rest = &rest[len..],
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                Err(error) => return Err(told(error)),
+                Err(error) => return Err(to_message(error)),
             }
         }
         Ok(Self { tcp, input: Vec::new(), body: None, text: Vec::new() })
@@ -149,17 +155,18 @@ impl Stream {
         ready: &mut VecDeque<ClusterEvent>,
         last: &mut Option<String>,
     ) -> Result<(), Arc<str>> {
-        let readable = timeout(SILENCE_MAX, self.tcp.readable()).await;
-        readable.map_err(|_| "timed out waiting for events")?.map_err(told)?;
+        let readable = timeout(IDLE_TIMEOUT, self.tcp.readable()).await;
+        readable.map_err(|_| "timed out waiting for events")?.map_err(to_message)?;
         let mut bytes = [0; 4096];
         match self.tcp.try_read(&mut bytes) {
             Ok(0) => return Err("the node closed the connection".into()),
             Ok(len) => self.input.extend_from_slice(&bytes[..len]),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-            Err(error) => return Err(told(error)),
+            Err(error) => return Err(to_message(error)),
         }
         if self.body.is_none() {
-            let head = Decoder::new().decode(&self.input, Asked::Other).map_err(told)?;
+            let head =
+                Decoder::new().decode(&self.input, RequestMethod::Other).map_err(to_message)?;
             let Some(head) = head else { return self.check() };
             if head.status != 200 {
                 return Err(format!("unexpected HTTP status {}", head.status).into());
@@ -171,7 +178,7 @@ impl Stream {
         while let Some(body) = &mut self.body
             && !self.input.is_empty()
         {
-            let piece = body.decode(&self.input).map_err(told)?;
+            let piece = body.decode(&self.input).map_err(to_message)?;
             self.text.extend_from_slice(piece.content);
             let (used, is_last) = (piece.used, piece.is_last);
             self.input.drain(..used);
@@ -187,7 +194,7 @@ impl Stream {
             let event = String::from_utf8_lossy(&event);
             let field = |name: &str| event.lines().find_map(|line| line.strip_prefix(name));
             if let (Some(kind), Some(data)) = (field("event: "), field("data: ")) {
-                let data = serde_json::from_str(data).map_err(told)?;
+                let data = serde_json::from_str(data).map_err(to_message)?;
                 ready.push_back(ClusterEvent { kind: kind.to_owned(), data });
             }
             if let Some(id) = field("id: ") {
@@ -205,6 +212,6 @@ impl Stream {
 
 /// Converts an error to a message.
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn told(error: impl ToString) -> Arc<str> {
+fn to_message(error: impl ToString) -> Arc<str> {
     error.to_string().into()
 }

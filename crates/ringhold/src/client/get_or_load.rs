@@ -21,16 +21,16 @@ use tokio::sync::watch;
 use tokio::task::JoinError;
 use tokio::time::{sleep, timeout};
 
-use super::request::{Ask, Condition, Put, Request, Words};
-use super::response::Answer;
-use super::{Client, ClientError, any_number, refused};
+use super::request::{Condition, Op, Put, RawHttp, Request};
+use super::response::Response;
+use super::{Client, ClientError, random_number, refused};
 
 /// The header that makes a node hold a lease request open while another caller loads the value.
-const WAIT: &str = "prefer: wait=4\r\n";
+const WAIT_HEADER: &str = "prefer: wait=4\r\n";
 /// Delay between such requests.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_PERIOD: Duration = Duration::from_millis(10);
 /// Default time allowed for a load, after which another caller may load the value too.
-const WITHIN: Duration = Duration::from_secs(10);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error from [`Client::get_or_load`].
 ///
@@ -69,23 +69,23 @@ impl<E: fmt::Display> fmt::Display for LoadError<E> {
 impl<E: fmt::Debug + fmt::Display> std::error::Error for LoadError<E> {}
 
 /// A namespace path and a key.
-type Place = (Arc<str>, Vec<u8>);
+type NamespacedKey = (Arc<str>, Vec<u8>);
 
 /// The loads in progress in one client, by key.
-pub(super) type Flights = Mutex<BTreeMap<Place, watch::Receiver<Flight>>>;
+pub(super) type PendingLoads = Mutex<BTreeMap<NamespacedKey, watch::Receiver<LoadState>>>;
 
 /// The state of one load.
 #[derive(Clone, Debug)]
-pub(super) enum Flight {
+pub(super) enum LoadState {
     Loading,
-    Landed(Option<Bytes>),
+    Finished(Option<Bytes>),
     /// The load failed. The error is type-erased, because each caller has its own error type.
     Failed(Arc<dyn Any + Send + Sync>),
 }
 
 /// The options for loading and storing a value.
 #[derive(Clone, Copy, Debug)]
-struct Terms {
+struct LoadOptions {
     ttl: Option<Duration>,
     stale_for: Option<Duration>,
     absent_for: Option<Duration>,
@@ -100,12 +100,12 @@ pub struct GetOrLoad<'a, F> {
     client: &'a Client,
     key: Vec<u8>,
     load: F,
-    terms: Terms,
+    options: LoadOptions,
 }
 
 impl<F> fmt::Debug for GetOrLoad<'_, F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GetOrLoad").field("terms", &self.terms).finish_non_exhaustive()
+        f.debug_struct("GetOrLoad").field("terms", &self.options).finish_non_exhaustive()
     }
 }
 
@@ -113,14 +113,14 @@ impl<F> GetOrLoad<'_, F> {
     /// Sets the time to live of a loaded value. The default is the namespace's.
     /// [`stale_for`](Self::stale_for) extends the time for which it can be read.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
-        self.terms.ttl = Some(ttl);
+        self.options.ttl = Some(ttl);
         self
     }
 
     /// Keeps serving the value for this long after its time to live, while one caller refreshes it
     /// in the background.
     pub const fn stale_for(mut self, stale_for: Duration) -> Self {
-        self.terms.stale_for = Some(stale_for);
+        self.options.stale_for = Some(stale_for);
         self
     }
 
@@ -131,7 +131,7 @@ impl<F> GetOrLoad<'_, F> {
     /// [`Set::if_absent`](super::Set::if_absent) and other programs, the key exists with an empty
     /// value of content type `application/vnd.ringhold.absent`.
     pub const fn absent_for(mut self, absent_for: Duration) -> Self {
-        self.terms.absent_for = Some(absent_for);
+        self.options.absent_for = Some(absent_for);
         self
     }
 
@@ -144,14 +144,14 @@ impl<F> GetOrLoad<'_, F> {
     /// This is `XFetch` with β = 1, from Vattani, Chierichetti, Lowenstein: "Optimal Probabilistic
     /// Cache Stampede Prevention", VLDB 2015.
     pub const fn early(mut self, takes: Duration) -> Self {
-        self.terms.takes = Some(takes);
+        self.options.takes = Some(takes);
         self
     }
 
     /// Sets how long a load may take before another caller also loads the value. The default is 10
     /// s and the maximum is 300 s.
     pub const fn within(mut self, within: Duration) -> Self {
-        self.terms.within = within;
+        self.options.within = within;
         self
     }
 }
@@ -196,8 +196,8 @@ impl Client {
     /// ```
     pub fn get_or_load<F>(&self, key: impl AsRef<[u8]>, load: F) -> GetOrLoad<'_, F> {
         let (ttl, stale_for, absent_for, takes) = (None, None, None, None);
-        let terms = Terms { ttl, stale_for, absent_for, within: WITHIN, takes };
-        GetOrLoad { client: self, key: key.as_ref().to_vec(), load, terms }
+        let options = LoadOptions { ttl, stale_for, absent_for, within: LOAD_TIMEOUT, takes };
+        GetOrLoad { client: self, key: key.as_ref().to_vec(), load, options }
     }
 }
 
@@ -217,28 +217,29 @@ where
 }
 
 /// A caller's role in a load.
-enum Part {
+enum LoadRole {
     /// This caller runs the load and publishes the result.
-    Loads(Landing),
+    Loader(LoadGuard),
     /// This caller waits for another caller's load.
-    Waits(watch::Receiver<Flight>),
+    Waiter(watch::Receiver<LoadState>),
 }
 
 /// The registration of a load in progress. Dropping it unregisters the load.
-struct Landing {
+struct LoadGuard {
     client: Client,
-    place: Place,
-    flight: watch::Sender<Flight>,
+    namespaced_key: NamespacedKey,
+    load_state: watch::Sender<LoadState>,
 }
 
-impl Drop for Landing {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
-        let mut flights = self.client.inner.flights.lock();
+        let mut pending_loads = self.client.inner.pending_loads.lock();
         // A caller that timed out waiting may have registered a newer load.
-        let is_own =
-            |flight: &watch::Receiver<Flight>| flight.same_channel(&self.flight.subscribe());
-        if flights.get(&self.place).is_some_and(is_own) {
-            flights.remove(&self.place);
+        let is_own = |load_state: &watch::Receiver<LoadState>| {
+            load_state.same_channel(&self.load_state.subscribe())
+        };
+        if pending_loads.get(&self.namespaced_key).is_some_and(is_own) {
+            pending_loads.remove(&self.namespaced_key);
         }
     }
 }
@@ -248,12 +249,12 @@ struct Loaded {
     value: Option<Bytes>,
     /// Whether the key was written or deleted during the load. The value is then valid for the
     /// loading caller, but not for callers that arrived later.
-    is_past: bool,
+    is_superseded: bool,
 }
 
 impl Loaded {
     const fn now(value: Option<Bytes>) -> Self {
-        Self { value, is_past: false }
+        Self { value, is_superseded: false }
     }
 }
 
@@ -265,52 +266,52 @@ where
     E: Send + Sync + 'static,
 {
     async fn run(self) -> Result<Option<Bytes>, LoadError<E>> {
-        let Self { client, key, load, terms } = self;
-        let request = Request::on(&client.path, &key, Ask::Entry);
-        let early = terms.takes.map_or(Duration::ZERO, drawn);
+        let Self { client, key, load, options } = self;
+        let request = Request::on(&client.path, &key, Op::Entry);
+        let early = options.takes.map_or(Duration::ZERO, early_refresh_margin);
         // A value that is due for refresh is still served while it exists.
         let (stale, has_cache) = match client.inner.exchange(&request).await {
-            Ok(answer) if answer.status == 200 && is_due(&answer, early) => {
-                (Some(answer.into_value()), true)
+            Ok(response) if response.status == 200 && is_due(&response, early) => {
+                (Some(response.into_value()), true)
             }
-            Ok(answer) if answer.status == 200 => return Ok(answer.into_value()),
-            Ok(answer) if answer.status == 404 => (None, true),
-            Ok(answer) => return Err(LoadError::Cache(refused(&answer))),
+            Ok(response) if response.status == 200 => return Ok(response.into_value()),
+            Ok(response) if response.status == 404 => (None, true),
+            Ok(response) => return Err(LoadError::Cache(refused(&response))),
             Err(error) if is_outage(&error) => (None, false),
             Err(error) => return Err(LoadError::Cache(error)),
         };
-        let place = (Arc::clone(&client.path), key);
+        let namespaced_key = (Arc::clone(&client.path), key);
         let mut last = None;
         loop {
-            let mut flight = match client.part_of(&place, last.as_ref()) {
-                Part::Waits(flight) => flight,
-                Part::Loads(landing) => {
+            let mut load_state = match client.load_role(&namespaced_key, last.as_ref()) {
+                LoadRole::Waiter(load_state) => load_state,
+                LoadRole::Loader(guard) => {
                     // On a miss, accept any cached value, however soon it expires.
                     let early = if stale.is_some() { early } else { Duration::ZERO };
                     let cache = has_cache.then_some(early);
-                    let task = tokio::spawn(fill(landing, (load, terms), cache));
+                    let task = tokio::spawn(run_load(guard, (load, options), cache));
                     return match stale {
                         Some(value) => Ok(value),
-                        None => ended(task.await).await,
+                        None => task_output(task.await).await,
                     };
                 }
             };
             if let Some(value) = stale {
                 return Ok(value);
             }
-            let is_over = |flight: &Flight| !matches!(flight, Flight::Loading);
-            let over = timeout(terms.within, flight.wait_for(is_over)).await;
-            match over.map(|over| over.map(|flight| flight.clone())) {
-                Ok(Ok(Flight::Landed(value))) => return Ok(value),
-                Ok(Ok(Flight::Failed(error))) => {
+            let is_over = |load_state: &LoadState| !matches!(load_state, LoadState::Loading);
+            let over = timeout(options.within, load_state.wait_for(is_over)).await;
+            match over.map(|over| over.map(|load_state| load_state.clone())) {
+                Ok(Ok(LoadState::Finished(value))) => return Ok(value),
+                Ok(Ok(LoadState::Failed(error))) => {
                     if let Ok(error) = error.downcast() {
                         return Err(LoadError::Load(error));
                     }
                 }
                 // The load timed out, was aborted or was superseded, so this caller tries to load.
-                Ok(Ok(Flight::Loading) | Err(_)) | Err(_) => {}
+                Ok(Ok(LoadState::Loading) | Err(_)) | Err(_) => {}
             }
-            last = Some(flight);
+            last = Some(load_state);
         }
     }
 }
@@ -318,18 +319,27 @@ where
 impl Client {
     /// Decides whether this caller loads the key or waits. It never waits again for `last`, the
     /// load that it has already waited for.
-    fn part_of(&self, place: &Place, last: Option<&watch::Receiver<Flight>>) -> Part {
-        let mut flights = self.inner.flights.lock();
-        let is_other = |flight: &&watch::Receiver<Flight>| {
+    fn load_role(
+        &self,
+        namespaced_key: &NamespacedKey,
+        last: Option<&watch::Receiver<LoadState>>,
+    ) -> LoadRole {
+        let mut pending_loads = self.inner.pending_loads.lock();
+        let is_other = |load_state: &&watch::Receiver<LoadState>| {
             // A load whose sender is gone was aborted.
-            flight.has_changed().is_ok() && !last.is_some_and(|last| last.same_channel(flight))
+            load_state.has_changed().is_ok()
+                && !last.is_some_and(|last| last.same_channel(load_state))
         };
-        if let Some(flight) = flights.get(place).filter(is_other) {
-            return Part::Waits(flight.clone());
+        if let Some(load_state) = pending_loads.get(namespaced_key).filter(is_other) {
+            return LoadRole::Waiter(load_state.clone());
         }
-        let (flight, receiver) = watch::channel(Flight::Loading);
-        flights.insert(place.clone(), receiver);
-        Part::Loads(Landing { client: self.clone(), place: place.clone(), flight })
+        let (load_state, receiver) = watch::channel(LoadState::Loading);
+        pending_loads.insert(namespaced_key.clone(), receiver);
+        LoadRole::Loader(LoadGuard {
+            client: self.clone(),
+            namespaced_key: namespaced_key.clone(),
+            load_state,
+        })
     }
 }
 
@@ -338,9 +348,9 @@ impl Client {
 ///
 /// `cache` is `None` if the cache is unreachable. Otherwise it is the minimum remaining time to
 /// live for a cached value to be accepted.
-async fn fill<F, L, V, E>(
-    landing: Landing,
-    (load, terms): (F, Terms),
+async fn run_load<F, L, V, E>(
+    guard: LoadGuard,
+    (load, options): (F, LoadOptions),
     cache: Option<Duration>,
 ) -> Result<Option<Bytes>, LoadError<E>>
 where
@@ -349,37 +359,39 @@ where
     V: Into<Bytes> + Send + 'static,
     E: Send + Sync + 'static,
 {
-    let (client, key) = (&landing.client, &*landing.place.1);
+    let (client, key) = (&guard.client, &*guard.namespaced_key.1);
     let lease = match cache {
-        Some(early) => client.claim(key, (terms.within, early)).await,
-        None => Ok(Claim::Nobody),
+        Some(early) => client.acquire_lease(key, (options.within, early)).await,
+        None => Ok(LeaseResult::Unavailable),
     };
     let loaded = match lease {
-        Ok(Claim::Value(value)) => Ok(Loaded::now(value)),
-        Ok(Claim::Lease(lease)) => {
+        Ok(LeaseResult::Value(value)) => Ok(Loaded::now(value)),
+        Ok(LeaseResult::Lease(lease)) => {
             // Run the loader in its own task, so that the lease is released even if it panics.
             let made = tokio::spawn(async move { load().await }).await;
             if !matches!(made, Ok(Ok(_))) {
-                client.give_back(key, &lease).await;
+                client.release_lease(key, &lease).await;
             }
-            match ended(made).await {
-                Ok(value) => client.fill(key, value.map(Into::into), (&lease, terms)).await,
+            match task_output(made).await {
+                Ok(value) => {
+                    client.store_loaded(key, value.map(Into::into), (&lease, options)).await
+                }
                 Err(error) => Err(LoadError::Load(Arc::new(error))),
             }
         }
-        Ok(Claim::Nobody) => match load().await {
+        Ok(LeaseResult::Unavailable) => match load().await {
             Ok(value) => Ok(Loaded::now(value.map(Into::into))),
             Err(error) => Err(LoadError::Load(Arc::new(error))),
         },
         Err(error) => Err(LoadError::Cache(error)),
     };
     match &loaded {
-        Ok(Loaded { value, is_past: false }) => {
-            landing.flight.send_replace(Flight::Landed(value.clone()));
+        Ok(Loaded { value, is_superseded: false }) => {
+            guard.load_state.send_replace(LoadState::Finished(value.clone()));
         }
         Err(LoadError::Load(error)) => {
             let error: Arc<dyn Any + Send + Sync> = Arc::<E>::clone(error);
-            landing.flight.send_replace(Flight::Failed(error));
+            guard.load_state.send_replace(LoadState::Failed(error));
         }
         Ok(_) | Err(LoadError::Cache(_)) => {}
     }
@@ -387,7 +399,7 @@ where
 }
 
 /// Returns a task's output, or resumes its panic.
-async fn ended<T>(result: Result<T, JoinError>) -> T {
+async fn task_output<T>(result: Result<T, JoinError>) -> T {
     match result.map_err(JoinError::try_into_panic) {
         Ok(made) => made,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
@@ -397,69 +409,71 @@ async fn ended<T>(result: Result<T, JoinError>) -> T {
 }
 
 /// The result of requesting a fill lease.
-enum Claim {
+enum LeaseResult {
     /// Another caller has loaded the value.
     Value(Option<Bytes>),
     /// The lease was granted. Holds the HTTP header line that identifies it.
     Lease(String),
     /// The cache is unreachable.
-    Nobody,
+    Unavailable,
 }
 
 impl Client {
     /// Waits until the fill lease is granted or another caller has stored the value.
-    async fn claim(
+    async fn acquire_lease(
         &self,
         key: &[u8],
         (within, early): (Duration, Duration),
-    ) -> Result<Claim, ClientError> {
+    ) -> Result<LeaseResult, ClientError> {
         let mut rest = format!(":fill-lease?fill_within={}ms", within.as_millis().max(1));
         if !early.is_zero() {
             rest.extend(["&early=", &early.as_millis().to_string(), "ms"]);
         }
-        let words = Words { rest: &rest, is_head_kept: true, ..Words::of("POST") };
+        let raw = RawHttp { rest: &rest, is_head_kept: true, ..RawHttp::of("POST") };
         // Safe to retry like a read: a granted lease whose response is lost simply expires.
         let effect = Effect::Read;
-        let first = Request { effect, ..Request::on(&self.path, key, Ask::Other(words)) };
+        let first = Request { effect, ..Request::on(&self.path, key, Op::Other(raw)) };
         // Use a dedicated connection only if the request has to wait.
-        let mut ask = first;
+        let mut request = first;
         loop {
-            let answer = match self.inner.exchange(&ask).await {
-                Ok(answer) => answer,
-                Err(error) if is_outage(&error) => return Ok(Claim::Nobody),
+            let response = match self.inner.exchange(&request).await {
+                Ok(response) => response,
+                Err(error) if is_outage(&error) => return Ok(LeaseResult::Unavailable),
                 Err(error) => return Err(error),
             };
-            match answer.status {
-                200 => return Ok(Claim::Value(answer.into_value())),
+            match response.status {
+                200 => return Ok(LeaseResult::Value(response.into_value())),
                 201 => {
-                    let lease = answer.field("ringhold-fill-lease").unwrap_or_default();
-                    return Ok(Claim::Lease(format!("ringhold-fill-lease: {lease}\r\n")));
+                    let lease = response.field("ringhold-fill-lease").unwrap_or_default();
+                    return Ok(LeaseResult::Lease(format!("ringhold-fill-lease: {lease}\r\n")));
                 }
                 // An in-process node does not hold requests open, so poll it.
-                202 if ask.is_held || self.inner.local.is_some() => sleep(PAUSE).await,
-                202 => {
-                    let words = Ask::Other(Words { fields: WAIT, ..words });
-                    ask = Request { ask: words, is_held: true, ..first };
+                202 if request.is_long_poll || self.inner.local.is_some() => {
+                    sleep(POLL_PERIOD).await
                 }
-                _ => return Err(refused(&answer)),
+                202 => {
+                    let raw = Op::Other(RawHttp { fields: WAIT_HEADER, ..raw });
+                    request = Request { op: raw, is_long_poll: true, ..first };
+                }
+                _ => return Err(refused(&response)),
             }
         }
     }
 
     /// Stores a loaded value, or a marker for its absence. Returns the value even if the cache
     /// could not store it.
-    async fn fill<E>(
+    async fn store_loaded<E>(
         &self,
         key: &[u8],
         value: Option<Bytes>,
-        (lease, terms): (&str, Terms),
+        (lease, options): (&str, LoadOptions),
     ) -> Result<Loaded, LoadError<E>> {
-        let ttl = if value.is_some() { terms.ttl } else { terms.absent_for };
+        let ttl = if value.is_some() { options.ttl } else { options.absent_for };
         if value.is_none() && ttl.is_none() {
-            self.give_back(key, lease).await;
+            self.release_lease(key, lease).await;
             return Ok(Loaded::now(None));
         }
-        let stale_for = terms.stale_for.filter(|_| value.is_some());
+        let stale_for = options.stale_for.filter(|_| value.is_some());
         let mut fields = lease.to_owned();
         if value.is_none() {
             fields.extend(["content-type: ", ABSENT, "\r\n"]);
@@ -472,17 +486,19 @@ impl Client {
             is_version_wanted: false,
             fields: &fields,
         };
-        let stored = self.inner.exchange(&Request::on(&self.path, key, Ask::Put(put))).await;
+        let stored = self.inner.exchange(&Request::on(&self.path, key, Op::Put(put))).await;
         match &stored {
-            Ok(answer) if answer.status < 300 => {}
-            Ok(answer) if answer.status == 412 => return Ok(Loaded { value, is_past: true }),
+            Ok(response) if response.status < 300 => {}
+            Ok(response) if response.status == 412 => {
+                return Ok(Loaded { value, is_superseded: true });
+            }
             // The request itself is invalid. Report it, or the value would silently never be
             // cached.
-            Ok(answer) if answer.status == 400 => {
-                self.give_back(key, lease).await;
-                return Err(LoadError::Cache(refused(answer)));
+            Ok(response) if response.status == 400 => {
+                self.release_lease(key, lease).await;
+                return Err(LoadError::Cache(refused(response)));
             }
-            Ok(_) => self.give_back(key, lease).await,
+            Ok(_) => self.release_lease(key, lease).await,
             // The lease will expire.
             Err(_) => {}
         }
@@ -491,9 +507,9 @@ impl Client {
 
     /// Releases a fill lease so that others can load at once. If this fails, they wait for the
     /// lease to expire.
-    async fn give_back(&self, key: &[u8], lease: &str) {
-        let words = Words { rest: ":fill-lease", fields: lease, ..Words::of("POST") };
-        let request = Request::on(&self.path, key, Ask::Other(words));
+    async fn release_lease(&self, key: &[u8], lease: &str) {
+        let raw = RawHttp { rest: ":fill-lease", fields: lease, ..RawHttp::of("POST") };
+        let request = Request::on(&self.path, key, Op::Other(raw));
         drop(self.inner.exchange(&request).await);
     }
 }
@@ -512,18 +528,18 @@ fn is_outage(error: &ClientError) -> bool {
 
 /// Returns whether a response's value is stale or may expire within `early`. The TTL is rounded to
 /// seconds, so the node makes the final decision.
-fn is_due(answer: &Answer, early: Duration) -> bool {
-    answer.ttl_s().is_some_and(|ttl_s| match u64::try_from(ttl_s) {
+fn is_due(response: &Response, early: Duration) -> bool {
+    response.ttl_s().is_some_and(|ttl_s| match u64::try_from(ttl_s) {
         Ok(ttl_s) => !early.is_zero() && Duration::from_secs(ttl_s) <= early,
         Err(_) => true,
     })
 }
 
 /// Draws how long before expiry this caller refreshes a value whose load lasts `takes`.
-fn drawn(takes: Duration) -> Duration {
+fn early_refresh_margin(takes: Duration) -> Duration {
     const PARTS: u32 = 1 << 30;
     const DAY: Duration = Duration::from_secs(86_400);
-    let drawn = u32::try_from(any_number() % u64::from(PARTS)).unwrap_or(0) + 1;
-    let times = -(f64::from(drawn) / f64::from(PARTS)).ln();
+    let early_refresh_margin = u32::try_from(random_number() % u64::from(PARTS)).unwrap_or(0) + 1;
+    let times = -(f64::from(early_refresh_margin) / f64::from(PARTS)).ln();
     takes.min(DAY).mul_f64(times)
 }

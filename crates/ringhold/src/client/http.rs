@@ -9,12 +9,12 @@ use ringhold_node::limits::HOT_KEY_MARKER;
 use ringhold_node::shard::content_types::ABSENT;
 use ringhold_types::entry::Version;
 use ringhold_wire::http::encode::Head as Fields;
-use ringhold_wire::http::prefix_cache::RepeatAnswer;
-use ringhold_wire::http::response::{Asked, Body, Decoder, Framing, Head};
+use ringhold_wire::http::prefix_cache::ResponseCache;
+use ringhold_wire::http::response::{Body, Decoder, Framing, Head, RequestMethod};
 
-use super::connection::{BODY_LEN_MAX, End, Said};
-use super::request::{Ask, Condition, Kind, Put, Request, Words};
-use super::response::{Absence, Answer, More};
+use super::connection::{BODY_LEN_MAX, CloseReason, DecodedResponse};
+use super::request::{Condition, Kind, Op, Put, RawHttp, Request};
+use super::response::{Absence, Response, ResponseExtras};
 
 /// The bytes that are percent-encoded in a key. A key without any of them takes the node's fast
 /// path.
@@ -23,39 +23,39 @@ pub(super) const ESCAPED: &AsciiSet =
 
 /// Appends an encoded request. `fields` are the header lines common to all requests to the node.
 pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
-    let (method, body) = match request.ask {
-        Ask::Value | Ask::ValueAndHeat | Ask::Entry => ("GET", None),
-        Ask::Put(Put { value, .. }) => ("PUT", Some(value)),
-        Ask::Delete | Ask::DeleteVersion(_) => ("DELETE", None),
-        Ask::Add { .. } | Ask::Touch(_) => ("POST", None),
-        Ask::Append(more) => ("POST", Some(more)),
-        Ask::Other(Words { method, body, .. }) => (method, body),
+    let (method, body) = match request.op {
+        Op::Value | Op::ValueAndHotFlag | Op::Entry => ("GET", None),
+        Op::Put(Put { value, .. }) => ("PUT", Some(value)),
+        Op::Delete | Op::DeleteVersion(_) => ("DELETE", None),
+        Op::Add { .. } | Op::Touch(_) => ("POST", None),
+        Op::Append(more) => ("POST", Some(more)),
+        Op::Other(RawHttp { method, body, .. }) => (method, body),
     };
     out.extend_from_slice(method.as_bytes());
     out.push(b' ');
     out.extend_from_slice(request.path.as_bytes());
     escape(request.key.unwrap_or_default(), out);
-    rest(request.ask, out);
+    rest(request.op, out);
     out.extend_from_slice(b" HTTP/1.1\r\n");
     let mut head = Fields::resume(out);
     head.fields(fields);
-    let condition = match request.ask {
-        Ask::Put(Put { condition, fields, .. }) => {
+    let condition = match request.op {
+        Op::Put(Put { condition, fields, .. }) => {
             head.fields(fields.as_bytes());
             condition
         }
-        Ask::DeleteVersion(version) => Condition::Version(version),
-        Ask::Other(Words { fields, .. }) => {
+        Op::DeleteVersion(version) => Condition::Version(version),
+        Op::Other(RawHttp { fields, .. }) => {
             head.fields(fields.as_bytes());
             Condition::Always
         }
-        Ask::Value
-        | Ask::ValueAndHeat
-        | Ask::Entry
-        | Ask::Delete
-        | Ask::Add { .. }
-        | Ask::Touch(_)
-        | Ask::Append(_) => Condition::Always,
+        Op::Value
+        | Op::ValueAndHotFlag
+        | Op::Entry
+        | Op::Delete
+        | Op::Add { .. }
+        | Op::Touch(_)
+        | Op::Append(_) => Condition::Always,
     };
     match condition {
         Condition::Always => &mut head,
@@ -94,30 +94,30 @@ const fn is_plain(byte: u8) -> bool {
 }
 
 /// Appends the verb and query string that follow the key.
-fn rest(ask: Ask<'_>, out: &mut Vec<u8>) {
-    match ask {
-        Ask::Value
-        | Ask::ValueAndHeat
-        | Ask::Entry
-        | Ask::DeleteVersion(_)
-        | Ask::Put(Put { ttl: None, stale_for: None, .. }) => {}
-        Ask::Put(Put { ttl, stale_for, .. }) => {
+fn rest(op: Op<'_>, out: &mut Vec<u8>) {
+    match op {
+        Op::Value
+        | Op::ValueAndHotFlag
+        | Op::Entry
+        | Op::DeleteVersion(_)
+        | Op::Put(Put { ttl: None, stale_for: None, .. }) => {}
+        Op::Put(Put { ttl, stale_for, .. }) => {
             let start = out.len();
             time(out, "&ttl=", ttl);
             time(out, "&stale_for=", stale_for);
             out[start] = b'?';
         }
-        Ask::Delete => out.extend_from_slice(b"?strict=true"),
-        Ask::Add { by, initial, ttl } => {
+        Op::Delete => out.extend_from_slice(b"?strict=true"),
+        Op::Add { by, initial, ttl } => {
             text(out, format_args!(":incr?by={by}"));
             if initial != 0 {
                 text(out, format_args!("&initial={initial}"));
             }
             time(out, "&ttl=", ttl);
         }
-        Ask::Touch(ttl) => time(out, ":touch?ttl=", Some(ttl)),
-        Ask::Append(_) => out.extend_from_slice(b":append"),
-        Ask::Other(Words { rest, .. }) => out.extend_from_slice(rest.as_bytes()),
+        Op::Touch(ttl) => time(out, ":touch?ttl=", Some(ttl)),
+        Op::Append(_) => out.extend_from_slice(b":append"),
+        Op::Other(RawHttp { rest, .. }) => out.extend_from_slice(rest.as_bytes()),
     }
 }
 
@@ -134,16 +134,16 @@ fn text(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
 /// A response whose body is incomplete.
 #[derive(Debug)]
 struct Partial {
-    answer: Answer,
+    response: Response,
     content: Vec<u8>,
     body: Body,
     is_keep_alive: bool,
 }
 
 impl Partial {
-    fn end(self) -> Said {
-        let answer = Answer { body: self.content.into(), ..self.answer };
-        Said { answer, is_last: !self.is_keep_alive }
+    fn end(self) -> DecodedResponse {
+        let response = Response { body: self.content.into(), ..self.response };
+        DecodedResponse { response, is_last: !self.is_keep_alive }
     }
 }
 
@@ -151,23 +151,27 @@ impl Partial {
 #[derive(Debug)]
 pub(super) struct HttpDecoder {
     head: Decoder,
-    last: RepeatAnswer,
+    last: ResponseCache,
     partial: Option<Partial>,
 }
 
 impl HttpDecoder {
     pub(super) const fn new() -> Self {
-        Self { head: Decoder::new(), last: RepeatAnswer::new(), partial: None }
+        Self { head: Decoder::new(), last: ResponseCache::new(), partial: None }
     }
 
     /// Decodes the next part of the response to a request of type `kind`. Returns the number of
     /// bytes consumed, and the response if it is complete.
     #[inline]
-    pub(super) fn hear(&mut self, bytes: &[u8], kind: Kind) -> Result<(usize, Option<Said>), End> {
+    pub(super) fn decode(
+        &mut self,
+        bytes: &[u8],
+        kind: Kind,
+    ) -> Result<(usize, Option<DecodedResponse>), CloseReason> {
         if let Some(partial) = &mut self.partial {
             let piece = partial.body.decode(bytes)?;
             if partial.content.len() + piece.content.len() > BODY_LEN_MAX {
-                return Err(End::Broken("the response body is too large".into()));
+                return Err(CloseReason::Failed("the response body is too large".into()));
             }
             partial.content.extend_from_slice(piece.content);
             let end = if piece.is_last { self.partial.take().map(Partial::end) } else { None };
@@ -178,10 +182,12 @@ impl HttpDecoder {
             && let Some(body) = bytes.get(len..len.saturating_add(body_len))
         {
             self.head = Decoder::new();
-            let answer = Answer { body: Bytes::copy_from_slice(body), ..Answer::of(200) };
-            return Ok((len + body_len, Some(Said { answer, is_last: false })));
+            let response = Response { body: Bytes::copy_from_slice(body), ..Response::of(200) };
+            return Ok((len + body_len, Some(DecodedResponse { response, is_last: false })));
         }
-        let Some(head) = self.head.decode(bytes, Asked::Other)? else { return Ok((0, None)) };
+        let Some(head) = self.head.decode(bytes, RequestMethod::Other)? else {
+            return Ok((0, None));
+        };
         if kind == Kind::Value {
             self.last.remember(&head);
         }
@@ -189,41 +195,44 @@ impl HttpDecoder {
         if head.status < 200 {
             return Ok((len, None));
         }
-        let (mut answer, is_keep_alive) = (answer_of(&head, kind), head.is_keep_alive);
+        let (mut response, is_keep_alive) = (response_of(&head, kind), head.is_keep_alive);
         if let Framing::Length(body_len) = head.framing
             && let Some(body) = bytes.get(len..len.saturating_add(body_len))
         {
-            answer.body = Bytes::copy_from_slice(body);
-            return Ok((len + body_len, Some(Said { answer, is_last: !is_keep_alive })));
+            response.body = Bytes::copy_from_slice(body);
+            return Ok((
+                len + body_len,
+                Some(DecodedResponse { response, is_last: !is_keep_alive }),
+            ));
         }
         let body = Body::new(head.framing);
-        self.partial = Some(Partial { answer, content: Vec::new(), body, is_keep_alive });
+        self.partial = Some(Partial { response, content: Vec::new(), body, is_keep_alive });
         Ok((len, None))
     }
 
     /// Handles end of stream, which completes a body that is delimited by the close.
-    pub(super) fn closed(&mut self) -> Option<Said> {
+    pub(super) fn closed(&mut self) -> Option<DecodedResponse> {
         self.partial.take_if(|partial| partial.body.may_close()).map(Partial::end)
     }
 }
 
 /// Builds a response from the headers that `kind` needs. The body is added later.
-pub(super) fn answer_of(head: &Head<'_>, kind: Kind) -> Answer {
-    let mut answer = Answer::of(head.status);
+pub(super) fn response_of(head: &Head<'_>, kind: Kind) -> Response {
+    let mut response = Response::of(head.status);
     match kind {
-        Kind::Put => answer.version = version_of(head),
-        Kind::ValueAndHeat => {
-            answer.is_hot = head
+        Kind::Put => response.version = version_of(head),
+        Kind::ValueAndHotFlag => {
+            response.is_hot = head
                 .field("cache-status")
                 .is_some_and(|it| it.ends_with(HOT_KEY_MARKER.as_bytes()));
         }
         Kind::Entry => {
-            answer = answer.with_ttl(ttl_of(head));
-            answer.version = version_of(head);
+            response = response.with_ttl(ttl_of(head));
+            response.version = version_of(head);
         }
         Kind::Other { is_head_kept: true } => {
             let head = head.bytes.to_vec();
-            answer.more = Some(Box::new(More { head, ..More::default() }));
+            response.extras = Some(Box::new(ResponseExtras { head, ..ResponseExtras::default() }));
         }
         Kind::Other { is_head_kept: false }
         | Kind::Value
@@ -236,8 +245,8 @@ pub(super) fn answer_of(head: &Head<'_>, kind: Kind) -> Answer {
     let is_absence = head.framing == Framing::Length(0)
         && head.status == 200
         && head.field("content-type").is_some_and(|kind| kind == ABSENT.as_bytes());
-    answer.absence = if is_absence { Absence::Told } else { Absence::No };
-    answer
+    response.absence = if is_absence { Absence::Marked } else { Absence::No };
+    response
 }
 
 /// Parses the entry version from the `ETag` header.
@@ -246,7 +255,7 @@ fn version_of(head: &Head<'_>) -> Option<Version> {
     std::str::from_utf8(tag).ok()?.parse().ok().map(Version)
 }
 
-/// Parses the remaining time to live, as defined by [`More::ttl_s`].
+/// Parses the remaining time to live, as defined by [`ResponseExtras::ttl_s`].
 fn ttl_of(head: &Head<'_>) -> Option<i64> {
     let status = std::str::from_utf8(head.field("cache-status")?).ok()?;
     let (_, rest) = status.split_once("ttl=")?;
@@ -258,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_stands_for_itself_or_is_escaped() {
+    fn is_plain_agrees_with_the_escape_set() {
         for byte in 0..=255 {
             let escaped: String = percent_encode(&[byte], ESCAPED).collect();
             assert_eq!(escaped.as_bytes() == [byte], is_plain(byte), "{byte}");

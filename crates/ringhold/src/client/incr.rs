@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::keys::done;
-use super::request::{Ask, Request};
+use super::keys::ensure_success;
+use super::request::{Op, Request};
 use super::set::Sending;
 use super::{Client, ClientError};
 
@@ -34,9 +34,9 @@ impl Incr<'_> {
 
     async fn send(self) -> Result<i64, ClientError> {
         let Self { client, key, by, initial, ttl } = self;
-        let request = Request::on(&client.path, key, Ask::Add { by, initial, ttl });
-        let answer = done(client.inner.exchange(&request).await?)?;
-        let sum = std::str::from_utf8(&answer.body).ok().and_then(|text| text.parse().ok());
+        let request = Request::on(&client.path, key, Op::Add { by, initial, ttl });
+        let response = ensure_success(client.inner.exchange(&request).await?)?;
+        let sum = std::str::from_utf8(&response.body).ok().and_then(|text| text.parse().ok());
         sum.ok_or_else(|| ClientError::Value { why: "the response is not an integer".to_owned() })
     }
 }

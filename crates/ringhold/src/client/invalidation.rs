@@ -15,7 +15,7 @@ use ringhold_types::slot::Slot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Inner;
-use super::endpoint::Link;
+use super::endpoint::Endpoint;
 use super::pool::Sent;
 use super::request::Request;
 use crate::clock::boot_time;
@@ -23,36 +23,36 @@ use crate::clock::boot_time;
 /// The route that serves invalidations.
 const PATH: &str = "/v1/changes";
 /// Timeout for one poll. A later response would be useless.
-const PATIENCE: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum delay after a poll that got no response.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Delay after an invalid response, from a node that lacks the route or belongs to another cluster.
-const PAUSE_LONG: Duration = Duration::from_secs(10);
+const INVALID_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Polling stops after the near cache has had no reads for this long.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason why a poll failed.
-enum Without {
+enum PollError {
     /// No response arrived, or the node reported a temporary error.
-    Answer,
+    Unavailable,
     /// The response was invalid.
-    Sense,
+    Invalid,
 }
 
 /// Starts a polling task for each node in the client's map that has none.
-pub(super) fn ask_all(inner: &Arc<Inner>) {
+pub(super) fn start_polling(inner: &Arc<Inner>) {
     if inner.near.as_ref().is_none_or(|near| near.period().is_none()) {
         return;
     }
-    for link in &inner.routes().links {
-        if !link.is_asked.swap(true, Ordering::AcqRel) {
-            tokio::spawn(ask(Arc::downgrade(inner), Arc::clone(link)));
+    for endpoint in &inner.routes().endpoints {
+        if !endpoint.is_polled.swap(true, Ordering::AcqRel) {
+            tokio::spawn(poll_node(Arc::downgrade(inner), Arc::clone(endpoint)));
         }
     }
 }
 
 /// Polls one node until the client is dropped or the node leaves its map.
-async fn ask(client: Weak<Inner>, link: Arc<Link>) {
+async fn poll_node(client: Weak<Inner>, endpoint: Arc<Endpoint>) {
     let mut since: Option<Position> = None;
     let mut read = (0, Instant::now());
     loop {
@@ -61,68 +61,73 @@ async fn ask(client: Weak<Inner>, link: Arc<Link>) {
         else {
             return;
         };
-        if !is_known(&inner, &link) {
-            link.is_asked.store(false, Ordering::Release);
+        if !is_known(&inner, &endpoint) {
+            endpoint.is_polled.store(false, Ordering::Release);
             // The node may have returned to the map before the flag was cleared.
-            if !is_known(&inner, &link) || link.is_asked.swap(true, Ordering::AcqRel) {
+            if !is_known(&inner, &endpoint) || endpoint.is_polled.swap(true, Ordering::AcqRel) {
                 return;
             }
         }
         if near.reads() != read.0 {
             read = (near.reads(), Instant::now());
-        } else if read.1.elapsed() > IDLE {
+        } else if read.1.elapsed() > IDLE_TIMEOUT {
             let woken = Arc::clone(&near.woken);
             let mut woken = pin!(woken.notified());
             woken.as_mut().enable();
-            near.rest();
+            near.mark_idle();
             drop(inner);
             woken.await;
             read.1 = Instant::now();
             continue;
         }
         // Other tasks fetch the map and reconnect to nodes, so just wait.
-        let can_ask = link.is_up(&Request::read(PATH, "")) && !inner.routes().cluster.is_empty();
+        let can_poll =
+            endpoint.is_up(&Request::read(PATH, "")) && !inner.routes().cluster.is_empty();
         drop(inner);
-        if !can_ask {
-            sleep(period.max(PAUSE)).await;
+        if !can_poll {
+            sleep(period.max(RETRY_DELAY)).await;
             continue;
         }
-        let asked = boot_time();
-        let pause = match timeout(PATIENCE, news(&link, since)).await {
+        let sent_at = boot_time();
+        let pause = match timeout(POLL_TIMEOUT, fetch_invalidations(&endpoint, since)).await {
             Ok(Ok(news)) => {
                 let Some(inner) = client.upgrade() else { return };
                 // Another cluster may now use this address. It has the same slots but different
                 // data.
                 let is_ours = inner.routes().cluster == format!("{:032x}", news.cluster.0);
                 if let Some(near) = inner.near.as_ref().filter(|_| is_ours) {
-                    near.learn(asked, &news, since.is_none());
+                    near.apply_invalidations(sent_at, &news, since.is_none());
                 }
                 since = is_ours.then_some(news.next);
-                if is_ours { period } else { PAUSE_LONG }
+                if is_ours { period } else { INVALID_RETRY_DELAY }
             }
-            Ok(Err(Without::Sense)) => PAUSE_LONG,
-            Ok(Err(Without::Answer)) | Err(_) => period.max(PAUSE),
+            Ok(Err(PollError::Invalid)) => INVALID_RETRY_DELAY,
+            Ok(Err(PollError::Unavailable)) | Err(_) => period.max(RETRY_DELAY),
         };
         sleep(pause).await;
     }
 }
 
-fn is_known(inner: &Inner, link: &Arc<Link>) -> bool {
-    inner.routes().links.iter().any(|known| Arc::ptr_eq(known, link))
+fn is_known(inner: &Inner, endpoint: &Arc<Endpoint>) -> bool {
+    inner.routes().endpoints.iter().any(|known| Arc::ptr_eq(known, endpoint))
 }
 
 /// Fetches the invalidations after position `since` from a node.
-async fn news(link: &Link, since: Option<Position>) -> Result<Invalidations, Without> {
+async fn fetch_invalidations(
+    endpoint: &Endpoint,
+    since: Option<Position>,
+) -> Result<Invalidations, PollError> {
     let since = since.map(|since| format!("?since={since}")).unwrap_or_default();
     // Use a dedicated connection, to keep the shared ones free for key requests.
-    let request = Request { is_held: true, ..Request::read(PATH, &since) };
-    let sent = link.ask(&request, Slot::MIN, Duration::MAX).map_err(|_| Without::Answer)?;
-    let Sent { reply, pipe } = sent;
-    let answer = reply.over().await.map_err(|_| Without::Answer)?;
-    link.give_back(pipe);
-    match answer.status {
-        200 => Invalidations::from_bytes(&answer.body).map_err(|_| Without::Sense),
-        500.. => Err(Without::Answer),
-        _ => Err(Without::Sense),
+    let request = Request { is_long_poll: true, ..Request::read(PATH, &since) };
+    let sent =
+        endpoint.send(&request, Slot::MIN, Duration::MAX).map_err(|_| PollError::Unavailable)?;
+    let Sent { reply, connection: pipe } = sent;
+    let response = reply.result().await.map_err(|_| PollError::Unavailable)?;
+    endpoint.release(pipe);
+    match response.status {
+        200 => Invalidations::from_bytes(&response.body).map_err(|_| PollError::Invalid),
+        500.. => Err(PollError::Unavailable),
+        _ => Err(PollError::Invalid),
     }
 }

@@ -12,16 +12,16 @@ use tokio::task::coop::consume_budget;
 
 use super::cluster::Operation;
 use super::incr::Incr;
-use super::local::tell;
-use super::request::{Ask, Condition, Put, Request, Words};
-use super::response::{Absence, Answer};
+use super::local::read_now;
+use super::request::{Condition, Op, Put, RawHttp, Request};
+use super::response::{Absence, Response};
 use super::set::Set;
 use super::{Client, ClientError, KEYS, refused};
-use crate::clock::Moment;
+use crate::clock::CoarseInstant;
 use crate::http::bytes_of;
 
 /// Maximum number of requests that one multi-key call has in flight.
-const TOGETHER: usize = 512;
+const BATCH_REQUESTS_MAX: usize = 512;
 
 /// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,18 +60,19 @@ impl Keys<'_> {
         let rest = format!("?limit=1000&prefix={}&cursor={cursor}", self.prefix);
         // Use a dedicated connection, because serving this request makes a connection slower from
         // then on.
-        let request = Request { is_held: true, ..Request::read(path, &rest) };
-        let answer = self.client.inner.exchange(&request).await?;
-        if answer.status != 200 {
-            return Err(refused(&answer));
+        let request = Request { is_long_poll: true, ..Request::read(path, &rest) };
+        let response = self.client.inner.exchange(&request).await?;
+        if response.status != 200 {
+            return Err(refused(&response));
         }
-        let wrong = || ClientError::Value { why: "invalid key listing in the response".to_owned() };
-        let page: Value = serde_json::from_slice(&answer.body).map_err(|_| wrong())?;
+        let invalid =
+            || ClientError::Value { why: "invalid key listing in the response".to_owned() };
+        let page: Value = serde_json::from_slice(&response.body).map_err(|_| invalid())?;
         let key = |key: &Value| bytes_of(key["key"].as_str(), key["key_b64"].as_str());
         let keys: Option<Vec<_>> =
-            page["keys"].as_array().ok_or_else(wrong)?.iter().map(key).collect();
+            page["keys"].as_array().ok_or_else(invalid)?.iter().map(key).collect();
         self.cursor = page["next"].as_str().map(str::to_owned);
-        Ok(Some(keys.ok_or_else(wrong)?))
+        Ok(Some(keys.ok_or_else(invalid)?))
     }
 }
 
@@ -105,23 +106,23 @@ impl Client {
             }
             None => None,
         };
-        let request = Request::on(&self.path, key, self.inner.ask_value());
-        let with_end = Request { ask: Ask::Entry, ..request };
+        let request = Request::on(&self.path, key, self.inner.read_op());
+        let entry_request = Request { op: Op::Entry, ..request };
         let (Some(near), Some(reading)) = (&self.inner.near, reading) else {
-            let mut answer = self.inner.exchange(&request).await?;
-            if answer.absence == Absence::Unclear {
-                answer = self.inner.exchange(&with_end).await?;
+            let mut response = self.inner.exchange(&request).await?;
+            if response.absence == Absence::Unclear {
+                response = self.inner.exchange(&entry_request).await?;
             }
-            return value_of(answer);
+            return value_of(response);
         };
-        let answer = self.inner.exchange(&with_end).await?;
-        let ttl_s = answer.ttl_s();
-        let value = value_of(answer)?;
+        let response = self.inner.exchange(&entry_request).await?;
+        let ttl_s = response.ttl_s();
+        let value = value_of(response)?;
         let reading = match ttl_s {
-            Some(ttl_s) => reading.ending_after(secs(ttl_s)),
+            Some(ttl_s) => reading.with_ttl(secs(ttl_s)),
             None => reading,
         };
-        near.keep((&self.path, key), reading, value.as_ref());
+        near.insert((&self.path, key), reading, value.as_ref());
         Ok(value)
     }
 
@@ -143,7 +144,7 @@ impl Client {
     pub fn get_now(&self, key: impl AsRef<[u8]>) -> Option<Option<Bytes>> {
         // Comparing lengths is enough: the path of every other namespace is longer.
         let local = self.inner.local.as_deref().filter(|_| self.path.len() == KEYS.len())?;
-        tell(local, key.as_ref())
+        read_now(local, key.as_ref())
     }
 
     /// Reads the value of `key` with its version and remaining time to live. Returns `None` if the
@@ -153,16 +154,16 @@ impl Client {
     ///
     /// See [`Client::get`].
     pub async fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>, ClientError> {
-        let request = Request::on(&self.path, key.as_ref(), Ask::Entry);
-        let answer = self.inner.exchange(&request).await?;
-        let (version, ttl_s) = (answer.version, answer.ttl_s());
+        let request = Request::on(&self.path, key.as_ref(), Op::Entry);
+        let response = self.inner.exchange(&request).await?;
+        let (version, ttl_s) = (response.version, response.ttl_s());
         let entry = |value| Entry {
             value,
             version: version.unwrap_or_default(),
             ttl: ttl_s.map(secs),
             is_stale: ttl_s.is_some_and(|secs| secs < 0),
         };
-        Ok(value_of(answer)?.map(entry))
+        Ok(value_of(response)?.map(entry))
     }
 
     /// Reads many keys concurrently and returns their values in the same order.
@@ -175,17 +176,18 @@ impl Client {
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<Option<Bytes>>, ClientError> {
         let keys: Vec<_> = keys.into_iter().collect();
-        let asking = |ask| move |key| Request::on(&self.path, AsRef::as_ref(key), ask);
-        let answers = self.exchange_many(keys.iter().map(asking(self.inner.ask_value()))).await;
-        let mut answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let unclear = |(answer, _): &(&mut Answer, _)| answer.absence == Absence::Unclear;
-        let unclear = answers.iter_mut().zip(&keys).filter(unclear);
+        let request_for = |ask| move |key| Request::on(&self.path, AsRef::as_ref(key), ask);
+        let responses =
+            self.exchange_many(keys.iter().map(request_for(self.inner.read_op()))).await;
+        let mut responses = responses.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let unclear = |(response, _): &(&mut Response, _)| response.absence == Absence::Unclear;
+        let unclear = responses.iter_mut().zip(&keys).filter(unclear);
         let (places, keys): (Vec<_>, Vec<_>) = unclear.unzip();
-        let told = self.exchange_many(keys.into_iter().map(asking(Ask::Entry))).await;
-        for (place, answer) in places.into_iter().zip(told) {
-            *place = answer?;
+        let resolved = self.exchange_many(keys.into_iter().map(request_for(Op::Entry))).await;
+        for (place, response) in places.into_iter().zip(resolved) {
+            *place = response?;
         }
-        answers.into_iter().map(value_of).collect()
+        responses.into_iter().map(value_of).collect()
     }
 
     /// Stores a value when awaited, and returns the new version. Use the methods of [`Set`] to add
@@ -241,10 +243,10 @@ impl Client {
             let (value, condition) = (value.as_ref(), Condition::Always);
             let (stale_for, is_version_wanted, fields) = (None, false, "");
             let put = Put { value, ttl, stale_for, condition, is_version_wanted, fields };
-            Request::on(&self.path, key.as_ref(), Ask::Put(put))
+            Request::on(&self.path, key.as_ref(), Op::Put(put))
         });
-        let answers = self.exchange_many(requests).await;
-        answers.into_iter().try_for_each(|answer| done(answer?).map(drop))
+        let responses = self.exchange_many(requests).await;
+        responses.into_iter().try_for_each(|response| ensure_success(response?).map(drop))
     }
 
     pub(super) fn store<'a>(
@@ -270,8 +272,8 @@ impl Client {
     /// After [`ClientError::Unknown`] the key may have been deleted. After any other error it was
     /// not.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ClientError> {
-        let request = Request::on(&self.path, key.as_ref(), Ask::Delete);
-        is_there(&self.inner.exchange(&request).await?)
+        let request = Request::on(&self.path, key.as_ref(), Op::Delete);
+        key_exists(&self.inner.exchange(&request).await?)
     }
 
     /// Deletes `key` only if it still has `version`, as returned by [`Client::entry`]. Returns
@@ -285,9 +287,9 @@ impl Client {
         key: impl AsRef<[u8]>,
         version: Version,
     ) -> Result<bool, ClientError> {
-        let request = Request::on(&self.path, key.as_ref(), Ask::DeleteVersion(version));
-        let answer = self.inner.exchange(&request).await?;
-        if answer.status == 412 { Ok(false) } else { is_there(&answer) }
+        let request = Request::on(&self.path, key.as_ref(), Op::DeleteVersion(version));
+        let response = self.inner.exchange(&request).await?;
+        if response.status == 412 { Ok(false) } else { key_exists(&response) }
     }
 
     /// Starts deleting all keys that begin with `prefix`, which must not be empty.
@@ -302,13 +304,13 @@ impl Client {
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Operation, ClientError> {
         let prefix = percent_encode(prefix.as_ref(), NON_ALPHANUMERIC);
         let path = format!("{}?prefix={prefix}", self.path.trim_end_matches('/'));
-        let begun = self.operate(&Request::write(&path, Words::of("DELETE"))).await;
-        self.forget_near();
+        let begun = self.start_operation(&Request::write(&path, RawHttp::of("DELETE"))).await;
+        self.clear_near_cache();
         begun
     }
 
     /// Invalidates the whole near cache, after an operation that may have deleted any key.
-    pub(super) fn forget_near(&self) {
+    pub(super) fn clear_near_cache(&self) {
         if let Some(near) = &self.inner.near {
             near.clear();
         }
@@ -334,8 +336,8 @@ impl Client {
     /// After [`ClientError::Unknown`] the time to live may have changed. After any other error it
     /// did not.
     pub async fn touch(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, ClientError> {
-        let request = Request::on(&self.path, key.as_ref(), Ask::Touch(ttl));
-        is_there(&self.inner.exchange(&request).await?)
+        let request = Request::on(&self.path, key.as_ref(), Op::Touch(ttl));
+        key_exists(&self.inner.exchange(&request).await?)
     }
 
     /// Appends `more` to the value of `key`, creating the key if it is missing.
@@ -349,8 +351,8 @@ impl Client {
         key: impl AsRef<[u8]>,
         more: impl AsRef<[u8]>,
     ) -> Result<(), ClientError> {
-        let request = Request::on(&self.path, key.as_ref(), Ask::Append(more.as_ref()));
-        done(self.inner.exchange(&request).await?).map(drop)
+        let request = Request::on(&self.path, key.as_ref(), Op::Append(more.as_ref()));
+        ensure_success(self.inner.exchange(&request).await?).map(drop)
     }
 
     /// Lists the keys that begin with `prefix`. Every key that exists throughout the listing is
@@ -365,38 +367,38 @@ impl Client {
     async fn exchange_many<'r>(
         &self,
         requests: impl Iterator<Item = Request<'r>>,
-    ) -> Vec<Result<Answer, ClientError>> {
+    ) -> Vec<Result<Response, ClientError>> {
         let inner = &*self.inner;
         let mut requests = requests.peekable();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while requests.peek().is_some() {
-            let together: Vec<Request<'_>> = requests.by_ref().take(TOGETHER).collect();
-            let count = u32::try_from(together.len()).unwrap_or(u32::MAX);
-            let (begun, within) = (Moment::now(), inner.settings.timeout);
-            let Some(_turns) = inner.turns.queued(count, within).await else {
+            let batch: Vec<Request<'_>> = requests.by_ref().take(BATCH_REQUESTS_MAX).collect();
+            let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
+            let (begun, within) = (CoarseInstant::now(), inner.settings.timeout);
+            let Some(_permits) = inner.limiter.acquire_queued(count, within).await else {
                 let late = |_| Err(ClientError::TimedOut { after: within });
-                answers.extend(together.iter().map(late));
+                responses.extend(batch.iter().map(late));
                 continue;
             };
             let left = within.saturating_sub(begun.elapsed());
             let _writing: Vec<_> =
-                together.iter().filter_map(|request| inner.writing(request)).collect();
-            let started = together.into_iter().map(|request| {
+                batch.iter().filter_map(|request| inner.writing(request)).collect();
+            let started = batch.into_iter().map(|request| {
                 let mut call = inner.call(&request);
                 let started = inner.start(&mut call, &request, left);
                 (call, request, started)
             });
             for (mut call, request, started) in started.collect::<Vec<_>>() {
-                answers.push(inner.finish(&mut call, &request, started, begun).await);
+                responses.push(inner.finish(&mut call, &request, started, begun).await);
             }
         }
-        answers
+        responses
     }
 }
 
 /// Passes a successful response through and converts any other into an error.
-pub(super) fn done(answer: Answer) -> Result<Answer, ClientError> {
-    if answer.status < 300 { Ok(answer) } else { Err(refused(&answer)) }
+pub(super) fn ensure_success(response: Response) -> Result<Response, ClientError> {
+    if response.status < 300 { Ok(response) } else { Err(refused(&response)) }
 }
 
 /// Converts seconds to a duration, clamping negative values to zero.
@@ -405,18 +407,18 @@ fn secs(secs: i64) -> Duration {
 }
 
 /// Returns the value in a response, or `None` if the key is missing.
-fn value_of(answer: Answer) -> Result<Option<Bytes>, ClientError> {
-    Ok(if is_there(&answer)? { answer.into_value() } else { None })
+fn value_of(response: Response) -> Result<Option<Bytes>, ClientError> {
+    Ok(if key_exists(&response)? { response.into_value() } else { None })
 }
 
 /// Returns whether the response indicates that the key existed.
-fn is_there(answer: &Answer) -> Result<bool, ClientError> {
-    match answer.status {
+fn key_exists(response: &Response) -> Result<bool, ClientError> {
+    match response.status {
         200..=299 => Ok(true),
-        404 => match answer.problem() {
+        404 => match response.problem() {
             problem if problem.code == "no-such-key" => Ok(false),
             problem => Err(ClientError::Refused(problem)),
         },
-        _ => Err(refused(answer)),
+        _ => Err(refused(response)),
     }
 }

@@ -14,25 +14,25 @@ use ringhold_types::entry::ContentType;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::Slot;
-use ringhold_wire::http::response::{Asked, Decoder};
+use ringhold_wire::http::response::{Decoder, RequestMethod};
 use tokio::time::timeout;
 
-use super::connection::Broken;
-use super::http::{answer_of, encode};
-use super::oneshot::{Reply, reply};
+use super::connection::TransportError;
+use super::http::{encode, response_of};
+use super::oneshot::{ResponseReceiver, response_channel};
 use super::request::{Kind, Request};
-use super::response::Answer;
-use crate::http::{Answered, Local};
+use super::response::Response;
+use crate::http::{LocalDispatcher, RequestOutput};
 use crate::shared::Shared;
 
 /// Maximum number of requests in flight, including canceled ones.
-pub(super) const UNDER_WAY_MAX: usize = 16 * 1024;
+pub(super) const IN_FLIGHT_MAX: usize = 16 * 1024;
 /// The error text for requests to a stopped node.
 pub(super) const STOPPED: &str = "the node in this process has stopped";
 
 /// Reads a key of the default namespace without waiting. Returns the outer `None` unless this node
 /// is the key's primary and the entry needs no special handling.
-pub(super) fn tell(local: &Local, key: &[u8]) -> Option<Option<Bytes>> {
+pub(super) fn read_now(local: &LocalDispatcher, key: &[u8]) -> Option<Option<Bytes>> {
     let Shared { shards, node, .. } = &*local.shared;
     // Leave invalid keys to the normal path, which rejects them with the usual error.
     if is_stopped(local) || key.is_empty() || key.len() > KEY_LEN_MAX {
@@ -41,8 +41,8 @@ pub(super) fn tell(local: &Local, key: &[u8]) -> Option<Option<Bytes>> {
     let at = node.hash_seed.key(key);
     let key = Key { namespace: NamespaceId::DEFAULT, bytes: key, at };
     let now = local.now();
-    let cell = shards.read(shards.shard_of(at.slot));
-    let value = match cell.tell(key, now)? {
+    let shard = shards.read(shards.shard_of(at.slot));
+    let value = match shard.try_lookup(key, now)? {
         Lookup::Hit(entry)
             if entry.kind() == KIND_BYTES && entry.content_type() == ContentType::NONE =>
         {
@@ -54,15 +54,15 @@ pub(super) fn tell(local: &Local, key: &[u8]) -> Option<Option<Bytes>> {
         Lookup::Miss => None,
         Lookup::Hit(_) | Lookup::Expired => return None,
     };
-    drop(cell);
+    drop(shard);
     let counter = if value.is_some() { Counter::Hits } else { Counter::Misses };
     node.stats.add(0, counter, 1);
     Some(value)
 }
 
 /// Returns the HTTP addresses of a slot's owners, primary first.
-pub(super) fn locate(local: &Local, slot: Slot) -> Vec<String> {
-    let Some(view) = local.shared.board.view() else { return Vec::new() };
+pub(super) fn locate(local: &LocalDispatcher, slot: Slot) -> Vec<String> {
+    let Some(view) = local.shared.status.view() else { return Vec::new() };
     let config = view.map.slot(slot);
     let backups = config.isr.iter().copied().filter(|member| Some(*member) != config.primary);
     let owners = config.primary.into_iter().chain(backups);
@@ -74,51 +74,54 @@ pub(super) fn locate(local: &Local, slot: Slot) -> Vec<String> {
 }
 
 /// Returns whether the node has stopped accepting requests.
-pub(super) fn is_stopped(local: &Local) -> bool {
+pub(super) fn is_stopped(local: &LocalDispatcher) -> bool {
     local.shared.node.process.is_draining.load(Relaxed)
 }
 
-/// Executes a key request on the node. The caller is notified if it takes longer than `patience`.
-pub(super) fn ask(
-    local: &Arc<Local>,
+/// Executes a key request on the node. The caller is notified if it takes longer than `late_after`.
+pub(super) fn send(
+    local: &Arc<LocalDispatcher>,
     request: &Request<'_>,
     fields: &[u8],
-    patience: Duration,
-) -> Reply {
-    let (mut answers, reply) = reply();
+    late_after: Duration,
+) -> ResponseReceiver {
+    let (mut sender, reply) = response_channel();
     let mut bytes = Vec::new();
     encode(request, fields, &mut bytes);
     let kind = request.kind();
-    let served = local.serve(Session::http_of_node(), [&bytes, &[]]);
-    if served.is_over() {
-        answers.answer(read(served.take(), kind));
+    let served = local.serve(Session::http_internal(), [&bytes, &[]]);
+    if served.is_complete() {
+        sender.complete(parse_response(served.take(), kind));
         return reply;
     }
     // The request was forwarded to another node, or is waiting for replication.
     tokio::spawn(async move {
-        let mut end = std::pin::pin!(served.end());
-        let answered = match timeout(patience, &mut end).await {
-            Ok(answered) => answered,
+        let mut end = std::pin::pin!(served.response());
+        let output = match timeout(late_after, &mut end).await {
+            Ok(output) => output,
             Err(_) => {
-                answers.say_late();
+                sender.notify_late();
                 end.await
             }
         };
-        answers.answer(read(answered, kind));
+        sender.complete(parse_response(output, kind));
     });
     reply
 }
 
 /// Parses the node's HTTP output into a response, copying in any large values.
-fn read(Answered { bytes, large }: Answered, kind: Kind) -> Result<Answer, Broken> {
-    let broken = |why: &str| Broken::Silence(why.into());
-    let head = Decoder::new().decode(&bytes, Asked::Other);
+fn parse_response(
+    RequestOutput { bytes, large }: RequestOutput,
+    kind: Kind,
+) -> Result<Response, TransportError> {
+    let broken = |why: &str| TransportError::NoResponse(why.into());
+    let head = Decoder::new().decode(&bytes, RequestMethod::Other);
     let head = head.map_err(|error| broken(&error.to_string()))?;
     let head = head.ok_or_else(|| broken("the node produced no response"))?;
-    let (mut answer, mut at) = (answer_of(&head, kind), head.bytes.len());
+    let (mut response, mut at) = (response_of(&head, kind), head.bytes.len());
     if large.is_empty() {
-        answer.body = Bytes::from(bytes).slice(at..);
-        return Ok(answer);
+        response.body = Bytes::from(bytes).slice(at..);
+        return Ok(response);
     }
     let mut body = Vec::with_capacity(large.iter().map(|(_, insert)| insert.len).sum());
     for (place, insert) in &large {
@@ -133,6 +136,6 @@ fn read(Answered { bytes, large }: Answered, kind: Kind) -> Result<Answer, Broke
         }
     }
     body.extend_from_slice(&bytes[at..]);
-    answer.body = body.into();
-    Ok(answer)
+    response.body = body.into();
+    Ok(response)
 }

@@ -6,58 +6,61 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringhold_node::client_policy::Table;
+use ringhold_node::client_policy::RoutingTable;
 use ringhold_ring::owners::{NodeIdx, Owners};
 use ringhold_types::slot::Slot;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::builder::{Access, Transport};
-use super::connection::Broken;
-use super::endpoint::Link;
-use super::invalidation::ask_all;
+use super::builder::{ConnectionOptions, Transport};
+use super::connection::TransportError;
+use super::endpoint::Endpoint;
+use super::invalidation::start_polling;
 use super::pool::Sent;
 use super::request::Request;
 use super::{ClientError, Inner, Routes, Tried, refused};
 
 /// Query parameters that make a node wait for a newer map (long polling).
-const WAIT: &str = "&wait=20s&after=";
+const LONG_POLL_QUERY: &str = "&wait=20s&after=";
 /// Timeout for fetching a node's current map.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between attempts after a failure.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Minimum interval between map refreshes that request failures trigger.
-const CALM: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Fetches a node's map. With `after`, long-polls for a map with a higher index.
 ///
 /// Reuses the endpoints in `seeds` and `known`, so that their connections stay open.
 pub(super) async fn fetch(
-    link: &Arc<Link>,
+    endpoint: &Arc<Endpoint>,
     after: Option<u64>,
-    (seeds, known): (&[Arc<Link>], &[Arc<Link>]),
-    access: &Access,
+    (seeds, known): (&[Arc<Endpoint>], &[Arc<Endpoint>]),
+    options: &ConnectionOptions,
 ) -> Result<Routes, ClientError> {
-    let wait = after.map(|idx| format!("{WAIT}{idx}")).unwrap_or_default();
-    let request = Request { is_held: true, ..Request::read("/v1/cluster?packed=true", &wait) };
+    let wait = after.map(|idx| format!("{LONG_POLL_QUERY}{idx}")).unwrap_or_default();
+    let request = Request { is_long_poll: true, ..Request::read("/v1/cluster?packed=true", &wait) };
     let unreachable = |why: Arc<str>| {
-        let tried = Tried { node: link.authority.to_string(), why: why.to_string() };
+        let tried = Tried { node: endpoint.authority.to_string(), why: why.to_string() };
         ClientError::Unreachable { tried: vec![tried] }
     };
-    let Sent { reply, pipe } = link.ask(&request, Slot::MIN, Duration::MAX).map_err(unreachable)?;
-    let answer = match reply.over().await {
-        Ok(answer) => answer,
-        Err(Broken::NotAsked(why) | Broken::Silence(why)) => return Err(unreachable(why)),
+    let Sent { reply, connection: pipe } =
+        endpoint.send(&request, Slot::MIN, Duration::MAX).map_err(unreachable)?;
+    let response = match reply.result().await {
+        Ok(response) => response,
+        Err(TransportError::NotProcessed(why) | TransportError::NoResponse(why)) => {
+            return Err(unreachable(why));
+        }
     };
-    link.give_back(pipe);
-    if answer.status != 200 {
-        return Err(refused(&answer));
+    endpoint.release(pipe);
+    if response.status != 200 {
+        return Err(refused(&response));
     }
     let read = || -> Result<Routes, String> {
-        let map = serde_json::from_slice(&answer.body).map_err(|error| error.to_string())?;
-        routes_of(&map, (seeds, known), access)
+        let map = serde_json::from_slice(&response.body).map_err(|error| error.to_string())?;
+        routes_of(&map, (seeds, known), options)
     };
-    read().map_err(|why| ClientError::Incompatible { node: link.authority.to_string(), why })
+    read().map_err(|why| ClientError::Incompatible { node: endpoint.authority.to_string(), why })
 }
 
 /// Returns the first address that is not a Unix socket.
@@ -69,46 +72,48 @@ fn address_of(addresses: &Value) -> Option<&str> {
 /// Builds the routes from a JSON map.
 fn routes_of(
     map: &Value,
-    (seeds, known): (&[Arc<Link>], &[Arc<Link>]),
-    access: &Access,
+    (seeds, known): (&[Arc<Endpoint>], &[Arc<Endpoint>]),
+    options: &ConnectionOptions,
 ) -> Result<Routes, String> {
     let idx = map["index"].as_u64().ok_or("the map has no index")?;
     let nodes = map["nodes"].as_array().ok_or("the map has no nodes")?;
-    let mut links: Vec<Arc<Link>> = Vec::new();
+    let mut endpoints: Vec<Arc<Endpoint>> = Vec::new();
     let mut ids = Vec::new();
-    let password = access.password.as_deref();
-    let speaks = |link: &Link, resp: Option<&str>| match access.transport {
+    let password = options.password.as_deref();
+    let set_transport = |endpoint: &Endpoint, resp: Option<&str>| match options.transport {
         Transport::Http => true,
-        Transport::Resp => link.speak_resp(resp, password),
+        Transport::Resp => endpoint.set_resp_address(resp, password),
     };
     for node in nodes.iter().filter(|node| node["alive"] == true) {
         let Some(address) = address_of(&node["http"]) else { continue };
         let resp = address_of(&node["resp"]);
-        let is_it = |link: &&Arc<Link>| *link.authority == *address && speaks(link, resp);
-        let link = seeds.iter().chain(known).find(is_it).map(Arc::clone);
-        links.push(link.unwrap_or_else(|| {
-            let link = Link::new(address, password);
-            speaks(&link, resp);
-            Arc::new(link)
+        let is_it = |endpoint: &&Arc<Endpoint>| {
+            *endpoint.authority == *address && set_transport(endpoint, resp)
+        };
+        let endpoint = seeds.iter().chain(known).find(is_it).map(Arc::clone);
+        endpoints.push(endpoint.unwrap_or_else(|| {
+            let endpoint = Endpoint::new(address, password);
+            set_transport(&endpoint, resp);
+            Arc::new(endpoint)
         }));
         ids.push(node["id"].as_u64().ok_or("a node has no id")?);
     }
     // Keep the seeds as a fallback, because the announced addresses may be unreachable from this
     // client.
     for seed in seeds {
-        if !links.iter().any(|link| link.authority == seed.authority) {
+        if !endpoints.iter().any(|endpoint| endpoint.authority == seed.authority) {
             // The map gives no RESP address for a seed that it does not list.
-            speaks(seed, None);
-            links.push(Arc::clone(seed));
+            set_transport(seed, None);
+            endpoints.push(Arc::clone(seed));
         }
     }
-    let count = u16::try_from(links.len()).map_err(|_| "the map has too many nodes")?;
+    let count = u16::try_from(endpoints.len()).map_err(|_| "the map has too many nodes")?;
     let position = |id: &Value| {
         let found = id.as_u64().and_then(|id| ids.iter().position(|one| *one == id))?;
         u16::try_from(found).ok().map(NodeIdx)
     };
     let table = match map["packed"]["owners"].as_array() {
-        None => Table::unknown(count),
+        None => RoutingTable::unknown(count),
         Some(groups) => {
             let owners = |group: &Value| {
                 let mut owners = Owners::NONE;
@@ -120,61 +125,61 @@ fn routes_of(
             let packed = map["packed"]["slots"].as_str().and_then(|it| STANDARD.decode(it).ok());
             let packed = packed.ok_or("the map's slot table is invalid")?;
             let group_of = packed.chunks_exact(2).map(|it| u16::from_be_bytes([it[0], it[1]]));
-            Table::new(count, groups.iter().map(owners).collect(), group_of.collect())
+            RoutingTable::new(count, groups.iter().map(owners).collect(), group_of.collect())
                 .map_err(|error| error.to_string())?
         }
     };
     let cluster = map["id"].as_str().unwrap_or_default().to_owned();
-    Ok(Routes { cluster, idx, table, links })
+    Ok(Routes { cluster, idx, table, endpoints })
 }
 
 /// Keeps a client's routes up to date until the client is dropped, by long-polling the nodes in
 /// turn for the next map.
-pub(super) async fn follow(client: Weak<Inner>) {
-    let mut turn = 0usize;
+pub(super) async fn follow_map(client: Weak<Inner>) {
+    let mut node_cursor = 0usize;
     // Number of consecutive maps that came from a different cluster.
-    let mut strangers = 0usize;
-    let mut is_trouble = false;
-    let mut calm_from = Instant::now();
+    let mut foreign_maps = 0usize;
+    let mut needs_refresh = false;
+    let mut refresh_allowed_at = Instant::now();
     loop {
         let Some(inner) = client.upgrade() else { return };
-        let (routes, trouble) = (inner.routes(), Arc::clone(&inner.trouble));
-        let (seeds, access) = (inner.seeds.clone(), inner.settings.access.clone());
+        let (routes, map_refresh) = (inner.routes(), Arc::clone(&inner.map_refresh));
+        let (seeds, options) = (inner.seeds.clone(), inner.settings.options.clone());
         drop(inner);
-        let link = &routes.links[turn % routes.links.len()];
-        let known = (&*seeds, &*routes.links);
-        let found = if is_trouble || routes.cluster.is_empty() {
-            calm_from = Instant::now() + CALM;
-            timeout(PATIENCE, fetch(link, None, known, &access)).await.ok()
+        let endpoint = &routes.endpoints[node_cursor % routes.endpoints.len()];
+        let known = (&*seeds, &*routes.endpoints);
+        let found = if needs_refresh || routes.cluster.is_empty() {
+            refresh_allowed_at = Instant::now() + REFRESH_INTERVAL_MIN;
+            timeout(FETCH_TIMEOUT, fetch(endpoint, None, known, &options)).await.ok()
         } else {
-            let next = pin!(fetch(link, Some(routes.idx), known, &access));
-            let troubled = pin!(async {
+            let next = pin!(fetch(endpoint, Some(routes.idx), known, &options));
+            let refresh_requested = pin!(async {
                 // Rate-limit refreshes, so that persistent failures do not cause constant polling.
-                sleep_until(calm_from).await;
-                trouble.notified().await;
+                sleep_until(refresh_allowed_at).await;
+                map_refresh.notified().await;
             });
-            unless(next, troubled).await
+            unless(next, refresh_requested).await
         };
-        let (mut is_answered, mut is_news) = (false, false);
+        let (mut has_responded, mut is_newer) = (false, false);
         if let Some(Ok(found)) = found {
             let is_ours = routes.cluster.is_empty() || found.cluster == routes.cluster;
-            strangers = if is_ours { 0 } else { strangers + 1 };
+            foreign_maps = if is_ours { 0 } else { foreign_maps + 1 };
             let Some(inner) = client.upgrade() else { return };
             // Adopt another cluster's map only if every node serves one, which means that the
             // cluster was recreated. A single such node has merely taken over an address.
-            is_news = (is_ours && found.idx > routes.idx) || strangers > routes.links.len();
-            is_answered = true;
-            if is_news {
+            is_newer = (is_ours && found.idx > routes.idx) || foreign_maps > routes.endpoints.len();
+            has_responded = true;
+            if is_newer {
                 *inner.routes.write() = Arc::new(found);
-                ask_all(&inner);
-                strangers = 0;
+                start_polling(&inner);
+                foreign_maps = 0;
             }
         }
-        if !is_news {
-            turn = turn.wrapping_add(1);
-            sleep(PAUSE).await;
+        if !is_newer {
+            node_cursor = node_cursor.wrapping_add(1);
+            sleep(RETRY_DELAY).await;
         }
-        is_trouble = !is_answered;
+        needs_refresh = !has_responded;
     }
 }
 

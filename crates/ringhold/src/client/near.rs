@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quick_cache::sync::Cache;
 use quick_cache::{Equivalent, Weighter};
-use ringhold_node::client_policy::{Freshness, Reading, Writing};
+use ringhold_node::client_policy::{Freshness, ReadStamp, WriteGuard};
 use ringhold_node::shard::invalidation::Invalidations;
 use ringhold_types::time::Instant;
 use tokio::sync::Notify;
@@ -26,14 +26,14 @@ use tokio::sync::Notify;
 use crate::clock::boot_time;
 
 /// Default capacity of the near cache, in bytes.
-pub(super) const BYTES: u64 = 16 << 20;
+pub(super) const DEFAULT_CAPACITY: u64 = 16 << 20;
 /// Bytes charged per entry in addition to its key and value.
 const OVERHEAD: u64 = 128;
 /// Minimum and maximum interval between invalidation polls.
 const PERIOD_MIN: Duration = Duration::from_millis(20);
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 /// Number of polls per `max_staleness`, so that one can be late or lost.
-const PERIODS: u32 = 3;
+const POLLS_PER_STALENESS: u32 = 3;
 
 /// Selects the keys to cache and their staleness bound.
 #[derive(Clone, Debug)]
@@ -79,37 +79,37 @@ struct Counters {
 
 /// A cache key: the namespace's path prefix and the key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Place(Arc<str>, Box<[u8]>);
+struct CacheKey(Arc<str>, Box<[u8]>);
 
 #[derive(Hash)]
-struct PlaceRef<'a>(&'a str, &'a [u8]);
+struct CacheKeyRef<'a>(&'a str, &'a [u8]);
 
-impl Equivalent<Place> for PlaceRef<'_> {
-    fn equivalent(&self, place: &Place) -> bool {
-        *self.0 == *place.0 && *self.1 == *place.1
+impl Equivalent<CacheKey> for CacheKeyRef<'_> {
+    fn equivalent(&self, cache_key: &CacheKey) -> bool {
+        *self.0 == *cache_key.0 && *self.1 == *cache_key.1
     }
 }
 
 #[derive(Clone, Debug)]
-struct Kept {
+struct CachedValue {
     value: Option<Bytes>,
-    reading: Reading,
+    reading: ReadStamp,
 }
 
 #[derive(Clone, Debug)]
 struct Weight;
 
-impl Weighter<Place, Kept> for Weight {
-    fn weight(&self, place: &Place, kept: &Kept) -> u64 {
-        let len = place.1.len() + kept.value.as_ref().map_or(0, Bytes::len);
+impl Weighter<CacheKey, CachedValue> for Weight {
+    fn weight(&self, cache_key: &CacheKey, cached: &CachedValue) -> u64 {
+        let len = cache_key.1.len() + cached.value.as_ref().map_or(0, Bytes::len);
         u64::try_from(len).unwrap_or(u64::MAX).saturating_add(OVERHEAD)
     }
 }
 
 /// A client's near cache.
-pub(super) struct Near {
+pub(super) struct NearCache {
     rules: Vec<Rule>,
-    kept: Cache<Place, Kept, Weight>,
+    cached: Cache<CacheKey, CachedValue, Weight>,
     freshness: Freshness,
     counters: Counters,
     /// Whether invalidation polling is suspended because there have been no recent reads.
@@ -118,13 +118,13 @@ pub(super) struct Near {
     pub(super) woken: Arc<Notify>,
 }
 
-impl fmt::Debug for Near {
+impl fmt::Debug for NearCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Near").field("rules", &self.rules).finish_non_exhaustive()
     }
 }
 
-impl Near {
+impl NearCache {
     /// Creates a near cache with a capacity of `bytes`, or `None` if there are no rules.
     pub(super) fn new(rules: &[Rule], bytes: u64) -> Option<Self> {
         if rules.is_empty() {
@@ -133,7 +133,7 @@ impl Near {
         let entries = usize::try_from(bytes / (4 * OVERHEAD)).unwrap_or(usize::MAX).max(1);
         Some(Self {
             rules: rules.to_vec(),
-            kept: Cache::with_weighter(entries, bytes, Weight),
+            cached: Cache::with_weighter(entries, bytes, Weight),
             freshness: Freshness::new(),
             counters: Counters::default(),
             is_idle: AtomicBool::new(false),
@@ -153,22 +153,25 @@ impl Near {
             flushes: count(flushes),
             staleness_mean: Duration::from_nanos(count(staleness) / hits.max(1)),
             staleness_max: Duration::from_nanos(count(staleness_max)),
-            bytes: self.kept.weight(),
+            bytes: self.cached.weight(),
         }
     }
 
-    /// Returns the cached value on a hit. On a miss, returns the token to pass to [`Near::keep`]
+    /// Returns the cached value on a hit. On a miss, returns the token to pass to [`NearCache::insert`]
     /// with the fetched value, or `None` if the key is not cacheable.
-    pub(super) fn get(&self, (path, key): (&str, &[u8])) -> Result<Option<Bytes>, Option<Reading>> {
-        let is_about = |rule: &&Rule| {
+    pub(super) fn get(
+        &self,
+        (path, key): (&str, &[u8]),
+    ) -> Result<Option<Bytes>, Option<ReadStamp>> {
+        let matches_key = |rule: &&Rule| {
             key.starts_with(&rule.prefix) && rule.path.as_deref().is_none_or(|of| of == path)
         };
-        let rule = self.rules.iter().find(is_about).ok_or(None)?;
+        let rule = self.rules.iter().find(matches_key).ok_or(None)?;
         let (counters, now) = (&self.counters, boot_time());
         if self.is_idle.load(Ordering::Relaxed) && self.is_idle.swap(false, Ordering::AcqRel) {
             self.woken.notify_waiters();
         }
-        if let Some(Kept { value, reading }) = self.kept.get(&PlaceRef(path, key)) {
+        if let Some(CachedValue { value, reading }) = self.cached.get(&CacheKeyRef(path, key)) {
             match self.freshness.age(&reading, now) {
                 Some(age) if age < rule.max_staleness => {
                     counters.hit(age);
@@ -177,7 +180,7 @@ impl Near {
                 Some(_) => {}
                 None => {
                     // Count the invalidation only in the thread that removes the entry.
-                    if self.kept.remove(&PlaceRef(path, key)).is_some() {
+                    if self.cached.remove(&CacheKeyRef(path, key)).is_some() {
                         counters.invalidations.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -188,30 +191,30 @@ impl Near {
     }
 
     /// Caches a value that was read from a node.
-    pub(super) fn keep(
+    pub(super) fn insert(
         &self,
         (path, key): (&Arc<str>, &[u8]),
-        reading: Reading,
+        reading: ReadStamp,
         value: Option<&Bytes>,
     ) {
-        let kept = Kept { value: value.cloned(), reading };
-        self.kept.insert(Place(Arc::clone(path), key.into()), kept);
+        let cached = CachedValue { value: value.cloned(), reading };
+        self.cached.insert(CacheKey(Arc::clone(path), key.into()), cached);
     }
 
     /// Marks a write to `key` as in progress until the returned guard is dropped.
-    pub(super) fn write(&self, key: &[u8]) -> Writing<'_> {
+    pub(super) fn write(&self, key: &[u8]) -> WriteGuard<'_> {
         self.freshness.write(key)
     }
 
     /// Invalidates all cached values.
     pub(super) fn clear(&self) {
-        self.freshness.forget();
+        self.freshness.invalidate_all();
     }
 
     /// Returns the invalidation polling interval, or `None` if every staleness bound is too short
     /// to benefit from polling.
     pub(super) fn period(&self) -> Option<Duration> {
-        let times = self.rules.iter().map(|rule| rule.max_staleness / PERIODS);
+        let times = self.rules.iter().map(|rule| rule.max_staleness / POLLS_PER_STALENESS);
         Some(times.filter(|time| *time >= PERIOD_MIN / 2).min()?.clamp(PERIOD_MIN, PERIOD_MAX))
     }
 
@@ -222,15 +225,20 @@ impl Near {
     }
 
     /// Marks the cache as idle, so that the next read notifies `woken`.
-    pub(super) fn rest(&self) {
+    pub(super) fn mark_idle(&self) {
         self.is_idle.store(true, Ordering::Release);
     }
 
-    /// Applies the response to a poll that was sent at `asked`. `is_first` marks the first response
+    /// Applies the response to a poll that was sent at `sent_at`. `is_first` marks the first response
     /// from that node.
-    pub(super) fn learn(&self, asked: Instant, news: &Invalidations, is_first: bool) {
-        self.freshness.learn(asked, news);
-        if news.is_gap && !is_first {
+    pub(super) fn apply_invalidations(
+        &self,
+        sent_at: Instant,
+        invalidations: &Invalidations,
+        is_first: bool,
+    ) {
+        self.freshness.apply_invalidations(sent_at, invalidations);
+        if invalidations.is_gap && !is_first {
             self.counters.flushes.fetch_add(1, Ordering::Relaxed);
         }
     }

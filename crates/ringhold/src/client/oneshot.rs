@@ -8,80 +8,80 @@ use std::task::{Context, Poll};
 
 use tokio::sync::oneshot::{Receiver, Sender, channel};
 
-use super::connection::Broken;
-use super::response::Answer;
+use super::connection::TransportError;
+use super::response::Response;
 
 /// An event that the waiting caller receives.
 #[derive(Debug)]
 pub(super) enum Event {
     /// The final result: a response, or the reason why there is none.
-    Over(Result<Answer, Broken>),
+    Done(Result<Response, TransportError>),
     /// The request's lateness threshold has passed without a response.
     Late,
 }
 
 /// A message on the underlying channel.
 #[derive(Debug)]
-enum Told {
-    Over(Result<Answer, Broken>),
+enum Message {
+    Done(Result<Response, TransportError>),
     /// The response is late and will arrive on this new channel.
     Late(Receiver<Self>),
 }
 
-/// The receiving half. It must not be polled after it has returned [`Event::Over`].
+/// The receiving half. It must not be polled after it has returned [`Event::Done`].
 #[derive(Debug)]
-pub(super) struct Reply(Receiver<Told>);
+pub(super) struct ResponseReceiver(Receiver<Message>);
 
 /// The sending half.
 #[derive(Debug)]
-pub(super) struct Answers(Sender<Told>);
+pub(super) struct ResponseSender(Sender<Message>);
 
 /// Creates a channel.
-pub(super) fn reply() -> (Answers, Reply) {
-    let (answers, reply) = channel();
-    (Answers(answers), Reply(reply))
+pub(super) fn response_channel() -> (ResponseSender, ResponseReceiver) {
+    let (sender, reply) = channel();
+    (ResponseSender(sender), ResponseReceiver(reply))
 }
 
-impl Answers {
-    pub(super) fn answer(self, result: Result<Answer, Broken>) {
+impl ResponseSender {
+    pub(super) fn complete(self, result: Result<Response, TransportError>) {
         // The caller may have stopped waiting.
-        drop(self.0.send(Told::Over(result)));
+        drop(self.0.send(Message::Done(result)));
     }
 
-    pub(super) fn say_late(&mut self) {
+    pub(super) fn notify_late(&mut self) {
         let (next, reply) = channel();
         let before = std::mem::replace(&mut self.0, next);
-        drop(before.send(Told::Late(reply)));
+        drop(before.send(Message::Late(reply)));
     }
 
     /// Returns whether the receiver was dropped.
-    pub(super) fn is_left(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.0.is_closed()
     }
 }
 
-impl Reply {
+impl ResponseReceiver {
     /// Waits for the final result, ignoring lateness signals.
-    pub(super) async fn over(mut self) -> Result<Answer, Broken> {
+    pub(super) async fn result(mut self) -> Result<Response, TransportError> {
         loop {
-            if let Event::Over(result) = (&mut self).await {
+            if let Event::Done(result) = (&mut self).await {
                 return result;
             }
         }
     }
 }
 
-impl Future for &mut Reply {
+impl Future for &mut ResponseReceiver {
     type Output = Event;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Event> {
-        let Reply(reply) = &mut **self.get_mut();
+        let ResponseReceiver(reply) = &mut **self.get_mut();
         let mut late = Poll::Pending;
         loop {
             match Pin::new(&mut *reply).poll(context) {
                 Poll::Pending => return late,
-                Poll::Ready(Ok(Told::Over(result))) => return Poll::Ready(Event::Over(result)),
-                Poll::Ready(Ok(Told::Late(next))) => {
+                Poll::Ready(Ok(Message::Done(result))) => return Poll::Ready(Event::Done(result)),
+                Poll::Ready(Ok(Message::Late(next))) => {
                     *reply = next;
                     // Poll again first, since the response may have arrived as well.
                     late = Poll::Ready(Event::Late);
@@ -89,7 +89,7 @@ impl Future for &mut Reply {
                 // A sender is dropped without sending only when the runtime shuts down.
                 Poll::Ready(Err(_)) => {
                     let why = "the client's runtime has shut down".into();
-                    return Poll::Ready(Event::Over(Err(Broken::Silence(why))));
+                    return Poll::Ready(Event::Done(Err(TransportError::NoResponse(why))));
                 }
             }
         }
@@ -103,27 +103,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_hears_that_it_takes_long_and_then_the_end() {
+    fn receiver_gets_the_late_signal_and_then_the_result() {
         let mut context = Context::from_waker(Waker::noop());
-        let (mut answers, mut reply) = reply();
+        let (mut sender, mut reply) = response_channel();
         let mut poll = || Pin::new(&mut &mut reply).poll(&mut context);
         assert!(poll().is_pending());
-        answers.say_late();
+        sender.notify_late();
         assert!(matches!(poll(), Poll::Ready(Event::Late)) && poll().is_pending());
-        assert!(!answers.is_left());
-        answers.answer(Ok(Answer::of(204)));
-        assert!(matches!(poll(), Poll::Ready(Event::Over(Ok(answer))) if answer.status == 204));
+        assert!(!sender.is_closed());
+        sender.complete(Ok(Response::of(204)));
+        assert!(matches!(poll(), Poll::Ready(Event::Done(Ok(answer))) if answer.status == 204));
     }
 
     #[test]
-    fn each_side_hears_that_the_other_is_gone() {
+    fn each_half_detects_that_the_other_was_dropped() {
         let mut context = Context::from_waker(Waker::noop());
-        let (answers, mut left) = reply();
-        drop(answers);
-        let heard = Pin::new(&mut &mut left).poll(&mut context);
-        assert!(matches!(heard, Poll::Ready(Event::Over(Err(Broken::Silence(_))))));
-        let (answers, left) = reply();
-        drop(left);
-        assert!(answers.is_left());
+        let (sender, mut receiver) = response_channel();
+        drop(sender);
+        let event = Pin::new(&mut &mut receiver).poll(&mut context);
+        assert!(matches!(event, Poll::Ready(Event::Done(Err(TransportError::NoResponse(_))))));
+        let (sender, receiver) = response_channel();
+        drop(receiver);
+        assert!(sender.is_closed());
     }
 }

@@ -1,6 +1,6 @@
 //! Protocol-independent requests.
 //!
-//! An [`Ask`] is an operation on a key. `super::http` and `super::resp` each encode it and decode
+//! An [`Op`] is an operation on a key. `super::http` and `super::resp` each encode it and decode
 //! its response. All other requests exist only in HTTP.
 
 use std::time::Duration;
@@ -36,10 +36,10 @@ pub(super) struct Put<'a> {
 
 /// The operation that a request performs.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Ask<'a> {
+pub(super) enum Op<'a> {
     Value,
     /// Reads the value and whether the key is hot, in which case any node can serve it. HTTP only.
-    ValueAndHeat,
+    ValueAndHotFlag,
     /// Reads the value, its version and its time to live.
     Entry,
     Put(Put<'a>),
@@ -55,12 +55,12 @@ pub(super) enum Ask<'a> {
     Touch(Duration),
     Append(&'a [u8]),
     /// An HTTP-only request, with or without a key.
-    Other(Words<'a>),
+    Other(RawHttp<'a>),
 }
 
 /// The parts of a raw HTTP request. Only `fields` may contain line breaks.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Words<'a> {
+pub(super) struct RawHttp<'a> {
     pub(super) method: &'static str,
     /// The verb or query string that follows the path.
     pub(super) rest: &'a str,
@@ -71,7 +71,7 @@ pub(super) struct Words<'a> {
     pub(super) is_head_kept: bool,
 }
 
-impl Words<'_> {
+impl RawHttp<'_> {
     pub(super) const fn of(method: &'static str) -> Self {
         Self { method, rest: "", fields: "", body: None, is_head_kept: false }
     }
@@ -81,7 +81,7 @@ impl Words<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Value,
-    ValueAndHeat,
+    ValueAndHotFlag,
     Entry,
     Put,
     Delete,
@@ -99,39 +99,39 @@ pub(super) struct Request<'a> {
     /// The path before the key, or the whole path if there is no key.
     pub(super) path: &'a str,
     pub(super) key: Option<&'a [u8]>,
-    pub(super) ask: Ask<'a>,
+    pub(super) op: Op<'a>,
     /// Whether the node may hold the request open. Such a request gets a dedicated connection.
-    pub(super) is_held: bool,
+    pub(super) is_long_poll: bool,
     /// Addresses of a node that must not receive this request.
     pub(super) avoid: &'a [String],
 }
 
 impl<'a> Request<'a> {
     /// Creates a request on `key` in the namespace with the prefix `path`.
-    pub(super) const fn on(path: &'a str, key: &'a [u8], ask: Ask<'a>) -> Self {
-        let effect = match ask {
-            Ask::Value | Ask::ValueAndHeat | Ask::Entry => Effect::Read,
-            Ask::Put(_)
-            | Ask::Delete
-            | Ask::DeleteVersion(_)
-            | Ask::Add { .. }
-            | Ask::Touch(_)
-            | Ask::Append(_)
-            | Ask::Other(_) => Effect::Write,
+    pub(super) const fn on(path: &'a str, key: &'a [u8], op: Op<'a>) -> Self {
+        let effect = match op {
+            Op::Value | Op::ValueAndHotFlag | Op::Entry => Effect::Read,
+            Op::Put(_)
+            | Op::Delete
+            | Op::DeleteVersion(_)
+            | Op::Add { .. }
+            | Op::Touch(_)
+            | Op::Append(_)
+            | Op::Other(_) => Effect::Write,
         };
-        Self { effect, path, key: Some(key), ask, is_held: false, avoid: &[] }
+        Self { effect, path, key: Some(key), op, is_long_poll: false, avoid: &[] }
     }
 
     /// Creates a read-only request without a key.
     pub(super) const fn read(path: &'a str, rest: &'a str) -> Self {
-        let ask = Ask::Other(Words { rest, ..Words::of("GET") });
-        Self { effect: Effect::Read, path, key: None, ask, is_held: false, avoid: &[] }
+        let op = Op::Other(RawHttp { rest, ..RawHttp::of("GET") });
+        Self { effect: Effect::Read, path, key: None, op, is_long_poll: false, avoid: &[] }
     }
 
     /// Creates a request without a key that may change state.
-    pub(super) const fn write(path: &'a str, words: Words<'a>) -> Self {
-        let ask = Ask::Other(words);
-        Self { effect: Effect::Write, path, key: None, ask, is_held: false, avoid: &[] }
+    pub(super) const fn write(path: &'a str, raw: RawHttp<'a>) -> Self {
+        let op = Op::Other(raw);
+        Self { effect: Effect::Write, path, key: None, op, is_long_poll: false, avoid: &[] }
     }
 
     /// Returns the slot of the request's key.
@@ -140,17 +140,17 @@ impl<'a> Request<'a> {
     }
 
     pub(super) const fn kind(&self) -> Kind {
-        match self.ask {
-            Ask::Value => Kind::Value,
-            Ask::ValueAndHeat => Kind::ValueAndHeat,
-            Ask::Entry => Kind::Entry,
-            Ask::Put(_) => Kind::Put,
-            Ask::Delete => Kind::Delete,
-            Ask::DeleteVersion(_) => Kind::DeleteVersion,
-            Ask::Add { .. } => Kind::Add,
-            Ask::Touch(_) => Kind::Touch,
-            Ask::Append(_) => Kind::Append,
-            Ask::Other(Words { is_head_kept, .. }) => Kind::Other { is_head_kept },
+        match self.op {
+            Op::Value => Kind::Value,
+            Op::ValueAndHotFlag => Kind::ValueAndHotFlag,
+            Op::Entry => Kind::Entry,
+            Op::Put(_) => Kind::Put,
+            Op::Delete => Kind::Delete,
+            Op::DeleteVersion(_) => Kind::DeleteVersion,
+            Op::Add { .. } => Kind::Add,
+            Op::Touch(_) => Kind::Touch,
+            Op::Append(_) => Kind::Append,
+            Op::Other(RawHttp { is_head_kept, .. }) => Kind::Other { is_head_kept },
         }
     }
 }

@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
-use ringhold_node::client_policy::problem::{detail, refused};
+use ringhold_node::client_policy::problem::{classify, detail};
 use ringhold_types::entry::Version;
 use ringhold_wire::http::decode::TTL_MAX;
-use ringhold_wire::resp::command::{Word, command, command_of};
+use ringhold_wire::resp::command::{Arg, command, command_with_numbers};
 use ringhold_wire::resp::reply::{Decoder, Item, Limits, Reply};
 
 use super::KEYS;
-use super::connection::{BODY_LEN_MAX, End, Said};
-use super::request::{Ask, Condition, Kind, Put, Request};
-use super::response::{Absence, Answer};
+use super::connection::{BODY_LEN_MAX, CloseReason, DecodedResponse};
+use super::request::{Condition, Kind, Op, Put, Request};
+use super::response::{Absence, Response};
 
 /// The arguments of a command. A write with every option has eleven.
-type Words<'a> = ArrayVec<Word<'a>, 12>;
+type Args<'a> = ArrayVec<Arg<'a>, 12>;
 /// Maximum number of elements in a reply: value, version and time to live.
 const ELEMENTS_MAX: usize = 3;
 
@@ -38,58 +38,54 @@ pub(super) fn greeting(password: Option<&str>) -> Vec<u8> {
 
 /// Returns whether a request can be sent over RESP. Requests that HTTP would reject but RESP would
 /// accept also go over HTTP, so that both transports behave the same.
-pub(super) fn can_say(request: &Request<'_>) -> bool {
+pub(super) fn supports(request: &Request<'_>) -> bool {
     let is_time = |time: Option<Duration>| time.is_none_or(|time| time <= TTL_MAX);
     let is_about_key = request.path == KEYS && request.key.is_some_and(|key| !key.is_empty());
     is_about_key
-        && match request.ask {
-            Ask::Other(_) | Ask::ValueAndHeat => false,
-            Ask::Put(Put { ttl, stale_for, fields, .. }) => {
+        && match request.op {
+            Op::Other(_) | Op::ValueAndHotFlag => false,
+            Op::Put(Put { ttl, stale_for, fields, .. }) => {
                 fields.is_empty() && is_time(ttl) && is_time(stale_for)
             }
-            Ask::Add { by, initial, ttl } => is_time(ttl) && initial.checked_add(by).is_some(),
-            Ask::Touch(ttl) => is_time(Some(ttl)),
-            Ask::Value | Ask::Entry | Ask::Delete | Ask::DeleteVersion(_) | Ask::Append(_) => true,
+            Op::Add { by, initial, ttl } => is_time(ttl) && initial.checked_add(by).is_some(),
+            Op::Touch(ttl) => is_time(Some(ttl)),
+            Op::Value | Op::Entry | Op::Delete | Op::DeleteVersion(_) | Op::Append(_) => true,
         }
 }
 
-/// Appends an encoded request, which must satisfy [`can_say`].
+/// Appends an encoded request, which must satisfy [`supports`].
 pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     let key = request.key.unwrap_or_default();
-    let name: &[u8] = match request.ask {
-        Ask::Value => return command(out, &[b"GET", key]),
-        Ask::Entry => return command(out, &[b"EXGET", key, b"WITHTTL"]),
-        Ask::Delete => return command(out, &[b"DEL", key]),
-        Ask::Append(more) => return command(out, &[b"APPEND", key, more]),
-        Ask::Put(put) => put_name(&put),
-        Ask::DeleteVersion(_) => b"EXCAD",
-        Ask::Add { initial: 0, ttl: None, .. } => b"INCRBY",
-        Ask::Add { .. } => b"EXINCRBY",
-        Ask::Touch(_) => b"PEXPIRE",
-        Ask::Other(_) | Ask::ValueAndHeat => unreachable!("these requests are sent over HTTP"),
+    let name: &[u8] = match request.op {
+        Op::Value => return command(out, &[b"GET", key]),
+        Op::Entry => return command(out, &[b"EXGET", key, b"WITHTTL"]),
+        Op::Delete => return command(out, &[b"DEL", key]),
+        Op::Append(more) => return command(out, &[b"APPEND", key, more]),
+        Op::Put(put) => put_name(&put),
+        Op::DeleteVersion(_) => b"EXCAD",
+        Op::Add { initial: 0, ttl: None, .. } => b"INCRBY",
+        Op::Add { .. } => b"EXINCRBY",
+        Op::Touch(_) => b"PEXPIRE",
+        Op::Other(_) | Op::ValueAndHotFlag => unreachable!("these requests are sent over HTTP"),
     };
-    let mut words = Words::from_iter([Word::Bytes(name), Word::Bytes(key)]);
-    match request.ask {
-        Ask::Put(put) => put_words(&put, &mut words),
-        Ask::DeleteVersion(version) => words.push(number(version)),
-        Ask::Touch(ttl) => words.push(millis(ttl)),
-        Ask::Add { by, initial, ttl } => {
-            words.push(Word::Number(by));
+    let mut args = Args::from_iter([Arg::Bytes(name), Arg::Bytes(key)]);
+    match request.op {
+        Op::Put(put) => put_args(&put, &mut args),
+        Op::DeleteVersion(version) => args.push(number(version)),
+        Op::Touch(ttl) => args.push(millis(ttl)),
+        Op::Add { by, initial, ttl } => {
+            args.push(Arg::Number(by));
             if initial != 0 || ttl.is_some() {
                 // A missing counter is set to the sum. An existing counter keeps its expiry.
-                words.extend([Word::Bytes(b"DEF"), Word::Number(initial.saturating_add(by))]);
-                time(b"PX", ttl, &mut words);
-                words.push(Word::Bytes(b"KEEPTTL"));
+                args.extend([Arg::Bytes(b"DEF"), Arg::Number(initial.saturating_add(by))]);
+                time(b"PX", ttl, &mut args);
+                args.push(Arg::Bytes(b"KEEPTTL"));
             }
         }
-        Ask::Value
-        | Ask::ValueAndHeat
-        | Ask::Entry
-        | Ask::Delete
-        | Ask::Append(_)
-        | Ask::Other(_) => {}
+        Op::Value | Op::ValueAndHotFlag | Op::Entry | Op::Delete | Op::Append(_) | Op::Other(_) => {
+        }
     }
-    command_of(out, &words);
+    command_with_numbers(out, &args);
 }
 
 /// Returns the command for a write. Prefers plain `SET`, which takes the node's fast path.
@@ -98,37 +94,37 @@ const fn put_name(put: &Put<'_>) -> &'static [u8] {
     if has_version || put.stale_for.is_some() { b"EXSET" } else { b"SET" }
 }
 
-fn put_words<'a>(put: &Put<'a>, words: &mut Words<'a>) {
-    words.push(Word::Bytes(put.value));
+fn put_args<'a>(put: &Put<'a>, args: &mut Args<'a>) {
+    args.push(Arg::Bytes(put.value));
     match put.condition {
         Condition::Always => {}
-        Condition::Absent => words.push(Word::Bytes(b"NX")),
-        Condition::Present => words.push(Word::Bytes(b"XX")),
+        Condition::Absent => args.push(Arg::Bytes(b"NX")),
+        Condition::Present => args.push(Arg::Bytes(b"XX")),
         Condition::Version(version) => {
             // Without `XX`, a missing key would have no version to compare and the value would be
             // stored.
-            words.extend([Word::Bytes(b"XX"), Word::Bytes(b"VER"), number(version)]);
+            args.extend([Arg::Bytes(b"XX"), Arg::Bytes(b"VER"), number(version)]);
         }
     }
-    time(b"PX", put.ttl, words);
-    time(b"STALEFOR", put.stale_for, words);
+    time(b"PX", put.ttl, args);
+    time(b"STALEFOR", put.stale_for, args);
     if put.is_version_wanted {
-        words.push(Word::Bytes(b"WITHVERSION"));
+        args.push(Arg::Bytes(b"WITHVERSION"));
     }
 }
 
-fn time(name: &'static [u8], time: Option<Duration>, words: &mut Words<'_>) {
+fn time(name: &'static [u8], time: Option<Duration>, args: &mut Args<'_>) {
     if let Some(time) = time {
-        words.extend([Word::Bytes(name), millis(time)]);
+        args.extend([Arg::Bytes(name), millis(time)]);
     }
 }
 
-fn millis(time: Duration) -> Word<'static> {
-    Word::Number(i64::try_from(time.as_millis().max(1)).unwrap_or(i64::MAX))
+fn millis(time: Duration) -> Arg<'static> {
+    Arg::Number(i64::try_from(time.as_millis().max(1)).unwrap_or(i64::MAX))
 }
 
-fn number(Version(version): Version) -> Word<'static> {
-    Word::Number(i64::try_from(version).unwrap_or(i64::MAX))
+fn number(Version(version): Version) -> Arg<'static> {
+    Arg::Number(i64::try_from(version).unwrap_or(i64::MAX))
 }
 
 /// The RESP reply decoder of one connection.
@@ -151,64 +147,67 @@ impl RespDecoder {
     /// `kind` is the type of the oldest pending request, or `None` if there is none. The reply to
     /// the greeting yields no response.
     #[inline]
-    pub(super) fn hear(
+    pub(super) fn decode(
         &mut self,
         bytes: &[u8],
         kind: Option<Kind>,
-    ) -> Result<(usize, Option<Said>), End> {
+    ) -> Result<(usize, Option<DecodedResponse>), CloseReason> {
         let reply = self.replies.decode(bytes);
-        let reply = reply.map_err(|error| End::Broken(error.to_string().into()))?;
+        let reply = reply.map_err(|error| CloseReason::Failed(error.to_string().into()))?;
         let Some(reply) = reply else { return Ok((0, None)) };
         let len = reply.bytes.len();
         if std::mem::take(&mut self.is_greeting) {
             // Ignore a failed `AUTH`. With a wrong password each request fails by itself, and a
             // node without passwords serves the requests anyway.
-            let is_last = matches!(reply.head, Item::Error(error) if refused(error).is_last);
-            return if is_last { Err(End::Parted) } else { Ok((len, None)) };
+            let is_last =
+                matches!(reply.head, Item::Error(error) if classify(error).closes_connection);
+            return if is_last { Err(CloseReason::Graceful) } else { Ok((len, None)) };
         }
-        let said = kind.and_then(|kind| said(&reply, kind)).ok_or_else(End::unasked)?;
-        Ok((len, Some(said)))
+        let decoded = kind
+            .and_then(|kind| to_response(&reply, kind))
+            .ok_or_else(CloseReason::unexpected_response)?;
+        Ok((len, Some(decoded)))
     }
 }
 
 /// Converts a reply into a response. Returns `None` if the reply is invalid for `kind`.
-fn said(reply: &Reply<'_>, kind: Kind) -> Option<Said> {
-    let answer = match (reply.head, kind) {
+fn to_response(reply: &Reply<'_>, kind: Kind) -> Option<DecodedResponse> {
+    let response = match (reply.head, kind) {
         (Item::Error(error), _) => {
-            let refused = refused(error);
+            let refused = classify(error);
             let body = Bytes::copy_from_slice(detail(error));
-            let answer = Answer::refusal(refused.status, refused.code, body);
-            return Some(Said { answer, is_last: refused.is_last });
+            let response = Response::refusal(refused.status, refused.code, body);
+            return Some(DecodedResponse { response, is_last: refused.closes_connection });
         }
         (Item::Bulk(value), Kind::Value) => {
             let absence = if value.is_empty() { Absence::Unclear } else { Absence::No };
-            Answer { absence, body: Bytes::copy_from_slice(value), ..Answer::of(200) }
+            Response { absence, body: Bytes::copy_from_slice(value), ..Response::of(200) }
         }
         (Item::Array(_), Kind::Entry) => entry(reply)?,
         (Item::Null, Kind::Value | Kind::Entry)
         | (Item::Integer(0), Kind::Delete | Kind::Touch) => {
-            Answer::refusal(404, "no-such-key", Bytes::new())
+            Response::refusal(404, "no-such-key", Bytes::new())
         }
         (Item::Null, Kind::Put) | (Item::Integer(..=0), Kind::DeleteVersion) => {
-            Answer::refusal(412, "precondition-failed", Bytes::new())
+            Response::refusal(412, "precondition-failed", Bytes::new())
         }
         (Item::Integer(version), Kind::Put) => {
-            Answer { version: Some(Version(u64::try_from(version).ok()?)), ..Answer::of(204) }
+            Response { version: Some(Version(u64::try_from(version).ok()?)), ..Response::of(204) }
         }
         (Item::Simple(_), Kind::Put)
         | (Item::Integer(_), Kind::Delete | Kind::Touch | Kind::DeleteVersion | Kind::Append) => {
-            Answer::of(204)
+            Response::of(204)
         }
         (Item::Integer(_), Kind::Add) => {
             let digits = reply.bytes.strip_prefix(b":")?.strip_suffix(b"\r\n")?;
-            Answer { body: Bytes::copy_from_slice(digits), ..Answer::of(200) }
+            Response { body: Bytes::copy_from_slice(digits), ..Response::of(200) }
         }
         _ => return None,
     };
-    Some(Said { answer, is_last: false })
+    Some(DecodedResponse { response, is_last: false })
 }
 
-fn entry(reply: &Reply<'_>) -> Option<Answer> {
+fn entry(reply: &Reply<'_>) -> Option<Response> {
     let mut items = reply.items().skip(1);
     let (Item::Bulk(value), Item::Integer(version)) = (items.next()?, items.next()?) else {
         return None;
@@ -218,6 +217,6 @@ fn entry(reply: &Reply<'_>) -> Option<Answer> {
     let secs = |millis: i64| millis.saturating_sub(1).div_euclid(1000);
     let ttl_s = if let Item::Integer(millis) = end { Some(secs(millis)) } else { None };
     let version = Some(Version(u64::try_from(version).ok()?));
-    let answer = Answer { version, body: Bytes::copy_from_slice(value), ..Answer::of(200) };
-    Some(answer.with_ttl(ttl_s))
+    let response = Response { version, body: Bytes::copy_from_slice(value), ..Response::of(200) };
+    Some(response.with_ttl(ttl_s))
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ringhold_types::entry::Version;
-use ringhold_wire::http::response::{Asked, Decoder};
+use ringhold_wire::http::response::{Decoder, RequestMethod};
 
 use super::Problem;
 
@@ -10,14 +10,14 @@ use super::Problem;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Absence {
     No,
-    Told,
+    Marked,
     /// The response does not say. [`Ask::Entry`](super::request::Ask::Entry) resolves it.
     Unclear,
 }
 
 /// A response, with an HTTP status regardless of the protocol.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) status: u16,
     pub(super) absence: Absence,
     /// Whether the key is hot, so that any node can serve it. Set only if requested.
@@ -27,11 +27,11 @@ pub(super) struct Answer {
     pub(super) body: Bytes,
     /// Rarely used fields. They are boxed because a response is moved several times on its way to
     /// the caller.
-    pub(super) more: Option<Box<More>>,
+    pub(super) extras: Option<Box<ResponseExtras>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct More {
+pub(super) struct ResponseExtras {
     /// Remaining time to live in whole seconds, if requested. Negative for a stale entry, and
     /// `None` without expiry.
     pub(super) ttl_s: Option<i64>,
@@ -42,7 +42,7 @@ pub(super) struct More {
     pub(super) code: &'static str,
 }
 
-impl Answer {
+impl Response {
     /// Creates an empty response with `status`.
     #[inline]
     pub(super) const fn of(status: u16) -> Self {
@@ -52,41 +52,43 @@ impl Answer {
             is_hot: false,
             version: None,
             body: Bytes::new(),
-            more: None,
+            extras: None,
         }
     }
 
     /// Creates an error response with a stable error code.
     pub(super) fn refusal(status: u16, code: &'static str, detail: Bytes) -> Self {
-        let more = Some(Box::new(More { code, ..More::default() }));
-        Self { body: detail, more, ..Self::of(status) }
+        let extras = Some(Box::new(ResponseExtras { code, ..ResponseExtras::default() }));
+        Self { body: detail, extras, ..Self::of(status) }
     }
 
-    /// Sets the remaining time to live, as defined by [`More::ttl_s`].
+    /// Sets the remaining time to live, as defined by [`ResponseExtras::ttl_s`].
     pub(super) fn with_ttl(self, ttl_s: Option<i64>) -> Self {
-        let more = ttl_s.is_some().then(|| Box::new(More { ttl_s, ..More::default() }));
-        Self { more, ..self }
+        let extras = ttl_s
+            .is_some()
+            .then(|| Box::new(ResponseExtras { ttl_s, ..ResponseExtras::default() }));
+        Self { extras, ..self }
     }
 
     pub(super) fn ttl_s(&self) -> Option<i64> {
-        self.more.as_ref()?.ttl_s
+        self.extras.as_ref()?.ttl_s
     }
 
     /// Returns the value, or `None` if the key is missing or marked absent.
     pub(super) fn into_value(self) -> Option<Bytes> {
-        (self.status == 200 && self.absence != Absence::Told).then_some(self.body)
+        (self.status == 200 && self.absence != Absence::Marked).then_some(self.body)
     }
 
     /// Returns the value of a header, if it is present and valid UTF-8.
     pub(super) fn field(&self, name: &str) -> Option<&str> {
-        let more = self.more.as_ref()?;
-        let head = Decoder::new().decode(&more.head, Asked::Other).ok().flatten()?;
+        let extras = self.extras.as_ref()?;
+        let head = Decoder::new().decode(&extras.head, RequestMethod::Other).ok().flatten()?;
         head.field(name).and_then(|value| std::str::from_utf8(value).ok())
     }
 
     /// Returns the problem details of an error response.
     pub(super) fn problem(&self) -> Problem {
-        let code = self.more.as_ref().map_or("", |more| more.code);
+        let code = self.extras.as_ref().map_or("", |extras| extras.code);
         if code.is_empty() {
             return Problem::read(self.status, &self.body);
         }

@@ -23,13 +23,13 @@ pub enum HashFunc {
 
 /// The hash function's state for the current server list.
 #[derive(Clone, Debug)]
-enum Placed {
+enum Placement {
     Ketama(Ketama),
     Jump(Jump),
     Rendezvous(Rendezvous),
 }
 
-impl Placed {
+impl Placement {
     fn new(hash_func: HashFunc, names: &[String]) -> Self {
         match hash_func {
             HashFunc::Ketama => Self::Ketama(Ketama::new(names)),
@@ -73,7 +73,7 @@ pub struct Servers {
     names: Vec<String>,
     /// One client per entry of `names`, in the same order.
     clients: Vec<Client>,
-    placed: Placed,
+    placement: Placement,
 }
 
 impl Servers {
@@ -81,8 +81,8 @@ impl Servers {
     /// `settings`.
     #[must_use]
     pub fn new(hash_func: HashFunc, settings: ClientBuilder) -> Self {
-        let placed = Placed::new(hash_func, &[]);
-        Self { hash_func, settings, names: Vec::new(), clients: Vec::new(), placed }
+        let placement = Placement::new(hash_func, &[]);
+        Self { hash_func, settings, names: Vec::new(), clients: Vec::new(), placement }
     }
 
     /// Appends a server, given as `HOST:PORT`. The server need not be running. Does nothing if it
@@ -98,9 +98,9 @@ impl Servers {
     pub fn add_server(&mut self, server: impl Into<String>) -> Result<(), ClientError> {
         let server = server.into();
         if !self.names.contains(&server) {
-            self.clients.push(self.settings.clone().connect_later(&server)?);
+            self.clients.push(self.settings.clone().connect_lazily(&server)?);
             self.names.push(server);
-            self.placed = Placed::new(self.hash_func, &self.names);
+            self.placement = Placement::new(self.hash_func, &self.names);
         }
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Servers {
         let Some(idx) = self.names.iter().position(|name| name == server) else { return false };
         self.names.remove(idx);
         drop(self.clients.remove(idx));
-        self.placed = Placed::new(self.hash_func, &self.names);
+        self.placement = Placement::new(self.hash_func, &self.names);
         true
     }
 
@@ -123,7 +123,7 @@ impl Servers {
     /// Returns the address of the server for `key`, or `None` if the list is empty.
     #[must_use]
     pub fn server_for_key(&self, key: impl AsRef<[u8]>) -> Option<&str> {
-        self.names.get(self.placed.node_of(key.as_ref())).map(String::as_str)
+        self.names.get(self.placement.node_of(key.as_ref())).map(String::as_str)
     }
 
     /// Returns the client of the server for `key`.
@@ -134,7 +134,7 @@ impl Servers {
     #[must_use]
     pub fn at(&self, key: impl AsRef<[u8]>) -> &Client {
         self.clients
-            .get(self.placed.node_of(key.as_ref()))
+            .get(self.placement.node_of(key.as_ref()))
             .expect("the server list must not be empty")
     }
 }

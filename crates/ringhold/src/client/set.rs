@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringhold_types::entry::Version;
 
-use super::request::{Ask, Condition, Put, Request};
+use super::request::{Condition, Op, Put, Request};
 use super::{Client, ClientError, refused};
 
 /// Marks a [`Set`] as unconditional.
@@ -74,12 +74,12 @@ impl<If> Set<'_, If> {
         let value = value?;
         let (is_version_wanted, fields) = (true, "");
         let put = Put { value: &value, ttl, stale_for, condition, is_version_wanted, fields };
-        let request = Request::on(&client.path, key, Ask::Put(put));
-        let answer = client.inner.exchange(&request).await?;
-        match answer.status {
-            200..=299 => Ok(Some(answer.version.unwrap_or_default())),
+        let request = Request::on(&client.path, key, Op::Put(put));
+        let response = client.inner.exchange(&request).await?;
+        match response.status {
+            200..=299 => Ok(Some(response.version.unwrap_or_default())),
             412 => Ok(None),
-            _ => Err(refused(&answer)),
+            _ => Err(refused(&response)),
         }
     }
 }

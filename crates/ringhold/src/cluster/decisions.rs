@@ -2,7 +2,7 @@
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::balancing::{
-    Alternative, Cause, Decision, Level, Means, Outcome, Shift,
+    Alternative, Cause, Decision, Level, Outcome, SlotMove, Strategy,
 };
 use ringhold_types::id::NodeId;
 use ringhold_types::size::ByteSize;
@@ -14,7 +14,7 @@ pub(crate) fn number(level: Level) -> f64 {
 }
 
 /// Describes a node's load or memory level in text.
-pub(crate) fn amount(cause: Cause, level: Level) -> String {
+pub(crate) fn describe_level(cause: Cause, level: Level) -> String {
     match cause {
         Cause::Load => format!("{:.2} times its share of the load", number(level)),
         Cause::Memory => format!("{:.0} % of its memory in use", number(level) * 100.0),
@@ -25,23 +25,23 @@ fn name_of(map: &Map, node: NodeId) -> String {
     map.node(node).map_or_else(|| node.0.to_string(), |record| record.name.as_str().to_owned())
 }
 
-const fn means_name(means: Means) -> &'static str {
+const fn means_name(means: Strategy) -> &'static str {
     match means {
-        Means::Nothing => "nothing",
-        Means::HandOvers => "hand-overs",
-        Means::Copies => "copies",
-        Means::Clients => "clients",
+        Strategy::Nothing => "nothing",
+        Strategy::HandOvers => "hand-overs",
+        Strategy::Copies => "copies",
+        Strategy::Clients => "clients",
     }
 }
 
 /// Returns a decision as JSON. The `text` field holds the human-readable description.
 pub(crate) fn decision_json(map: &Map, decision: &Decision) -> Value {
-    let alternative = |it: &Alternative| json!({ "means": means_name(it.means), "most": number(it.level), "bytes": it.len });
-    let nodes = decision.figures.iter().map(|figure| {
+    let alternative = |it: &Alternative| json!({ "means": means_name(it.strategy), "most": number(it.level), "bytes": it.len });
+    let nodes = decision.node_levels.iter().map(|figure| {
         let (before, predicted) = (number(figure.before), number(figure.predicted));
         json!({ "node": name_of(map, figure.node), "before": before, "predicted": predicted })
     });
-    let moves = decision.shifts.iter().map(|shift| {
+    let moves = decision.moves.iter().map(|shift| {
         json!({
             "from": name_of(map, shift.from),
             "to": name_of(map, shift.to),
@@ -55,7 +55,7 @@ pub(crate) fn decision_json(map: &Map, decision: &Decision) -> Value {
         "cause": match decision.cause { Cause::Load => "load", Cause::Memory => "memory" },
         "before": number(decision.before()),
         "chosen": alternative(&decision.chosen),
-        "refused": decision.refused.iter().map(alternative).collect::<Vec<_>>(),
+        "refused": decision.rejected.iter().map(alternative).collect::<Vec<_>>(),
         "nodes": nodes.collect::<Vec<_>>(),
         "moves": moves.collect::<Vec<_>>(),
         "heaviest_slot": decision.heaviest.map(|slot| slot.number()),
@@ -66,21 +66,21 @@ pub(crate) fn decision_json(map: &Map, decision: &Decision) -> Value {
         "disturbed": decision.outcome == Some(Outcome::Disturbed),
         "given_up": decision.outcome == Some(Outcome::GivenUp),
         "cancelled": decision.outcome == Some(Outcome::Cancelled),
-        "text": words(map, decision),
+        "text": describe_decision(map, decision),
     })
 }
 
 /// Describes a decision in a few sentences.
-pub(crate) fn words(map: &Map, decision: &Decision) -> String {
+pub(crate) fn describe_decision(map: &Map, decision: &Decision) -> String {
     let Decision { cause, chosen, .. } = decision;
-    let most = decision.figures.iter().max_by_key(|figure| figure.before);
+    let most = decision.node_levels.iter().max_by_key(|figure| figure.before);
     let name = most.map_or_else(String::new, |figure| name_of(map, figure.node));
-    let mut sentences = vec![format!("{name} had {}.", amount(*cause, decision.before()))];
-    sentences.extend(decision.shifts.iter().map(|shift| shift_words(map, shift)));
-    sentences.push(match chosen.means {
-        Means::Nothing => "No move was found that would reduce this.".to_owned(),
-        Means::HandOvers | Means::Copies | Means::Clients => {
-            let most = amount(*cause, chosen.level);
+    let mut sentences = vec![format!("{name} had {}.", describe_level(*cause, decision.before()))];
+    sentences.extend(decision.moves.iter().map(|shift| describe_shift(map, shift)));
+    sentences.push(match chosen.strategy {
+        Strategy::Nothing => "No move was found that would reduce this.".to_owned(),
+        Strategy::HandOvers | Strategy::Copies | Strategy::Clients => {
+            let most = describe_level(*cause, chosen.level);
             format!("The plan was to leave no node with more than {most}.")
         }
     });
@@ -88,15 +88,15 @@ pub(crate) fn words(map: &Map, decision: &Decision) -> String {
         let number = slot.number();
         sentences.push(format!("Slot {number} accounts for most of it and cannot be split."));
     }
-    sentences.extend(decision.refused.iter().filter_map(|refused| {
-        let (most, len) = (amount(*cause, refused.level), ByteSize(refused.len));
-        match refused.means {
-            Means::Nothing => None,
-            Means::HandOvers => {
+    sentences.extend(decision.rejected.iter().filter_map(|refused| {
+        let (most, len) = (describe_level(*cause, refused.level), ByteSize(refused.len));
+        match refused.strategy {
+            Strategy::Nothing => None,
+            Strategy::HandOvers => {
                 Some(format!("Without moving any data, the maximum would have been {most}."))
             }
-            Means::Copies => Some(format!("Also moving {len} of data would have left {most}.")),
-            Means::Clients => Some(format!(
+            Strategy::Copies => Some(format!("Also moving {len} of data would have left {most}.")),
+            Strategy::Clients => Some(format!(
                 "The node forwards requests to other nodes: with clients that use all nodes or \
                  route by key, it would have {most}."
             )),
@@ -105,7 +105,7 @@ pub(crate) fn words(map: &Map, decision: &Decision) -> String {
     sentences.extend(decision.outcome.map(|outcome| {
         match outcome {
             Outcome::Measured { level } => {
-                format!("Measured afterward: at most {}.", amount(*cause, level))
+                format!("Measured afterward: at most {}.", describe_level(*cause, level))
             }
             Outcome::Disturbed => {
                 "Nodes joined or left in the meantime, so the result could not be measured."
@@ -124,7 +124,7 @@ pub(crate) fn words(map: &Map, decision: &Decision) -> String {
     sentences.join(" ")
 }
 
-fn shift_words(map: &Map, shift: &Shift) -> String {
+fn describe_shift(map: &Map, shift: &SlotMove) -> String {
     let (from, to) = (name_of(map, shift.from), name_of(map, shift.to));
     let slots = match shift.slots.len() {
         1 => "1 slot".to_owned(),

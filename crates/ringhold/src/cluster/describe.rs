@@ -48,7 +48,8 @@ impl ClusterSnapshot {
         let slots = SlotCounts::of(map);
         let nodes = map.nodes().map(|(id, record)| {
             let member = record.member(id);
-            let SlotsOf { primaries, copies } = SlotsOf::count(map, member);
+            let MemberSlotCounts { primaries, replicas: copies } =
+                MemberSlotCounts::count(map, member);
             NodeSnapshot {
                 name: record.name.to_string(),
                 is_self: member == me,
@@ -67,20 +68,20 @@ impl ClusterSnapshot {
 
 /// The number of slots that one member holds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SlotsOf {
+pub(crate) struct MemberSlotCounts {
     /// Slots of which the member is the primary.
     pub(crate) primaries: usize,
     /// Slots for which the member has an in-sync replica.
-    pub(crate) copies: usize,
+    pub(crate) replicas: usize,
 }
 
-impl SlotsOf {
+impl MemberSlotCounts {
     pub(crate) fn count(map: &Map, member: Member) -> Self {
         let mut slots = Self::default();
         for (config, count) in map.configs() {
             let count = usize::from(count);
             slots.primaries += if config.primary == Some(member) { count } else { 0 };
-            slots.copies += if config.isr.contains(&member) { count } else { 0 };
+            slots.replicas += if config.isr.contains(&member) { count } else { 0 };
         }
         slots
     }

@@ -80,7 +80,7 @@ pub(crate) enum Log {
     /// There is no log yet.
     None,
     /// The log was recovered.
-    Sound(Box<Recovered>),
+    Intact(Box<Recovered>),
     /// The log cannot be recovered.
     Broken(DataDirError),
 }
@@ -115,7 +115,7 @@ impl DataDir {
         let log = path.join(LOG);
         let found = match std::fs::read(&log) {
             Ok(bytes) => match disk::recover(&bytes, Expected::default()) {
-                Ok(recovered) => Log::Sound(Box::new(recovered)),
+                Ok(recovered) => Log::Intact(Box::new(recovered)),
                 Err(source) => Log::Broken(DataDirError::Damaged { path: log, source }),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Log::None,
@@ -171,12 +171,12 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Starts the thread. Dropping the writer stops it and unlocks the directory.
-    pub(super) fn start(folder: DataDir, bell: Arc<Waker>) -> io::Result<Self> {
+    pub(super) fn start(folder: DataDir, waker: Arc<Waker>) -> io::Result<Self> {
         let (sender, writes) = sync_channel(WAITING_MAX);
         let done = Arc::<Mutex<Vec<io::Result<()>>>>::default();
         let to = Arc::clone(&done);
         let thread = std::thread::Builder::new().name("metadata-log".to_owned());
-        let thread = thread.spawn(move || run(&folder, &writes, (&to, &bell)))?;
+        let thread = thread.spawn(move || run(&folder, &writes, (&to, &waker)))?;
         Ok(Self { sender: Some(sender), thread: Some(thread), done })
     }
 
@@ -203,12 +203,12 @@ impl Drop for Writer {
 fn run(
     folder: &DataDir,
     writes: &Receiver<Write>,
-    (done, bell): (&Mutex<Vec<io::Result<()>>>, &Waker),
+    (done, waker): (&Mutex<Vec<io::Result<()>>>, &Waker),
 ) {
     let mut file = None;
     for write in writes {
         done.lock().push(folder.write(&mut file, write));
-        drop(bell.wake());
+        drop(waker.wake());
     }
 }
 
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_has_one_process_and_its_log_is_checked() {
+    fn data_directory_is_locked_and_a_damaged_log_is_detected() {
         let path = std::env::temp_dir().join(format!("ringhold-data-{}", std::process::id()));
         let (first, recovered) = DataDir::open(&path).expect("the directory can be created");
         assert!(matches!(recovered, Log::None));

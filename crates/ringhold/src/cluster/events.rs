@@ -5,7 +5,7 @@
 //! map index. A client that reconnects in the middle of a batch therefore receives the whole batch
 //! again and misses nothing.
 //!
-//! The newest [`KEPT_LEN`] bytes of batches are retained, and there is no per-client state. This
+//! The newest [`RETAINED_LEN_MAX`] bytes of batches are retained, and there is no per-client state. This
 //! node's own notices appear between batches. They have no id, and no other node reports them.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,9 +20,9 @@ use super::{Notice, decision_json, settings_json, state_name};
 
 /// Maximum bytes of retained batches. A batch is usually under 1 KB, so this covers a few thousand
 /// maps.
-const KEPT_LEN: usize = 1 << 20;
+const RETAINED_LEN_MAX: usize = 1 << 20;
 /// A chunk for a client takes whole batches until it has this many bytes.
-const TOLD_LEN: usize = 64 * 1024;
+const CHUNK_LEN: usize = 64 * 1024;
 
 /// Maximum number of retained notices. Each kind occurs at most once in ten seconds.
 const NOTICES_MAX: usize = 64;
@@ -49,7 +49,7 @@ struct Batch {
 
 /// The next chunk of the event stream for one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct EventChunk {
     /// The encoded events, or an empty string if there are none.
     pub(crate) text: String,
     /// The map index after which the next chunk starts.
@@ -66,7 +66,7 @@ impl Events {
         let text = batch(before, map);
         self.len += text.len();
         self.batches.push_back(Batch { idx: map.idx.0, text });
-        while self.len > KEPT_LEN
+        while self.len > RETAINED_LEN_MAX
             && let Some(oldest) = self.batches.pop_front()
         {
             self.len -= oldest.text.len();
@@ -98,21 +98,21 @@ impl Events {
 
     /// Returns the next chunk of batches after map index `after`. It starts with a `missed` event
     /// if some of them are no longer retained.
-    pub(crate) fn after(&self, after: u64) -> Piece {
-        let mut told = Piece { text: String::new(), idx: after };
+    pub(crate) fn after(&self, after: u64) -> EventChunk {
+        let mut chunk = EventChunk { text: String::new(), idx: after };
         if after < self.since {
-            write(&mut told.text, "missed", &json!({ "after": after, "until": self.since }));
-            told.idx = self.since;
+            write(&mut chunk.text, "missed", &json!({ "after": after, "until": self.since }));
+            chunk.idx = self.since;
         }
-        let first = self.batches.partition_point(|batch| batch.idx <= told.idx);
+        let first = self.batches.partition_point(|batch| batch.idx <= chunk.idx);
         for batch in self.batches.range(first..) {
-            if told.text.len() >= TOLD_LEN {
+            if chunk.text.len() >= CHUNK_LEN {
                 break;
             }
-            told.text.push_str(&batch.text);
-            told.idx = batch.idx;
+            chunk.text.push_str(&batch.text);
+            chunk.idx = batch.idx;
         }
-        told
+        chunk
     }
 }
 
@@ -186,7 +186,7 @@ fn moves_of((old, new): (&SlotConfig, &SlotConfig), mut add: impl FnMut(Move)) {
     if old.primary != new.primary {
         add((if new.is_clean { "hand-over" } else { "failover" }, from, to));
     }
-    for filling in &new.filling {
+    for filling in &new.transfer_targets {
         if old.transfer_id_of(filling.member).is_none() {
             add(("filling", to, Some(filling.member.node)));
         }
@@ -204,21 +204,21 @@ mod tests {
     use ringhold_cluster::map::command::{Batch as Slots, Command};
     use ringhold_cluster::map::node::{Announcement, NodeName};
     use ringhold_cluster::map::slot_set::SlotSet;
-    use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Settings};
+    use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
     use ringhold_types::id::{Incarnation, MapIdx};
     use ringhold_types::slot::{SLOTS, Slot};
 
     use super::*;
 
-    fn founded() -> Map {
-        let founding = Founding {
+    fn bootstrapped() -> Map {
+        let bootstrap = BootstrapParams {
             cluster: ClusterId(1),
             hash_seed: 1,
-            settings: Settings::STANDARD,
+            settings: Settings::DEFAULT,
             slots: SLOTS,
         };
-        Map::founded(
-            founding,
+        Map::bootstrap(
+            bootstrap,
             NodeName::new("a").expect("the name is valid"),
             Announcement::of(1, 1, "a:1"),
         )
@@ -236,25 +236,30 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_is_told_once_and_again_from_any_map_on() {
-        let (mut events, mut map) = (Events::default(), founded());
+    fn events_are_reported_once_and_resume_from_any_map() {
+        let (mut events, mut map) = (Events::default(), bootstrapped());
         events.add(None, &map);
-        assert_eq!(events.after(1), Piece { text: String::new(), idx: 1 });
+        assert_eq!(events.after(1), EventChunk { text: String::new(), idx: 1 });
         let announced = Box::new(Announcement::of(2, 2, "b:1"));
         let name = NodeName::new("b").expect("the name is valid");
         let register = Command::Register { name, after: Incarnation(0), announced };
         apply(&mut events, &mut map, register);
         let who = map.members().last().expect("the node is registered");
         let all = |as_of| Slots { slots: SlotSet::all(), as_of: MapIdx(as_of) };
-        let fill = Command::SetFilling { batch: all(2), members: vec![who], term: 1 };
+        let fill = Command::SetTransferTargets { batch: all(2), members: vec![who], term: 1 };
         apply(&mut events, &mut map, fill);
-        let add = Command::AddReplica { batch: all(3), by: FOUNDER, who, transfer_id: MapIdx(3) };
+        let add = Command::AddReplica {
+            batch: all(3),
+            by: FIRST_MEMBER,
+            target: who,
+            transfer_id: MapIdx(3),
+        };
         apply(&mut events, &mut map, add);
         let one = Slots { slots: [Slot::MIN].into_iter().collect(), as_of: MapIdx(4) };
-        apply(&mut events, &mut map, Command::HandOver { batch: one, by: FOUNDER, to: who });
+        apply(&mut events, &mut map, Command::HandOver { batch: one, by: FIRST_MEMBER, to: who });
         apply(&mut events, &mut map, Command::DeclareDead { member: who, term: None });
-        apply(&mut events, &mut map, Command::TakeOver { batch: all(6), by: FOUNDER });
-        let told = events.after(1);
+        apply(&mut events, &mut map, Command::TakeOver { batch: all(6), by: FIRST_MEMBER });
+        let chunk = events.after(1);
         let expected = [
             "node",
             "map",
@@ -270,29 +275,29 @@ mod tests {
             "removed",
             "map",
         ];
-        assert_eq!((names(&told.text), told.idx), (expected.to_vec(), 7));
+        assert_eq!((names(&chunk.text), chunk.idx), (expected.to_vec(), 7));
         let hand_over =
             "event: hand-over\ndata: {\"from\":\"a\",\"slots\":1,\"to\":\"b\"}\n\nid: 5\n";
-        assert!(told.text.contains(hand_over), "{}", told.text);
+        assert!(chunk.text.contains(hand_over), "{}", chunk.text);
         assert_eq!(names(&events.after(5).text), expected[8..]);
         assert_eq!(events.after(7).text, "");
     }
 
     #[test]
-    fn who_comes_too_late_is_told_that_events_are_gone() {
-        let (mut events, mut map) = (Events::default(), founded());
+    fn late_client_gets_a_missed_event() {
+        let (mut events, mut map) = (Events::default(), bootstrapped());
         events.add(None, &map);
         for number in 0..20_000 {
-            let settings = Settings { transfer_rate: 1 + number, ..Settings::STANDARD };
+            let settings = Settings { transfer_rate: 1 + number, ..Settings::DEFAULT };
             apply(&mut events, &mut map, Command::SetCluster { settings });
-            assert!(events.len <= KEPT_LEN, "the retained events are bounded");
+            assert!(events.len <= RETAINED_LEN_MAX, "the retained events are bounded");
         }
-        let mut told = events.after(2);
-        assert_eq!(names(&told.text)[..3], ["missed", "settings", "map"]);
-        while told.idx < map.idx.0 {
-            assert!(told.text.len() < TOLD_LEN + 1024, "each chunk is bounded");
-            told = events.after(told.idx);
-            assert!(!told.text.contains("missed"), "later chunks miss nothing");
+        let mut chunk = events.after(2);
+        assert_eq!(names(&chunk.text)[..3], ["missed", "settings", "map"]);
+        while chunk.idx < map.idx.0 {
+            assert!(chunk.text.len() < CHUNK_LEN + 1024, "each chunk is bounded");
+            chunk = events.after(chunk.idx);
+            assert!(!chunk.text.contains("missed"), "later chunks miss nothing");
         }
     }
 }

@@ -23,11 +23,11 @@ pub(crate) fn hand_over(shared: &Shared, timeout: Duration) -> bool {
     let mut clock = Clock::start();
     let start = clock.now().instant;
     loop {
-        let Some(view) = shared.board.view() else { return true };
+        let Some(view) = shared.status.view() else { return true };
         let now = clock.now().instant;
-        match leave.poll(now, &view.map, view.me, shared.board.keepers().is_voter) {
+        match leave.poll(now, &view.map, view.me, shared.status.voter_status().is_voter) {
             LeaveStep::HandedOver | LeaveStep::NoSuccessor => return true,
-            LeaveStep::Propose(command) => shared.shards.post.operate(command),
+            LeaveStep::Propose(command) => shared.shards.outbox.send_command(command),
             LeaveStep::Wait => {}
         }
         if now.since(start) >= timeout {
@@ -39,8 +39,8 @@ pub(crate) fn hand_over(shared: &Shared, timeout: Duration) -> bool {
 
 /// Tells the cluster that this node is gone. Call it after the node has stopped serving.
 pub(crate) fn announce_departure(shared: &Shared) {
-    let Some(view) = shared.board.view() else { return };
+    let Some(view) = shared.status.view() else { return };
     let Some(command) = departure(&view.map, view.me) else { return };
-    shared.shards.post.operate(command);
-    let _is_committed = shared.board.await_end(DEPARTURE_TIMEOUT);
+    shared.shards.outbox.send_command(command);
+    let _is_committed = shared.status.await_end(DEPARTURE_TIMEOUT);
 }

@@ -27,16 +27,16 @@ const PAUSE: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(super) struct LoadReporter {
     /// `None` only during drop.
-    wanted: Option<SyncSender<Now>>,
-    made: Arc<Mutex<Option<Box<LoadReport>>>>,
-    is_ending: Arc<AtomicBool>,
+    request_sender: Option<SyncSender<Now>>,
+    finished: Arc<Mutex<Option<Box<LoadReport>>>>,
+    is_stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Drop for LoadReporter {
     fn drop(&mut self) {
-        self.is_ending.store(true, Ordering::Relaxed);
-        drop(self.wanted.take());
+        self.is_stopping.store(true, Ordering::Relaxed);
+        drop(self.request_sender.take());
         // Without pauses a report finishes in a few milliseconds. A panic has already been printed,
         // and nothing depends on the thread any more.
         self.thread.take().into_iter().for_each(|thread| drop(thread.join()));
@@ -44,43 +44,51 @@ impl Drop for LoadReporter {
 }
 
 impl LoadReporter {
-    /// Starts the thread and the first report. `bell` is woken whenever a report is ready.
+    /// Starts the thread and the first report. `waker` is woken whenever a report is ready.
     ///
     /// # Errors
     ///
     /// Fails if the thread cannot be spawned.
-    pub(super) fn start(shared: Arc<Shared>, bell: Arc<Waker>, now: Now) -> io::Result<Self> {
+    pub(super) fn start(shared: Arc<Shared>, waker: Arc<Waker>, now: Now) -> io::Result<Self> {
         // The channel has no buffer, so a busy thread never starts a report later with a stale
         // time.
-        let (wanted, asked) = sync_channel::<Now>(0);
-        let made = Arc::new(Mutex::new(None));
-        let is_ending = Arc::new(AtomicBool::new(false));
-        let (place, is_hurried) = (Arc::clone(&made), Arc::clone(&is_ending));
+        let (request_sender, requests) = sync_channel::<Now>(0);
+        let finished = Arc::new(Mutex::new(None));
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let (result, skips_pauses) = (Arc::clone(&finished), Arc::clone(&is_stopping));
         let thread = Builder::new().name("load".to_owned()).spawn(move || {
-            for now in std::iter::once(now).chain(asked) {
+            for now in std::iter::once(now).chain(requests) {
                 measure_capacity(&shared.node.process, shared.node.workers);
                 let access = Access::each(&shared.shards);
                 let pause = || {
-                    if !is_hurried.load(Ordering::Relaxed) {
+                    if !skips_pauses.load(Ordering::Relaxed) {
                         park_timeout(PAUSE);
                     }
                 };
                 let report = load_report(&access, (&shared.node, now), pause);
-                *place.lock() = Some(Box::new(report));
+                *result.lock() = Some(Box::new(report));
                 // If the wake fails, the next tick picks up the report.
-                drop(bell.wake());
+                drop(waker.wake());
             }
         })?;
-        Ok(Self { wanted: Some(wanted), made, is_ending, thread: Some(thread) })
+        Ok(Self {
+            request_sender: Some(request_sender),
+            finished,
+            is_stopping,
+            thread: Some(thread),
+        })
     }
 
     /// Starts a report unless one is in progress.
     pub(super) fn begin(&self, now: Now) {
-        let _is_begun = self.wanted.as_ref().is_some_and(|wanted| wanted.try_send(now).is_ok());
+        let _is_begun = self
+            .request_sender
+            .as_ref()
+            .is_some_and(|request_sender| request_sender.try_send(now).is_ok());
     }
 
     /// Takes the report completed since the last call, if any.
     pub(super) fn take(&self) -> Option<Box<LoadReport>> {
-        self.made.lock().take()
+        self.finished.lock().take()
     }
 }

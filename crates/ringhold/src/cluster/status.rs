@@ -19,7 +19,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 use tokio::sync::watch;
 
-use super::events::{Events, Piece};
+use super::events::{EventChunk, Events};
 use super::notice::Notice;
 use crate::shared::Shared;
 
@@ -105,7 +105,7 @@ impl std::error::Error for OtherVersion {}
 
 /// The stage of a node's membership.
 #[derive(Debug, Default)]
-enum Life {
+enum Lifecycle {
     /// The node is not a member yet.
     #[default]
     Joining,
@@ -117,18 +117,18 @@ enum Life {
 
 /// The state that other threads can wait on.
 #[derive(Debug, Default)]
-struct Told {
-    life: Life,
+struct WaitState {
+    lifecycle: Lifecycle,
     /// One entry for each kind of notice that has occurred.
-    rare: Vec<Rare>,
+    rate_limited: Vec<RateLimitedNotice>,
 }
 
 /// Minimum interval between two reported notices of the same kind.
-const RARE_EVERY: Duration = Duration::from_secs(10);
+const NOTICE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// The rate limit for one kind of notice, which is reported at most once per [`RARE_EVERY`].
+/// The rate limit for one kind of notice, which is reported at most once per [`NOTICE_INTERVAL_MIN`].
 #[derive(Debug)]
-struct Rare {
+struct RateLimitedNotice {
     kind: Discriminant<Notice>,
     /// The notice that is waiting to be delivered.
     next: Option<Notice>,
@@ -136,15 +136,15 @@ struct Rare {
     noted_at: Instant,
 }
 
-impl Told {
+impl WaitState {
     /// Queues a notice unless its kind is rate limited. Returns whether it was queued.
     fn note(&mut self, now: Instant, notice: &Notice) -> bool {
         let kind = discriminant(notice);
-        let rare = || Rare { kind, next: Some(notice.clone()), noted_at: now };
-        match self.rare.iter_mut().find(|last| last.kind == kind) {
-            Some(last) if now.since(last.noted_at) < RARE_EVERY => return false,
-            Some(last) => *last = rare(),
-            None => self.rare.push(rare()),
+        let rate_limited = || RateLimitedNotice { kind, next: Some(notice.clone()), noted_at: now };
+        match self.rate_limited.iter_mut().find(|last| last.kind == kind) {
+            Some(last) if now.since(last.noted_at) < NOTICE_INTERVAL_MIN => return false,
+            Some(last) => *last = rate_limited(),
+            None => self.rate_limited.push(rate_limited()),
         }
         true
     }
@@ -152,11 +152,11 @@ impl Told {
 
 /// The metadata leader and voters, as known to this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Keepers {
+pub(crate) struct VoterStatus {
     /// The metadata leader.
     pub(crate) leader: Option<Member>,
     /// Whether a leader has replied recently, which implies a quorum of voters.
-    pub(crate) is_led: bool,
+    pub(crate) has_quorum: bool,
     /// The Raft ids of the voters, or `None` if this node does not hold the log.
     pub(crate) voters: Option<Vec<RaftId>>,
     /// Whether this node is a voter.
@@ -166,7 +166,7 @@ pub(crate) struct Keepers {
     pub(crate) undeclared: Vec<String>,
 }
 
-impl Keepers {
+impl VoterStatus {
     /// Returns the live voters, or `None` if this node does not know the voters.
     pub(crate) fn live_voters(&self, map: &Map) -> Option<Vec<NodeId>> {
         let node_of = |id: &RaftId| {
@@ -197,14 +197,14 @@ pub(crate) struct MemberStatus {
     view: watch::Sender<Option<Arc<View>>>,
     /// The events up to the current view.
     events: Mutex<Events>,
-    keepers: Mutex<Keepers>,
+    voter_status: Mutex<VoterStatus>,
     /// Number of nodes that are reachable only through a relay.
     cut_links: AtomicUsize,
     /// Number of replicas that failed an invariant check and were discarded.
-    voided_copies: AtomicU64,
+    invalidated_replicas: AtomicU64,
     /// Number of protocol violations by other nodes.
     violations: AtomicU64,
-    told: Mutex<Told>,
+    state: Mutex<WaitState>,
     changed: Condvar,
 }
 
@@ -213,11 +213,11 @@ impl Default for MemberStatus {
         Self {
             view: watch::Sender::new(None),
             events: Mutex::default(),
-            keepers: Mutex::default(),
+            voter_status: Mutex::default(),
             cut_links: AtomicUsize::new(0),
-            voided_copies: AtomicU64::new(0),
+            invalidated_replicas: AtomicU64::new(0),
             violations: AtomicU64::new(0),
-            told: Mutex::default(),
+            state: Mutex::default(),
             changed: Condvar::new(),
         }
     }
@@ -230,20 +230,20 @@ impl MemberStatus {
     }
 
     /// Returns the metadata leader and voters.
-    pub(crate) fn keepers(&self) -> Keepers {
-        self.keepers.lock().clone()
+    pub(crate) fn voter_status(&self) -> VoterStatus {
+        self.voter_status.lock().clone()
     }
 
     /// Updates the metadata leader and voters.
-    pub(super) fn set_keepers(&self, keepers: Keepers) {
-        *self.keepers.lock() = keepers;
+    pub(super) fn set_voter_status(&self, voter_status: VoterStatus) {
+        *self.voter_status.lock() = voter_status;
     }
 
-    /// Waits until the applied map satisfies `is_it`.
-    pub(crate) async fn await_map(&self, is_it: impl Fn(&Map) -> bool) {
+    /// Waits until the applied map satisfies `predicate`.
+    pub(crate) async fn await_map(&self, predicate: impl Fn(&Map) -> bool) {
         let mut views = self.view.subscribe();
         // The wait cannot fail, because `self` owns the sender.
-        drop(views.wait_for(|view| view.as_ref().is_some_and(|view| is_it(&view.map))).await);
+        drop(views.wait_for(|view| view.as_ref().is_some_and(|view| predicate(&view.map))).await);
     }
 
     /// Waits until the index of the applied map exceeds `after`.
@@ -252,7 +252,7 @@ impl MemberStatus {
     }
 
     /// Returns the next chunk of events after map index `after`.
-    pub(crate) fn events_after(&self, after: u64) -> Piece {
+    pub(crate) fn events_after(&self, after: u64) -> EventChunk {
         self.events.lock().after(after)
     }
 
@@ -261,24 +261,24 @@ impl MemberStatus {
         let before = self.view();
         self.events.lock().add(before.as_ref().map(|before| &*before.map), &view.map);
         self.view.send_replace(Some(Arc::clone(view)));
-        let mut told = self.told.lock();
-        if matches!(told.life, Life::Joining) {
-            told.life = Life::Member;
+        let mut state = self.state.lock();
+        if matches!(state.lifecycle, Lifecycle::Joining) {
+            state.lifecycle = Lifecycle::Member;
             self.changed.notify_all();
         }
     }
 
     /// Records that the membership has ended.
     pub(super) fn end(&self, why: MembershipEnd) {
-        self.told.lock().life = Life::Ended(Arc::new(why));
+        self.state.lock().lifecycle = Lifecycle::Ended(Arc::new(why));
         self.changed.notify_all();
     }
 
     /// Records that the node is shutting down voluntarily.
     pub(super) fn stop(&self) {
-        let mut told = self.told.lock();
-        if !matches!(told.life, Life::Ended(_)) {
-            told.life = Life::Stopped;
+        let mut state = self.state.lock();
+        if !matches!(state.lifecycle, Lifecycle::Ended(_)) {
+            state.lifecycle = Lifecycle::Stopped;
         }
         self.changed.notify_all();
     }
@@ -289,7 +289,7 @@ impl MemberStatus {
         reason = "callers build the notice just for this call"
     )]
     pub(super) fn note(&self, now: Instant, notice: Notice) {
-        if self.told.lock().note(now, &notice) {
+        if self.state.lock().note(now, &notice) {
             self.events.lock().add_notice(&notice);
             self.changed.notify_all();
         }
@@ -322,47 +322,51 @@ impl MemberStatus {
     }
 
     /// Records that this node's replica of `slot` failed `check` and was discarded.
-    pub(super) fn note_voided(&self, now: Instant, slot: Slot, check: &'static str) {
-        self.voided_copies.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn note_invalidated(&self, now: Instant, slot: Slot, check: &'static str) {
+        self.invalidated_replicas.fetch_add(1, Ordering::Relaxed);
         self.note(now, Notice::CopyVoided { slot: slot.number(), check });
     }
 
     /// Returns the number of replicas discarded after a failed check since the node started.
-    pub(crate) fn voided_copies(&self) -> u64 {
-        self.voided_copies.load(Ordering::Relaxed)
+    pub(crate) fn invalidated_replicas(&self) -> u64 {
+        self.invalidated_replicas.load(Ordering::Relaxed)
     }
 
     /// Waits up to `within` for the node to become a member. Returns whether it did, or the reason
     /// if the membership has already ended.
     pub(super) fn await_member(&self, within: Duration) -> Result<bool, Arc<MembershipEnd>> {
-        let mut told = self.told.lock();
-        let is_joining = |told: &mut Told| matches!(told.life, Life::Joining);
-        self.changed.wait_while_for(&mut told, is_joining, within);
-        match &told.life {
-            Life::Ended(why) => Err(Arc::clone(why)),
-            Life::Joining | Life::Stopped => Ok(false),
-            Life::Member => Ok(true),
+        let mut state = self.state.lock();
+        let is_joining = |state: &mut WaitState| matches!(state.lifecycle, Lifecycle::Joining);
+        self.changed.wait_while_for(&mut state, is_joining, within);
+        match &state.lifecycle {
+            Lifecycle::Ended(why) => Err(Arc::clone(why)),
+            Lifecycle::Joining | Lifecycle::Stopped => Ok(false),
+            Lifecycle::Member => Ok(true),
         }
     }
 
     /// Waits up to `within` for the membership to end. Returns whether it did.
     pub(super) fn await_end(&self, within: Duration) -> bool {
-        let mut told = self.told.lock();
-        let is_member = |told: &mut Told| matches!(told.life, Life::Joining | Life::Member);
-        !self.changed.wait_while_for(&mut told, is_member, within).timed_out()
+        let mut state = self.state.lock();
+        let is_member = |state: &mut WaitState| {
+            matches!(state.lifecycle, Lifecycle::Joining | Lifecycle::Member)
+        };
+        !self.changed.wait_while_for(&mut state, is_member, within).timed_out()
     }
 
     /// Blocks until there is a notice. Returns `None` when the node shuts down.
     fn await_notice(&self) -> Option<Notice> {
-        let mut told = self.told.lock();
+        let mut state = self.state.lock();
         loop {
-            if let Some(notice) = told.rare.iter_mut().find_map(|rare| rare.next.take()) {
+            if let Some(notice) =
+                state.rate_limited.iter_mut().find_map(|rate_limited| rate_limited.next.take())
+            {
                 return Some(notice);
             }
-            match &told.life {
-                Life::Ended(why) => return Some(Notice::Ended(Arc::clone(why))),
-                Life::Stopped => return None,
-                Life::Joining | Life::Member => self.changed.wait(&mut told),
+            match &state.lifecycle {
+                Lifecycle::Ended(why) => return Some(Notice::Ended(Arc::clone(why))),
+                Lifecycle::Stopped => return None,
+                Lifecycle::Joining | Lifecycle::Member => self.changed.wait(&mut state),
             }
         }
     }
@@ -381,7 +385,7 @@ impl Membership {
     /// notice follows [`Notice::Ended`].
     #[must_use]
     pub fn next(&self) -> Option<Notice> {
-        self.0.board.await_notice()
+        self.0.status.await_notice()
     }
 }
 
@@ -390,30 +394,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_voided_copy_is_counted_and_one_in_ten_seconds_is_told() {
-        let board = MemberStatus::default();
+    fn invalid_replicas_are_all_counted_and_notices_are_rate_limited() {
+        let status = MemberStatus::default();
         let start = Instant(1_000_000_000);
         let slot = |number| Slot::new(number).expect("the slot number is valid");
-        board.note_voided(start, slot(7), "A1");
-        board.note_voided(start.after(RARE_EVERY / 2), slot(8), "A4");
-        board.note_violation(start, "b".to_owned());
-        let told = || board.await_notice();
-        assert!(matches!(told(), Some(Notice::CopyVoided { slot: 7, check: "A1" })));
+        status.note_invalidated(start, slot(7), "A1");
+        status.note_invalidated(start.after(NOTICE_INTERVAL_MIN / 2), slot(8), "A4");
+        status.note_violation(start, "b".to_owned());
+        let state = || status.await_notice();
+        assert!(matches!(state(), Some(Notice::CopyVoided { slot: 7, check: "A1" })));
         assert!(
-            matches!(told(), Some(Notice::Misbehaved { .. })),
+            matches!(state(), Some(Notice::Misbehaved { .. })),
             "each kind has its own rate limit"
         );
-        board.note_voided(start.after(RARE_EVERY), slot(9), "A5");
-        assert!(matches!(told(), Some(Notice::CopyVoided { slot: 9, check: "A5" })));
-        assert_eq!((board.voided_copies(), board.violations()), (3, 1));
+        status.note_invalidated(start.after(NOTICE_INTERVAL_MIN), slot(9), "A5");
+        assert!(matches!(state(), Some(Notice::CopyVoided { slot: 9, check: "A5" })));
+        assert_eq!((status.invalidated_replicas(), status.violations()), (3, 1));
         let mut seen = 1;
-        let events = board.notices_after(&mut seen);
+        let events = status.notices_after(&mut seen);
         assert_eq!((events.matches("event: notice\n").count(), seen), (2, 3), "{events}");
         assert!(
             events.contains(r#""name":"misbehaved""#) && events.contains("slot 9 failed"),
             "{events}"
         );
-        board.stop();
-        assert!(told().is_none(), "the rate-limited notice is dropped");
+        status.stop();
+        assert!(state().is_none(), "the rate-limited notice is dropped");
     }
 }

@@ -23,7 +23,7 @@ const PART_TIME: Duration = Duration::from_millis(1);
 const PART_TIME_MIN: Duration = Duration::from_micros(250);
 /// Unused budget accumulates for at most this long. A thread that runs late is already overloaded
 /// and should not burst.
-const KEPT: Duration = Duration::from_millis(10);
+const BURST_TIME: Duration = Duration::from_millis(10);
 
 /// Upper limit on the rate in bytes per second, which ensures that the thread sleeps between parts.
 const RATE_MAX: u64 = 1 << 30;
@@ -31,9 +31,9 @@ const RATE_MAX: u64 = 1 << 30;
 /// millisecond timers is at most 1 ms late.
 const LATE: Duration = Duration::from_micros(1300);
 /// The `share` that stands for the full configured rate.
-const WHOLE: u64 = 512;
+const SHARE_FULL: u64 = 512;
 /// The lowest `share`.
-const SHARE_MIN: u64 = WHOLE / 16;
+const SHARE_MIN: u64 = SHARE_FULL / 16;
 
 /// How quickly the rate recovers. The value is the share regained on each timely wakeup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,21 +43,17 @@ pub(super) enum Pace {
     Yielding = 1,
     /// Transfers are urgent. With one late wakeup in a hundred, they keep 90% of the configured
     /// rate.
-    Pressing = 8,
+    Urgent = 8,
 }
 
 impl Pace {
     /// Returns the pace for a node that is serving clients. Transfers are urgent if a slot is
     /// degraded or has all of its replicas on draining nodes, which may not stay for long.
-    pub(super) fn beside_clients(map: &Map) -> Self {
-        let gives_up =
-            |member: &Member| map.node(member.node).is_some_and(|it| it.state.gives_up());
-        let is_at_stake = map.configs().any(|(config, _)| config.isr.iter().all(gives_up));
-        if is_at_stake || SlotCounts::of(map).degraded > 0 {
-            Self::Pressing
-        } else {
-            Self::Yielding
-        }
+    pub(super) fn with_clients(map: &Map) -> Self {
+        let is_draining =
+            |member: &Member| map.node(member.node).is_some_and(|it| it.state.is_draining());
+        let is_at_risk = map.configs().any(|(config, _)| config.isr.iter().all(is_draining));
+        if is_at_risk || SlotCounts::of(map).degraded > 0 { Self::Urgent } else { Self::Yielding }
     }
 }
 
@@ -72,13 +68,13 @@ pub(super) struct TransferThrottle {
     at: Instant,
     /// The effective rate in bytes per second.
     rate: u64,
-    /// The fraction of the configured rate in use, out of [`WHOLE`].
+    /// The fraction of the configured rate in use, out of [`SHARE_FULL`].
     share: u64,
 }
 
 impl Default for TransferThrottle {
     fn default() -> Self {
-        Self { len: 0, owed: 0, at: Instant(0), rate: 0, share: WHOLE }
+        Self { len: 0, owed: 0, at: Instant(0), rate: 0, share: SHARE_FULL }
     }
 }
 
@@ -86,19 +82,19 @@ impl TransferThrottle {
     /// Adjusts the share after the thread woke up `late`.
     pub(super) fn note_late(&mut self, late: Duration, pace: Pace) {
         let share = if late > LATE { self.share / 2 } else { self.share + pace as u64 };
-        self.share = share.clamp(SHARE_MIN, WHOLE);
+        self.share = share.clamp(SHARE_MIN, SHARE_FULL);
     }
 
     /// Refills the budget for the time since the last refill, given a configured `rate` in bytes
     /// per second.
-    pub(super) fn grow(&mut self, now: Instant, rate: u64) {
-        self.rate = (rate.min(RATE_MAX) * self.share / WHOLE).max(1);
-        let come = self.len_of(now.since(self.at));
-        if come > 0 {
+    pub(super) fn refill(&mut self, now: Instant, rate: u64) {
+        self.rate = (rate.min(RATE_MAX) * self.share / SHARE_FULL).max(1);
+        let earned = self.len_of(now.since(self.at));
+        if earned > 0 {
             self.at = now;
-            let paid = come.min(self.owed);
+            let paid = earned.min(self.owed);
             self.owed -= paid;
-            self.len = self.len.saturating_add(come - paid).min(self.len_of(KEPT).max(1));
+            self.len = self.len.saturating_add(earned - paid).min(self.len_of(BURST_TIME).max(1));
         }
     }
 
@@ -135,33 +131,34 @@ impl TransferThrottle {
 mod tests {
     use ringhold_cluster::map::command::Command;
     use ringhold_cluster::map::node::{Announcement, NodeName, NodeState};
-    use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Settings};
+    use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
     use ringhold_types::id::{Incarnation, MapIdx};
     use ringhold_types::slot::SLOTS;
 
     use super::*;
 
     #[test]
-    fn transfers_give_way_unless_copies_are_missing_or_about_to_go() {
+    fn transfers_yield_unless_replicas_are_missing_or_draining() {
         let name = |text| NodeName::new(text).expect("the name is valid");
         let (state, weight) = (NodeState::Draining, Default::default());
         for (replicas, is_drained, pace) in
-            [(1, false, Pace::Yielding), (2, false, Pace::Pressing), (1, true, Pace::Pressing)]
+            [(1, false, Pace::Yielding), (2, false, Pace::Urgent), (1, true, Pace::Urgent)]
         {
-            let settings = Settings { replicas, ..Settings::STANDARD };
-            let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-            let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
+            let settings = Settings { replicas, ..Settings::DEFAULT };
+            let bootstrap =
+                BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
+            let mut map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a:1"));
             let announced = Box::new(Announcement::of(2, 2, "b:1"));
             let mut commands =
                 vec![Command::Register { name: name("b"), after: Incarnation(0), announced }];
             commands.extend(is_drained.then_some(Command::SetNode {
-                node: FOUNDER.node,
+                node: FIRST_MEMBER.node,
                 state,
                 weight,
             }));
             map.apply(MapIdx(map.idx.0 + 1), 1, &commands);
             assert_eq!(
-                Pace::beside_clients(&map),
+                Pace::with_clients(&map),
                 pace,
                 "{replicas} replicas, drained: {is_drained}"
             );
@@ -169,21 +166,21 @@ mod tests {
     }
 
     #[test]
-    fn as_much_is_sent_as_the_rate_says_in_small_parts() {
+    fn throughput_matches_the_rate_in_small_parts() {
         for rate in [1, 999, 70_000, 1 << 20, 64 << 20, (64 << 20) + 1, 1 << 40, u64::MAX] {
-            let mut allowance = TransferThrottle::default();
+            let mut throttle = TransferThrottle::default();
             let (mut now, mut sent, mut parts) = (Instant(0), 0u128, 0);
             while parts < 10_000 && now < Instant(0).after(Duration::from_secs(2)) {
-                allowance.grow(now, rate);
-                if let Some(len) = allowance.take() {
+                throttle.refill(now, rate);
+                if let Some(len) = throttle.take() {
                     assert!(len <= if rate <= 100 << 20 { 32 << 10 } else { 270_000 });
                     // Entries are never split, so a part can exceed its budget.
                     let beyond = parts % 3 * 10_000;
-                    allowance.owe(beyond);
+                    throttle.owe(beyond);
                     (sent, parts) = (sent + (len + beyond) as u128, parts + 1);
                 }
                 // A poll returns at or slightly after its timeout.
-                now = now.after(allowance.wait()).after(Duration::from_micros(3));
+                now = now.after(throttle.wait()).after(Duration::from_micros(3));
             }
             let passed = now.since(Instant(0)).as_micros();
             let allowed = u128::from(rate) * passed / 1_000_000;
@@ -201,13 +198,12 @@ mod tests {
     }
 
     #[test]
-    fn less_is_sent_while_others_need_the_processor() {
-        let mut allowance = TransferThrottle::default();
+    fn rate_drops_while_the_cpu_is_contended() {
+        let mut throttle = TransferThrottle::default();
         let mut rate_after = |late, times| {
-            (0..times)
-                .for_each(|_| allowance.note_late(Duration::from_micros(late), Pace::Pressing));
-            allowance.grow(Instant(0), 64_000);
-            allowance.rate
+            (0..times).for_each(|_| throttle.note_late(Duration::from_micros(late), Pace::Urgent));
+            throttle.refill(Instant(0), 64_000);
+            throttle.rate
         };
         assert_eq!(rate_after(900, 9), 64_000, "normal timer slack does not reduce the rate");
         assert_eq!(rate_after(5000, 1), 32_000);
@@ -217,17 +213,17 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_waits_for_is_slow_to_take_its_share_back() {
+    fn yielding_transfers_recover_their_rate_slowly() {
         // The mean share in percent when one wakeup in `period` is late.
         let percent = |pace, period: u64| {
-            let mut allowance = TransferThrottle::default();
-            let shares = (1..=100_000).map(|turn| {
-                allowance.note_late(if turn % period == 0 { 2 * LATE } else { LATE }, pace);
-                allowance.share
+            let mut throttle = TransferThrottle::default();
+            let shares = (1..=100_000).map(|wakeup| {
+                throttle.note_late(if wakeup % period == 0 { 2 * LATE } else { LATE }, pace);
+                throttle.share
             });
-            shares.sum::<u64>() / WHOLE / 1000
+            shares.sum::<u64>() / SHARE_FULL / 1000
         };
         assert_eq!([20, 100, 2000].map(|period| percent(Pace::Yielding, period)), [8, 29, 96]);
-        assert_eq!([20, 100, 2000].map(|period| percent(Pace::Pressing, period)), [44, 91, 99]);
+        assert_eq!([20, 100, 2000].map(|period| percent(Pace::Urgent, period)), [44, 91, 99]);
     }
 }

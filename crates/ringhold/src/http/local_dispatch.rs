@@ -21,18 +21,18 @@ use ringhold_cluster::replication::Ticket;
 use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::ClientRecord;
 use ringhold_node::dispatch::{RequestBatch, Sessions};
-use ringhold_node::forward_frame::{Frame, place_of};
+use ringhold_node::forward_frame::{Frame, connection_and_number_of};
 use ringhold_node::output::Insert;
 use ringhold_node::session::large_value::Body;
 use ringhold_node::session::{Progress, Session};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 use ringhold_wire::http::encode::Head;
-use ringhold_wire::http::response::{Asked, Decoder};
+use ringhold_wire::http::response::{Decoder, RequestMethod};
 use ringhold_wire::resp::command::command;
 
 use super::routes::{Reply, State};
-use super::server::body::Answer;
+use super::server::body::ResponseBody;
 use super::server::long_uri;
 use crate::clock::{Clock, SharedClock};
 use crate::shared::Shared;
@@ -51,96 +51,96 @@ const FIELDS: [HeaderName; 8] = [
 ];
 
 /// Polling interval while waiting for all in-flight requests to finish.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum interval between checks of a waiting request, even if no event arrives.
-const CARE_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The control plane's equivalent of a worker, with one session per request.
 #[derive(Debug)]
-struct Loopback {
-    turn: RequestBatch,
+struct LocalWorker {
+    batch: RequestBatch,
     clock: Clock,
-    desk: Desk,
+    requests: RequestTable,
 }
 
 /// The in-flight requests, indexed by session number.
 #[derive(Debug, Default)]
-struct Desk {
-    rows: Vec<Option<Row>>,
+struct RequestTable {
+    entries: Vec<Option<PendingRequest>>,
     free: Vec<usize>,
 }
 
 #[derive(Debug)]
-struct Row {
+struct PendingRequest {
     session: Session,
     /// Waker of the task that awaits the response.
     waker: Option<Waker>,
     /// Whether an event that the session was waiting for has arrived.
-    is_told: bool,
-    answered: Answered,
+    is_notified: bool,
+    response: RequestOutput,
 }
 
 /// The output of a request so far.
 #[derive(Debug, Default)]
-pub(crate) struct Answered {
+pub(crate) struct RequestOutput {
     pub(crate) bytes: Vec<u8>,
     /// Large values in the output, each with its offset in `bytes`.
     pub(crate) large: Vec<(usize, Insert)>,
 }
 
-impl Sessions for Desk {
+impl Sessions for RequestTable {
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
-        self.row(idx).map(|row| &mut row.session)
+        self.entry(idx).map(|entry| &mut entry.session)
     }
 }
 
-impl Desk {
-    fn row(&mut self, idx: usize) -> Option<&mut Row> {
-        self.rows.get_mut(idx)?.as_mut()
+impl RequestTable {
+    fn entry(&mut self, idx: usize) -> Option<&mut PendingRequest> {
+        self.entries.get_mut(idx)?.as_mut()
     }
 
     fn insert(&mut self, session: Session) -> usize {
-        let (waker, is_told, answered) = (None, false, Answered::default());
-        let row = Some(Row { session, waker, is_told, answered });
+        let (waker, is_notified, answered) = (None, false, RequestOutput::default());
+        let entry = Some(PendingRequest { session, waker, is_notified, response: answered });
         match self.free.pop() {
             Some(idx) => {
-                self.rows[idx] = row;
+                self.entries[idx] = entry;
                 idx
             }
             None => {
-                self.rows.push(row);
-                self.rows.len() - 1
+                self.entries.push(entry);
+                self.entries.len() - 1
             }
         }
     }
 }
 
-impl Loopback {
+impl LocalWorker {
     fn new(shared: &Shared) -> Self {
         // Use the first index after those of the workers.
-        let turn = RequestBatch::new(&shared.node, shared.workers);
-        Self { turn, clock: Clock::start(), desk: Desk::default() }
+        let batch = RequestBatch::new(&shared.node, shared.workers);
+        Self { batch, clock: Clock::start(), requests: RequestTable::default() }
     }
 
     /// Runs one batch that feeds a prefix of `bytes` to session `idx`. Returns the number of bytes
     /// consumed.
-    fn turn(&mut self, idx: usize, bytes: &[u8], shared: &Shared) -> usize {
-        let Some(row) = self.desk.row(idx) else { return bytes.len() };
-        row.is_told = false;
-        self.turn.begin();
+    fn run_batch(&mut self, idx: usize, bytes: &[u8], shared: &Shared) -> usize {
+        let Some(entry) = self.requests.entry(idx) else { return bytes.len() };
+        entry.is_notified = false;
+        self.batch.begin();
         let mut len = 0;
         if !bytes.is_empty() {
-            let space = self.turn.space(&mut row.session);
-            len = bytes.len().min(space.len());
-            space[..len].copy_from_slice(&bytes[..len]);
+            let buffer = self.batch.read_buffer(&mut entry.session);
+            len = bytes.len().min(buffer.len());
+            buffer[..len].copy_from_slice(&bytes[..len]);
         }
-        self.turn.received(&shared.node, idx, &mut row.session, len);
+        self.batch.received(&shared.node, idx, &mut entry.session, len);
         let now = self.clock.now();
         shared.shards.check_clock(&mut self.clock);
-        self.turn.execute(&mut self.desk, &shared.shards, &shared.node, now);
-        self.turn.tell_load(&shared.node, now);
-        if let Some(row) = self.desk.row(idx) {
-            let (output, answered) = (self.turn.output(), &mut row.answered);
+        self.batch.execute(&mut self.requests, &shared.shards, &shared.node, now);
+        self.batch.report_load(&shared.node, now);
+        if let Some(entry) = self.requests.entry(idx) {
+            let (output, answered) = (self.batch.output(), &mut entry.response);
             let start = answered.bytes.len();
             let inserts = output.inserts.iter().cloned();
             answered.large.extend(inserts.map(|insert| (start + insert.at, insert)));
@@ -148,59 +148,61 @@ impl Loopback {
         }
         // Reset the batch now, so that it does not keep this response's values alive until the next
         // request.
-        self.turn.begin();
+        self.batch.begin();
         if shared.shards.is_routed() {
-            shared.shards.post.deliver();
+            shared.shards.outbox.deliver();
         }
         len
     }
 
     /// Processes messages from other members and from the shards.
-    fn take_mail(&mut self, mailbox: &Mailbox, held: &BufferBudget) {
-        for mail in mailbox.take() {
-            match mail {
+    fn process_messages(&mut self, mailbox: &Mailbox, buffer_budget: &BufferBudget) {
+        for message in mailbox.take() {
+            match message {
                 Mail::Released(released) => released.into_iter().for_each(|(ticket, release)| {
-                    self.tell(ticket, |session, number| {
-                        session.released(number, release) != Progress::Nothing
+                    self.notify(ticket, |session, number| {
+                        session.on_release(number, release) != Progress::Nothing
                     });
                 }),
                 Mail::Request { frame, .. } => {
-                    if let Ok(Frame::Answer { ticket, map, outcome }) = Frame::from_bytes(&frame) {
-                        self.tell(ticket, |it, number| it.answered(number, map, outcome, held));
+                    if let Ok(Frame::Reply { ticket, map, outcome }) = Frame::from_bytes(&frame) {
+                        self.notify(ticket, |it, number| {
+                            it.on_peer_reply(number, map, outcome, buffer_budget)
+                        });
                     }
                 }
-                Mail::Unsent { ticket } => self.tell(ticket, Session::unsent),
-                Mail::Lost { to } => self.tell_all(|session| session.lost(to)),
+                Mail::Unsent { ticket } => self.notify(ticket, Session::on_send_failed),
+                Mail::Lost { to } => self.notify_all(|session| session.on_peer_lost(to)),
                 // Only workers read peer connections.
-                Mail::Inlet(_) | Mail::RequestInlet(_) => {}
+                Mail::ReplicationReader(_) | Mail::RequestReader(_) => {}
                 #[cfg(test)]
                 Mail::Hang(_) => {}
-                Mail::Retry | Mail::CloseListeners | Mail::Drain => self.tell_all(|_| true),
+                Mail::Retry | Mail::CloseListeners | Mail::Drain => self.notify_all(|_| true),
             }
         }
     }
 
-    fn tell(&mut self, ticket: Ticket, tell: impl FnOnce(&mut Session, u32) -> bool) {
-        let (idx, number) = place_of(ticket);
-        if let Some(row) = self.desk.row(idx)
-            && tell(&mut row.session, number)
+    fn notify(&mut self, ticket: Ticket, notify: impl FnOnce(&mut Session, u32) -> bool) {
+        let (idx, number) = connection_and_number_of(ticket);
+        if let Some(entry) = self.requests.entry(idx)
+            && notify(&mut entry.session, number)
         {
-            row.wake();
+            entry.wake();
         }
     }
 
-    fn tell_all(&mut self, tell: impl Fn(&mut Session) -> bool) {
-        for row in self.desk.rows.iter_mut().flatten() {
-            if tell(&mut row.session) {
-                row.wake();
+    fn notify_all(&mut self, notify: impl Fn(&mut Session) -> bool) {
+        for entry in self.requests.entries.iter_mut().flatten() {
+            if notify(&mut entry.session) {
+                entry.wake();
             }
         }
     }
 }
 
-impl Row {
+impl PendingRequest {
     fn wake(&mut self) {
-        self.is_told = true;
+        self.is_notified = true;
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
@@ -214,17 +216,17 @@ impl Row {
 /// Executes requests that do not come through a worker. Usable from any thread; runs one batch at a
 /// time.
 #[derive(Debug)]
-pub(crate) struct Local {
+pub(crate) struct LocalDispatcher {
     pub(crate) shared: Arc<Shared>,
     /// Clock for callers that read a shard outside a batch. It is shared so that a clock jump is
     /// detected only once.
     clock: SharedClock,
-    loopback: Mutex<Loopback>,
+    worker: Mutex<LocalWorker>,
 }
 
-impl Local {
+impl LocalDispatcher {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { loopback: Mutex::new(Loopback::new(&shared)), clock: SharedClock::start(), shared }
+        Self { worker: Mutex::new(LocalWorker::new(&shared)), clock: SharedClock::start(), shared }
     }
 
     /// Returns the time to use when reading a shard outside a batch.
@@ -236,96 +238,103 @@ impl Local {
     }
 
     /// Processes messages from other members and from the shards.
-    pub(super) fn take_mail(&self, mailbox: &Mailbox) {
-        self.loopback.lock().take_mail(mailbox, &self.shared.node.held);
+    pub(super) fn process_messages(&self, mailbox: &Mailbox) {
+        self.worker.lock().process_messages(mailbox, &self.shared.node.buffer_budget);
     }
 
     /// Returns the number of in-flight requests.
-    pub(crate) fn under_way(&self) -> usize {
-        let loopback = self.loopback.lock();
-        loopback.desk.rows.len() - loopback.desk.free.len()
+    pub(crate) fn in_flight(&self) -> usize {
+        let worker = self.worker.lock();
+        worker.requests.entries.len() - worker.requests.free.len()
     }
 
     /// Waits until no request is in flight.
-    pub(super) async fn answered(&self) {
-        while self.under_way() > 0 {
-            tokio::time::sleep(LOOK_AGAIN).await;
+    pub(super) async fn await_idle(&self) {
+        while self.in_flight() > 0 {
+            tokio::time::sleep(IDLE_POLL_INTERVAL).await;
         }
     }
 
     /// Feeds one request, given in two parts, to `session`, and executes it as far as possible
     /// without waiting.
-    pub(crate) fn serve(self: &Arc<Self>, session: Session, parts: [&[u8]; 2]) -> Served {
-        let idx = self.loopback.lock().desk.insert(session);
+    pub(crate) fn serve(self: &Arc<Self>, session: Session, parts: [&[u8]; 2]) -> RequestHandle {
+        let idx = self.worker.lock().requests.insert(session);
         for mut rest in parts {
             while !rest.is_empty() {
-                let taken = self.loopback.lock().turn(idx, rest, &self.shared);
+                let taken = self.worker.lock().run_batch(idx, rest, &self.shared);
                 rest = &rest[taken..];
             }
         }
-        Served { local: Arc::clone(self), idx }
+        RequestHandle { local: Arc::clone(self), idx }
     }
 }
 
 /// Handle to an in-flight request. Dropping it releases the request's resources.
 #[derive(Debug)]
-pub(crate) struct Served {
-    local: Arc<Local>,
+pub(crate) struct RequestHandle {
+    local: Arc<LocalDispatcher>,
     idx: usize,
 }
 
-impl Drop for Served {
+impl Drop for RequestHandle {
     fn drop(&mut self) {
-        let Local { shared, loopback, .. } = &*self.local;
-        let mut loopback = loopback.lock();
-        if let Some(mut row) = loopback.desk.rows.get_mut(self.idx).and_then(Option::take) {
-            loopback.desk.free.push(self.idx);
-            drop(loopback);
-            row.session.end(&shared.shards, &shared.node);
+        let LocalDispatcher { shared, worker, .. } = &*self.local;
+        let mut worker = worker.lock();
+        if let Some(mut entry) = worker.requests.entries.get_mut(self.idx).and_then(Option::take) {
+            worker.requests.free.push(self.idx);
+            drop(worker);
+            entry.session.end(&shared.shards, &shared.node);
         }
     }
 }
 
-impl Served {
+impl RequestHandle {
     /// Returns whether the response is complete.
-    pub(crate) fn is_over(&self) -> bool {
-        self.local.loopback.lock().desk.row(self.idx).is_none_or(|row| !row.is_waiting())
+    pub(crate) fn is_complete(&self) -> bool {
+        self.local.worker.lock().requests.entry(self.idx).is_none_or(|entry| !entry.is_waiting())
     }
 
     /// Waits for the complete response. Requires a tokio runtime with timers enabled.
-    pub(crate) async fn end(self) -> Answered {
+    pub(crate) async fn response(self) -> RequestOutput {
         while self.wait().await {
-            self.local.loopback.lock().turn(self.idx, &[], &self.local.shared);
+            self.local.worker.lock().run_batch(self.idx, &[], &self.local.shared);
         }
         self.take()
     }
 
     /// Takes the output produced so far.
-    pub(crate) fn take(&self) -> Answered {
-        let mut loopback = self.local.loopback.lock();
-        loopback.desk.row(self.idx).map(|row| std::mem::take(&mut row.answered)).unwrap_or_default()
+    pub(crate) fn take(&self) -> RequestOutput {
+        let mut worker = self.local.worker.lock();
+        worker
+            .requests
+            .entry(self.idx)
+            .map(|entry| std::mem::take(&mut entry.response))
+            .unwrap_or_default()
     }
 
     /// Waits for an event or for the session's next timer. Returns false if the request is not
     /// waiting for anything.
     async fn wait(&self) -> bool {
         let until = {
-            let mut loopback = self.local.loopback.lock();
-            let now = loopback.clock.now().instant;
-            let row = loopback.desk.row(self.idx).filter(|row| row.is_waiting());
-            let Some(row) = row else { return false };
-            row.session.care_at().map_or(CARE_EVERY, |at| at.since(now).min(CARE_EVERY))
+            let mut worker = self.local.worker.lock();
+            let now = worker.clock.now().instant;
+            let entry = worker.requests.entry(self.idx).filter(|entry| entry.is_waiting());
+            let Some(entry) = entry else { return false };
+            entry
+                .session
+                .next_poll_at()
+                .map_or(CHECK_INTERVAL, |at| at.since(now).min(CHECK_INTERVAL))
         };
-        let told = poll_fn(|context| {
-            let mut loopback = self.local.loopback.lock();
-            let Some(row) = loopback.desk.row(self.idx) else { return Poll::Ready(()) };
-            if row.is_told {
+        let notified = poll_fn(|context| {
+            let mut worker = self.local.worker.lock();
+            let Some(entry) = worker.requests.entry(self.idx) else { return Poll::Ready(()) };
+            if entry.is_notified {
                 return Poll::Ready(());
             }
-            row.waker = Some(context.waker().clone());
+            entry.waker = Some(context.waker().clone());
             Poll::Pending
         });
-        drop(tokio::time::timeout(until, told).await);
+        drop(tokio::time::timeout(until, notified).await);
         true
     }
 }
@@ -342,46 +351,47 @@ impl State {
     /// cannot be parsed.
     pub(super) async fn serve_received(&self, parts: &Parts, body: Body) -> Option<Reply> {
         let head = plain_head(parts, body.len());
-        let answered = self.local.serve(Session::http_with(body), [&head, &[]]).end().await;
-        reply_of(answered, head.starts_with(b"HEAD "))
+        let answered =
+            self.local.serve(Session::http_with_body(body), [&head, &[]]).response().await;
+        parse_response(answered, head.starts_with(b"HEAD "))
     }
 
     /// Executes a request that is already encoded as plain HTTP/1.1. Returns `None` if the response
     /// cannot be parsed.
     pub(super) async fn serve_plain(&self, head: &[u8], body: &[u8]) -> Option<Reply> {
-        let answered = self.local.serve(Session::http(), [head, body]).end().await;
-        reply_of(answered, head.starts_with(b"HEAD "))
+        let answered = self.local.serve(Session::http(), [head, body]).response().await;
+        parse_response(answered, head.starts_with(b"HEAD "))
     }
 
     /// Executes a command in a namespace, on all members involved, and returns its RESP2 reply.
-    pub(super) async fn command(&self, namespace: NamespaceId, words: &[&[u8]]) -> Vec<u8> {
+    pub(super) async fn command(&self, namespace: NamespaceId, args: &[&[u8]]) -> Vec<u8> {
         let now = self.now().unix();
         let record = ClientRecord::new(0, "control:0".into(), "control:0".into(), now);
-        let session = Session::of_node(Arc::new(record), namespace);
+        let session = Session::internal(Arc::new(record), namespace);
         let mut bytes = Vec::new();
-        command(&mut bytes, words);
-        self.local.serve(session, [&bytes, &[]]).end().await.bytes
+        command(&mut bytes, args);
+        self.local.serve(session, [&bytes, &[]]).response().await.bytes
     }
 }
 
 /// Parses a request's output into a hyper response.
-fn reply_of(Answered { bytes, large }: Answered, is_head: bool) -> Option<Reply> {
-    let asked = if is_head { Asked::Head } else { Asked::Other };
-    let read = Decoder::new().decode(&bytes, asked).ok().flatten()?;
-    let mut response = Response::new(Answer::default());
+fn parse_response(RequestOutput { bytes, large }: RequestOutput, is_head: bool) -> Option<Reply> {
+    let method = if is_head { RequestMethod::Head } else { RequestMethod::Other };
+    let read = Decoder::new().decode(&bytes, method).ok().flatten()?;
+    let mut response = Response::new(ResponseBody::default());
     *response.status_mut() = StatusCode::from_u16(read.status).ok()?;
-    let mut is_sound = true;
+    let mut is_valid = true;
     let fields = read.fields(|name, value| {
         let name = HeaderName::from_bytes(name.as_bytes());
         let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) else {
-            is_sound = false;
+            is_valid = false;
             return;
         };
         if name != CONNECTION && (name != CONTENT_LENGTH || is_head) {
             response.headers_mut().append(name, value);
         }
     });
-    if fields.is_err() || !is_sound {
+    if fields.is_err() || !is_valid {
         return None;
     }
     let head_len = read.bytes.len();

@@ -1,4 +1,4 @@
-//! Request routing in the control plane. Key requests go to [`Local`], and all others to their API
+//! Request routing in the control plane. Key requests go to [`LocalDispatcher`], and all others to their API
 //! handler.
 
 use std::convert::Infallible;
@@ -15,22 +15,22 @@ use hyper::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
-use ringhold_node::commands::http::refusal_of_access;
-use ringhold_node::shard::invalidation::Questions;
+use ringhold_node::commands::http::check_access;
+use ringhold_node::shard::invalidation::InvalidationPolls;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 use ringhold_wire::http::encode::problem;
-use ringhold_wire::http::routes::{self, Resource, name_of};
+use ringhold_wire::http::routes::{self, Resource, decode_name};
 use serde_json::Value;
 
 use super::api::operations::Operations;
 use super::api::{metrics, openapi, pages};
-use super::local_dispatch::{Local, host_of};
-use super::server::body::Answer;
-use super::server::body_budget::Shares;
+use super::local_dispatch::{LocalDispatcher, host_of};
+use super::server::body::ResponseBody;
+use super::server::body_budget::BodyBudget;
 use super::server::long_uri;
-use super::server::read_body::Gathered;
+use super::server::read_body::BufferedBody;
 use super::server::upload::Upload;
 use crate::clock::Clock;
 use crate::shared::Shared;
@@ -39,37 +39,38 @@ use crate::shared::Shared;
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) shared: Arc<Shared>,
-    pub(super) local: Arc<Local>,
+    pub(super) local: Arc<LocalDispatcher>,
     clock: Mutex<Clock>,
-    pub(super) bodies: Shares,
+    pub(super) body_budget: BodyBudget,
     pub(super) operations: Arc<Operations>,
     /// State of the invalidation polls of near caches.
-    pub(super) questions: Questions,
+    pub(super) invalidation_polls: InvalidationPolls,
 }
 
-pub(super) type Reply = Response<Answer>;
+pub(super) type Reply = Response<ResponseBody>;
 
 impl State {
-    pub(super) fn new(local: Arc<Local>, bodies_len_max: usize) -> Self {
+    pub(super) fn new(local: Arc<LocalDispatcher>, bodies_len_max: usize) -> Self {
         let shared = Arc::clone(&local.shared);
         let clock = Mutex::new(Clock::start());
         let operations = Arc::new(Operations::new(&shared.node.name));
-        let told = Arc::clone(&operations);
-        shared.node.operations.told_by(move |cancelled, now| {
-            if let Some(operation) = told.get(cancelled) {
+        let registry = Arc::clone(&operations);
+        shared.node.operations.set_callback(move |cancelled, now| {
+            if let Some(operation) = registry.get(cancelled) {
                 operation.cancel();
             }
-            told.json(now).iter().map(Value::to_string).collect()
+            registry.json(now).iter().map(Value::to_string).collect()
         });
-        let bodies = Shares::new(bodies_len_max);
+        let body_budget = BodyBudget::new(bodies_len_max);
         // Seed with the run id, so that poll ids differ between processes.
-        let questions = Questions::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
-        Self { shared, local, clock, bodies, operations, questions }
+        let invalidation_polls =
+            InvalidationPolls::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
+        Self { shared, local, clock, body_budget, operations, invalidation_polls }
     }
 
     /// Records that a connection has closed.
-    pub(super) fn left(&self) {
-        self.shared.left();
+    pub(super) fn connection_closed(&self) {
+        self.shared.connection_closed();
     }
 
     pub(super) fn now(&self) -> Now {
@@ -82,17 +83,17 @@ impl State {
     }
 
     /// Handles any request and adds the node and map headers to the response.
-    pub(super) async fn answer(
+    pub(super) async fn handle(
         self: &Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Reply, Infallible> {
-        let (parts, body) = Upload::of(request);
+        let (parts, body) = Upload::from_request(request);
         let mut reply = self.route(&parts, body).await;
         let headers = reply.headers_mut();
         let is_new = !headers.contains_key("ringhold-node");
         if is_new && let Ok(name) = HeaderValue::from_str(&self.shared.node.name) {
             headers.insert(HeaderName::from_static("ringhold-node"), name);
-            let map = HeaderValue::from(self.shared.node.newest.idx());
+            let map = HeaderValue::from(self.shared.node.latest_view.idx());
             headers.insert(HeaderName::from_static("ringhold-map"), map);
         }
         Ok(reply)
@@ -104,7 +105,7 @@ impl State {
             return self.key(parts, body).await;
         }
         let is_health = matches!(resource, Some(Resource::Live | Resource::Ready));
-        if let Some(refusal) = self.refused(parts, is_health) {
+        if let Some(refusal) = self.check_access(parts, is_health) {
             return refusal;
         }
         let Some(resource) = resource else {
@@ -113,27 +114,27 @@ impl State {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let is_post = parts.method == Method::POST;
         match resource {
-            Resource::Live if is_read => plain("text/plain", "ok\n".to_owned()),
+            Resource::Live if is_read => text_reply("text/plain", "ok\n".to_owned()),
             Resource::Ready if is_read => self.ready(parts),
-            Resource::Front if is_read => self.front(parts),
+            Resource::LandingPage if is_read => self.landing_page(parts),
             Resource::Metrics if is_read => {
-                plain(metrics::CONTENT_TYPE, metrics::text(&self.shared, self.now()))
+                text_reply(metrics::CONTENT_TYPE, metrics::text(&self.shared, self.now()))
             }
-            Resource::OpenApi if is_read => plain("application/json", openapi::text()),
+            Resource::OpenApi if is_read => text_reply("application/json", openapi::text()),
             Resource::Node if is_read => json_reply(&self.node()),
-            Resource::Changes if is_read => self.changes(parts),
+            Resource::Invalidations if is_read => self.poll_invalidations(parts),
             Resource::Keys { namespace } => self.keys_of(namespace, parts).await,
             Resource::Namespaces if is_read => self.namespaces(),
-            Resource::Namespace(name) if is_read => self.namespace(&name_of(name)),
+            Resource::Namespace(name) if is_read => self.namespace(&decode_name(name)),
             Resource::Namespace(name) if parts.method == Method::PUT => {
-                self.put_namespace(&name_of(name), parts, body).await
+                self.put_namespace(&decode_name(name), parts, body).await
             }
             Resource::Namespace(name) if parts.method == Method::DELETE => {
-                self.delete_namespace(&name_of(name)).await
+                self.delete_namespace(&decode_name(name)).await
             }
             Resource::Cluster if is_read => self.cluster(parts).await,
             Resource::Cluster | Resource::ClusterNodes | Resource::ClusterNode(_) => {
-                self.operate(resource, parts, body).await
+                self.administer(resource, parts, body).await
             }
             Resource::ForceTakeover if is_post => self.force_takeover(parts).await,
             Resource::Events if is_read => self.events(parts),
@@ -158,18 +159,18 @@ impl State {
             | Resource::Operations
             | Resource::Operation(_)
             | Resource::Node
-            | Resource::Changes
+            | Resource::Invalidations
             | Resource::Live
             | Resource::Ready
             | Resource::Metrics
             | Resource::OpenApi
-            | Resource::Front => self.not_allowed(long_uri::path(parts)),
+            | Resource::LandingPage => self.not_allowed(long_uri::path(parts)),
         }
     }
 
     /// Lists or deletes the keys of a namespace.
     async fn keys_of(self: &Arc<Self>, namespace: Option<&str>, parts: &Parts) -> Reply {
-        match (self.named(namespace), &parts.method) {
+        match (self.resolve_namespace(namespace), &parts.method) {
             (None, _) => self.no_such_namespace(),
             (Some((id, _)), &Method::GET | &Method::HEAD) => self.list(id, parts).await,
             (Some(named), &Method::DELETE) => self.clear(named, parts).await,
@@ -179,10 +180,10 @@ impl State {
 
     /// Returns an operation of any node, or cancels it on `DELETE`.
     async fn operation(&self, id: &str, parts: &Parts) -> Reply {
-        if let Some(told) = self.others_operation(id, parts).await {
-            return told;
+        if let Some(response) = self.remote_operation(id, parts).await {
+            return response;
         }
-        let is_to_end = parts.method == Method::DELETE;
+        let is_cancel = parts.method == Method::DELETE;
         let Some(operation) = self.operations.get(id) else {
             return self.problem(
                 404,
@@ -190,7 +191,7 @@ impl State {
                 "operation not found: it never existed, ended long ago, or its node has stopped",
             );
         };
-        if !is_to_end {
+        if !is_cancel {
             return json_reply(&operation.json(self.now()));
         }
         if !operation.cancel() {
@@ -211,14 +212,10 @@ impl State {
         self.problem(409, "operation-ended", "the operation has already ended")
     }
 
-    pub(super) fn refused(&self, parts: &Parts, is_health: bool) -> Option<Reply> {
+    pub(super) fn check_access(&self, parts: &Parts, is_health: bool) -> Option<Reply> {
         let field = |name| parts.headers.get(name).map(HeaderValue::as_bytes);
-        let refusal = refusal_of_access(
-            host_of(parts),
-            field(ORIGIN),
-            field(AUTHORIZATION),
-            &self.shared.node,
-        )?;
+        let refusal =
+            check_access(host_of(parts), field(ORIGIN), field(AUTHORIZATION), &self.shared.node)?;
         // Health checks never require a password.
         if is_health && refusal.status == 401 {
             return None;
@@ -233,7 +230,7 @@ impl State {
 
     fn problem_text(&self, status: u16, code: &str, detail: &str) -> String {
         let node = &self.shared.node;
-        problem((status, code, detail), (&node.name, node.newest.idx()), None)
+        problem((status, code, detail), (&node.name, node.latest_view.idx()), None)
     }
 
     pub(super) fn problem_json(&self, status: u16, code: &str, detail: &str) -> Value {
@@ -243,7 +240,7 @@ impl State {
 
     pub(super) fn problem(&self, status: u16, code: &str, detail: &str) -> Reply {
         let text = self.problem_text(status, code, detail);
-        let mut reply = plain("application/problem+json", text);
+        let mut reply = text_reply("application/problem+json", text);
         *reply.status_mut() =
             StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         if status == 503 {
@@ -258,7 +255,7 @@ impl State {
             "method-not-allowed",
             "this path does not support the method: see the Allow header",
         );
-        if let Ok(allow) = HeaderValue::from_str(&allowed(path)) {
+        if let Ok(allow) = HeaderValue::from_str(&allowed_methods(path)) {
             reply.headers_mut().insert(ALLOW, allow);
         }
         reply
@@ -266,43 +263,43 @@ impl State {
 
     fn ready(&self, parts: &Parts) -> Reply {
         let node = &self.shared.node;
-        let view = self.shared.board.view();
+        let view = self.shared.status.view();
         let is_leaving = view.as_ref().is_some_and(|view| {
             let record = view.map.node(view.me.node);
-            record.is_some_and(|record| record.state.gives_up())
+            record.is_some_and(|record| record.state.is_draining())
         });
         if is_leaving || node.process.is_draining.load(Relaxed) {
             return self.problem(503, "draining", "the node is draining: use another node");
         }
         let mut text = "ready\n".to_owned();
         if long_uri::query(parts).starts_with("verbose") {
-            let most = node.tunables.connections_max.load(Relaxed);
+            let connections_max = node.tunables.connections_max.load(Relaxed);
             text = format!(
-                "workers: {}\nconnections: {} of {most}\nmemory: {} of {} bytes\n{}{text}",
+                "workers: {}\nconnections: {} of {connections_max}\nmemory: {} of {} bytes\n{}{text}",
                 node.workers,
                 node.connections(),
                 node.budget.used(),
                 node.budget.limit(),
-                view.map(|view| self.missing(&view.map)).unwrap_or_default(),
+                view.map(|view| self.degradation_report(&view.map)).unwrap_or_default(),
             );
         }
-        plain("text/plain", text)
+        text_reply("text/plain", text)
     }
 
     /// Reports degraded slots and missing voters, one per line.
-    fn missing(&self, map: &Map) -> String {
+    fn degradation_report(&self, map: &Map) -> String {
         let slots = format!("degraded slots: {}\n", SlotCounts::of(map).degraded);
-        match self.shared.board.keepers().missing_voters(map) {
+        match self.shared.status.voter_status().missing_voters(map) {
             Some(voters) => format!("{slots}missing voters: {voters}\n"),
             None => slots,
         }
     }
 
-    fn front(&self, parts: &Parts) -> Reply {
+    fn landing_page(&self, parts: &Parts) -> Reply {
         let authority = parts.uri.authority().map(Authority::as_str);
         let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).or(authority);
-        let page = pages::front(&self.shared.node, host.unwrap_or("localhost:7380"));
-        let mut reply = plain("text/html; charset=utf-8", page);
+        let page = pages::landing_page(&self.shared.node, host.unwrap_or("localhost:7380"));
+        let mut reply = text_reply("text/html; charset=utf-8", page);
         let policy = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
         reply.headers_mut().insert(
             HeaderName::from_static("content-security-policy"),
@@ -317,7 +314,7 @@ impl State {
         parts: &Parts,
         body: Upload,
         len_max: usize,
-    ) -> Result<Gathered<'_>, Reply> {
+    ) -> Result<BufferedBody<'_>, Reply> {
         let is_json = parts.headers.get(CONTENT_TYPE).is_none_or(|content_type| {
             let essence = content_type.to_str().unwrap_or_default().split(';').next();
             // `curl --data` sends the second type by default.
@@ -328,25 +325,25 @@ impl State {
         if !is_json {
             return Err(self.problem(415, "not-json", "send the body as application/json"));
         }
-        self.gather(body, len_max).await.map_err(|error| {
+        self.read_buffered(body, len_max).await.map_err(|error| {
             let detail = format!("the body exceeds the limit of {}", ByteSize::from(len_max));
-            self.not_gathered(error, "body-too-large", &detail)
+            self.body_error(error, "body-too-large", &detail)
         })
     }
 }
 
 /// Returns the `Allow` header value for a 405 response. A path that supports GET also supports
 /// HEAD.
-fn allowed(path: &str) -> String {
-    let mut methods: Vec<&str> = routes::of(path).map(|route| route.method).collect();
+fn allowed_methods(path: &str) -> String {
+    let mut methods: Vec<&str> = routes::matching(path).map(|route| route.method).collect();
     if methods.contains(&"get") {
         methods.push("head");
     }
     methods.join(", ").to_ascii_uppercase()
 }
 
-fn plain(content_type: &'static str, text: String) -> Reply {
-    let mut reply = Response::new(Answer::from(text));
+fn text_reply(content_type: &'static str, text: String) -> Reply {
+    let mut reply = Response::new(ResponseBody::from(text));
     let headers = reply.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(
@@ -357,5 +354,5 @@ fn plain(content_type: &'static str, text: String) -> Reply {
 }
 
 pub(super) fn json_reply(value: &Value) -> Reply {
-    plain("application/json", format!("{value}\n"))
+    text_reply("application/json", format!("{value}\n"))
 }

@@ -15,29 +15,29 @@ use super::{BLOCKS, Blocks, CHUNK_LEN, EXPECTED, blocks, lock, system, will_be_f
 /// Maximum number of prefaulted chunks.
 pub(super) const READY_MAX: usize = 2;
 /// Number of chunk requests since the last [`cool`] that counts as fast growth.
-pub(super) const ASKED_MIN: usize = 3;
+pub(super) const GROWTH_REQUESTS_MIN: usize = 3;
 
 /// The prefault thread, or `None` if it could not be spawned.
 static THREAD: OnceLock<Option<Thread>> = OnceLock::new();
 
 /// The prefaulted chunks, which are in no other list.
 #[derive(Debug)]
-pub(super) struct Ahead {
+pub(super) struct PrefaultedChunks {
     ready: [usize; READY_MAX],
     count: usize,
     /// Number of chunk requests since the last [`cool`].
-    asked: usize,
+    requested: usize,
     /// Whether the engine was growing quickly before the last [`cool`].
     was_growing: bool,
 }
 
-impl Ahead {
+impl PrefaultedChunks {
     pub(super) const NONE: Self =
-        Self { ready: [0; READY_MAX], count: 0, asked: 0, was_growing: false };
+        Self { ready: [0; READY_MAX], count: 0, requested: 0, was_growing: false };
 
     /// Takes a prefaulted chunk, if there is one.
     pub(super) fn take(&mut self) -> Option<usize> {
-        self.asked += 1;
+        self.requested += 1;
         if let Some(Some(thread)) = THREAD.get().filter(|_| self.is_growing()) {
             thread.unpark();
         }
@@ -50,14 +50,14 @@ impl Ahead {
     }
 
     pub(super) fn is_growing(&self) -> bool {
-        self.asked >= ASKED_MIN || self.was_growing
+        self.requested >= GROWTH_REQUESTS_MIN || self.was_growing
     }
 }
 
 /// Starts the thread when it is first needed. The allocator cannot do this itself, because spawning
 /// allocates.
 pub(super) fn start() {
-    if THREAD.get().is_some() || !blocks().ahead.is_growing() {
+    if THREAD.get().is_some() || !blocks().prefaulted.is_growing() {
         return;
     }
     THREAD.get_or_init(|| {
@@ -75,8 +75,11 @@ pub(super) fn start() {
 /// thread may call this at a time.
 pub(super) fn prepare(blocks: &Mutex<Blocks>, expected: usize) -> bool {
     let mut all = lock(blocks);
-    let taken = all.counts.iter().sum::<usize>() + all.ahead.count;
-    if !all.ahead.is_growing() || all.ahead.count == READY_MAX || !will_be_full(taken, expected) {
+    let taken = all.counts.iter().sum::<usize>() + all.prefaulted.count;
+    if !all.prefaulted.is_growing()
+        || all.prefaulted.count == READY_MAX
+        || !will_be_full(taken, expected)
+    {
         return false;
     }
     let Some((number, _)) = all.free_chunk() else { return false };
@@ -84,7 +87,7 @@ pub(super) fn prepare(blocks: &Mutex<Blocks>, expected: usize) -> bool {
     drop(all);
     system::prefer_huge(start, CHUNK_LEN, true);
     system::populate(start, CHUNK_LEN);
-    let ahead = &mut lock(blocks).ahead;
+    let ahead = &mut lock(blocks).prefaulted;
     ahead.ready[ahead.count] = number;
     ahead.count += 1;
     true
@@ -93,15 +96,15 @@ pub(super) fn prepare(blocks: &Mutex<Blocks>, expected: usize) -> bool {
 /// Releases the prefaulted chunks if none was requested since the last call.
 pub(super) fn cool(blocks: &Mutex<Blocks>) {
     let mut all = lock(blocks);
-    let asked = std::mem::take(&mut all.ahead.asked);
-    all.ahead.was_growing = asked >= ASKED_MIN;
-    if asked > 0 {
+    let requested = std::mem::take(&mut all.prefaulted.requested);
+    all.prefaulted.was_growing = requested >= GROWTH_REQUESTS_MIN;
+    if requested > 0 {
         return;
     }
-    while let Some(number) = all.ahead.pop() {
+    while let Some(number) = all.prefaulted.pop() {
         let start = all.base + number * CHUNK_LEN;
         drop(all);
-        system::forget(start, CHUNK_LEN);
+        system::release(start, CHUNK_LEN);
         all = lock(blocks);
         all.add_spare(number, false);
     }

@@ -9,7 +9,7 @@ use super::{CHUNK_LEN, CHUNKS_MAX, STEP};
 
 /// Under an address space limit (`ulimit -v`), the allocator reserves at most the limit divided by
 /// this. The rest is left for other allocations.
-const LIMIT_PART: u64 = 2;
+const LIMIT_DIVISOR: u64 = 2;
 
 /// Returns the system's page size, in bytes.
 pub(super) fn page_len() -> usize {
@@ -19,7 +19,7 @@ pub(super) fn page_len() -> usize {
 /// Reserves address space for twice the machine's memory, without committing any. Returns the base
 /// address and the number of chunks, or `None` if pages are larger than [`STEP`] or the reservation
 /// fails.
-pub(super) fn room(page_len: usize) -> Option<(usize, usize)> {
+pub(super) fn reserve(page_len: usize) -> Option<(usize, usize)> {
     if page_len > STEP {
         return None;
     }
@@ -27,7 +27,7 @@ pub(super) fn room(page_len: usize) -> Option<(usize, usize)> {
     let ram = usize::try_from(info.totalram).ok()? * usize::try_from(info.mem_unit).ok()?;
     let mut chunks = (2 * ram / CHUNK_LEN).clamp(16, CHUNKS_MAX);
     if let Some(limit) = getrlimit(Resource::As).current {
-        chunks = chunks.min(usize::try_from(limit / LIMIT_PART).ok()? / CHUNK_LEN);
+        chunks = chunks.min(usize::try_from(limit / LIMIT_DIVISOR).ok()? / CHUNK_LEN);
     }
     // Retry with smaller sizes, since other mappings may already use most of the limit.
     while chunks >= 16 {
@@ -74,8 +74,8 @@ pub(super) fn populate(address: usize, len: usize) {
 }
 
 /// Releases a range's memory to the system. The range reads as zeros afterward.
-pub(super) fn forget(address: usize, len: usize) {
+pub(super) fn release(address: usize, len: usize) {
     let start = std::ptr::with_exposed_provenance_mut(address);
     // SAFETY: the range lies in the reserved mapping and holds no allocated block.
-    let _given = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
+    let _released = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
 }

@@ -12,9 +12,9 @@ use super::{
 };
 
 /// Serializes the tests that use the process-wide allocator state.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+fn exclusive() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn layout(len: usize) -> Layout {
@@ -88,7 +88,7 @@ impl Block {
 }
 
 #[test]
-fn sizes_of_segments_and_pages_are_blocks() {
+fn segment_and_page_sizes_have_size_classes() {
     for len in [STEP, 3 * STEP, 16 << 10, 32 << 10, STEPPED_MAX, LARGEST] {
         assert!(class_of(len).is_some(), "{len}");
     }
@@ -110,8 +110,8 @@ fn warm_spares(state: &Blocks) -> usize {
 }
 
 #[test]
-fn memory_of_the_system_s_allocator_is_grown_by_it_and_blocks_are_copied() {
-    let _alone = alone();
+fn realloc_preserves_contents_across_both_allocators() {
+    let _exclusive = exclusive();
     let sizes = [100, STEP, 3 * STEP, STEP + 8, LARGEST, LARGEST * 2, STEPPED_MAX, 8];
     for first in sizes {
         let mut block = Block::new(first, 7);
@@ -128,7 +128,7 @@ fn memory_of_the_system_s_allocator_is_grown_by_it_and_blocks_are_copied() {
 
 #[test]
 fn blocks_never_overlap_and_free_memory_is_bounded() {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let mut prng = Prng::new(3);
     let sizes = [STEP, 5 * STEP, 16 << 10, 32 << 10, 7 * STEP, STEPPED_MAX, LARGEST];
     let mut blocks: Vec<Block> = Vec::new();
@@ -164,8 +164,8 @@ fn blocks_never_overlap_and_free_memory_is_bounded() {
 }
 
 #[test]
-fn free_memory_that_nobody_asks_for_is_given_back() {
-    let _alone = alone();
+fn idle_free_memory_is_released() {
+    let _exclusive = exclusive();
     let blocks: Vec<Block> = (0..6).map(|mark| Block::new(LARGEST, mark)).collect();
     let kept = Block::new(LARGEST, 9);
     blocks.into_iter().for_each(Block::end);
@@ -185,21 +185,21 @@ fn free_memory_that_nobody_asks_for_is_given_back() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn there_are_no_blocks_where_pages_are_longer_than_they_are() {
+fn nothing_is_reserved_if_pages_exceed_the_block_step() {
     // Releasing one block would also release its neighbors.
-    assert_eq!(system::room(2 * STEP), None);
-    assert_eq!(system::room(64 << 10), None);
-    let (base, chunks) = system::room(STEP).expect("address space is available");
+    assert_eq!(system::reserve(2 * STEP), None);
+    assert_eq!(system::reserve(64 << 10), None);
+    let (base, chunks) = system::reserve(STEP).expect("address space is available");
     assert!(base.is_multiple_of(CHUNK_LEN) && chunks > 1);
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn room_that_is_not_used_yet_has_no_access() {
-    let _alone = alone();
+fn unused_reserved_range_is_inaccessible() {
+    let _exclusive = exclusive();
     let block = Block::new(STEP, 1);
     let state = BLOCKS.lock().expect("the lock is not poisoned");
-    let unused = state.base + state.used * CHUNK_LEN..state.base + state.room * CHUNK_LEN;
+    let unused = state.base + state.used * CHUNK_LEN..state.base + state.capacity * CHUNK_LEN;
     let maps = std::fs::read_to_string("/proc/self/maps").expect("procfs is readable");
     drop(state);
     let mut closed = 0;
@@ -229,9 +229,9 @@ fn resident() -> usize {
 #[test]
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the allocator's calls are unsafe")]
-fn memory_that_the_system_zeroes_or_moves_is_not_touched() {
+fn large_system_allocations_are_not_faulted_in() {
     const LEN: usize = 512 << 20;
-    let _alone = alone();
+    let _exclusive = exclusive();
     // Concurrent tests also allocate, but far less than half of `LEN`.
     let before = resident();
     // SAFETY: the layout's size is not zero.
@@ -265,14 +265,14 @@ fn is_present(address: usize) -> bool {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn memory_is_there_before_it_is_written_while_the_engine_grows_and_goes_when_that_ends() {
+fn chunks_are_prefaulted_during_growth_and_released_after() {
     use super::{lock, prefault};
 
     static OWN: Mutex<Blocks> = Mutex::new(Blocks::NONE);
     let class = class_of(LARGEST).expect("the size has a class");
     // Allocates all blocks of one chunk and returns the address of the last.
     let fill = || (0..CHUNK_LEN / LARGEST).fold(0, |_, _| lock(&OWN).take(class).expect("room"));
-    for _ in 0..=prefault::ASKED_MIN {
+    for _ in 0..=prefault::GROWTH_REQUESTS_MIN {
         assert!(!prefault::prepare(&OWN, 0), "growth is not fast yet");
         assert!(!is_present(fill()));
     }
@@ -309,7 +309,7 @@ fn wants_huge(address: usize) -> bool {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_chunk_that_has_lost_memory_is_a_huge_page_again_once_it_stays_full() {
+fn split_chunk_regains_its_huge_page_once_it_stays_full() {
     use super::{Pages, lock};
 
     static OWN: Mutex<Blocks> = Mutex::new(Blocks::NONE);
@@ -317,28 +317,28 @@ fn a_chunk_that_has_lost_memory_is_a_huge_page_again_once_it_stays_full() {
     let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
     let class = class_of(LARGEST).expect("the size has a class");
     let last = (0..CHUNK_LEN / LARGEST).fold(0, |_, _| all.take(class).expect("room"));
-    let is_mended = |all: &mut Blocks| {
-        all.mend();
+    let is_restored = |all: &mut Blocks| {
+        all.restore_huge_pages();
         let is_huge = all.chunks[0].pages == Pages::Huge;
         assert_eq!(wants_huge(last), has_huge_pages && is_huge);
         is_huge
     };
-    assert!(is_mended(&mut all), "a size's first chunk also gets a huge page once full");
+    assert!(is_restored(&mut all), "a size's first chunk also gets a huge page once full");
 
     // Simulates freeing a block beyond the warm limit.
     let lose = |all: &mut Blocks| {
         all.split_chunk(0);
         system::prefer_huge(all.base, CHUNK_LEN, false);
-        assert_eq!(all.give(last, true), None);
+        assert_eq!(all.free_block(last, true), None);
     };
     lose(&mut all);
     assert!(
-        !(0..3).any(|_| is_mended(&mut all)),
+        !(0..3).any(|_| is_restored(&mut all)),
         "a huge page would make the released block resident again"
     );
     assert_eq!(all.take(class), Some(last));
     lose(&mut all);
     assert_eq!(all.take(class), Some(last));
-    assert!(!is_mended(&mut all), "the chunk may still be shrinking");
-    assert!(is_mended(&mut all));
+    assert!(!is_restored(&mut all), "the chunk may still be shrinking");
+    assert!(is_restored(&mut all));
 }

@@ -10,7 +10,7 @@ use super::{Node, StartError};
 use crate::settings::{ListenAddress, Settings};
 
 /// Default memory limit of an embedded node, in bytes.
-const MEMORY: u64 = 256 << 20;
+const DEFAULT_MEMORY: u64 = 256 << 20;
 
 /// A builder for an in-process node. See [`Node::builder`].
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ impl NodeBuilder {
         let free = ListenAddress::loopback(0);
         let settings = Settings {
             node: name.to_owned(),
-            memory: MEMORY,
+            memory: DEFAULT_MEMORY,
             http: vec![free.clone()],
             resp: Vec::new(),
             resp_cluster: Vec::new(),
@@ -89,7 +89,7 @@ impl NodeBuilder {
     ///
     /// See [`Node::start`].
     pub async fn start(self) -> Result<Node, StartError> {
-        apart(move || Node::start(&self.settings)).await
+        run_blocking(move || Node::start(&self.settings)).await
     }
 }
 
@@ -129,7 +129,7 @@ impl Node {
     /// Returns whether the hand-over completed. It also returns `true` if there is no other node,
     /// in which case all data is lost. See [`Node::hand_over`] and [`Node::stop`].
     pub async fn leave(self, within: Duration) -> bool {
-        apart(move || {
+        run_blocking(move || {
             let is_done = self.hand_over(within);
             self.stop();
             is_done
@@ -139,6 +139,6 @@ impl Node {
 }
 
 /// Runs `work` on a blocking thread and propagates any panic.
-async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     spawn_blocking(work).await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }

@@ -8,7 +8,7 @@ use super::*;
 /// Counts a worker's allocations over its lifetime. Each client sends `first` and then `request`
 /// `times` times, waiting for each reply.
 fn allocations(
-    (speaks, clients): (ListenerProtocol, usize),
+    (protocol, clients): (ListenerProtocol, usize),
     (first, request): (&str, &str),
     times: usize,
 ) -> u64 {
@@ -20,13 +20,13 @@ fn allocations(
     let bound = bind(&ListenAddress::loopback(0), 1).expect("a port is free");
     let ListenAddress::Tcp(address) = bound.address else { panic!("the address is a TCP address") };
     let (control, control_thread) =
-        Control::start(Arc::clone(&shared)).expect("the control thread starts");
+        ControlPlane::start(Arc::clone(&shared)).expect("the control thread starts");
     let poll = Poll::new().expect("an event queue is available");
     let mailbox = Arc::new(Mailbox::new(&poll).expect("a waker is available"));
-    let listeners = bound.sockets.into_iter().map(|socket| (socket, speaks)).collect();
-    let doors = (Arc::clone(&mailbox), control);
-    let worker =
-        Worker::new(0, poll, listeners, doors, shared).expect("the worker registers its listeners");
+    let listeners = bound.sockets.into_iter().map(|socket| (socket, protocol)).collect();
+    let channels = (Arc::clone(&mailbox), control);
+    let worker = Worker::new(0, poll, listeners, channels, shared)
+        .expect("the worker registers its listeners");
     let clients =
         (0..clients).map(|_| TcpStream::connect(address).expect("the worker is listening"));
     let mut clients: Vec<TcpStream> = clients.collect();
@@ -38,11 +38,11 @@ fn allocations(
     let mut counted = None;
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let mut answer = [0; 1024];
+            let mut reply = [0; 1024];
             for time in 0..=times {
                 for client in &mut clients {
-                    let len = client.read(&mut answer).expect("the worker replies");
-                    let status = answer[..len].first_chunk().expect("the reply is not empty");
+                    let len = client.read(&mut reply).expect("the worker replies");
+                    let status = reply[..len].first_chunk().expect("the reply is not empty");
                     assert!(matches!(status, b"+OK\r" | b"$100" | b"HTTP"), "{status:?}");
                 }
                 for client in clients.iter_mut().filter(|_| time < times) {
@@ -59,14 +59,14 @@ fn allocations(
 }
 
 #[test]
-fn a_worker_allocates_nothing_for_a_get_or_a_set_in_place() {
+fn worker_does_not_allocate_for_get_or_in_place_set() {
     let value = "v".repeat(100);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100\r\n{value}\r\n");
     let get = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
     let fields = "HTTP/1.1\r\nHost: localhost\r\n";
     let put = format!("PUT /v1/keys/k {fields}Content-Length: 100\r\n\r\n{value}");
     let read = format!("GET /v1/keys/k {fields}\r\n");
-    for (speaks, first, request) in [
+    for (protocol, first, request) in [
         (ListenerProtocol::Resp, &*set, &*set),
         (ListenerProtocol::Resp, &set, get),
         (ListenerProtocol::Http, &put, &put),
@@ -74,8 +74,8 @@ fn a_worker_allocates_nothing_for_a_get_or_a_set_in_place() {
     ] {
         // Test a single client, and many clients that share system calls.
         for clients in [1, 40] {
-            let few = allocations((speaks, clients), (first, request), 1_000 / clients);
-            let many = allocations((speaks, clients), (first, request), 11_000 / clients);
+            let few = allocations((protocol, clients), (first, request), 1_000 / clients);
+            let many = allocations((protocol, clients), (first, request), 11_000 / clients);
             assert!(few > 0, "the counter sees the worker's allocations");
             // Periodic work allocates a little every second, regardless of the requests.
             assert!(many < few + 1_000, "{few} and {many}: {clients} × {request}");
@@ -85,7 +85,7 @@ fn a_worker_allocates_nothing_for_a_get_or_a_set_in_place() {
 
 /// The node's other threads are still running and would otherwise keep answering heartbeats.
 #[test]
-fn a_node_whose_worker_hangs_loses_its_slots_and_says_why() {
+fn node_with_a_hung_worker_loses_its_slots_and_warns() {
     let start = |name: &str, join: Option<&Node>| {
         let mut settings = Settings::defaults(128 << 20, 1, name);
         let free = ListenAddress::loopback(0);
@@ -97,9 +97,9 @@ fn a_node_whose_worker_hangs_loses_its_slots_and_says_why() {
     };
     let first = start("a", None);
     let second = start("b", Some(&first));
-    let await_second = |is_it: fn(usize) -> bool| {
+    let await_second = |is_expected: fn(usize) -> bool| {
         let begin = crate::clock::boot_time();
-        while !is_it(first.cluster().nodes[1].primaries) {
+        while !is_expected(first.cluster().nodes[1].primaries) {
             assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60));
             std::thread::park_timeout(Duration::from_millis(5));
         }
@@ -109,8 +109,8 @@ fn a_node_whose_worker_hangs_loses_its_slots_and_says_why() {
     second.mailboxes[0].put(Mail::Hang(held));
     await_second(|primaries| primaries == 0);
     let membership = second.membership();
-    let is_told = |notice| matches!(notice, cluster::Notice::WorkerHangs { worker: 0 });
-    assert!(std::iter::from_fn(|| membership.next()).any(is_told));
+    let is_hang_notice = |notice| matches!(notice, cluster::Notice::WorkerHangs { worker: 0 });
+    assert!(std::iter::from_fn(|| membership.next()).any(is_hang_notice));
     drop(hold);
     await_second(|primaries| primaries > 8000);
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mio::net::TcpStream;
 use parking_lot::{Mutex, MutexGuard};
-use ringhold_node::membership::handshake::{Handshake, Step, Unproven};
+use ringhold_node::membership::handshake::{Handshake, HandshakeError, Step};
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use socket2::{SockRef, TcpKeepalive};
 
@@ -23,14 +23,14 @@ pub(crate) const FRAME_LEN_MAX: usize = 2 * VALUE_LEN_CEILING;
 /// would treat such a buffer as an engine block and back it with its own huge page.
 pub(crate) const READ_LEN: usize = 60_000;
 /// An empty input buffer is kept for reuse only if its capacity is at most this many bytes.
-const INPUT_KEPT_MAX: usize = 256 << 10;
+const INPUT_CAPACITY_MAX: usize = 256 << 10;
 /// The connection is closed if sent data stays unacknowledged for this long, which means that the
 /// host is down or unreachable.
 const USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size of the kernel's send and receive buffers in bytes. Autotuning would grow them to megabytes,
 /// which a busy node reads slowly, so client writes would queue behind them. This size sustains 250
 /// MB/s at a round-trip time of 1 ms.
-pub(crate) const KERNEL_LEN: usize = 256 * 1024;
+pub(crate) const SOCKET_BUFFER_LEN: usize = 256 * 1024;
 /// Idle time before TCP keepalive probes start, which clean up connections to vanished hosts.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
@@ -40,9 +40,9 @@ const _: () = assert!(FRAME_LEN_MAX <= u32::MAX as usize, "a frame length fits i
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// An outgoing connection attempt is in progress.
-    Dialling,
+    Dialing,
     /// Both sides are proving that they have the cluster's secret.
-    Proving,
+    Authenticating,
     /// An accepted connection is authenticated and waits for its first frame.
     Greeting,
     /// The connection is established.
@@ -64,13 +64,13 @@ pub(crate) enum Dial {
 
 /// The result of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Came {
+pub(crate) enum ReadStatus {
     /// The socket has no more data for now.
-    All,
+    Drained,
     /// The socket may have more data.
-    Some,
+    More,
     /// The peer has closed the connection.
-    End,
+    Eof,
 }
 
 /// A connection to another node.
@@ -80,19 +80,19 @@ pub(crate) struct Connection {
     pub(crate) stage: Stage,
     /// Whether the peer has closed its side. The kernel may report this only once, together with
     /// the last bytes.
-    pub(crate) is_ending: bool,
+    pub(crate) is_read_closed: bool,
     /// This side of the authentication handshake.
     handshake: Handshake,
     /// Received bytes that do not form a complete frame yet.
     input: Vec<u8>,
     /// The sending half, which is shared with the workers.
-    pub(crate) outlet: Arc<Mutex<PeerWriter>>,
+    pub(crate) writer: Arc<Mutex<PeerWriter>>,
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
         // Workers also hold the writer and must not keep the socket open.
-        self.outlet.lock().close();
+        self.writer.lock().close();
     }
 }
 
@@ -103,13 +103,13 @@ impl Connection {
     ///
     /// Fails if no file descriptor is available to duplicate the socket.
     pub(crate) fn new(stream: TcpStream, stage: Stage, handshake: Handshake) -> io::Result<Self> {
-        let outlet = PeerWriter::new(SockRef::from(&stream).try_clone()?);
-        let outlet = Arc::new(Mutex::new(outlet));
-        Ok(Self { stream, stage, is_ending: false, handshake, input: Vec::new(), outlet })
+        let writer = PeerWriter::new(SockRef::from(&stream).try_clone()?);
+        let writer = Arc::new(Mutex::new(writer));
+        Ok(Self { stream, stage, is_read_closed: false, handshake, input: Vec::new(), writer })
     }
 
     /// Returns the result of the connection attempt. Call this after an event for the socket.
-    pub(crate) fn dialled(&self) -> Dial {
+    pub(crate) fn dial_result(&self) -> Dial {
         match self.stream.take_error() {
             Ok(None) => {}
             Ok(Some(error)) | Err(error) => return outcome_of(&error),
@@ -132,34 +132,34 @@ impl Connection {
         let socket = SockRef::from(&self.stream);
         // Errors are ignored: without these options the protocol is slower but still correct.
         drop(socket.set_tcp_nodelay(true));
-        drop(socket.set_send_buffer_size(KERNEL_LEN));
-        drop(socket.set_recv_buffer_size(KERNEL_LEN));
+        drop(socket.set_send_buffer_size(SOCKET_BUFFER_LEN));
+        drop(socket.set_recv_buffer_size(SOCKET_BUFFER_LEN));
         drop(socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE)));
         #[cfg(target_os = "linux")]
         drop(socket.set_tcp_user_timeout(Some(USER_TIMEOUT)));
     }
 
     /// Locks the sending half.
-    pub(crate) fn outlet(&self) -> MutexGuard<'_, PeerWriter> {
-        self.outlet.lock()
+    pub(crate) fn writer(&self) -> MutexGuard<'_, PeerWriter> {
+        self.writer.lock()
     }
 
     /// Advances the handshake with the buffered input. Returns whether it is complete.
     ///
     /// # Errors
     ///
-    /// [`Unproven`] if the peer failed to authenticate. The rejection is queued for sending.
-    pub(crate) fn prove(&mut self) -> Result<bool, Unproven> {
+    /// [`HandshakeError`] if the peer failed to authenticate. The rejection is queued for sending.
+    pub(crate) fn authenticate(&mut self) -> Result<bool, HandshakeError> {
         loop {
             match self.handshake.step(&mut self.input) {
                 Ok(Step::Wait) => return Ok(false),
-                Ok(Step::Send(bytes)) => self.outlet().send_bare(bytes),
+                Ok(Step::Send(bytes)) => self.writer().send_unframed(bytes),
                 Ok(Step::Done(bytes)) => {
-                    self.outlet().send_bare(bytes);
+                    self.writer().send_unframed(bytes);
                     return Ok(true);
                 }
                 Err((unproven, bytes)) => {
-                    self.outlet().send_bare(bytes);
+                    self.writer().send_unframed(bytes);
                     return Err(unproven);
                 }
             }
@@ -171,20 +171,20 @@ impl Connection {
     /// # Errors
     ///
     /// Fails if the connection is broken.
-    pub(crate) fn read(&mut self, scratch: &mut [u8]) -> io::Result<Came> {
+    pub(crate) fn read(&mut self, scratch: &mut [u8]) -> io::Result<ReadStatus> {
         match self.stream.read(scratch) {
-            Ok(0) => Ok(Came::End),
+            Ok(0) => Ok(ReadStatus::Eof),
             Ok(len) => {
                 self.input.extend_from_slice(&scratch[..len]);
-                let is_all = len < scratch.len() && !self.is_ending;
-                Ok(if is_all { Came::All } else { Came::Some })
+                let is_drained = len < scratch.len() && !self.is_read_closed;
+                Ok(if is_drained { ReadStatus::Drained } else { ReadStatus::More })
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 // Any close event was for an earlier connection with the same token.
-                self.is_ending = false;
-                Ok(Came::All)
+                self.is_read_closed = false;
+                Ok(ReadStatus::Drained)
             }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(Came::Some),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(ReadStatus::More),
             Err(error) => Err(error),
         }
     }
@@ -197,7 +197,7 @@ impl Connection {
     /// Passes each complete frame to `take`. Returns false if the input is not a valid frame.
     pub(crate) fn frames(&mut self, mut take: impl FnMut(&[u8])) -> bool {
         let (input, mut used) = (self.take_input(), 0);
-        let is_sound = loop {
+        let is_valid = loop {
             match next_frame(&input[used..]) {
                 Ok(None) => break true,
                 Ok(Some((frame, len))) => {
@@ -209,14 +209,14 @@ impl Connection {
             }
         };
         self.keep(input, used);
-        is_sound
+        is_valid
     }
 
     /// Stores `input` without its first `used` bytes as the input buffer.
     fn keep(&mut self, mut input: Vec<u8>, used: usize) {
         if used == input.len() {
             input.clear();
-            if input.capacity() > INPUT_KEPT_MAX {
+            if input.capacity() > INPUT_CAPACITY_MAX {
                 return;
             }
         } else {
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_is_taken_once_it_is_whole() {
+    fn frame_is_returned_only_when_complete() {
         let bytes = [3, 0, 0, 0, b'a', b'b', b'c', 0, 0, 0, 0, 9];
         for len in 0..7 {
             assert_eq!(next_frame(&bytes[..len]), Ok(None), "{len} bytes are an incomplete frame");

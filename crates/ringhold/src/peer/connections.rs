@@ -14,23 +14,23 @@ use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token, Waker};
 use parking_lot::Mutex;
-use ringhold_node::membership::handshake::{Handshake, Secret, Unproven};
+use ringhold_node::membership::handshake::{Handshake, HandshakeError, Secret};
 use ringhold_types::id::Member;
 use ringhold_types::limits::NODES_MAX;
 use ringhold_types::time::Instant;
 
-use super::connection::{Came, Connection, Dial, READ_LEN, Stage, outcome_of};
-use super::replication_reader::{Lent, ReplicationReader};
-use super::request_reader::{LentRequests, RequestInlet};
+use super::connection::{Connection, Dial, READ_LEN, ReadStatus, Stage, outcome_of};
+use super::replication_reader::{DetachedReplication, ReplicationReader};
+use super::request_reader::{DetachedRequests, RequestReader};
 use super::writer::PeerWriter;
 use crate::random::random_bytes;
 
 /// The waker's token. The listener's token comes next, followed by connection ids.
-pub(crate) const BELL: Token = Token(0);
+pub(crate) const WAKER: Token = Token(0);
 const LISTENER: Token = Token(1);
 const ACCEPTED_FROM: u64 = 2;
 /// The first id for outgoing connections.
-pub(crate) const DIALLED_FROM: u64 = 1 << 48;
+pub(crate) const DIALED_FROM: u64 = 1 << 48;
 /// Maximum number of incoming connections, a few for each possible node. Further ones are closed.
 const ACCEPTED_MAX: usize = 8 * NODES_MAX;
 /// Timeout for an outgoing connection attempt, after which it is retried.
@@ -38,7 +38,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// An incoming connection is closed unless the peer identifies itself within this time.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of reads from one connection before the others are served.
-const READS_PER_TURN: usize = 1;
+const READS_PER_BATCH: usize = 1;
 
 /// A change in the state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,9 +61,9 @@ pub(crate) struct Connections {
     secret: Secret,
     all: BTreeMap<u64, Connection>,
     /// Replication connections that workers read.
-    lent: BTreeMap<u64, Lent>,
+    detached: BTreeMap<u64, DetachedReplication>,
     /// Request connections that workers read.
-    lent_requests: BTreeMap<u64, LentRequests>,
+    detached_requests: BTreeMap<u64, DetachedRequests>,
     accepted_next: u64,
     accepted: usize,
     /// The deadline by which each new connection must be established.
@@ -77,8 +77,8 @@ pub(crate) struct Connections {
     is_any_closed: bool,
     scratch: Box<[u8]>,
     changes: Vec<(u64, Change)>,
-    /// Peers rejected for a wrong secret since the last call to [`Connections::strangers`].
-    strangers: Vec<SocketAddr>,
+    /// Peers rejected for a wrong secret since the last call to [`Connections::rejected_peers`].
+    rejected_peers: Vec<SocketAddr>,
 }
 
 impl Connections {
@@ -95,8 +95,8 @@ impl Connections {
             registry,
             secret,
             all: BTreeMap::new(),
-            lent: BTreeMap::new(),
-            lent_requests: BTreeMap::new(),
+            detached: BTreeMap::new(),
+            detached_requests: BTreeMap::new(),
             accepted_next: ACCEPTED_FROM,
             accepted: 0,
             deadlines: BTreeSet::new(),
@@ -106,13 +106,13 @@ impl Connections {
             is_any_closed: false,
             scratch: vec![0; READ_LEN].into(),
             changes: Vec::new(),
-            strangers: Vec::new(),
+            rejected_peers: Vec::new(),
         })
     }
 
     /// Returns whether no connection is open.
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.lent.is_empty() && self.lent_requests.is_empty()
+        self.all.is_empty() && self.detached.is_empty() && self.detached_requests.is_empty()
     }
 
     /// Returns whether any connection may still have unread data.
@@ -122,7 +122,7 @@ impl Connections {
 
     /// Returns the total bytes queued for sending.
     pub(crate) fn unsent_len(&self) -> usize {
-        self.all.values().map(|found| found.outlet().unsent_len()).sum()
+        self.all.values().map(|entry| entry.writer().unsent_len()).sum()
     }
 
     /// Takes the changes since the last call, in order.
@@ -131,8 +131,8 @@ impl Connections {
     }
 
     /// Takes the addresses of the peers rejected since the last call for a wrong or missing secret.
-    pub(crate) fn strangers(&mut self) -> Vec<SocketAddr> {
-        std::mem::take(&mut self.strangers)
+    pub(crate) fn rejected_peers(&mut self) -> Vec<SocketAddr> {
+        std::mem::take(&mut self.rejected_peers)
     }
 
     /// Starts an outgoing connection. The result is reported as a [`Change`].
@@ -147,11 +147,11 @@ impl Connections {
     }
 
     fn try_dial(&mut self, connection: u64, address: SocketAddr) -> io::Result<()> {
-        let handshake = Handshake::dialled(self.secret.clone(), random_bytes()?);
+        let handshake = Handshake::dialer(self.secret.clone(), random_bytes()?);
         let mut stream = TcpStream::connect(address)?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.registry.register(&mut stream, token_of(connection), interest)?;
-        self.all.insert(connection, Connection::new(stream, Stage::Dialling, handshake)?);
+        self.all.insert(connection, Connection::new(stream, Stage::Dialing, handshake)?);
         Ok(())
     }
 
@@ -168,14 +168,14 @@ impl Connections {
     /// Queues a frame for the next [`Connections::flush`], or returns it if the queue is full. A
     /// frame for a closed connection is dropped, because the close is reported anyway.
     pub(crate) fn send(&mut self, connection: u64, frame: Vec<u8>) -> Result<(), Vec<u8>> {
-        let Some(found) = self.all.get_mut(&connection) else { return Ok(()) };
+        let Some(entry) = self.all.get_mut(&connection) else { return Ok(()) };
         self.unflushed.insert(connection);
-        found.outlet().send(frame)
+        entry.writer().send(frame)
     }
 
     /// Returns the writer of an open connection.
-    pub(crate) fn outlet(&self, connection: u64) -> Option<Arc<Mutex<PeerWriter>>> {
-        self.all.get(&connection).map(|found| Arc::clone(&found.outlet))
+    pub(crate) fn writer(&self, connection: u64) -> Option<Arc<Mutex<PeerWriter>>> {
+        self.all.get(&connection).map(|entry| Arc::clone(&entry.writer))
     }
 
     /// Returns whether any connection was closed since the last call.
@@ -185,17 +185,17 @@ impl Connections {
 
     /// Closes a connection after a last attempt to flush it.
     pub(crate) fn close(&mut self, connection: u64) {
-        if self.lent.remove(&connection).is_some()
-            || self.lent_requests.remove(&connection).is_some()
+        if self.detached.remove(&connection).is_some()
+            || self.detached_requests.remove(&connection).is_some()
         {
             self.accepted -= 1;
         }
-        let Some(mut found) = self.all.remove(&connection) else { return };
+        let Some(mut entry) = self.all.remove(&connection) else { return };
         self.is_any_closed = true;
         // Data that the kernel does not accept now is discarded.
-        drop(found.outlet().flush());
-        drop(self.registry.deregister(&mut found.stream));
-        self.accepted -= usize::from(connection < DIALLED_FROM);
+        drop(entry.writer().flush());
+        drop(self.registry.deregister(&mut entry.stream));
+        self.accepted -= usize::from(connection < DIALED_FROM);
         self.readable.remove(&connection);
         self.unflushed.remove(&connection);
     }
@@ -212,19 +212,19 @@ impl Connections {
             return;
         }
         let connection = u64::try_from(event.token().0).unwrap_or(0);
-        let Some(found) = self.all.get_mut(&connection) else { return };
-        if found.stage == Stage::Dialling {
-            match found.dialled() {
+        let Some(entry) = self.all.get_mut(&connection) else { return };
+        if entry.stage == Stage::Dialing {
+            match entry.dial_result() {
                 Dial::Waiting => return,
                 Dial::Refused => return self.lose(connection, Change::Refused),
                 Dial::Failed => return self.lose(connection, Change::Closed),
                 Dial::Open => {
-                    found.stage = Stage::Proving;
-                    found.tune();
+                    entry.stage = Stage::Authenticating;
+                    entry.tune();
                 }
             }
         }
-        found.is_ending |= event.is_read_closed();
+        entry.is_read_closed |= event.is_read_closed();
         if event.is_readable() || event.is_read_closed() || event.is_error() {
             self.readable.insert(connection);
         }
@@ -237,7 +237,7 @@ impl Connections {
     pub(crate) fn accept(&mut self, now: Instant) {
         while self.is_accept_due {
             match self.listener.accept() {
-                Ok((stream, _)) => self.welcome(now, stream),
+                Ok((stream, _)) => self.add_accepted(now, stream),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.is_accept_due = false;
                 }
@@ -247,7 +247,7 @@ impl Connections {
         }
     }
 
-    fn welcome(&mut self, now: Instant, mut stream: TcpStream) {
+    fn add_accepted(&mut self, now: Instant, mut stream: TcpStream) {
         let connection = self.accepted_next;
         let interest = Interest::READABLE | Interest::WRITABLE;
         let registered = self.registry.register(&mut stream, token_of(connection), interest);
@@ -255,36 +255,36 @@ impl Connections {
         if self.accepted >= ACCEPTED_MAX || registered.is_err() {
             return;
         }
-        let (handshake, greeting) = Handshake::listens(self.secret.clone(), nonce);
-        let Ok(found) = Connection::new(stream, Stage::Proving, handshake) else { return };
+        let (handshake, greeting) = Handshake::listener(self.secret.clone(), nonce);
+        let Ok(entry) = Connection::new(stream, Stage::Authenticating, handshake) else { return };
         self.accepted_next += 1;
         self.accepted += 1;
-        found.tune();
-        found.outlet().send_bare(greeting);
+        entry.tune();
+        entry.writer().send_unframed(greeting);
         self.unflushed.insert(connection);
-        self.all.insert(connection, found);
+        self.all.insert(connection, entry);
         self.deadlines.insert((now.after(GREETING_TIMEOUT), connection));
         self.readable.insert(connection);
     }
 
     /// Advances the authentication handshake of a connection.
-    fn prove(&mut self, connection: u64) {
-        let Some(found) = self.all.get_mut(&connection) else { return };
+    fn authenticate(&mut self, connection: u64) {
+        let Some(entry) = self.all.get_mut(&connection) else { return };
         self.unflushed.insert(connection);
-        match found.prove() {
+        match entry.authenticate() {
             Ok(false) => {}
             Ok(true) => {
-                let is_dialled = connection >= DIALLED_FROM;
-                found.stage = if is_dialled { Stage::Open } else { Stage::Greeting };
-                let change = if is_dialled { Change::Opened } else { Change::Accepted };
+                let is_dialed = connection >= DIALED_FROM;
+                entry.stage = if is_dialed { Stage::Open } else { Stage::Greeting };
+                let change = if is_dialed { Change::Opened } else { Change::Accepted };
                 self.changes.push((connection, change));
                 // Frames may have arrived with the handshake. They are read after this change has
                 // been reported.
                 self.readable.insert(connection);
             }
             Err(unproven) => {
-                if unproven == Unproven::WrongSecret {
-                    self.strangers.extend(found.stream.peer_addr());
+                if unproven == HandshakeError::WrongSecret {
+                    self.rejected_peers.extend(entry.stream.peer_addr());
                 }
                 self.lose(connection, Change::Closed);
             }
@@ -294,23 +294,23 @@ impl Connections {
     /// Reads from every readable connection and passes each complete frame to `take`.
     pub(crate) fn read(&mut self, mut take: impl FnMut(u64, &[u8])) {
         for connection in std::mem::take(&mut self.readable) {
-            let Some(found) = self.all.get_mut(&connection) else { continue };
-            let mut came = Ok(Came::Some);
-            for _ in 0..READS_PER_TURN {
-                came = found.read(&mut self.scratch);
-                if !matches!(came, Ok(Came::Some)) {
+            let Some(entry) = self.all.get_mut(&connection) else { continue };
+            let mut status = Ok(ReadStatus::More);
+            for _ in 0..READS_PER_BATCH {
+                status = entry.read(&mut self.scratch);
+                if !matches!(status, Ok(ReadStatus::More)) {
                     break;
                 }
             }
-            let is_sound = if found.stage == Stage::Proving {
-                self.prove(connection);
+            let is_valid = if entry.stage == Stage::Authenticating {
+                self.authenticate(connection);
                 true
             } else {
-                found.frames(|frame| take(connection, frame))
+                entry.frames(|frame| take(connection, frame))
             };
-            match came {
-                Ok(Came::Some) if is_sound => drop(self.readable.insert(connection)),
-                Ok(Came::All) if is_sound => {}
+            match status {
+                Ok(ReadStatus::More) if is_valid => drop(self.readable.insert(connection)),
+                Ok(ReadStatus::Drained) if is_valid => {}
                 Ok(_) | Err(_) => self.lose(connection, Change::Closed),
             }
         }
@@ -319,9 +319,9 @@ impl Connections {
     /// Writes as much queued data as the kernel accepts.
     pub(crate) fn flush(&mut self) {
         for connection in std::mem::take(&mut self.unflushed) {
-            let found = self.all.get_mut(&connection);
+            let entry = self.all.get_mut(&connection);
             // The remainder is sent on the next writable event.
-            if found.is_some_and(|found| found.outlet().flush().is_err()) {
+            if entry.is_some_and(|entry| entry.writer().flush().is_err()) {
                 self.lose(connection, Change::Closed);
             }
         }
@@ -329,55 +329,56 @@ impl Connections {
 
     /// Detaches an incoming replication connection so that a worker can read it. Returns `None` if
     /// it is closed. It counts as open until the returned reader ends.
-    pub(crate) fn lend(
+    pub(crate) fn detach_replication(
         &mut self,
         connection: u64,
         between: (Member, Member),
     ) -> Option<ReplicationReader> {
-        let (inlet, lent) = ReplicationReader::new(self.part_with(connection)?, between);
-        self.lent.insert(connection, lent);
-        Some(inlet)
+        let (reader, detached) = ReplicationReader::new(self.detach(connection)?, between);
+        self.detached.insert(connection, detached);
+        Some(reader)
     }
 
     /// Detaches a connection on which `from` sends requests and replies, so that a worker can read
-    /// it. Dropping the reader wakes `bell`, and the caller must then call
-    /// [`Connections::resume_left`].
-    pub(crate) fn lend_requests(
+    /// it. Dropping the reader wakes `waker`, and the caller must then call
+    /// [`Connections::resume_released`].
+    pub(crate) fn detach_requests(
         &mut self,
         connection: u64,
         from: Member,
-        bell: Arc<Waker>,
-    ) -> Option<RequestInlet> {
-        let (inlet, lent) = RequestInlet::new(self.part_with(connection)?, from, bell);
-        self.lent_requests.insert(connection, lent);
-        Some(inlet)
+        waker: Arc<Waker>,
+    ) -> Option<RequestReader> {
+        let (reader, detached) = RequestReader::new(self.detach(connection)?, from, waker);
+        self.detached_requests.insert(connection, detached);
+        Some(reader)
     }
 
     /// Removes a connection from this thread's event queue and returns it.
-    fn part_with(&mut self, connection: u64) -> Option<Connection> {
-        let mut found = self.all.remove(&connection)?;
+    fn detach(&mut self, connection: u64) -> Option<Connection> {
+        let mut entry = self.all.remove(&connection)?;
         self.readable.remove(&connection);
         self.unflushed.remove(&connection);
         // Nothing more is sent on this connection.
-        drop(found.outlet().flush());
-        if self.registry.deregister(&mut found.stream).is_err() {
-            self.all.insert(connection, found);
+        drop(entry.writer().flush());
+        if self.registry.deregister(&mut entry.stream).is_err() {
+            self.all.insert(connection, entry);
             self.lose(connection, Change::Closed);
             return None;
         }
-        Some(found)
+        Some(entry)
     }
 
     /// Takes back the request connections that their workers have released. The next read detects
     /// those that are closed.
-    pub(crate) fn resume_left(&mut self) {
-        let left: Vec<_> = self.lent_requests.extract_if(.., |_, lent| lent.is_left()).collect();
-        for (connection, lent) in left {
-            let Some(mut found) = lent.take_back() else { continue };
+    pub(crate) fn resume_released(&mut self) {
+        let released: Vec<_> =
+            self.detached_requests.extract_if(.., |_, detached| detached.is_released()).collect();
+        for (connection, detached) in released {
+            let Some(mut entry) = detached.take_back() else { continue };
             let interest = Interest::READABLE | Interest::WRITABLE;
             let registered =
-                self.registry.register(&mut found.stream, token_of(connection), interest);
-            self.all.insert(connection, found);
+                self.registry.register(&mut entry.stream, token_of(connection), interest);
+            self.all.insert(connection, entry);
             self.readable.insert(connection);
             if registered.is_err() {
                 self.lose(connection, Change::Closed);
@@ -387,42 +388,46 @@ impl Connections {
 
     /// Passes to `take` the requests and replies from `from` that have arrived but that a worker
     /// has not read yet.
-    pub(crate) fn read_rest(&mut self, from: Member, mut take: impl FnMut(Member, &[u8])) {
-        for lent in self.lent_requests.values().filter(|lent| lent.from() == from) {
-            lent.read(&mut self.scratch, &mut take);
+    pub(crate) fn read_remaining(&mut self, from: Member, mut take: impl FnMut(Member, &[u8])) {
+        for detached in self.detached_requests.values().filter(|detached| detached.from() == from) {
+            detached.read(&mut self.scratch, &mut take);
         }
     }
 
     /// Like [`Connections::close`], but first passes to `take` any requests on the connection that
     /// its worker has not read yet.
-    pub(crate) fn read_rest_and_close(&mut self, connection: u64, take: impl FnMut(Member, &[u8])) {
-        if let Some(lent) = self.lent_requests.get(&connection) {
-            lent.read(&mut self.scratch, take);
+    pub(crate) fn read_remaining_and_close(
+        &mut self,
+        connection: u64,
+        take: impl FnMut(Member, &[u8]),
+    ) {
+        if let Some(detached) = self.detached_requests.get(&connection) {
+            detached.read(&mut self.scratch, take);
         }
         self.close(connection);
     }
 
     /// Returns the members that have sent data on detached request connections since the last call.
     pub(crate) fn heard_requests(&self) -> Vec<Member> {
-        self.lent_requests.values().filter_map(LentRequests::heard).collect()
+        self.detached_requests.values().filter_map(DetachedRequests::heard).collect()
     }
 
     /// Returns the members that have sent data on detached replication connections since the last
     /// call.
     pub(crate) fn heard(&self) -> Vec<Member> {
-        self.lent.values().filter_map(Lent::heard).collect()
+        self.detached.values().filter_map(DetachedReplication::heard).collect()
     }
 
     /// Closes the connections whose setup has timed out, and reports detached replication
     /// connections that have ended.
     pub(crate) fn tick(&mut self, now: Instant) {
-        let is_over = |_: &u64, lent: &mut Lent| lent.is_over();
-        let over: Vec<_> = self.lent.extract_if(.., is_over).collect();
+        let is_over = |_: &u64, detached: &mut DetachedReplication| detached.is_closed();
+        let over: Vec<_> = self.detached.extract_if(.., is_over).collect();
         self.accepted -= over.len();
         self.changes.extend(over.into_iter().map(|(connection, _)| (connection, Change::Closed)));
         while let Some(&(until, connection)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.deadlines.remove(&(until, connection));
-            if self.all.get(&connection).is_some_and(|found| found.stage != Stage::Open) {
+            if self.all.get(&connection).is_some_and(|entry| entry.stage != Stage::Open) {
                 self.lose(connection, Change::Closed);
             }
         }

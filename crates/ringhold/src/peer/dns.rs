@@ -13,50 +13,50 @@ use parking_lot::Mutex;
 const WAITING_MAX: usize = 256;
 
 /// A connection id and its resolved address, or `None` if the lookup failed.
-pub(crate) type Answer = (u64, Option<SocketAddr>);
+pub(crate) type Resolved = (u64, Option<SocketAddr>);
 
 /// An asynchronous host name resolver.
 #[derive(Debug)]
-pub(crate) struct Names {
-    bell: Arc<Waker>,
+pub(crate) struct Resolver {
+    waker: Arc<Waker>,
     /// `None` until the first lookup starts the thread.
-    asker: Option<SyncSender<(u64, Arc<str>)>>,
-    answers: Arc<Mutex<Vec<Answer>>>,
+    sender: Option<SyncSender<(u64, Arc<str>)>>,
+    results: Arc<Mutex<Vec<Resolved>>>,
 }
 
-impl Names {
-    /// Creates a resolver that wakes `bell` when results are ready.
-    pub(crate) fn new(bell: Arc<Waker>) -> Self {
-        Self { bell, asker: None, answers: Arc::default() }
+impl Resolver {
+    /// Creates a resolver that wakes `waker` when results are ready.
+    pub(crate) fn new(waker: Arc<Waker>) -> Self {
+        Self { waker, sender: None, results: Arc::default() }
     }
 
     /// Starts the thread, which ends when the resolver is dropped.
     fn start(&self) -> io::Result<SyncSender<(u64, Arc<str>)>> {
-        let (asker, asked) = sync_channel::<(u64, Arc<str>)>(WAITING_MAX);
-        let (to, bell) = (Arc::clone(&self.answers), Arc::clone(&self.bell));
+        let (sender, lookups) = sync_channel::<(u64, Arc<str>)>(WAITING_MAX);
+        let (to, waker) = (Arc::clone(&self.results), Arc::clone(&self.waker));
         std::thread::Builder::new().name("names".to_owned()).spawn(move || {
-            for (connection, name) in asked {
+            for (connection, name) in lookups {
                 let found = name.to_socket_addrs().map(Iterator::collect).unwrap_or_default();
                 to.lock().push((connection, choose(found, connection)));
-                drop(bell.wake());
+                drop(waker.wake());
             }
         })?;
-        Ok(asker)
+        Ok(sender)
     }
 
     /// Starts resolving `name` for `connection`. Returns false if the queue is full or the thread
     /// cannot start.
-    pub(crate) fn ask(&mut self, connection: u64, name: &Arc<str>) -> bool {
-        if self.asker.is_none() {
-            self.asker = self.start().ok();
+    pub(crate) fn resolve(&mut self, connection: u64, name: &Arc<str>) -> bool {
+        if self.sender.is_none() {
+            self.sender = self.start().ok();
         }
-        let asker = self.asker.as_ref();
-        asker.is_some_and(|asker| asker.try_send((connection, Arc::clone(name))).is_ok())
+        let sender = self.sender.as_ref();
+        sender.is_some_and(|sender| sender.try_send((connection, Arc::clone(name))).is_ok())
     }
 
     /// Takes the results completed since the last call.
-    pub(crate) fn answers(&self) -> Vec<Answer> {
-        std::mem::take(&mut *self.answers.lock())
+    pub(crate) fn results(&self) -> Vec<Resolved> {
+        std::mem::take(&mut *self.results.lock())
     }
 }
 

@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::replication::{Event, Outbox, Release, Ticket};
-use ringhold_node::forward_frame::{self, Length};
+use ringhold_node::forward_frame::{self, SizeClass};
 use ringhold_node::membership::peers::{Channel, Frames, Lane};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
@@ -29,7 +29,7 @@ use crate::cluster::PeerWriter;
 use crate::worker::mailbox::{Mail, Mailbox};
 
 /// Capacity, in messages, to which a shard's outbox shrinks after it is drained.
-const OUTBOX_KEPT: usize = 256;
+const OUTBOX_CAPACITY: usize = 256;
 
 /// Outputs for other members and for the cluster thread.
 #[derive(Debug, Default)]
@@ -41,9 +41,9 @@ pub(crate) struct Outgoing {
     /// Operator commands for the metadata leader.
     pub(crate) commands: Vec<Command>,
     /// Whether an operator has requested a forced takeover by this node.
-    pub(crate) takes_over: bool,
+    pub(crate) is_takeover_requested: bool,
     /// Replicas that were invalidated, with the check that failed.
-    pub(crate) voided: Vec<(Slot, &'static str)>,
+    pub(crate) invalidated: Vec<(Slot, &'static str)>,
 }
 
 impl Outgoing {
@@ -59,7 +59,7 @@ impl Outgoing {
     }
 
     /// Takes everything except the frames for the channels that satisfy `is_kept`.
-    fn take_but_for(&mut self, is_kept: impl Fn(&Channel) -> bool) -> Self {
+    fn take_except(&mut self, is_kept: impl Fn(&Channel) -> bool) -> Self {
         let mut taken = mem::take(self);
         for channel in taken.messages.channels().filter(&is_kept).collect::<Vec<_>>() {
             self.messages.put_back(channel, &mut taken.messages);
@@ -83,14 +83,14 @@ impl Outgoing {
         self.messages.is_empty()
             && self.requests.is_empty()
             && self.commands.is_empty()
-            && !self.takes_over
-            && self.voided.is_empty()
+            && !self.is_takeover_requested
+            && self.invalidated.is_empty()
     }
 }
 
 /// Pending notifications for the workers.
 #[derive(Debug, Default)]
-struct Told {
+struct WorkerNotifications {
     released: Vec<(Ticket, Release)>,
     /// Whether held requests can be retried.
     is_ready: bool,
@@ -100,22 +100,22 @@ struct Told {
 #[derive(Debug, Default)]
 pub(crate) struct SharedOutbox {
     outgoing: Mutex<Outgoing>,
-    told: Mutex<Told>,
+    notifications: Mutex<WorkerNotifications>,
     /// Whether anything has been queued since the last [`SharedOutbox::deliver`].
     is_due: AtomicBool,
     /// The writers of connected members. A thread takes a channel's frames only while it holds the
     /// writer's lock, which preserves their order.
     channels: RwLock<BTreeMap<Channel, Arc<Mutex<PeerWriter>>>>,
     /// Wakes the cluster thread.
-    bell: OnceLock<Arc<Waker>>,
+    waker: OnceLock<Arc<Waker>>,
     /// The mailbox of each worker, followed by that of the control plane.
     workers: OnceLock<Box<[Arc<Mailbox>]>>,
 }
 
 impl SharedOutbox {
     /// Sets the waker of the cluster thread. Only the first call has an effect.
-    pub(crate) fn connect_cluster(&self, bell: Arc<Waker>) {
-        drop(self.bell.set(bell));
+    pub(crate) fn connect_cluster(&self, waker: Arc<Waker>) {
+        drop(self.waker.set(waker));
     }
 
     /// Sets the mailboxes of the workers, followed by that of the control plane. Only the first
@@ -147,25 +147,29 @@ impl SharedOutbox {
             }
             drop(outgoing);
             // A map change can make every slot send a message, so release the excess capacity.
-            outbox.messages.shrink_to(OUTBOX_KEPT);
+            outbox.messages.shrink_to(OUTBOX_CAPACITY);
         }
         if outbox.events.is_empty() {
             return;
         }
-        let mut told = self.told.lock();
+        let mut notifications = self.notifications.lock();
         for event in outbox.events.drain(..) {
             match event {
-                Event::Release { ticket, release } => told.released.push((ticket, release)),
-                Event::Ready { .. } | Event::Deposed { .. } => told.is_ready = true,
-                Event::Void { slot, check } => self.outgoing.lock().voided.push((slot, check)),
+                Event::Release { ticket, release } => {
+                    notifications.released.push((ticket, release))
+                }
+                Event::Ready { .. } | Event::Deposed { .. } => notifications.is_ready = true,
+                Event::Invalidated { slot, check } => {
+                    self.outgoing.lock().invalidated.push((slot, check))
+                }
             }
         }
     }
 
     /// Lets any thread send directly on a newly opened connection. Only the cluster thread calls
     /// this, after it has sent all earlier frames for the channel.
-    pub(crate) fn open_channel(&self, channel: Channel, outlet: Arc<Mutex<PeerWriter>>) {
-        self.channels.write().insert(channel, outlet);
+    pub(crate) fn open_channel(&self, channel: Channel, writer: Arc<Mutex<PeerWriter>>) {
+        self.channels.write().insert(channel, writer);
     }
 
     /// Sends the queued frames for connected members.
@@ -176,22 +180,22 @@ impl SharedOutbox {
         }
         let channels = self.channels.read();
         for channel in due {
-            let Some(mut outlet) = channels.get(&channel).map(|outlet| outlet.lock()) else {
+            let Some(mut writer) = channels.get(&channel).map(|writer| writer.lock()) else {
                 continue;
             };
-            if !outlet.is_open() {
+            if !writer.is_open() {
                 continue;
             }
             let frames = self.outgoing.lock().take_for(channel);
             let refuse = |frame: Vec<u8>| {
-                let is_answer =
+                let is_reply =
                     channel.1 == Lane::Requests && forward_frame::ticket_of(&frame).is_none();
-                if is_answer { outlet.send_answer(frame) } else { outlet.send(frame) }.err()
+                if is_reply { writer.send_reply(frame) } else { writer.send(frame) }.err()
             };
             let refused: Vec<_> = frames.into_iter().filter_map(refuse).collect();
             // The cluster thread learns of a broken connection from its own events.
-            drop(outlet.flush());
-            drop(outlet);
+            drop(writer.flush());
+            drop(writer);
             if channel.1 == Lane::Requests {
                 self.requests_unsent(&refused);
             }
@@ -205,45 +209,45 @@ impl SharedOutbox {
     }
 
     /// Returns the bytes of replies in the size class `length` that are waiting to be sent to `to`.
-    pub(crate) fn unsent_len(&self, to: Member, length: Length) -> usize {
+    pub(crate) fn unsent_len(&self, to: Member, length: SizeClass) -> usize {
         let channels = self.channels.read();
         // Hold the writer's lock so that no frame moves from the outbox to the writer while
         // counting.
-        let outlet = channels.get(&(to, Lane::Requests)).map(|outlet| outlet.lock());
+        let writer = channels.get(&(to, Lane::Requests)).map(|writer| writer.lock());
         let outgoing = self.outgoing.lock();
         let of_member = outgoing.requests.iter().filter(|(member, _)| *member == to);
-        let here = length.sum(of_member.map(|(_, frame)| forward_frame::long_answer_len(frame)));
-        here + outlet.map_or(0, |outlet| outlet.answers_len(length))
+        let here = length.sum(of_member.map(|(_, frame)| forward_frame::long_reply_len(frame)));
+        here + writer.map_or(0, |writer| writer.replies_len(length))
     }
 
     /// Returns the bytes of replies from `from` in the size class `length` that are waiting in
     /// mailboxes.
-    pub(crate) fn unread_len(&self, from: Member, length: Length) -> usize {
+    pub(crate) fn unread_len(&self, from: Member, length: SizeClass) -> usize {
         self.workers
             .get()
             .into_iter()
             .flatten()
-            .map(|worker| worker.answers_len(from, length))
+            .map(|worker| worker.replies_len(from, length))
             .sum()
     }
 
     /// Sends an operator's command to the metadata leader. It may be lost, so the caller must check
     /// the map for its effect.
-    pub(crate) fn operate(&self, command: Command) {
+    pub(crate) fn send_command(&self, command: Command) {
         self.outgoing.lock().commands.push(command);
-        self.ring();
+        self.wake_cluster();
     }
 
     /// Requests that this node become the sole voter if there is no leader. This may fail, so the
     /// caller must check the map.
     pub(crate) fn take_over(&self) {
-        self.outgoing.lock().takes_over = true;
-        self.ring();
+        self.outgoing.lock().is_takeover_requested = true;
+        self.wake_cluster();
     }
 
     /// Wakes the cluster thread. If that fails, the thread finds the work on its next tick.
-    fn ring(&self) {
-        drop(self.bell.get().map(|bell| bell.wake()));
+    fn wake_cluster(&self) {
+        drop(self.waker.get().map(|waker| waker.wake()));
     }
 
     /// Returns whether [`SharedOutbox::deliver`] has work to do.
@@ -258,14 +262,14 @@ impl SharedOutbox {
     /// caller must not hold a shard lock.
     pub(crate) fn deliver(&self) {
         self.is_due.store(false, Ordering::Release);
-        let told = mem::take(&mut *self.told.lock());
-        if told.is_ready {
+        let notifications = mem::take(&mut *self.notifications.lock());
+        if notifications.is_ready {
             self.retry_held();
         }
-        if !told.released.is_empty() {
+        if !notifications.released.is_empty() {
             let workers = self.workers.get().map_or(&[][..], |workers| workers);
             let mut released = vec![Vec::new(); workers.len()];
-            for (ticket, release) in told.released {
+            for (ticket, release) in notifications.released {
                 if let Some(of_worker) = released.get_mut(forward_frame::worker_of(ticket)) {
                     of_worker.push((ticket, release));
                 }
@@ -278,30 +282,30 @@ impl SharedOutbox {
         }
         self.send();
         if !self.outgoing.lock().is_empty() {
-            self.ring();
+            self.wake_cluster();
         }
     }
 
     /// Takes the released replies of `worker`. The worker calls this itself, which avoids a wakeup.
     pub(crate) fn take_released(&self, worker: usize) -> Vec<(Ticket, Release)> {
-        let released = &mut self.told.lock().released;
-        let is_its = |(ticket, _): &(Ticket, Release)| forward_frame::worker_of(*ticket) == worker;
-        if released.iter().all(is_its) {
+        let released = &mut self.notifications.lock().released;
+        let is_own = |(ticket, _): &(Ticket, Release)| forward_frame::worker_of(*ticket) == worker;
+        if released.iter().all(is_own) {
             return mem::take(released);
         }
-        released.extract_if(.., |it| is_its(it)).collect()
+        released.extract_if(.., |it| is_own(it)).collect()
     }
 
-    /// Hands the connection in `letter` to the worker at index `number` modulo the worker count,
+    /// Hands the connection in `mail` to the worker at index `number` modulo the worker count,
     /// which reads it from now on.
-    pub(crate) fn lend(&self, number: usize, letter: Mail) {
+    pub(crate) fn assign_to_worker(&self, number: usize, mail: Mail) {
         // The last mailbox is the control plane's.
         let workers =
             self.workers.get().and_then(|all| all.split_last()).map_or(&[][..], |it| it.1);
         let idx = number.checked_rem(workers.len());
         // Without a worker, the cluster thread reads this connection or its replacement.
         if let Some(worker) = idx.and_then(|idx| workers.get(idx)) {
-            worker.put(letter);
+            worker.put(mail);
         }
     }
 
@@ -319,17 +323,17 @@ impl SharedOutbox {
         let channels = self.channels.read();
         // Frames queued for a connected member since the send must stay here, to keep their order
         // with later frames.
-        self.outgoing.lock().take_but_for(|channel| channels.contains_key(channel))
+        self.outgoing.lock().take_except(|channel| channels.contains_key(channel))
     }
 
     /// Removes the channels of closed connections, so that their frames go to the cluster thread.
     /// Only that thread calls this.
     pub(crate) fn forget_closed(&self) {
-        self.channels.write().retain(|_, outlet| outlet.lock().is_open());
+        self.channels.write().retain(|_, writer| writer.lock().is_open());
     }
 
     /// Posts a forwarded request or reply from `from` to the responsible worker.
-    pub(crate) fn request_came(&self, from: Member, frame: Vec<u8>) {
+    pub(crate) fn route_received(&self, from: Member, frame: Vec<u8>) {
         if let Some(worker) = self.mailbox_for(from, &frame) {
             worker.put(Mail::Request { from, frame });
         }

@@ -18,7 +18,7 @@ use super::connection::{Connection, READ_LEN, next_frame};
 use super::writer::{HEAD_LEN, PeerWriter};
 
 /// A peer connection that a worker's event loop polls.
-pub(crate) trait Watched {
+pub(crate) trait PeerReader {
     /// Registers the connection for readable events.
     ///
     /// # Errors
@@ -28,7 +28,7 @@ pub(crate) trait Watched {
 
     /// Records that the peer has closed its side. No further event will arrive, so the remaining
     /// data must be read up to the EOF.
-    fn note_end(&mut self);
+    fn note_read_closed(&mut self);
 
     /// Returns whether another thread has closed the connection, which produces no event.
     fn is_gone(&self) -> bool;
@@ -44,34 +44,34 @@ pub(crate) struct ReplicationReader {
     /// member.
     to: Member,
     /// Received bytes that do not form a complete frame yet.
-    rest: Vec<u8>,
-    has_come: Arc<AtomicBool>,
+    partial: Vec<u8>,
+    has_received: Arc<AtomicBool>,
 }
 
 /// The cluster thread's handle to a detached replication connection. Dropping it shuts the
 /// connection down.
 #[derive(Debug)]
-pub(crate) struct Lent {
-    outlet: Arc<Mutex<PeerWriter>>,
+pub(crate) struct DetachedReplication {
+    writer: Arc<Mutex<PeerWriter>>,
     from: Member,
-    has_come: Arc<AtomicBool>,
+    has_received: Arc<AtomicBool>,
 }
 
-impl Drop for Lent {
+impl Drop for DetachedReplication {
     fn drop(&mut self) {
-        self.outlet.lock().shut();
+        self.writer.lock().shut_down();
     }
 }
 
-impl Lent {
+impl DetachedReplication {
     /// Returns the peer if it has sent anything since the last call.
     pub(crate) fn heard(&self) -> Option<Member> {
-        self.has_come.swap(false, Ordering::Relaxed).then_some(self.from)
+        self.has_received.swap(false, Ordering::Relaxed).then_some(self.from)
     }
 
     /// Returns whether the connection has ended.
-    pub(crate) fn is_over(&self) -> bool {
-        !self.outlet.lock().is_open()
+    pub(crate) fn is_closed(&self) -> bool {
+        !self.writer.lock().is_open()
     }
 }
 
@@ -97,20 +97,20 @@ impl ReadBuffer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
     /// The socket has no more data for now.
-    Dry,
+    Drained,
     /// The socket may have more data.
     More,
     /// The connection is closed or broken.
     End,
 }
 
-impl Watched for ReplicationReader {
+impl PeerReader for ReplicationReader {
     fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(&mut self.connection.stream, token, Interest::READABLE)
     }
 
-    fn note_end(&mut self) {
-        self.connection.is_ending = true;
+    fn note_read_closed(&mut self) {
+        self.connection.is_read_closed = true;
     }
 
     fn is_gone(&self) -> bool {
@@ -122,12 +122,15 @@ impl Watched for ReplicationReader {
 
 impl ReplicationReader {
     /// Creates the reader and the cluster thread's handle for a connection from `from` to `to`.
-    pub(crate) fn new(mut connection: Connection, (from, to): (Member, Member)) -> (Self, Lent) {
-        let has_come = Arc::new(AtomicBool::new(true));
-        let outlet = Arc::clone(&connection.outlet);
-        let lent = Lent { outlet, from, has_come: Arc::clone(&has_come) };
-        let rest = connection.take_input();
-        (Self { connection, from, to, rest, has_come }, lent)
+    pub(crate) fn new(
+        mut connection: Connection,
+        (from, to): (Member, Member),
+    ) -> (Self, DetachedReplication) {
+        let has_received = Arc::new(AtomicBool::new(true));
+        let writer = Arc::clone(&connection.writer);
+        let handle = DetachedReplication { writer, from, has_received: Arc::clone(&has_received) };
+        let partial = connection.take_input();
+        (Self { connection, from, to, partial, has_received }, handle)
     }
 
     /// Returns the sending member.
@@ -140,35 +143,35 @@ impl ReplicationReader {
         self.to
     }
 
-    /// Reads once and stores the complete messages in `basin`.
-    pub(crate) fn read(&mut self, basin: &mut ReadBuffer) -> Flow {
-        basin.messages.clear();
-        let len = match self.connection.stream.read(basin.scratch()) {
+    /// Reads once and stores the complete messages in `read_buffer`.
+    pub(crate) fn read(&mut self, read_buffer: &mut ReadBuffer) -> Flow {
+        read_buffer.messages.clear();
+        let len = match self.connection.stream.read(read_buffer.scratch()) {
             Ok(0) => return Flow::End,
             Ok(len) => len,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Flow::Dry,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Flow::Drained,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Flow::More,
             Err(_) => return Flow::End,
         };
-        self.has_come.store(true, Ordering::Relaxed);
-        let ReadBuffer { buffer, messages } = basin;
-        let is_sound = if self.rest.is_empty() {
+        self.has_received.store(true, Ordering::Relaxed);
+        let ReadBuffer { buffer, messages } = read_buffer;
+        let is_valid = if self.partial.is_empty() {
             self.take_frames(buffer, len, messages)
         } else {
             // Append to the partial frame from an earlier read.
-            self.rest.extend_from_slice(&buffer[..len]);
-            match next_frame(&self.rest) {
+            self.partial.extend_from_slice(&buffer[..len]);
+            match next_frame(&self.partial) {
                 // A large frame takes many reads, so avoid copying it on each.
                 Ok(None) => true,
                 Ok(Some(_)) => {
-                    let joined = Arc::new(std::mem::take(&mut self.rest));
+                    let joined = Arc::new(std::mem::take(&mut self.partial));
                     self.take_frames(&joined, joined.len(), messages)
                 }
                 Err(_) => false,
             }
         };
-        match is_sound {
-            true if len < READ_LEN && !self.connection.is_ending => Flow::Dry,
+        match is_valid {
+            true if len < READ_LEN && !self.connection.is_read_closed => Flow::Drained,
             true => Flow::More,
             false => Flow::End,
         }
@@ -196,7 +199,7 @@ impl ReplicationReader {
                 Err(_) => return false,
             }
         }
-        self.rest.extend_from_slice(&bytes[used..len]);
+        self.partial.extend_from_slice(&bytes[used..len]);
         true
     }
 }

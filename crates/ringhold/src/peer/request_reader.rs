@@ -16,13 +16,13 @@ use mio::{Interest, Registry, Token, Waker};
 use parking_lot::Mutex;
 use ringhold_types::id::Member;
 
-use super::connection::{Came, Connection, KERNEL_LEN, READ_LEN};
-use super::replication_reader::{Flow, Watched};
+use super::connection::{Connection, READ_LEN, ReadStatus, SOCKET_BUFFER_LEN};
+use super::replication_reader::{Flow, PeerReader};
 
 /// Number of reads that drain the kernel's receive buffer, which is twice the configured size. With
 /// fewer, a worker with long batches would receive large values slowly and delay everything behind
 /// them.
-const READS_MAX: usize = 2 * KERNEL_LEN / READ_LEN + 1;
+const READS_MAX: usize = 2 * SOCKET_BUFFER_LEN / READ_LEN + 1;
 
 /// The state shared by the worker and the cluster thread.
 #[derive(Debug)]
@@ -32,9 +32,9 @@ struct Receiver {
     /// `None` once the cluster thread has taken the connection back. Frames are passed on under
     /// this lock, which keeps them in order.
     connection: Mutex<Option<Connection>>,
-    has_come: AtomicBool,
+    has_received: AtomicBool,
     /// Whether the worker has stopped reading the connection.
-    is_left: AtomicBool,
+    is_released: AtomicBool,
 }
 
 impl Receiver {
@@ -46,14 +46,14 @@ impl Receiver {
 
     fn read_once(&self, scratch: &mut [u8], mut take: impl FnMut(&[u8])) -> Flow {
         let Some(connection) = &mut *self.connection.lock() else { return Flow::End };
-        let came = connection.read(scratch);
-        let is_sound = connection.frames(|frame| {
-            self.has_come.store(true, Ordering::Relaxed);
+        let status = connection.read(scratch);
+        let is_valid = connection.frames(|frame| {
+            self.has_received.store(true, Ordering::Relaxed);
             take(frame);
         });
-        match came {
-            Ok(Came::All) if is_sound => Flow::Dry,
-            Ok(Came::Some) if is_sound => Flow::More,
+        match status {
+            Ok(ReadStatus::Drained) if is_valid => Flow::Drained,
+            Ok(ReadStatus::More) if is_valid => Flow::More,
             Ok(_) | Err(_) => Flow::End,
         }
     }
@@ -62,30 +62,31 @@ impl Receiver {
 /// A request connection that a worker reads. Dropping it returns the connection to the cluster
 /// thread.
 #[derive(Debug)]
-pub(crate) struct RequestInlet {
+pub(crate) struct RequestReader {
     receiver: Arc<Receiver>,
-    bell: Arc<Waker>,
+    waker: Arc<Waker>,
 }
 
-impl Drop for RequestInlet {
+impl Drop for RequestReader {
     fn drop(&mut self) {
-        self.receiver.is_left.store(true, Ordering::Release);
+        self.receiver.is_released.store(true, Ordering::Release);
         // If the wake fails, the cluster thread notices on its next tick.
-        drop(self.bell.wake());
+        drop(self.waker.wake());
     }
 }
 
-impl RequestInlet {
-    /// Creates the reader and the cluster thread's handle for a connection from `from`. `bell`
+impl RequestReader {
+    /// Creates the reader and the cluster thread's handle for a connection from `from`. `waker`
     /// wakes the cluster thread.
     pub(crate) fn new(
         connection: Connection,
         from: Member,
-        bell: Arc<Waker>,
-    ) -> (Self, LentRequests) {
-        let (connection, [has_come, is_left]) = (Mutex::new(Some(connection)), Default::default());
-        let receiver = Arc::new(Receiver { from, connection, has_come, is_left });
-        (Self { receiver: Arc::clone(&receiver), bell }, LentRequests(receiver))
+        waker: Arc<Waker>,
+    ) -> (Self, DetachedRequests) {
+        let (connection, [has_received, is_released]) =
+            (Mutex::new(Some(connection)), Default::default());
+        let receiver = Arc::new(Receiver { from, connection, has_received, is_released });
+        (Self { receiver: Arc::clone(&receiver), waker }, DetachedRequests(receiver))
     }
 
     /// Reads the available data through `scratch`, which has [`READ_LEN`] bytes, and passes each
@@ -95,7 +96,7 @@ impl RequestInlet {
     }
 }
 
-impl Watched for RequestInlet {
+impl PeerReader for RequestReader {
     fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         let connection = self.receiver.connection.lock();
         let stream = &connection.as_ref().ok_or(io::ErrorKind::NotConnected)?.stream;
@@ -104,9 +105,9 @@ impl Watched for RequestInlet {
         registry.register(&mut SourceFd(&stream.as_raw_fd()), token, Interest::READABLE)
     }
 
-    fn note_end(&mut self) {
+    fn note_read_closed(&mut self) {
         if let Some(connection) = &mut *self.receiver.connection.lock() {
-            connection.is_ending = true;
+            connection.is_read_closed = true;
         }
     }
 
@@ -117,15 +118,15 @@ impl Watched for RequestInlet {
 
 /// The cluster thread's handle to a detached request connection. Dropping it closes the connection.
 #[derive(Debug)]
-pub(crate) struct LentRequests(Arc<Receiver>);
+pub(crate) struct DetachedRequests(Arc<Receiver>);
 
-impl Drop for LentRequests {
+impl Drop for DetachedRequests {
     fn drop(&mut self) {
         drop(self.take_back());
     }
 }
 
-impl LentRequests {
+impl DetachedRequests {
     /// Returns the sending member.
     pub(crate) fn from(&self) -> Member {
         self.0.from
@@ -133,17 +134,17 @@ impl LentRequests {
 
     /// Returns the peer if it has sent a frame since the last call.
     pub(crate) fn heard(&self) -> Option<Member> {
-        self.0.has_come.swap(false, Ordering::Relaxed).then_some(self.0.from)
+        self.0.has_received.swap(false, Ordering::Relaxed).then_some(self.0.from)
     }
 
-    /// Reads on behalf of the worker, like [`RequestInlet::read`].
+    /// Reads on behalf of the worker, like [`RequestReader::read`].
     pub(crate) fn read(&self, scratch: &mut [u8], take: impl FnMut(Member, &[u8])) -> Flow {
         self.0.read(scratch, take)
     }
 
     /// Returns whether the worker has released the connection.
-    pub(crate) fn is_left(&self) -> bool {
-        self.0.is_left.load(Ordering::Acquire)
+    pub(crate) fn is_released(&self) -> bool {
+        self.0.is_released.load(Ordering::Acquire)
     }
 
     /// Takes the connection back, after which the worker reads nothing more. Returns `None` on

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 use std::net::Shutdown;
 
-use ringhold_node::forward_frame::{Length, long_answer_len};
+use ringhold_node::forward_frame::{SizeClass, long_reply_len};
 use socket2::Socket;
 
 use super::connection::FRAME_LEN_MAX;
@@ -39,14 +39,14 @@ pub(crate) struct PeerWriter {
     taken_len: u64,
     /// The large replies that are not fully sent, oldest first. Each holds the value of `taken_len`
     /// at its end, and its size in bytes.
-    answers: VecDeque<(u64, usize)>,
+    replies: VecDeque<(u64, usize)>,
 }
 
 impl PeerWriter {
     /// Creates a writer for a nonblocking socket.
     pub(crate) fn new(socket: Socket) -> Self {
-        let (pieces, answers) = (VecDeque::new(), VecDeque::new());
-        Self { socket: Some(socket), pieces, sent: 0, unsent_len: 0, taken_len: 0, answers }
+        let (pieces, replies) = (VecDeque::new(), VecDeque::new());
+        Self { socket: Some(socket), pieces, sent: 0, unsent_len: 0, taken_len: 0, replies }
     }
 
     /// Returns whether the connection is still open.
@@ -55,7 +55,7 @@ impl PeerWriter {
     }
 
     /// Shuts the connection down in both directions, which also ends its reader.
-    pub(crate) fn shut(&mut self) {
+    pub(crate) fn shut_down(&mut self) {
         if let Some(socket) = &self.socket {
             // The reader sees EOF. An error means that the connection has already ended.
             drop(socket.shutdown(Shutdown::Both));
@@ -67,7 +67,7 @@ impl PeerWriter {
     pub(crate) fn close(&mut self) {
         self.socket = None;
         self.pieces.clear();
-        self.answers.clear();
+        self.replies.clear();
         self.unsent_len = 0;
     }
 
@@ -77,8 +77,8 @@ impl PeerWriter {
     }
 
     /// Returns the queued bytes of replies in the size class `length`.
-    pub(crate) fn answers_len(&self, length: Length) -> usize {
-        length.sum(self.answers.iter().map(|&(_, len)| len))
+    pub(crate) fn replies_len(&self, length: SizeClass) -> usize {
+        length.sum(self.replies.iter().map(|&(_, len)| len))
     }
 
     fn longest(&self) -> usize {
@@ -96,11 +96,11 @@ impl PeerWriter {
     /// Queues a reply regardless of the queue limit, because replies are never retransmitted and
     /// large ones are produced only while few are queued. Returns the frame if it exceeds the
     /// maximum frame length.
-    pub(crate) fn send_answer(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
-        let len = long_answer_len(&frame);
+    pub(crate) fn send_reply(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
+        let len = long_reply_len(&frame);
         self.push(frame)?;
         if len > 0 {
-            self.answers.push_back((self.taken_len + self.unsent_len as u64, len));
+            self.replies.push_back((self.taken_len + self.unsent_len as u64, len));
         }
         Ok(())
     }
@@ -125,7 +125,7 @@ impl PeerWriter {
     }
 
     /// Queues bytes without a length prefix for the next [`PeerWriter::flush`].
-    pub(crate) fn send_bare(&mut self, bytes: Vec<u8>) {
+    pub(crate) fn send_unframed(&mut self, bytes: Vec<u8>) {
         if !bytes.is_empty() {
             self.unsent_len += bytes.len();
             self.pieces.push_back(bytes);
@@ -154,7 +154,7 @@ impl PeerWriter {
                     self.sent += len;
                     self.unsent_len -= len;
                     self.taken_len += len as u64;
-                    while self.answers.pop_front_if(|(end, _)| *end <= self.taken_len).is_some() {}
+                    while self.replies.pop_front_if(|(end, _)| *end <= self.taken_len).is_some() {}
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -179,43 +179,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_taken_however_much_waits_and_counts_until_it_has_left() {
+    fn reply_bypasses_the_queue_limit_and_counts_until_sent() {
         let (ours, mut theirs) = UnixStream::pair().expect("a socket pair can be created");
         ours.set_nonblocking(true).expect("the socket can be made nonblocking");
-        let mut outlet = PeerWriter::new(ours.into());
-        while outlet.send(vec![0; 1 << 20]).is_ok() {}
+        let mut writer = PeerWriter::new(ours.into());
+        while writer.send(vec![0; 1 << 20]).is_ok() {}
         let value = vec![0; 1 << 20];
         let (ticket, map, outcome) = (ticket(0, 0, 0), MapIdx(0), Outcome::Done(&value));
-        let answer = Frame::Answer { ticket, map, outcome }.to_bytes();
+        let reply = Frame::Reply { ticket, map, outcome }.to_bytes();
         let (len, mut piece) = (value.len(), vec![0; 1 << 20]);
-        assert!(outlet.send_answer(answer).is_ok());
-        while outlet.unsent_len() > 0 {
-            assert_eq!([Length::Medium, Length::Large].map(|it| outlet.answers_len(it)), [0, len]);
-            outlet.flush().expect("the connection is open");
+        assert!(writer.send_reply(reply).is_ok());
+        while writer.unsent_len() > 0 {
+            assert_eq!(
+                [SizeClass::Medium, SizeClass::Large].map(|it| writer.replies_len(it)),
+                [0, len]
+            );
+            writer.flush().expect("the connection is open");
             assert!(theirs.read(&mut piece).expect("the connection is open") > 0);
         }
-        assert_eq!(outlet.answers_len(Length::Large), 0);
+        assert_eq!(writer.replies_len(SizeClass::Large), 0);
     }
 
     #[test]
-    fn frames_of_any_length_arrive_in_order_however_little_the_kernel_takes() {
+    fn frames_of_any_length_arrive_in_order_despite_partial_writes() {
         let (near, mut far) = UnixStream::pair().expect("a socket pair can be created");
         near.set_nonblocking(true).expect("the socket can be made nonblocking");
-        let (mut outlet, mut expected) = (PeerWriter::new(near.into()), Vec::new());
+        let (mut writer, mut expected) = (PeerWriter::new(near.into()), Vec::new());
         for (number, len) in
             (0..200).zip([0, 9, PIECE_LEN - 1, PIECE_LEN, 100_000].into_iter().cycle())
         {
             let frame = vec![number; len];
             expected.extend(u32::try_from(len).expect("the length fits in u32").to_le_bytes());
             expected.extend(&frame);
-            outlet.send(frame).expect("the queue is not full");
+            writer.send(frame).expect("the queue is not full");
         }
-        let (mut came, mut scratch) = (Vec::<u8>::new(), [0; 7001]);
-        while came.len() < expected.len() {
-            outlet.flush().expect("the connection is open");
+        let (mut received, mut scratch) = (Vec::<u8>::new(), [0; 7001]);
+        while received.len() < expected.len() {
+            writer.flush().expect("the connection is open");
             let len = far.read(&mut scratch).expect("the connection is open");
-            came.extend(&scratch[..len]);
+            received.extend(&scratch[..len]);
         }
-        assert!(came == expected && outlet.unsent_len() == 0);
+        assert!(received == expected && writer.unsent_len() == 0);
     }
 }

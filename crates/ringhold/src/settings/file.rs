@@ -189,27 +189,27 @@ fn switch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<bool>, D::Error> 
 
 /// Deserializes a float or an integer.
 fn number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>, D::Error> {
-    let without_point = |value: &Value| i32::try_from(value.as_integer()?).ok().map(f64::from);
+    let from_integer = |value: &Value| i32::try_from(value.as_integer()?).ok().map(f64::from);
     read(from, "a number, such as 1 or 0.5", |value| {
-        value.as_float().or_else(|| without_point(value))
+        value.as_float().or_else(|| from_integer(value))
     })
 }
 
 /// Deserializes an integer.
-fn whole<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
+fn integer<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
     read(from, "an integer without quotes", Value::as_integer)
 }
 
 /// Deserializes a non-negative integer.
 fn count<'de, D: Deserializer<'de>, T: TryFrom<i64>>(from: D) -> Result<Option<T>, D::Error> {
-    let Some(number) = whole(from)? else { return Ok(None) };
+    let Some(number) = integer(from)? else { return Ok(None) };
     let negative = |_| D::Error::custom(format!("must be at least 0, got {number}"));
     T::try_from(number).map(Some).map_err(negative)
 }
 
 /// Deserializes a replica count.
 fn copies<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u8>, D::Error> {
-    let Some(number) = whole(from)? else { return Ok(None) };
+    let Some(number) = integer(from)? else { return Ok(None) };
     let invalid =
         |_| D::Error::custom(format!("must be between 1 and {REPLICAS_MAX}, got {number}"));
     u8::try_from(number).map(Some).map_err(invalid)

@@ -15,7 +15,7 @@ fn the_defaults_are_valid_and_use_half_of_the_memory() {
 }
 
 #[test]
-fn amounts_are_read_as_people_write_them() {
+fn byte_counts_parse_with_common_units() {
     for (text, bytes) in [
         ("1GiB", Some(1 << 30)),
         ("512mb", Some(512 << 20)),
@@ -43,7 +43,7 @@ fn addresses_are_ipv4_ipv6_names_and_paths() {
 }
 
 #[test]
-fn an_address_is_given_once() {
+fn duplicate_listen_address_is_rejected() {
     let mut twice = settings();
     twice.resp.push(twice.http[0].clone());
     let error = twice.check().expect_err("the address is used twice").to_string();
@@ -64,7 +64,7 @@ fn an_address_beyond_loopback_needs_a_password_or_insecure() {
 }
 
 #[test]
-fn a_witness_is_no_standby() {
+fn witness_and_standby_are_mutually_exclusive() {
     let mut both = settings();
     (both.duty, both.is_standby, both.join) = (Duty::Witness, true, vec!["other:1".to_owned()]);
     assert_eq!(both.check().expect_err("a witness cannot be a standby").setting, "standby");
@@ -73,7 +73,7 @@ fn a_witness_is_no_standby() {
 }
 
 #[test]
-fn a_node_has_room_for_a_client() {
+fn max_connections_must_be_positive() {
     let mut closed = settings();
     closed.connections_max = 0;
     let error = closed.check().expect_err("no client could connect").to_string();
@@ -83,7 +83,7 @@ fn a_node_has_room_for_a_client() {
 }
 
 #[test]
-fn a_value_limit_fits_the_memory() {
+fn max_value_is_limited_to_an_eighth_of_the_memory() {
     let mut limited = settings();
     limited.value_len_max =
         Some(usize::try_from(limited.memory / 8).expect("the limit fits a usize"));
@@ -93,7 +93,7 @@ fn a_value_limit_fits_the_memory() {
 }
 
 #[test]
-fn a_bad_file_is_told_by_line_key_and_valid_keys() {
+fn file_errors_name_the_line_key_and_valid_values() {
     let path = std::env::temp_dir().join(format!("ringhold-settings-{}.toml", std::process::id()));
     let name = path.display().to_string();
     for (line, valid) in [

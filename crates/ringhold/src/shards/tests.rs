@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ringhold_node::number;
-use ringhold_node::shard::access::{Access, ShardLocks, with_room};
+use ringhold_node::shard::access::{Access, ShardLocks, with_eviction};
 use ringhold_node::shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Put, UpdateError, Value, ValueRef};
@@ -21,8 +21,8 @@ use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::Shards;
-use history::{Done, Event, is_linearizable};
-use threads::{Body, check, together};
+use history::{Event, Operation, is_linearizable};
+use threads::{Body, check, run_concurrently};
 
 /// Sixteen shards with small segments, which are quick to create.
 const GEOMETRY: Geometry = Geometry {
@@ -51,9 +51,9 @@ impl World {
     fn new(keys: &[&str], value_len: usize) -> Arc<Self> {
         let budget = Budget::new(&GEOMETRY);
         let seed = HashSeed::new(7);
-        let cell = |idx| ShardState::new(idx, &GEOMETRY, seed, &budget);
+        let shard = |idx| ShardState::new(idx, &GEOMETRY, seed, &budget);
         Arc::new(Self {
-            shards: Shards::new((0..GEOMETRY.shards).map(cell).collect()),
+            shards: Shards::new((0..GEOMETRY.shards).map(shard).collect()),
             budget: Arc::clone(&budget),
             seed,
             keys: keys.iter().map(|&key| key.to_owned()).collect(),
@@ -69,18 +69,18 @@ impl World {
     }
 
     /// Runs an operation on a key and records its result with its call and return times.
-    fn record(&self, key: usize, operation: impl FnOnce() -> Done) {
+    fn record(&self, key: usize, operation: impl FnOnce() -> Operation) {
         let called = self.clock.fetch_add(1, Ordering::Relaxed);
         let done = operation();
-        let answered = self.clock.fetch_add(1, Ordering::Relaxed);
-        let event = Event { key, done, called, answered };
+        let returned = self.clock.fetch_add(1, Ordering::Relaxed);
+        let event = Event { key, done, called, returned };
         self.events.lock().expect("the lock is not poisoned").push(event);
         assert!(self.budget.used() <= self.budget.limit(), "the memory limit is never exceeded");
     }
 
     fn get(&self, key: usize, now: Now) -> Option<u64> {
         let key = self.key(key);
-        let read = |cell: &ShardState| match cell.lookup(key, now) {
+        let read = |shard: &ShardState| match shard.lookup(key, now) {
             Lookup::Hit(entry) => (Some(number_of(&entry)), false),
             Lookup::Expired => (None, true),
             Lookup::Miss => (None, false),
@@ -88,7 +88,7 @@ impl World {
         let mut access = Access::each(&self.shards);
         let (seen, is_expired) = access.read(key.at.slot, read);
         if is_expired {
-            access.write(key.at.slot, |cell, _| cell.reap(key, now));
+            access.write(key.at.slot, |shard, _| shard.remove_if_expired(key, now));
         }
         seen
     }
@@ -99,9 +99,9 @@ impl World {
         let key = self.key(key);
         let mut written = 0;
         let mut text = String::new();
-        let done = Access::each(&self.shards).write(key.at.slot, |cell, cells| {
-            with_room(cells, cell, now, |cell| {
-                cell.update(key, now, |old| {
+        let done = Access::each(&self.shards).write(key.at.slot, |shard, shards| {
+            with_eviction(shards, shard, now, |shard| {
+                shard.update(key, now, |old| {
                     written = next(old.as_ref().map(number_of));
                     // Vary the length, so that most writes need to allocate.
                     let width = self.value_len
@@ -127,8 +127,8 @@ impl World {
     fn delete(&self, key: usize, now: Now) -> bool {
         let key = self.key(key);
         let mut was_there = false;
-        let done = Access::each(&self.shards).write(key.at.slot, |cell, _| {
-            cell.update(key, now, |old| {
+        let done = Access::each(&self.shards).write(key.at.slot, |shard, _| {
+            shard.update(key, now, |old| {
                 was_there = old.is_some();
                 Decision::Delete
             })
@@ -144,30 +144,30 @@ impl World {
         let now = now(0);
         let slot = self.key(key).at.slot;
         match prng.below(if reclaims { 12 } else { 10 }) {
-            0..=3 => self.record(key, || Done::Get(self.get(key, now))),
+            0..=3 => self.record(key, || Operation::Get(self.get(key, now))),
             4..=6 => {
                 let value = prng.below(1_000_000);
                 self.record(key, || match self.write(key, now, |_| value) {
-                    Some(_) => Done::Set(value),
-                    None => Done::Refused,
+                    Some(_) => Operation::Set(value),
+                    None => Operation::Refused,
                 });
             }
-            7 => self.record(key, || Done::Delete(self.delete(key, now))),
+            7 => self.record(key, || Operation::Delete(self.delete(key, now))),
             8..=9 => self.record(key, || {
                 let next = |old: Option<u64>| old.unwrap_or(0) + 1;
-                self.write(key, now, next).map_or(Done::Refused, Done::Increment)
+                self.write(key, now, next).map_or(Operation::Refused, Operation::Increment)
             }),
-            10 => self.reclaim(slot, |cell| cell.evict_one(now)),
-            _ => self.reclaim(slot, |cell| cell.tick(now, 10).more),
+            10 => self.reclaim(slot, |shard| shard.evict_one(now)),
+            _ => self.reclaim(slot, |shard| shard.tick(now, 10).has_more),
         }
     }
 
     /// Runs `work`, which may remove any entry of the shard, and records that for every key.
     fn reclaim(&self, slot: ringhold_types::slot::Slot, work: impl Fn(&mut ShardState) -> bool) {
         let called = self.clock.fetch_add(1, Ordering::Relaxed);
-        Access::each(&self.shards).write(slot, |cell, _| work(cell));
-        let answered = self.clock.fetch_add(1, Ordering::Relaxed);
-        let event = |key| Event { key, done: Done::Reclaim, called, answered };
+        Access::each(&self.shards).write(slot, |shard, _| work(shard));
+        let returned = self.clock.fetch_add(1, Ordering::Relaxed);
+        let event = |key| Event { key, done: Operation::Reclaim, called, returned };
         let all = (0..self.keys.len()).map(event);
         self.events.lock().expect("the lock is not poisoned").extend(all);
     }
@@ -179,7 +179,7 @@ impl World {
             let mut prng = Prng::new(seed.wrapping_add(thread));
             Box::new(move || (0..steps).for_each(|_| world.step(&mut prng, reclaims)))
         };
-        together((0..THREADS).map(body).collect());
+        run_concurrently((0..THREADS).map(body).collect());
     }
 
     /// Checks that every key's history is linearizable and that the shards' invariants hold.
@@ -193,7 +193,7 @@ impl World {
         let access = Access::each(&self.shards);
         access.read_each(ShardState::check_invariants);
         let mut held = 0;
-        access.read_each(|cell| held += cell.shard().stats().held);
+        access.read_each(|shard| held += shard.store().stats().charged_bytes);
         assert_eq!(
             held,
             self.budget.used() - self.charged(),
@@ -203,7 +203,7 @@ impl World {
 
     /// Returns the bytes that the test itself has charged to the budget, which no shard holds.
     fn charged(&self) -> u64 {
-        let held: u64 = (0..GEOMETRY.shards).map(|idx| self.budget.held(idx)).sum();
+        let held: u64 = (0..GEOMETRY.shards).map(|idx| self.budget.shard_bytes(idx)).sum();
         self.budget.used() - held
     }
 }
@@ -222,7 +222,7 @@ fn number_of(entry: &EntryRef<'_>) -> u64 {
 }
 
 #[test]
-fn operations_on_a_key_happen_in_one_order() {
+fn operations_on_a_key_are_linearizable() {
     check(|seed| {
         let world = World::new(&["{t}a", "{t}b"], 8);
         world.run(seed, 6, true);
@@ -231,7 +231,7 @@ fn operations_on_a_key_happen_in_one_order() {
 }
 
 #[test]
-fn shards_that_take_from_one_budget_stay_within_it() {
+fn shards_stay_within_their_shared_budget() {
     check(|seed| {
         let world = World::new(&["{a}1", "{a}2", "{a}3", "{b}1", "{b}2", "{b}3"], 900);
         // Leave so little memory that almost every write must evict, from its own shard or another.
@@ -247,22 +247,26 @@ fn shards_that_take_from_one_budget_stay_within_it() {
 }
 
 #[test]
-fn shards_that_ask_each_other_for_room_do_not_wait_for_each_other() {
+fn shards_that_evict_from_each_other_do_not_deadlock() {
     check(|_| {
         let world = World::new(&["{t}a"], 8);
         let body = |own: usize, other: usize| -> Body {
             let world = Arc::clone(&world);
             Box::new(move || {
-                let mut cell = world.shards.write(own);
-                let mut asked = 0;
-                let done = with_room(&world.shards, &mut cell, now(0), |_| {
-                    asked += 1;
-                    if asked < 3 { Err(UpdateError::NeedRoom { shard: other }) } else { Ok(()) }
+                let mut shard = world.shards.write(own);
+                let mut attempts = 0;
+                let done = with_eviction(&world.shards, &mut shard, now(0), |_| {
+                    attempts += 1;
+                    if attempts < 3 { Err(UpdateError::NeedRoom { shard: other }) } else { Ok(()) }
                 });
-                assert_eq!((done, asked), (Ok(()), 3), "the write is retried until memory is free");
+                assert_eq!(
+                    (done, attempts),
+                    (Ok(()), 3),
+                    "the write is retried until memory is free"
+                );
             })
         };
-        together(vec![body(0, 1), body(1, 2), body(2, 0)]);
+        run_concurrently(vec![body(0, 1), body(1, 2), body(2, 0)]);
         world.check(false);
     });
 }

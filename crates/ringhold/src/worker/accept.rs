@@ -15,7 +15,7 @@ use super::listen::BACKLOG;
 
 /// Maximum number of connections accepted from one listener per batch, so that a flood of new ones
 /// cannot starve existing ones.
-const ACCEPTS_PER_TURN: usize = 64;
+const ACCEPTS_PER_BATCH: usize = 64;
 
 /// A TCP or Unix listening socket.
 pub(super) enum AnyListener {
@@ -35,11 +35,11 @@ impl AnyListener {
 impl Worker {
     /// Accepts pending connections from a listener, up to the limit per batch.
     pub(super) fn accept(&mut self, listener: usize, now: Now) {
-        for _ in 0..ACCEPTS_PER_TURN {
-            let Some((socket, speaks)) = self.listeners.get(listener) else { return };
-            let (accepted, speaks) = (socket.accept(), *speaks);
+        for _ in 0..ACCEPTS_PER_BATCH {
+            let Some((socket, protocol)) = self.listeners.get(listener) else { return };
+            let (accepted, protocol) = (socket.accept(), *protocol);
             match accepted {
-                Ok(stream) => self.welcome(stream, speaks, now),
+                Ok(stream) => self.add_connection(stream, protocol, now),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 // The client went away or file descriptors are exhausted. Readiness is reported
                 // only once, so retry on the next tick.
@@ -59,32 +59,32 @@ impl Worker {
     /// Accepts the connections that the kernel has already queued and closes the listeners. Later
     /// connections are refused.
     pub(super) fn close_listeners(&mut self, now: Now) {
-        for (socket, speaks) in std::mem::take(&mut self.listeners) {
+        for (socket, protocol) in std::mem::take(&mut self.listeners) {
             for _ in 0..BACKLOG {
                 let Ok(stream) = socket.accept() else { break };
-                self.welcome(stream, speaks, now);
+                self.add_connection(stream, protocol, now);
             }
         }
     }
 
-    fn welcome(&mut self, stream: Stream, speaks: ListenerProtocol, now: Now) {
+    fn add_connection(&mut self, stream: Stream, protocol: ListenerProtocol, now: Now) {
         if let Stream::Tcp(socket) = &stream {
             super::socket::tune(socket);
         }
         let Some(client_id) = self.shared.admit(self.idx) else {
-            return self.turn_away(stream, speaks, now);
+            return self.reject(stream, protocol, now);
         };
-        let session = match speaks {
+        let session = match protocol {
             ListenerProtocol::Http => Session::http(),
             ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
                 let (address, local) = stream.addresses();
                 let (descriptor, addresses) = (stream.descriptor(), (address, local));
                 let record =
-                    ClientRecord::of_descriptor(client_id, addresses, now.unix(), descriptor);
+                    ClientRecord::with_descriptor(client_id, addresses, now.unix(), descriptor);
                 let record = Arc::new(record);
                 self.shared.node.clients.add(Arc::clone(&record));
                 let is_password_required = self.shared.node.passwords.are_required();
-                match speaks {
+                match protocol {
                     ListenerProtocol::RespCluster => {
                         Session::resp_cluster(record, is_password_required)
                     }
@@ -108,18 +108,18 @@ impl Worker {
     }
 
     /// Reports that the connection limit is reached and closes the connection.
-    fn turn_away(&self, mut stream: Stream, speaks: ListenerProtocol, now: Now) {
-        let mut answer = Output::at(now);
-        match speaks {
+    fn reject(&self, mut stream: Stream, protocol: ListenerProtocol, now: Now) {
+        let mut reply = Output::at(now);
+        match protocol {
             ListenerProtocol::Http => {
-                http::refused(&http::too_many_connections(), &self.shared.node, &mut answer);
+                http::write_refusal(&http::too_many_connections(), &self.shared.node, &mut reply);
             }
             ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
-                answer.bytes.extend_from_slice(b"-ERR max number of clients reached\r\n");
+                reply.bytes.extend_from_slice(b"-ERR max number of clients reached\r\n");
             }
         }
         // A new connection's send buffer has space for this, so an error means that the client is
         // gone. Dropping the stream closes it.
-        drop(stream.write(&answer.bytes).and_then(|_| stream.end_writing()));
+        drop(stream.write(&reply.bytes).and_then(|_| stream.end_writing()));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use ringhold_node::output::Output;
 use ringhold_types::time::{Duration, Now};
 
-use super::connection::{Connection, Flushed, Linger, is_later};
+use super::connection::{Connection, Flushed, Linger, is_transient};
 use super::event_loop::Worker;
 use crate::http::HandedOver;
 use crate::shared::Shared;
@@ -26,12 +26,12 @@ impl Worker {
     pub(super) fn hand_over(&mut self, idx: usize) {
         let Some(mut connection) = self.connections.remove(idx) else { return };
         let bytes = connection.session.take_leftover();
-        end(&mut connection, &self.shared);
+        release_resources(&mut connection, &self.shared);
         if connection.stream.deregister(self.poll.registry()).is_err() {
-            self.shared.left();
+            self.shared.connection_closed();
             return;
         }
-        self.control.take(HandedOver { stream: connection.stream, bytes }, &self.shared);
+        self.control.hand_over(HandedOver { stream: connection.stream, bytes }, &self.shared);
     }
 
     /// Starts a lingering close after the last reply has been sent. Further input is read and
@@ -47,7 +47,7 @@ impl Worker {
         }
         let until = now.instant.after(LINGER_TIME);
         connection.linger = Some(Linger { until, left: LINGER_LEN_MAX });
-        end(connection, &self.shared);
+        release_resources(connection, &self.shared);
         self.lingering.push_back((until, idx));
         if connection.is_readable {
             self.enqueue(idx);
@@ -61,12 +61,12 @@ impl Worker {
         let mut dropped = [0; DROPPED_LEN];
         match connection.stream.read(&mut dropped) {
             Ok(len) if (1..=left).contains(&len) => {
-                connection.is_readable = len == dropped.len() || connection.may_end;
+                connection.is_readable = len == dropped.len() || connection.is_eof_pending;
                 if let Some(linger) = &mut connection.linger {
                     linger.left -= len;
                 }
             }
-            Err(error) if is_later(&error) => {
+            Err(error) if is_transient(&error) => {
                 connection.is_readable = error.kind() == std::io::ErrorKind::Interrupted;
             }
             Ok(_) | Err(_) => return self.close(idx),
@@ -77,12 +77,17 @@ impl Worker {
     }
 
     /// Continues a command that must not be left half done although its client is blocked or gone.
-    pub(super) fn go_on(&mut self, idx: usize, now: Now) {
+    pub(super) fn continue_command(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
-        if connection.session.must_go_on() {
-            self.turn.go_on(&mut connection.session, &self.shared.shards, &self.shared.node, now);
+        if connection.session.must_complete() {
+            self.batch.continue_command(
+                &mut connection.session,
+                &self.shared.shards,
+                &self.shared.node,
+                now,
+            );
         }
-        if connection.session.must_go_on() {
+        if connection.session.must_complete() {
             self.keep_waiting(idx);
         } else if connection.is_abandoned() {
             self.close(idx);
@@ -92,24 +97,25 @@ impl Worker {
     /// Closes a connection. If its command must not be left half done, the session stays until the
     /// command finishes, because its tickets contain the connection's index.
     pub(super) fn close(&mut self, idx: usize) {
-        if let Some(connection) = self.connections.get(idx).filter(|it| it.session.must_go_on()) {
+        if let Some(connection) = self.connections.get(idx).filter(|it| it.session.must_complete())
+        {
             connection.abandon();
-            connection.charge(&self.shared.node.held, &self.shared.node.clients);
+            connection.charge(&self.shared.node.buffer_budget, &self.shared.node.clients);
             return self.enqueue(idx);
         }
         if let Some(mut connection) = self.connections.remove(idx) {
             if connection.linger.is_none() {
-                end(&mut connection, &self.shared);
+                release_resources(&mut connection, &self.shared);
             }
             // An error means that the descriptor is already deregistered.
             drop(connection.stream.deregister(self.poll.registry()));
-            self.shared.left();
+            self.shared.connection_closed();
         }
     }
 
     /// Closes a connection between two requests during shutdown. Standalone RESP connections are
     /// counted, because RESP cannot announce a close and any request in flight is in doubt.
-    pub(super) fn close_at_end(&mut self, idx: usize) {
+    pub(super) fn close_for_shutdown(&mut self, idx: usize) {
         let is_standalone =
             |it: &mut Connection| it.session.record().is_some() && !it.session.is_cluster_view();
         if self.connections.get(idx).is_some_and(is_standalone) {
@@ -153,23 +159,23 @@ impl Worker {
             self.idle_cursor = (self.idle_cursor + 1) % count;
             let idx = self.idle_cursor;
             let connection = self.connections.get(idx);
-            if connection.is_some_and(|it| it.is_over(now.instant, stall_max, idle_max)) {
-                self.give_up(idx, now);
+            if connection.is_some_and(|it| it.is_timed_out(now.instant, stall_max, idle_max)) {
+                self.time_out(idx, now);
             }
         }
     }
 
     /// Closes a connection that has timed out. A client in the middle of a request is first sent an
     /// error.
-    pub(super) fn give_up(&mut self, idx: usize, now: Now) {
+    pub(super) fn time_out(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
-        let is_silent = connection.is_blocked()
-            || connection.session.is_between_requests() && !connection.session.awaits_room();
-        if is_silent || connection.linger.is_some() || connection.session.must_go_on() {
+        let closes_silently = connection.is_blocked()
+            || connection.session.is_between_requests() && !connection.session.awaits_budget();
+        if closes_silently || connection.linger.is_some() || connection.session.must_complete() {
             return self.close(idx);
         }
         let mut out = Output::at(now);
-        connection.session.give_up(&self.shared.node, &mut out);
+        connection.session.abort_request(&self.shared.node, &mut out);
         match connection.send(&out, 0..out.bytes.len(), &[], now.instant) {
             Flushed::All => self.linger(idx, now),
             Flushed::Blocked | Flushed::Broken => self.close(idx),
@@ -178,9 +184,9 @@ impl Worker {
 }
 
 /// Releases everything that a connection holds except its socket.
-fn end(connection: &mut Connection, shared: &Shared) {
+fn release_resources(connection: &mut Connection, shared: &Shared) {
     connection.session.end(&shared.shards, &shared.node);
-    connection.discharge(&shared.node.held);
+    connection.discharge(&shared.node.buffer_budget);
     if let Some(record) = connection.session.record() {
         shared.node.clients.remove(record.id);
     }

@@ -19,7 +19,7 @@ use ringhold_node::session::Session;
 use ringhold_store::large::Large;
 use ringhold_types::time::{Duration, Instant};
 
-use super::slow_client::{Coming, Pace};
+use super::slow_client::{PartialRequest, RequestRate};
 
 /// Maximum number of slices in one vectored write (`IOV_MAX` is 1024 on Linux).
 const SLICES_MAX: usize = 64;
@@ -160,14 +160,14 @@ pub(crate) struct Connection {
     /// The value of `unsent_len` last charged to the buffer budget.
     charged_len: usize,
     /// Whether the client has consumed queued output since the last charge.
-    has_taken: bool,
+    has_progressed: bool,
     /// The length of `unsent` last reported to the client registry.
-    told_pieces: usize,
+    reported_pieces: usize,
     /// Whether the socket may have unread data. Edge-triggered readiness is reported only once.
     pub(crate) is_readable: bool,
     /// Whether an event reported that the client shut down its side. That event does not repeat, so
     /// reading must continue to EOF even after a short read.
-    pub(crate) may_end: bool,
+    pub(crate) is_eof_pending: bool,
     /// The connection's state in the ready queue.
     pub(crate) queueing: Queueing,
     /// Whether writable events are enabled.
@@ -175,9 +175,9 @@ pub(crate) struct Connection {
     /// Whether a read has returned EOF.
     pub(crate) is_read_closed: bool,
     /// When bytes were last received or sent.
-    pub(crate) active: Instant,
+    pub(crate) active_at: Instant,
     /// Tracks how fast the current request is arriving.
-    pace: Pace,
+    request_rate: RequestRate,
     /// Set during a lingering close, when input is only discarded.
     pub(crate) linger: Option<Linger>,
     /// Whether the connection is closed for the client and remains only until its last command
@@ -204,15 +204,15 @@ impl Connection {
             unsent: VecDeque::new(),
             unsent_len: 0,
             charged_len: 0,
-            has_taken: false,
-            told_pieces: 0,
+            has_progressed: false,
+            reported_pieces: 0,
             is_readable: true,
-            may_end: false,
+            is_eof_pending: false,
             queueing: Queueing::Out,
             is_waiting_to_write: false,
             is_read_closed: false,
-            active: now,
-            pace: Pace::new(now),
+            active_at: now,
+            request_rate: RequestRate::new(now),
             linger: None,
             is_abandoned: false,
         }
@@ -243,7 +243,7 @@ impl Connection {
     }
 
     /// Returns whether the connection's only pending work is to read its socket.
-    pub(crate) fn is_only_read(&self) -> bool {
+    pub(crate) fn only_needs_read(&self) -> bool {
         self.queueing == Queueing::Queued
             && self.is_readable
             && !self.is_blocked()
@@ -253,64 +253,68 @@ impl Connection {
     /// Returns whether the connection has timed out. That is the case if it has stalled in a
     /// request or reply for longer than `stall_max`, its request is arriving too slowly, or it has
     /// been idle for longer than `idle_max`. Call this periodically.
-    pub(crate) fn is_over(
+    pub(crate) fn is_timed_out(
         &mut self,
         now: Instant,
         stall_max: Duration,
         idle_max: Option<Duration>,
     ) -> bool {
-        if !self.is_blocked() && (self.session.is_paused() || self.session.awaits_room()) {
+        if !self.is_blocked() && (self.session.is_paused() || self.session.awaits_budget()) {
             // The client is waiting for the server, and has no unread replies that use up the
             // buffer budget.
-            self.pace = Pace::new(now);
+            self.request_rate = RequestRate::new(now);
             return false;
         }
-        let idle = now.since(self.active);
-        let is_coming = !self.session.is_between_requests();
-        if (is_coming || self.is_blocked()) && idle > stall_max {
+        let idle = now.since(self.active_at);
+        let is_mid_request = !self.session.is_between_requests();
+        if (is_mid_request || self.is_blocked()) && idle > stall_max {
             return true;
         }
-        let coming = (is_coming && !self.is_blocked() && !self.session.has_work()).then(|| {
-            Coming { turns_served: self.session.turns_served(), len: self.session.received_len() }
-        });
-        self.pace.is_too_slow((now, self.active), coming, stall_max)
+        let partial =
+            (is_mid_request && !self.is_blocked() && !self.session.has_work()).then(|| {
+                PartialRequest {
+                    batches_served: self.session.batches_served(),
+                    len: self.session.received_len(),
+                }
+            });
+        self.request_rate.is_too_slow((now, self.active_at), partial, stall_max)
             || idle_max.is_some_and(|most| idle > most)
     }
 
-    /// Charges the unsent output to `account` and publishes the connection's buffer usage to the
+    /// Charges the unsent output to `buffer_budget` and publishes the connection's buffer usage to the
     /// client registry.
-    pub(crate) fn charge(&mut self, account: &BufferBudget, clients: &Clients) {
+    pub(crate) fn charge(&mut self, buffer_budget: &BufferBudget, clients: &Clients) {
         let pieces = self.unsent.len();
-        if self.unsent_len != self.charged_len || pieces != self.told_pieces {
-            self.told_pieces = pieces;
-            self.tell_unsent(clients);
-            account.change(self.charged_len, self.unsent_len);
+        if self.unsent_len != self.charged_len || pieces != self.reported_pieces {
+            self.reported_pieces = pieces;
+            self.report_unsent(clients);
+            buffer_budget.change(self.charged_len, self.unsent_len);
             self.charged_len = self.unsent_len;
         }
-        if std::mem::take(&mut self.has_taken) {
-            account.note_move();
+        if std::mem::take(&mut self.has_progressed) {
+            buffer_budget.record_progress();
         }
-        self.session.let_others(account, self.unsent_len);
+        self.session.release_priority(buffer_budget, self.unsent_len);
     }
 
-    fn tell_unsent(&self, clients: &Clients) {
+    fn report_unsent(&self, clients: &Clients) {
         let Some(record) = self.session.record() else { return };
         let large_len = |part: &Unsent| match part {
             Unsent::Bytes { .. } => 0,
             Unsent::Large { at, end, .. } => end - at,
         };
-        record.hold_unsent(UnsentLens {
+        record.set_unsent(UnsentLens {
             len: self.unsent_len,
             large_len: self.unsent.iter().map(large_len).sum(),
-            pieces: self.unsent.len(),
+            chunks: self.unsent.len(),
         });
-        clients.note_buffers(0, self.unsent_len);
+        clients.record_buffer_sizes(0, self.unsent_len);
     }
 
     /// Releases the connection's charge on the buffer budget. Call this before dropping the
     /// connection.
-    pub(crate) fn discharge(&mut self, account: &BufferBudget) {
-        account.change(std::mem::take(&mut self.charged_len), 0);
+    pub(crate) fn discharge(&mut self, buffer_budget: &BufferBudget) {
+        buffer_budget.change(std::mem::take(&mut self.charged_len), 0);
     }
 
     /// Sends a range of `output`, with the large values in `inserts` spliced in, and queues
@@ -325,11 +329,11 @@ impl Connection {
         if self.unsent.is_empty() && inserts.is_empty() {
             let bytes = &output.bytes[from..to];
             let sent = self.stream.write(bytes);
-            return self.keep_rest(bytes, sent);
+            return self.queue_remainder(bytes, sent);
         }
         let mut at = from;
         for insert in inserts {
-            self.keep_bytes(&output.bytes[at..insert.at]);
+            self.queue_bytes(&output.bytes[at..insert.at]);
             self.unsent.push_back(Unsent::Large {
                 value: Arc::clone(&insert.value),
                 at: insert.start,
@@ -337,24 +341,24 @@ impl Connection {
             });
             at = insert.at;
         }
-        self.keep_bytes(&output.bytes[at..to]);
+        self.queue_bytes(&output.bytes[at..to]);
         self.flush(now)
     }
 
     /// Queues the part of `bytes` that a write with the result `sent` left over. No earlier output
     /// may be queued.
-    pub(crate) fn keep_rest(&mut self, bytes: &[u8], sent: io::Result<usize>) -> Flushed {
+    pub(crate) fn queue_remainder(&mut self, bytes: &[u8], sent: io::Result<usize>) -> Flushed {
         let sent = match sent {
             Ok(sent) if sent == bytes.len() => return Flushed::All,
             Ok(sent) => sent,
-            Err(error) if is_later(&error) => 0,
+            Err(error) if is_transient(&error) => 0,
             Err(_) => return Flushed::Broken,
         };
-        self.keep_bytes(&bytes[sent..]);
+        self.queue_bytes(&bytes[sent..]);
         Flushed::Blocked
     }
 
-    fn keep_bytes(&mut self, bytes: &[u8]) {
+    fn queue_bytes(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }
@@ -373,7 +377,7 @@ impl Connection {
             let count = gather(&self.unsent, &mut slices);
             match self.stream.write_vectored(&slices[..count]) {
                 Ok(sent) => self.sent(sent, now),
-                Err(error) if is_later(&error) => return Flushed::Blocked,
+                Err(error) if is_transient(&error) => return Flushed::Blocked,
                 Err(_) => return Flushed::Broken,
             }
         }
@@ -383,8 +387,8 @@ impl Connection {
     fn sent(&mut self, mut count: usize, now: Instant) {
         if count > 0 {
             // A client that is slowly reading a long reply is not idle.
-            self.active = now;
-            self.has_taken = true;
+            self.active_at = now;
+            self.has_progressed = true;
         }
         while count > 0 {
             let Some(first) = self.unsent.front_mut() else { return };
@@ -446,6 +450,6 @@ fn gather<'a>(unsent: &'a VecDeque<Unsent>, slices: &mut [IoSlice<'a>; SLICES_MA
 }
 
 /// Returns whether the error only means that the call should be retried.
-pub(crate) fn is_later(error: &io::Error) -> bool {
+pub(crate) fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }

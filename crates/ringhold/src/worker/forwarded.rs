@@ -5,7 +5,7 @@ use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::dispatch::Sessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
-use ringhold_node::forward_frame::{Frame, GUEST_FIRST, place_of};
+use ringhold_node::forward_frame::{Frame, PEER_SESSION_FIRST, connection_and_number_of};
 use ringhold_node::session::{Progress, Session};
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
@@ -15,18 +15,18 @@ use super::connections::Connections;
 use super::event_loop::Worker;
 
 /// All sessions of a worker: those of its clients and those of forwarded requests.
-pub(super) struct Everybody<'a> {
+pub(super) struct AllSessions<'a> {
     pub(super) connections: &'a mut Connections,
-    pub(super) guests: &'a mut PeerSessions,
+    pub(super) peer_sessions: &'a mut PeerSessions,
 }
 
-impl Sessions for Everybody<'_> {
+impl Sessions for AllSessions<'_> {
     #[inline]
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
-        if idx < GUEST_FIRST {
+        if idx < PEER_SESSION_FIRST {
             return self.connections.session(idx);
         }
-        self.guests.session(idx)
+        self.peer_sessions.session(idx)
     }
 }
 
@@ -34,14 +34,14 @@ impl Worker {
     /// Handles a forwarded request or a reply from another member.
     pub(super) fn take_request(&mut self, from: Member, frame: &[u8], now: Now) {
         match Frame::from_bytes(frame) {
-            Ok(Frame::ForwardedRequest(ask)) => {
-                let idx = self.guests.admit(from, &ask, now);
+            Ok(Frame::ForwardedRequest(request)) => {
+                let idx = self.peer_sessions.admit(from, &request, now);
                 self.ready.push_back(idx);
             }
-            Ok(Frame::Answer { ticket, map, outcome }) => {
-                self.turn.answered(ticket, outcome);
-                self.with_session(ticket, |it, number, held| {
-                    it.answered(number, map, outcome, held)
+            Ok(Frame::Reply { ticket, map, outcome }) => {
+                self.batch.cache_leased_reply(ticket, outcome);
+                self.with_session(ticket, |it, number, buffer_budget| {
+                    it.on_peer_reply(number, map, outcome, buffer_budget)
                 });
             }
             // Drop a frame that cannot be decoded. The request will time out.
@@ -49,19 +49,21 @@ impl Worker {
         }
     }
 
-    /// Calls `tell` on the session that waits for `ticket`, and queues the session if `tell`
+    /// Calls `notify` on the session that waits for `ticket`, and queues the session if `notify`
     /// returns true.
     fn with_session(
         &mut self,
         ticket: Ticket,
-        tell: impl FnOnce(&mut Session, u32, &BufferBudget) -> bool,
+        notify: impl FnOnce(&mut Session, u32, &BufferBudget) -> bool,
     ) {
-        let (idx, number) = place_of(ticket);
-        let mut everybody =
-            Everybody { connections: &mut self.connections, guests: &mut self.guests };
-        if everybody
+        let (idx, number) = connection_and_number_of(ticket);
+        let mut sessions = AllSessions {
+            connections: &mut self.connections,
+            peer_sessions: &mut self.peer_sessions,
+        };
+        if sessions
             .session(idx)
-            .is_some_and(|session| tell(session, number, &self.shared.node.held))
+            .is_some_and(|session| notify(session, number, &self.shared.node.buffer_budget))
         {
             self.enqueue(idx);
         }
@@ -70,47 +72,49 @@ impl Worker {
     /// Delivers the outcomes of replies that were waiting for a commit.
     pub(super) fn release(&mut self, released: Vec<(Ticket, Release)>) {
         for (ticket, release) in released {
-            let (idx, number) = place_of(ticket);
-            let mut everybody =
-                Everybody { connections: &mut self.connections, guests: &mut self.guests };
-            let session = everybody.session(idx);
-            match session.map_or(Progress::Nothing, |it| it.released(number, release)) {
+            let (idx, number) = connection_and_number_of(ticket);
+            let mut sessions = AllSessions {
+                connections: &mut self.connections,
+                peer_sessions: &mut self.peer_sessions,
+            };
+            let session = sessions.session(idx);
+            match session.map_or(Progress::Nothing, |it| it.on_release(number, release)) {
                 Progress::Nothing => {}
-                Progress::Some if self.partly.last() == Some(&idx) => {}
-                Progress::Some => self.partly.push(idx),
+                Progress::Some if self.partly_released.last() == Some(&idx) => {}
+                Progress::Some => self.partly_released.push(idx),
                 Progress::All => self.enqueue(idx),
             }
         }
     }
 
     /// Notifies a session that its request to another member was not sent.
-    pub(super) fn was_not_sent(&mut self, ticket: Ticket) {
-        self.with_session(ticket, |session, number, _| session.unsent(number));
+    pub(super) fn on_request_unsent(&mut self, ticket: Ticket) {
+        self.with_session(ticket, |session, number, _| session.on_send_failed(number));
     }
 
     /// Notifies all client sessions that their requests to `to` may have been lost.
-    pub(super) fn lose(&mut self, to: Member) {
+    pub(super) fn on_requests_lost(&mut self, to: Member) {
         for idx in 0..self.connections.end() {
-            if self.connections.session(idx).is_some_and(|session| session.lost(to)) {
+            if self.connections.session(idx).is_some_and(|session| session.on_peer_lost(to)) {
                 self.enqueue(idx);
             }
         }
     }
 
     /// First pass for a peer session, whose request has already been received.
-    pub(super) fn read_guest(&mut self, idx: usize) {
-        if let Some(session) = self.guests.session(idx) {
-            self.turn.received(&self.shared.node, idx, session, 0);
+    pub(super) fn read_peer_session(&mut self, idx: usize) {
+        if let Some(session) = self.peer_sessions.session(idx) {
+            self.batch.received(&self.shared.node, idx, session, 0);
         }
     }
 
     /// Third pass for a peer session: sends its reply once it is complete.
-    pub(super) fn answer_guest(&mut self, number: usize) {
+    pub(super) fn reply_to_peer(&mut self, number: usize) {
         let (shards, node) = (&self.shared.shards, &self.shared.node);
-        match self.guests.answer((&self.turn, number), (shards, node)) {
-            Some((to, frame)) if shards.is_me(to) => shards.request_here(to, frame),
+        match self.peer_sessions.take_reply((&self.batch, number), (shards, node)) {
+            Some((to, frame)) if shards.is_me(to) => shards.send_to_self(to, frame),
             Some((to, frame)) => shards.send_request(to, frame),
-            None => self.keep_waiting(self.turn.answer(number).connection),
+            None => self.keep_waiting(self.batch.output_of(number).connection),
         }
     }
 }

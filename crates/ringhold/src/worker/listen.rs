@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_workers_of_one_process_share_a_port_and_nobody_else_does() {
+    fn workers_share_a_port_that_cannot_be_bound_again() {
         let any = "127.0.0.1:0".parse().expect("the address is valid");
         let bound = bind_tcp(any, 3).expect("a loopback port is free");
         let ListenAddress::Tcp(address) = bound.address else { panic!("expected a TCP address") };
@@ -179,13 +179,13 @@ mod tests {
         let clients: Vec<TcpStream> = (0..200)
             .map(|_| TcpStream::connect(address).expect("the listener accepts connections"))
             .collect();
-        let mut welcomed = [0; 3];
-        while welcomed.iter().sum::<usize>() < clients.len() {
-            for (listener, welcomed) in bound.sockets.iter().zip(&mut welcomed) {
+        let mut accepted = [0; 3];
+        while accepted.iter().sum::<usize>() < clients.len() {
+            for (listener, accepted) in bound.sockets.iter().zip(&mut accepted) {
                 let Listener::Tcp(socket) = listener else { panic!("expected a TCP socket") };
-                *welcomed += std::iter::from_fn(|| socket.accept().ok()).count();
+                *accepted += std::iter::from_fn(|| socket.accept().ok()).count();
             }
         }
-        assert!(welcomed.iter().all(|count| *count > 20), "{welcomed:?}");
+        assert!(accepted.iter().all(|count| *count > 20), "{accepted:?}");
     }
 }

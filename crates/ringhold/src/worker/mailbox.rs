@@ -5,12 +5,12 @@ use std::io;
 use mio::{Poll, Waker};
 use parking_lot::Mutex;
 use ringhold_cluster::replication::{Release, Ticket};
-use ringhold_node::forward_frame::{Length, long_answer_len};
+use ringhold_node::forward_frame::{SizeClass, long_reply_len};
 use ringhold_types::id::Member;
 use tokio::sync::Notify;
 
 use super::event_loop::MAILBOX;
-use crate::cluster::{ReplicationReader, RequestInlet};
+use crate::cluster::{ReplicationReader, RequestReader};
 
 /// A message to a worker.
 #[derive(Debug)]
@@ -25,9 +25,9 @@ pub(crate) enum Mail {
     /// The state of some slot has changed, so held requests can be retried.
     Retry,
     /// A replication connection for this worker to read.
-    Inlet(Box<ReplicationReader>),
+    ReplicationReader(Box<ReplicationReader>),
     /// A request connection for this worker to read.
-    RequestInlet(RequestInlet),
+    RequestReader(RequestReader),
     /// A frame of `ringhold_node::forward_frame` from another member.
     Request { from: Member, frame: Vec<u8> },
     /// A request to another member was not sent and never will be.
@@ -43,21 +43,21 @@ pub(crate) enum Mail {
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     /// `None` once the mailbox is closed.
-    letters: Mutex<Option<Vec<Mail>>>,
-    bell: Bell,
+    messages: Mutex<Option<Vec<Mail>>>,
+    waker: MailboxWaker,
 }
 
 /// The mechanism that wakes the reader of a mailbox.
 #[derive(Debug)]
-enum Bell {
+enum MailboxWaker {
     /// Wakes a worker's event loop.
     Worker(Waker),
     /// Wakes the control plane's async task.
     Control(Notify),
 }
 
-impl Bell {
-    fn ring(&self) -> io::Result<()> {
+impl MailboxWaker {
+    fn wake(&self) -> io::Result<()> {
         match self {
             Self::Worker(waker) => waker.wake(),
             Self::Control(notify) => {
@@ -70,61 +70,61 @@ impl Bell {
 
 impl Mailbox {
     pub(crate) fn new(poll: &Poll) -> io::Result<Self> {
-        let bell = Bell::Worker(Waker::new(poll.registry(), MAILBOX)?);
-        Ok(Self { letters: Mutex::new(Some(Vec::new())), bell })
+        let waker = MailboxWaker::Worker(Waker::new(poll.registry(), MAILBOX)?);
+        Ok(Self { messages: Mutex::new(Some(Vec::new())), waker })
     }
 
     /// Creates the control plane's mailbox.
     pub(crate) fn of_control() -> Self {
-        Self { letters: Mutex::new(Some(Vec::new())), bell: Bell::Control(Notify::new()) }
+        Self { messages: Mutex::new(Some(Vec::new())), waker: MailboxWaker::Control(Notify::new()) }
     }
 
     /// Waits until the control plane's mailbox may have messages.
-    pub(crate) async fn rung(&self) {
-        match &self.bell {
-            Bell::Control(notify) => notify.notified().await,
-            Bell::Worker(_) => std::future::pending().await,
+    pub(crate) async fn notified(&self) {
+        match &self.waker {
+            MailboxWaker::Control(notify) => notify.notified().await,
+            MailboxWaker::Worker(_) => std::future::pending().await,
         }
     }
 
     /// Queues a message and wakes the reader. The queue needs no limit, because the client requests
     /// in flight bound the number of messages.
     pub(crate) fn put(&self, mail: Mail) {
-        let mut letters = self.letters.lock();
+        let mut messages = self.messages.lock();
         // The reader has exited, and its clients are gone.
-        let Some(waiting) = &mut *letters else { return };
+        let Some(waiting) = &mut *messages else { return };
         let is_first = waiting.is_empty();
         waiting.push(mail);
-        drop(letters);
+        drop(messages);
         if is_first {
             // If the wake fails, the worker reads its mailbox on the next tick.
-            drop(self.bell.ring());
+            drop(self.waker.wake());
         }
     }
 
     /// Queues a message from the reader itself without waking it. The caller must then call
     /// [`Mailbox::take`].
     pub(crate) fn put_own(&self, mail: Mail) {
-        if let Some(waiting) = &mut *self.letters.lock() {
+        if let Some(waiting) = &mut *self.messages.lock() {
             waiting.push(mail);
         }
     }
 
     /// Returns the queued bytes of replies from `member` in the size class `length`.
-    pub(crate) fn answers_len(&self, member: Member, length: Length) -> usize {
+    pub(crate) fn replies_len(&self, member: Member, length: SizeClass) -> usize {
         let len_of = |mail: &Mail| {
             let Mail::Request { from, frame } = mail else { return 0 };
-            if *from == member { long_answer_len(frame) } else { 0 }
+            if *from == member { long_reply_len(frame) } else { 0 }
         };
-        length.sum(self.letters.lock().iter().flatten().map(len_of))
+        length.sum(self.messages.lock().iter().flatten().map(len_of))
     }
 
     pub(crate) fn take(&self) -> Vec<Mail> {
-        self.letters.lock().as_mut().map(std::mem::take).unwrap_or_default()
+        self.messages.lock().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Closes the mailbox. Queued and future messages are dropped.
     pub(crate) fn close(&self) {
-        drop(self.letters.lock().take());
+        drop(self.messages.lock().take());
     }
 }

@@ -12,45 +12,46 @@ use ringhold_types::time::Now;
 
 use super::event_loop::Worker;
 use super::mailbox::Mail;
-use crate::cluster::{Flow, ReadBuffer, ReplicationReader, RequestInlet, Stepper, Watched};
+use crate::cluster::{Flow, PeerReader, ReadBuffer, ReplicationReader, RequestReader, Stepper};
 
 /// The first token for replication connections, above all client tokens.
-pub(super) const INLET_FIRST: usize = usize::MAX / 2;
+pub(super) const PEER_TOKEN_FIRST: usize = usize::MAX / 2;
 /// The first token for request connections.
-const REQUESTS_FIRST: usize = usize::MAX / 4 * 3;
+const REQUEST_TOKEN_FIRST: usize = usize::MAX / 4 * 3;
 
 /// A worker's replication and request connections.
 #[derive(Debug)]
-pub(super) struct Inlets {
-    slots: Table<ReplicationReader>,
-    requests: Table<RequestInlet>,
-    basin: ReadBuffer,
+pub(super) struct PeerReaders {
+    replication: Table<ReplicationReader>,
+    requests: Table<RequestReader>,
+    read_buffer: ReadBuffer,
 }
 
-impl Default for Inlets {
+impl Default for PeerReaders {
     fn default() -> Self {
-        let (slots, requests) = (Table::new(INLET_FIRST), Table::new(REQUESTS_FIRST));
-        Self { slots, requests, basin: ReadBuffer::default() }
+        let (replication, requests) =
+            (Table::new(PEER_TOKEN_FIRST), Table::new(REQUEST_TOKEN_FIRST));
+        Self { replication, requests, read_buffer: ReadBuffer::default() }
     }
 }
 
-impl Inlets {
+impl PeerReaders {
     /// Returns whether any connection may still have unread data.
     pub(super) fn has_more(&self) -> bool {
-        !self.slots.readable.is_empty() || !self.requests.readable.is_empty()
+        !self.replication.readable.is_empty() || !self.requests.readable.is_empty()
     }
 
     pub(super) fn on_event(&mut self, event: &Event) {
-        if event.token().0 < REQUESTS_FIRST {
-            self.slots.on_event(event);
+        if event.token().0 < REQUEST_TOKEN_FIRST {
+            self.replication.on_event(event);
         } else {
             self.requests.on_event(event);
         }
     }
 
     /// Closes all replication connections. Their peers then resend to the cluster thread.
-    pub(super) fn end_slots(&mut self) {
-        self.slots = Table::new(INLET_FIRST);
+    pub(super) fn close_replication(&mut self) {
+        self.replication = Table::new(PEER_TOKEN_FIRST);
     }
 }
 
@@ -64,28 +65,28 @@ struct Table<T> {
     readable: Vec<usize>,
 }
 
-impl<T: Watched> Table<T> {
+impl<T: PeerReader> Table<T> {
     fn new(first: usize) -> Self {
         Self { first, all: Vec::new(), readable: Vec::new() }
     }
 
-    fn add(&mut self, registry: &Registry, mut inlet: T) {
+    fn add(&mut self, registry: &Registry, mut reader: T) {
         let free = self.all.iter().position(|place| place.as_ref().is_none_or(T::is_gone));
         let idx = free.unwrap_or(self.all.len());
         // If registration fails, dropping the reader either returns the connection to the cluster
         // thread or closes it, and the peer reconnects.
-        if inlet.register(registry, Token(self.first + idx)).is_ok() {
+        if reader.register(registry, Token(self.first + idx)).is_ok() {
             self.all.resize_with(self.all.len().max(idx + 1), || None);
-            self.all[idx] = Some(inlet);
+            self.all[idx] = Some(reader);
             self.note_readable(idx);
         }
     }
 
     fn on_event(&mut self, event: &Event) {
         let idx = event.token().0 - self.first;
-        if let Some(inlet) = self.all.get_mut(idx).and_then(Option::as_mut) {
+        if let Some(reader) = self.all.get_mut(idx).and_then(Option::as_mut) {
             if event.is_read_closed() {
-                inlet.note_end();
+                reader.note_read_closed();
             }
             self.note_readable(idx);
         }
@@ -111,42 +112,42 @@ impl<T: Watched> Table<T> {
 
 impl Worker {
     /// Starts reading a replication connection.
-    pub(super) fn take_inlet(&mut self, inlet: ReplicationReader) {
+    pub(super) fn add_replication_reader(&mut self, reader: ReplicationReader) {
         if !self.is_draining {
-            self.inlets.slots.add(self.poll.registry(), inlet);
+            self.peer_readers.replication.add(self.poll.registry(), reader);
         }
     }
 
     /// Starts reading a request connection.
-    pub(super) fn take_request_inlet(&mut self, inlet: RequestInlet) {
-        self.inlets.requests.add(self.poll.registry(), inlet);
+    pub(super) fn add_request_reader(&mut self, reader: RequestReader) {
+        self.peer_readers.requests.add(self.poll.registry(), reader);
     }
 
     /// Reads a bounded amount from each readable peer connection.
-    pub(super) fn read_inlets(&mut self, now: Now) {
-        if !self.inlets.slots.readable.is_empty() {
-            self.read_slots(now);
+    pub(super) fn read_peers(&mut self, now: Now) {
+        if !self.peer_readers.replication.readable.is_empty() {
+            self.read_replication(now);
         }
-        if !self.inlets.requests.readable.is_empty() {
+        if !self.peer_readers.requests.readable.is_empty() {
             self.read_requests(now);
         }
     }
 
     /// Applies the received replication messages and takes the replies that they released.
-    fn read_slots(&mut self, now: Now) {
-        let Inlets { slots, basin, .. } = &mut self.inlets;
+    fn read_replication(&mut self, now: Now) {
+        let PeerReaders { replication, read_buffer, .. } = &mut self.peer_readers;
         let shards = &self.shared.shards;
-        slots.read(|inlet| {
-            let flow = inlet.read(basin);
+        replication.read(|reader| {
+            let flow = reader.read(read_buffer);
             // Hold the routes, so that this node's member identity cannot change while the messages
             // are applied.
             let routes = shards.routes();
             match &*routes {
-                Some(view) if view.me == inlet.to() => {
+                Some(view) if view.me == reader.to() => {
                     membership::receive(
                         now,
-                        inlet.from(),
-                        &basin.messages,
+                        reader.from(),
+                        &read_buffer.messages,
                         &mut Stepper(&self.shared),
                     );
                     flow
@@ -157,19 +158,19 @@ impl Worker {
             }
         });
         // The messages share the read buffer and would prevent its reuse.
-        basin.messages.clear();
-        let released = shards.post.take_released(self.idx);
+        read_buffer.messages.clear();
+        let released = shards.outbox.take_released(self.idx);
         self.release(released);
     }
 
     /// Dispatches forwarded requests and replies to their workers, and handles those for this one.
     fn read_requests(&mut self, now: Now) {
-        let Inlets { requests, basin, .. } = &mut self.inlets;
-        let (post, scratch) = (&self.shared.shards.post, basin.scratch());
-        requests.read(|inlet| {
-            inlet.read(scratch, |from, frame| {
+        let PeerReaders { requests, read_buffer, .. } = &mut self.peer_readers;
+        let (outbox, scratch) = (&self.shared.shards.outbox, read_buffer.scratch());
+        requests.read(|reader| {
+            reader.read(scratch, |from, frame| {
                 let mail = Mail::Request { from, frame: frame.to_vec() };
-                match post.mailbox_for(from, frame) {
+                match outbox.mailbox_for(from, frame) {
                     // Go through the mailbox to keep the order: the cluster thread may have queued
                     // earlier frames there.
                     Some(own) if Arc::ptr_eq(own, &self.mailbox) => own.put_own(mail),

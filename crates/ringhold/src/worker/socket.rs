@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_that_vanished_is_noticed() {
+    fn client_socket_has_keepalive_and_nodelay() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
         let address = listener.local_addr().expect("the listener has an address");
         let client = TcpStream::connect(address).expect("the listener accepts connections");

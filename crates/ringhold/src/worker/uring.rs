@@ -22,7 +22,7 @@ use super::connections::Connections;
 use ring::Ring;
 
 /// Maximum number of connections per system call.
-const TOGETHER_MAX: usize = 32;
+const BATCH_COUNT_MAX: usize = 32;
 /// Bytes received per connection in a batched call. Any more is read with a separate call.
 const RECEIVED_LEN: usize = 16 * 1024;
 // A connection without buffered input may always receive this much, regardless of the buffer
@@ -31,7 +31,7 @@ const _: () = assert!(RECEIVED_LEN < FREE_LEN_MAX && RECEIVED_LEN < READ_LEN);
 
 /// The result of a batched call for each connection, in bytes. `None` means that the connection was
 /// skipped and needs its own call.
-type Outcomes = ArrayVec<Option<io::Result<usize>>, TOGETHER_MAX>;
+type Outcomes = ArrayVec<Option<io::Result<usize>>, BATCH_COUNT_MAX>;
 
 /// A worker's state for batched socket calls. The default value batches nothing.
 #[derive(Default)]
@@ -51,7 +51,7 @@ impl UringBatch {
     /// Sets up `io_uring` for the calling thread, or falls back to individual calls if that fails.
     pub(super) fn open() -> Self {
         let ring = Ring::open();
-        let len = if ring.is_some() { TOGETHER_MAX * RECEIVED_LEN } else { 0 };
+        let len = if ring.is_some() { BATCH_COUNT_MAX * RECEIVED_LEN } else { 0 };
         Self { ring, buffers: vec![0; len], ..Self::default() }
     }
 
@@ -60,7 +60,7 @@ impl UringBatch {
     ///
     /// The caller must serve the first `left` connections before it does anything else with a
     /// connection, other than sending replies.
-    pub(super) fn turn_to_next(
+    pub(super) fn advance(
         &mut self,
         ready: &VecDeque<usize>,
         left: usize,
@@ -79,11 +79,12 @@ impl UringBatch {
         let Some(ring) = self.ring.as_mut().filter(|_| left > 1) else { return };
         let buffers = self.buffers.chunks_exact_mut(RECEIVED_LEN);
         self.received = ring.receive(ready.iter().take(left).zip(buffers).map(|(idx, buffer)| {
-            let socket = connections.get(*idx).filter(|one| one.is_only_read()).map(|connection| {
-                // Receive only once, even if the index is queued twice; see `Worker::read`.
-                connection.queueing = Queueing::Batched;
-                connection.stream.descriptor()
-            });
+            let socket =
+                connections.get(*idx).filter(|one| one.only_needs_read()).map(|connection| {
+                    // Receive only once, even if the index is queued twice; see `Worker::read`.
+                    connection.queueing = Queueing::Batched;
+                    connection.stream.descriptor()
+                });
             (socket, buffer)
         }));
     }
@@ -104,24 +105,24 @@ impl UringBatch {
         Ok(len + stream.read(&mut buffer[len..]).unwrap_or(0))
     }
 
-    /// Returns the send result for reply `number` of `turn`, or `None` if the caller must send it.
+    /// Returns the send result for reply `number` of `batch`, or `None` if the caller must send it.
     /// Call this for every reply in order: the first call of each group sends the whole group.
     pub(super) fn sent(
         &mut self,
-        turn: &RequestBatch,
+        batch: &RequestBatch,
         number: usize,
         connections: &mut Connections,
     ) -> Option<io::Result<usize>> {
         let ring = self.ring.as_mut()?;
-        let place = number % TOGETHER_MAX;
+        let place = number % BATCH_COUNT_MAX;
         if place == 0 {
-            let end = turn.answers().min(number + TOGETHER_MAX);
+            let end = batch.output_count().min(number + BATCH_COUNT_MAX);
             self.sent = ring.send((number..end).map(|number| {
-                let answer = turn.answer(number);
-                let is_plain = answer.from < answer.to && answer.inserts.is_empty();
-                let connection = connections.get(answer.connection);
+                let reply = batch.output_of(number);
+                let is_plain = reply.from < reply.to && reply.inserts.is_empty();
+                let connection = connections.get(reply.connection);
                 let connection = connection.filter(|one| is_plain && !one.is_blocked());
-                let bytes = &turn.output().bytes[answer.from..answer.to];
+                let bytes = &batch.output().bytes[reply.from..reply.to];
                 (connection.map(|connection| connection.stream.descriptor()), bytes)
             }));
         }

@@ -27,7 +27,7 @@ fn pair() -> [Node; 2] {
     [first, second]
 }
 
-fn fill(client: &mut Client, key: &str, len: usize) {
+fn set_value_of_len(client: &mut Client, key: &str, len: usize) {
     check(client, &format!("SETRANGE {key} {} x", len - 1), &format!(":{len}"));
 }
 
@@ -40,10 +40,10 @@ fn expect_value(client: &mut Client, len: usize) {
 }
 
 #[test]
-fn many_who_read_a_long_value_of_another_node_get_it_and_writes_are_acknowledged() {
+fn concurrent_large_remote_reads_succeed_and_do_not_fail_writes() {
     let nodes = pair();
     let ([big, counter], writer) = (keys_of(&nodes[1]), &mut resp(&nodes[0]));
-    fill(writer, &big, LEN);
+    set_value_of_len(writer, &big, LEN);
     for command in ["GET", "GETEX"] {
         let mut clients: Vec<_> = (0..40).map(|_| resp(&nodes[0])).collect();
         clients.iter_mut().for_each(|client| client.send(format!("{command} {big}\r\n")));
@@ -58,11 +58,11 @@ fn many_who_read_a_long_value_of_another_node_get_it_and_writes_are_acknowledged
 }
 
 #[test]
-fn a_pipeline_reads_long_values_of_another_node_before_it_deletes_them() {
+fn pipeline_reads_large_remote_values_before_deleting_them() {
     let nodes = pair();
     let (keys, client) = (keys_of::<100>(&nodes[1]), &mut resp(&nodes[0]));
     let len_of = |number| LEN / 4 + number;
-    keys.iter().enumerate().for_each(|(number, key)| fill(client, key, len_of(number)));
+    keys.iter().enumerate().for_each(|(number, key)| set_value_of_len(client, key, len_of(number)));
     for command in ["GET", "DEL"] {
         client.send(keys.iter().map(|key| format!("{command} {key}\r\n")).collect::<String>());
     }
@@ -72,12 +72,13 @@ fn a_pipeline_reads_long_values_of_another_node_before_it_deletes_them() {
 }
 
 #[test]
-fn a_transaction_on_several_nodes_reads_no_more_than_a_reply_may_have() {
+fn cross_node_transaction_stops_reading_at_the_reply_limit() {
     const COUNT: usize = 100;
     let nodes = pair();
-    let ([[own], [others]], client) = (nodes.each_ref().map(keys_of), &mut resp(&nodes[0]));
-    for (big, small) in [(&own, &others), (&others, &own)] {
-        fill(client, big, LEN);
+    let ([[local_key], [remote_key]], client) =
+        (nodes.each_ref().map(keys_of), &mut resp(&nodes[0]));
+    for (big, small) in [(&local_key, &remote_key), (&remote_key, &local_key)] {
+        set_value_of_len(client, big, LEN);
         let reads = format!("GET {big}; ").repeat(COUNT);
         let queued = "; +QUEUED".repeat(COUNT + 2);
         check(client, &format!("MULTI; {reads}DEL {big}; DEL {small}"), &format!("+OK{queued}"));
@@ -97,14 +98,14 @@ fn a_transaction_on_several_nodes_reads_no_more_than_a_reply_may_have() {
 }
 
 #[test]
-fn who_takes_no_answers_of_another_node_does_not_keep_their_room() {
+fn client_that_never_reads_remote_replies_is_disconnected() {
     let idle_timeout = Duration::from_secs(2);
     let first =
         Node::start(&Settings { idle_timeout, ..named("a", &[]) }).expect("the node starts");
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let ([big], mut client) = (keys_of(&second), resp(&first));
-    fill(&mut client, &big, LEN);
+    set_value_of_len(&mut client, &big, LEN);
     client.send(format!("GET {big}\r\n").repeat(20));
     resp(&first).await_info("connected_clients:1");
     [second, first].into_iter().for_each(Node::stop);

@@ -5,7 +5,7 @@ use std::io::Read as _;
 use super::{Client, start};
 
 #[test]
-fn who_announces_much_and_sends_little_keeps_nobody_waiting() {
+fn stalled_large_bodies_do_not_block_other_requests() {
     let node = start();
     let slow: Vec<Client> = (0..20)
         .map(|_| {
@@ -20,7 +20,7 @@ fn who_announces_much_and_sends_little_keeps_nobody_waiting() {
     let fields = "HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n";
     for _ in 0..20 {
         client.send(format!("PUT /v1/ns/own {fields}\r\n2\r\n{{}}\r\n0\r\n\r\n"));
-        assert!(client.answer().0.starts_with("HTTP/1.1 20"));
+        assert!(client.response().0.starts_with("HTTP/1.1 20"));
     }
     drop(slow);
     node.stop();
@@ -28,7 +28,7 @@ fn who_announces_much_and_sends_little_keeps_nobody_waiting() {
 
 /// Reads the next HTTP/2 frame (RFC 9113, 4.1), skips its payload, and returns its type, flags and
 /// stream ID.
-fn frame(client: &mut Client) -> (u8, u8, u8) {
+fn read_frame(client: &mut Client) -> (u8, u8, u8) {
     let mut head = [0; 9];
     client.stream.read_exact(&mut head).expect("a frame header arrives");
     let len = usize::from(head[1]) << 8 | usize::from(head[2]);
@@ -37,7 +37,7 @@ fn frame(client: &mut Client) -> (u8, u8, u8) {
 }
 
 #[test]
-fn a_refusal_over_http2_does_not_end_the_stream_of_who_still_sends() {
+fn http2_error_response_does_not_reset_a_stream_still_sending() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
@@ -45,11 +45,11 @@ fn a_refusal_over_http2_does_not_end_the_stream_of_who_still_sends() {
     client.send(b"\0\0\x1b\x01\x04\0\0\0\x01\x42\x03PUT\x86\x41\x09localhost\x44\x08/nowhere");
     client.send(b"\0\0\x05\0\0\0\0\0\x01first");
     // Read up to the end of the response: a DATA frame with `END_STREAM`.
-    while frame(&mut client) != (0, 1, 1) {}
+    while read_frame(&mut client) != (0, 1, 1) {}
     client.send(b"\0\0\x04\0\x01\0\0\0\x01rest");
     client.send(b"\0\0\x08\x06\0\0\0\0\0pingpong");
     loop {
-        let (kind, flags, _) = frame(&mut client);
+        let (kind, flags, _) = read_frame(&mut client);
         assert!(kind != 3, "the stream was reset");
         if (kind, flags) == (6, 1) {
             break;

@@ -36,7 +36,7 @@ pub(crate) async fn connect(nodes: &[Node]) -> Client {
 }
 
 /// The transports to test. Every key operation must work over both.
-pub(crate) const BOTH: [Transport; 2] = [Transport::Http, Transport::Resp];
+pub(crate) const TRANSPORTS: [Transport; 2] = [Transport::Http, Transport::Resp];
 
 pub(crate) async fn connect_over(transport: Transport, nodes: &[Node]) -> Client {
     let builder = Client::builder().transport(transport);
@@ -48,31 +48,31 @@ pub(crate) fn text(value: Option<impl AsRef<[u8]>>) -> Option<String> {
 }
 
 #[test]
-fn every_method_does_what_it_says() {
-    for transport in BOTH {
+fn every_method_works_over_each_transport() {
+    for transport in TRANSPORTS {
         let node = start();
         let nodes = std::slice::from_ref(&node);
         run(async { each_method(&connect_over(transport, nodes).await).await })
             .unwrap_or_else(|error| panic!("{transport:?}: {error}"));
         let mut resp = crate::Client::connect(&node.resp()[0]);
         resp.send("INFO commandstats\r\n");
-        let has_asked = resp.bulk().contains("cmdstat_exset:");
-        assert_eq!(has_asked, transport == Transport::Resp);
+        let has_used_resp = resp.bulk().contains("cmdstat_exset:");
+        assert_eq!(has_used_resp, transport == Transport::Resp);
         node.stop();
     }
 }
 
 #[test]
-fn every_method_does_the_same_without_a_connection() {
+fn every_method_works_in_process() {
     let node = start();
     run(each_method(&node.client())).expect("no request fails");
     node.stop();
 }
 
 /// A codec that writes JSON after a `2:` format version prefix.
-enum Second {}
+enum VersionedJson {}
 
-impl Codec for Second {
+impl Codec for VersionedJson {
     type Error = String;
 
     fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, String> {
@@ -91,18 +91,18 @@ async fn typed_values(client: &Client) -> Result<(), ClientError> {
     assert_eq!(client.get_as::<(String, u8)>("typed").await?, Some(("ready".to_owned(), 7)));
     let wrong = client.get_as::<bool>("typed").await;
     assert!(matches!(wrong, Err(ClientError::Value { .. })), "{wrong:?}");
-    client.coded::<Second>().set("coded", "text").await?;
+    client.coded::<VersionedJson>().set("coded", "text").await?;
     assert_eq!(text(client.get("coded").await?).as_deref(), Some("2:\"text\""));
-    let coded = client.coded::<Second>().get::<String>("coded").await?;
+    let coded = client.coded::<VersionedJson>().get::<String>("coded").await?;
     assert_eq!(coded.as_deref(), Some("text"));
-    let wrong = client.coded::<Second>().get::<(String, u8)>("typed").await;
+    let wrong = client.coded::<VersionedJson>().get::<(String, u8)>("typed").await;
     assert!(matches!(&wrong, Err(ClientError::Value { why }) if why == "unknown format version"));
     Ok(())
 }
 
 /// Returns the problem code of a rejected request, and panics on any other result.
 #[track_caller]
-fn code<T: std::fmt::Debug>(refused: Result<T, ClientError>) -> String {
+fn problem_code<T: std::fmt::Debug>(refused: Result<T, ClientError>) -> String {
     match refused {
         Err(ClientError::Refused(problem)) => problem.code,
         other => panic!("{other:?}"),
@@ -161,13 +161,13 @@ async fn each_method(client: &Client) -> Result<(), ClientError> {
     );
     assert!(entry.version > Version(0));
     let endless = client.set("endless", "x").stale_for(DEADLINE).await;
-    assert_eq!(code(endless), "missing-ttl");
-    assert_eq!(code(client.touch("n", Duration::from_secs(1 << 32)).await), "bad-ttl");
-    assert_eq!(code(client.get("").await), "empty-key");
-    assert_eq!(code(client.get(vec![b'k'; 65_536]).await), "key-too-long");
-    assert_eq!(code(client.incr("n", i64::MIN).await), "overflow");
+    assert_eq!(problem_code(endless), "missing-ttl");
+    assert_eq!(problem_code(client.touch("n", Duration::from_secs(1 << 32)).await), "bad-ttl");
+    assert_eq!(problem_code(client.get("").await), "empty-key");
+    assert_eq!(problem_code(client.get(vec![b'k'; 65_536]).await), "key-too-long");
+    assert_eq!(problem_code(client.incr("n", i64::MIN).await), "overflow");
     let first = client.incr("first", i64::MAX).initial(1).await;
-    assert_eq!(code(first), "overflow");
+    assert_eq!(problem_code(first), "overflow");
     client.set("stale", "x").ttl(Duration::from_millis(1)).stale_for(DEADLINE).await?;
     while !client.entry("stale").await?.expect("the stale entry is retained").is_stale {}
     typed_values(client).await?;
@@ -188,9 +188,9 @@ async fn each_method(client: &Client) -> Result<(), ClientError> {
 }
 
 #[test]
-fn many_keys_are_written_read_and_listed_at_once() {
+fn bulk_operations_write_read_list_and_delete_many_keys() {
     let nodes = trio();
-    for transport in BOTH {
+    for transport in TRANSPORTS {
         many_keys(&nodes, transport);
     }
     nodes.into_iter().for_each(Node::stop);
@@ -223,7 +223,7 @@ fn many_keys(nodes: &[Node], transport: Transport) {
 }
 
 #[test]
-fn each_key_is_asked_for_where_it_is() {
+fn client_locates_keys_on_the_same_nodes_as_the_cluster() {
     let nodes = trio();
     run(async {
         let client = connect(&nodes[2..]).await;
@@ -234,9 +234,9 @@ fn each_key_is_asked_for_where_it_is() {
             // until both agree.
             loop {
                 let line = format!("GET /v1/cluster/locate/{key}");
-                let (_, _, told) = send(&mut http, &line, "", "");
-                let told: serde_json::Value = serde_json::from_str(&told).expect("JSON");
-                let owners = [&told["primary"], &told["replicas"][0]];
+                let (_, _, location) = send(&mut http, &line, "", "");
+                let location: serde_json::Value = serde_json::from_str(&location).expect("JSON");
+                let owners = [&location["primary"], &location["replicas"][0]];
                 let owners = owners.map(|node| node["http"][0].as_str().unwrap_or_default());
                 if client.locate(&key) == owners {
                     break;
@@ -249,7 +249,7 @@ fn each_key_is_asked_for_where_it_is() {
 }
 
 #[test]
-fn over_resp_too_each_key_is_asked_for_where_it_is() {
+fn resp_client_sends_each_key_to_its_primary() {
     let nodes = trio();
     run(async {
         let client = connect_over(Transport::Resp, &nodes[..1]).await;
@@ -257,9 +257,9 @@ fn over_resp_too_each_key_is_asked_for_where_it_is() {
             let http = node.http()[0].to_string();
             let mut resp = crate::Client::connect(&node.resp()[0]);
             for key in (0..).map(|number| format!("k{number}")) {
-                let is_there = || client.locate(&key)[0] == http;
+                let is_primary = || client.locate(&key)[0] == http;
                 // While replicas are still migrating, the request may have gone to another node.
-                if is_there() && client.append(&key, "v").await.is_ok() && is_there() {
+                if is_primary() && client.append(&key, "v").await.is_ok() && is_primary() {
                     resp.send("CLIENT LIST\r\n");
                     let clients = resp.bulk();
                     assert!(clients.contains(" cmd=append "), "{clients}");
@@ -271,12 +271,12 @@ fn over_resp_too_each_key_is_asked_for_where_it_is() {
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Increments this task's own counters until `is_over` is set. Returns the lower and upper bounds
+/// Increments this task's own counters until `should_stop` is set. Returns the lower and upper bounds
 /// of their sum: the acknowledged increments, and those plus the ones in doubt.
-async fn count(client: Client, name: usize, is_over: Arc<AtomicBool>) -> [i64; 2] {
+async fn increment_counters(client: Client, name: usize, should_stop: Arc<AtomicBool>) -> [i64; 2] {
     let [mut acknowledged, mut unknown] = [0; 2];
     for turn in 0.. {
-        if is_over.load(Ordering::Relaxed) {
+        if should_stop.load(Ordering::Relaxed) {
             break;
         }
         match client.incr(&format!("count:{name}:{}", turn % 50), 1).await {
@@ -289,32 +289,38 @@ async fn count(client: Client, name: usize, is_over: Arc<AtomicBool>) -> [i64; 2
 }
 
 /// The client that increments the counters: in-process, or connected over a transport.
-enum Counting {
-    Here(Client),
-    Over(Transport),
+enum CounterClient {
+    InProcess(Client),
+    Remote(Transport),
 }
 
-/// Increments counters from several tasks while `trouble` disrupts the cluster, then checks the
+/// Increments counters from several tasks while `disrupt` disrupts the cluster, then checks the
 /// totals. Returns the number of requests whose outcome is in doubt.
-fn count_during(
+fn increment_during(
     nodes: &mut Vec<Node>,
-    counting: Counting,
-    trouble: impl FnOnce(&mut Vec<Node>) + Send,
+    counter_client: CounterClient,
+    disrupt: impl FnOnce(&mut Vec<Node>) + Send,
 ) -> i64 {
-    let is_over = Arc::new(AtomicBool::new(false));
+    let should_stop = Arc::new(AtomicBool::new(false));
     let seeds = addresses(nodes);
     std::thread::scope(|scope| {
         let clients = scope.spawn(|| {
             run(async {
-                let client = match counting {
-                    Counting::Here(client) => client,
-                    Counting::Over(transport) => {
+                let client = match counter_client {
+                    CounterClient::InProcess(client) => client,
+                    CounterClient::Remote(transport) => {
                         let builder = Client::builder().transport(transport);
                         builder.connect(seeds).await.expect("the client connects")
                     }
                 };
                 let tasks: Vec<_> = (0..8)
-                    .map(|name| tokio::spawn(count(client.clone(), name, Arc::clone(&is_over))))
+                    .map(|name| {
+                        tokio::spawn(increment_counters(
+                            client.clone(),
+                            name,
+                            Arc::clone(&should_stop),
+                        ))
+                    })
                     .collect();
                 let mut in_doubt = 0;
                 for (name, task) in tasks.into_iter().enumerate() {
@@ -331,43 +337,43 @@ fn count_during(
                 in_doubt
             })
         });
-        trouble(nodes);
-        is_over.store(true, Ordering::Relaxed);
+        disrupt(nodes);
+        should_stop.store(true, Ordering::Relaxed);
         clients.join().expect("the client thread finishes")
     })
 }
 
 #[test]
-fn no_request_fails_while_nodes_come_and_go() {
-    come_and_go(Transport::Http, Addresses::New);
+fn no_http_request_fails_while_nodes_are_replaced() {
+    replace_each_node(Transport::Http, Addresses::New);
 }
 
 #[test]
 fn no_request_fails_while_nodes_are_replaced_at_their_addresses() {
-    BOTH.into_iter().for_each(|transport| come_and_go(transport, Addresses::Kept));
+    TRANSPORTS.into_iter().for_each(|transport| replace_each_node(transport, Addresses::Reused));
 }
 
 #[test]
-fn no_request_over_resp_fails_while_nodes_come_and_go() {
-    come_and_go(Transport::Resp, Addresses::New);
+fn no_resp_request_fails_while_nodes_are_replaced() {
+    replace_each_node(Transport::Resp, Addresses::New);
 }
 
 /// Whether a replacement node listens on new addresses or on those of the node that it replaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Addresses {
     New,
-    Kept,
+    Reused,
 }
 
 /// Replaces each node in turn under load, and checks that no request fails or is in doubt.
-fn come_and_go(transport: Transport, addresses: Addresses) {
+fn replace_each_node(transport: Transport, addresses: Addresses) {
     let mut nodes = Vec::from(trio());
-    let in_doubt = count_during(&mut nodes, Counting::Over(transport), |nodes| {
+    let in_doubt = increment_during(&mut nodes, CounterClient::Remote(transport), |nodes| {
         for name in ["d", "e", "f"] {
             let old = nodes.remove(0);
             assert!(old.hand_over(DEADLINE), "the hand-over completes");
             let mut settings = named(name, &[&nodes[0]]);
-            if addresses == Addresses::Kept {
+            if addresses == Addresses::Reused {
                 (settings.http, settings.resp) = (old.http().to_vec(), old.resp().to_vec());
             }
             old.stop();
@@ -381,29 +387,29 @@ fn come_and_go(transport: Transport, addresses: Addresses) {
 }
 
 #[test]
-fn who_asks_the_node_in_its_process_all_the_time_lets_others_have_their_turn() {
+fn in_process_request_loop_yields_to_other_tasks() {
     let node = start();
     let client = node.client();
-    let_others_have_their_turn(&node, async { client });
+    assert_request_loop_yields(&node, async { client });
     node.stop();
 }
 
 #[test]
-fn who_reads_a_kept_value_all_the_time_lets_others_have_their_turn() {
+fn near_cache_read_loop_yields_to_other_tasks() {
     let node = start();
     let address = node.http()[0].to_string();
     let client = async { Client::builder().near("", DEADLINE).connect([address]).await };
-    let_others_have_their_turn(&node, async { client.await.expect("the client connects") });
+    assert_request_loop_yields(&node, async { client.await.expect("the client connects") });
     node.stop();
 }
 
-fn let_others_have_their_turn(node: &Node, client: impl Future<Output = Client> + Send + 'static) {
-    let asks = std::thread::Builder::new().name("asks".to_owned());
-    let asked = asks.spawn(move || {
+fn assert_request_loop_yields(node: &Node, client: impl Future<Output = Client> + Send + 'static) {
+    let thread_builder = std::thread::Builder::new().name("asks".to_owned());
+    let asked = thread_builder.spawn(move || {
         run(async {
             let client = client.await;
             for is_write in [true, false] {
-                let asking = async {
+                let request_loop = async {
                     loop {
                         if is_write {
                             client.set("k", "v").await.expect("the write succeeds");
@@ -412,7 +418,7 @@ fn let_others_have_their_turn(node: &Node, client: impl Future<Output = Client> 
                         }
                     }
                 };
-                let over = tokio::time::timeout(Duration::from_millis(20), asking).await;
+                let over = tokio::time::timeout(Duration::from_millis(20), request_loop).await;
                 assert!(over.is_err(), "only the timeout ends the loop");
             }
         });
@@ -423,7 +429,7 @@ fn let_others_have_their_turn(node: &Node, client: impl Future<Output = Client> 
 }
 
 #[test]
-fn another_cluster_at_the_address_of_the_one_before_is_followed() {
+fn client_follows_a_new_cluster_at_the_same_address() {
     let old = start();
     run(async {
         let client = connect(std::slice::from_ref(&old)).await;
@@ -449,19 +455,19 @@ fn another_cluster_at_the_address_of_the_one_before_is_followed() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_a_node_dies() {
-    for transport in BOTH {
+fn acknowledged_writes_survive_a_node_failure() {
+    for transport in TRANSPORTS {
         let mut nodes = Vec::from(trio());
-        lose_one(&mut nodes, Counting::Over(transport));
+        kill_one_node(&mut nodes, CounterClient::Remote(transport));
         nodes.into_iter().for_each(Node::stop);
     }
 }
 
 #[test]
-fn nothing_that_this_process_wrote_is_lost_when_another_node_dies() {
+fn in_process_writes_survive_the_failure_of_another_node() {
     let mut nodes = Vec::from(trio());
     let client = nodes[0].client();
-    lose_one(&mut nodes, Counting::Here(client.clone()));
+    kill_one_node(&mut nodes, CounterClient::InProcess(client.clone()));
     await_all(&[&nodes[0], &nodes[1]], "two replicas of every slot again", |seen| {
         replicated(seen, 2)
     });
@@ -484,8 +490,8 @@ fn nothing_that_this_process_wrote_is_lost_when_another_node_dies() {
 }
 
 /// Kills the second of three nodes while clients increment counters.
-fn lose_one(nodes: &mut Vec<Node>, counting: Counting) {
-    count_during(nodes, counting, |nodes| {
+fn kill_one_node(nodes: &mut Vec<Node>, counter_client: CounterClient) {
+    increment_during(nodes, counter_client, |nodes| {
         nodes.remove(1).abandon();
         let all: Vec<&Node> = nodes.iter().collect();
         await_all(&all, "the surviving nodes serve all slots", |seen| {
@@ -496,15 +502,15 @@ fn lose_one(nodes: &mut Vec<Node>, counting: Counting) {
 }
 
 #[test]
-fn who_stops_waiting_takes_nobody_elses_answer() {
+fn canceled_request_does_not_mix_up_replies() {
     let node = start();
-    for transport in BOTH {
-        stop_waiting(&node, transport);
+    for transport in TRANSPORTS {
+        cancel_some_reads(&node, transport);
     }
     node.stop();
 }
 
-fn stop_waiting(node: &Node, transport: Transport) {
+fn cancel_some_reads(node: &Node, transport: Transport) {
     run(async {
         let client = connect_over(transport, std::slice::from_ref(node)).await;
         let keys: Vec<String> = (0..200).map(|number| format!("k{number}")).collect();
@@ -525,7 +531,7 @@ fn stop_waiting(node: &Node, transport: Transport) {
 }
 
 #[test]
-fn who_cannot_be_asked_is_named_with_the_reason() {
+fn connect_error_names_the_node_and_the_cause() {
     let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let closed = free.local_addr().expect("the listener has an address").to_string();
     drop(free);
@@ -539,7 +545,7 @@ fn who_cannot_be_asked_is_named_with_the_reason() {
     let address = node.http()[0].to_string();
     let error = run(Client::connect([&*address])).expect_err("the node requires a password");
     assert!(matches!(&error, ClientError::Refused(Problem { status: 401, .. })), "{error:?}");
-    for transport in BOTH {
+    for transport in TRANSPORTS {
         run(async {
             let builder = Client::builder().password("secret").transport(transport);
             let client = builder.connect([&*address]).await?;
@@ -556,7 +562,7 @@ fn who_cannot_be_asked_is_named_with_the_reason() {
 }
 
 #[test]
-fn who_cannot_be_asked_over_resp_is_named_with_what_to_do() {
+fn resp_connect_error_names_the_node_and_the_fix() {
     let builder = || Client::builder().transport(Transport::Resp);
     let without = |settings| Settings { resp: Vec::new(), ..settings };
     let first = Node::start(&without(crate::settings())).expect("the node starts");
@@ -582,7 +588,7 @@ fn who_cannot_be_asked_over_resp_is_named_with_what_to_do() {
     let closed = free.local_addr().expect("the listener has an address").to_string();
     drop(free);
     let nodes = format!(r#"[{{"id":1,"alive":true,"http":["HERE"],"resp":["{closed}"]}}]"#);
-    let address = impostor(&format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#), "");
+    let address = mock_node(&format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#), "");
     let error = run(async {
         let builder = builder().timeout(Duration::from_millis(300));
         let client = builder.connect([address]).await.expect("the mock serves a map");
@@ -595,14 +601,14 @@ fn who_cannot_be_asked_over_resp_is_named_with_what_to_do() {
 }
 
 #[test]
-fn a_password_is_needed_for_the_keys_of_every_node_and_not_in_its_process() {
+fn password_is_required_on_every_node_except_in_process() {
     let first = with_password("first");
     let second = start_with_password(named("b", &[&first]), "second");
     await_all(&[&first, &second], "two replicas of every slot", |seen| replicated(seen, 2));
-    let mut stranger = crate::Client::connect(&first.http()[0]);
+    let mut unauthenticated = crate::Client::connect(&first.http()[0]);
     for number in 0..40 {
         for line in [format!("PUT /v1/keys/k{number}"), format!("GET /v1/keys/k{number}")] {
-            assert_eq!(send(&mut stranger, &line, "", "").0, 401, "{line}");
+            assert_eq!(send(&mut unauthenticated, &line, "", "").0, 401, "{line}");
         }
     }
     run(async {
@@ -621,17 +627,17 @@ fn a_password_is_needed_for_the_keys_of_every_node_and_not_in_its_process() {
 /// Starts a mock node and returns its address. It serves `map` as the cluster map, with `HERE`
 /// replaced by its own address. It responds to any other request with the body `then`, or closes
 /// the connection if `then` is empty.
-fn impostor(map: &str, then: &'static str) -> String {
+fn mock_node(map: &str, then: &'static str) -> String {
     let answer = move |mut stream: TcpStream| {
         if !then.is_empty() {
-            say(&mut stream, then);
+            respond(&mut stream, then);
         }
     };
-    impostor_that(map, answer)
+    mock_node_with(map, answer)
 }
 
 /// Starts a mock node that serves `map` and passes the connection of any other request to `then`.
-fn impostor_that(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) -> String {
+fn mock_node_with(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = listener.local_addr().expect("the listener has an address").to_string();
     let map = map.replace("HERE", &address);
@@ -643,7 +649,11 @@ fn impostor_that(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) ->
                     BufReader::new(stream.try_clone().expect("the socket can be cloned"));
                 let mut first = String::new();
                 drop(lines.read_line(&mut first));
-                if first.contains("/v1/cluster") { say(&mut stream, &map) } else { then(stream) }
+                if first.contains("/v1/cluster") {
+                    respond(&mut stream, &map)
+                } else {
+                    then(stream)
+                }
             }
         })
         .expect("the thread starts");
@@ -651,22 +661,22 @@ fn impostor_that(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) ->
 }
 
 /// Writes a 200 response with the given body.
-fn say(stream: &mut TcpStream, body: &str) {
+fn respond(stream: &mut TcpStream, body: &str) {
     let len = body.len();
     let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {len}\r\n\r\n{body}");
     drop(stream.write_all(answer.as_bytes()));
 }
 
 #[test]
-fn a_read_that_one_node_holds_is_answered_by_another() {
-    let quick = impostor("", "v");
+fn stalled_read_is_hedged_to_another_node() {
+    let quick = mock_node("", "v");
     let (held, asked) = mpsc::sync_channel(64);
     let nodes = format!(
         r#"[{{"id":1,"alive":true,"http":["HERE"]}},{{"id":2,"alive":true,"http":["{quick}"]}}]"#
     );
     // This mock keeps the connection open and never responds.
     let map = format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#);
-    let slow = impostor_that(&map, move |stream| drop(held.send(stream)));
+    let slow = mock_node_with(&map, move |stream| drop(held.send(stream)));
     run(async {
         let builder = Client::builder().hedge_after(Duration::from_millis(20));
         let client =
@@ -684,10 +694,10 @@ fn a_read_that_one_node_holds_is_answered_by_another() {
 }
 
 #[test]
-fn a_write_that_nobody_answers_is_unknown_and_a_read_is_asked_again() {
+fn unanswered_write_is_in_doubt_and_unanswered_read_is_retried() {
     let nodes = r#"[{"id":1,"alive":true,"http":["HERE"],"resp":["HERE"]}]"#;
-    for transport in BOTH {
-        let address = impostor(&format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#), "");
+    for transport in TRANSPORTS {
+        let address = mock_node(&format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#), "");
         run(async {
             let within = Duration::from_millis(300);
             let builder = Client::builder().transport(transport).timeout(within);
@@ -698,7 +708,7 @@ fn a_write_that_nobody_answers_is_unknown_and_a_read_is_asked_again() {
             assert!(matches!(&read, Err(ClientError::TimedOut { .. })), "{read:?}");
         });
     }
-    let other = impostor("{}", "");
+    let other = mock_node("{}", "");
     let error = run(Client::connect([&*other])).expect_err("the response is not a cluster map");
     assert!(matches!(&error, ClientError::Incompatible { node, .. } if *node == other), "{error}");
     assert!(error.to_string().contains("index"), "{error}");
@@ -739,7 +749,7 @@ fn nodes_are_added_and_removed() {
 }
 
 #[test]
-fn a_list_of_servers_has_each_key_at_one_of_them() {
+fn server_list_maps_each_key_to_one_server() {
     let nodes = [start(), start(), start()];
     let addresses = addresses(&nodes);
     run(async {

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::{Client, DEADLINE, send, settings, tcp};
 
-const ALL: usize = SLOTS as usize;
+const SLOT_COUNT: usize = SLOTS as usize;
 
 pub(crate) fn named(name: &str, join: &[&Node]) -> Settings {
     let mut settings = settings();
@@ -25,12 +25,12 @@ pub(crate) fn start(name: &str, join: &[&Node]) -> Node {
     Node::start(&named(name, join)).expect("the node starts")
 }
 
-/// Waits until `is_it` holds for every node's view of the cluster. Panics with `what` on timeout.
+/// Waits until `predicate` holds for every node's view of the cluster. Panics with `what` on timeout.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
-pub(crate) fn await_all(nodes: &[&Node], what: &str, is_it: impl Fn(&ClusterSnapshot) -> bool) {
+pub(crate) fn await_all(nodes: &[&Node], what: &str, predicate: impl Fn(&ClusterSnapshot) -> bool) {
     let start = Instant::now();
-    while !nodes.iter().all(|node| is_it(&node.cluster())) {
+    while !nodes.iter().all(|node| predicate(&node.cluster())) {
         let seen: Vec<ClusterSnapshot> = nodes.iter().map(|node| node.cluster()).collect();
         assert!(start.elapsed() < DEADLINE, "{what}: {seen:#?}");
         std::thread::park_timeout(Duration::from_millis(5));
@@ -41,15 +41,15 @@ pub(crate) fn await_all(nodes: &[&Node], what: &str, is_it: impl Fn(&ClusterSnap
 /// primaries are evenly spread.
 pub(crate) fn replicated(cluster: &ClusterSnapshot, nodes: usize) -> bool {
     let live = || cluster.nodes.iter().filter(|node| node.is_alive);
-    let has_share = |primaries: usize| primaries.abs_diff(ALL / nodes) < ALL / 50;
+    let has_share = |primaries: usize| primaries.abs_diff(SLOT_COUNT / nodes) < SLOT_COUNT / 50;
     live().count() == nodes
-        && cluster.slots.replicated == ALL
+        && cluster.slots.replicated == SLOT_COUNT
         && live().all(|node| has_share(node.primaries))
 }
 
 fn await_three_voters(http: &mut Client) {
-    ask_until(http, "GET /v1/cluster?slots=false", |answer| {
-        let cluster: Value = serde_json::from_str(answer).expect("JSON");
+    poll_until(http, "GET /v1/cluster?slots=false", |response| {
+        let cluster: Value = serde_json::from_str(response).expect("JSON");
         cluster["metadata"]["voters"].as_array().is_some_and(|voters| voters.len() == 3)
     });
 }
@@ -66,14 +66,14 @@ fn start_with_secret(name: &str, text: &str, join: &[&Node]) -> Result<Node, Str
 }
 
 #[test]
-fn only_who_knows_the_secret_is_let_in() {
+fn joining_requires_the_cluster_secret() {
     let secret = "a secret of more than sixteen bytes";
     let first = start_with_secret("first", secret, &[]).expect("the node starts");
     let second = start_with_secret("second", secret, &[&first]).expect("the node joins");
     let with_another = start_with_secret("third", "another one, as long as the first", &[&first]);
     let without = Node::start(&named("fourth", &[&first])).map_err(|error| error.to_string());
-    for stranger in [with_another, without] {
-        let refused = stranger.expect_err("the secret does not match");
+    for outsider in [with_another, without] {
+        let refused = outsider.expect_err("the secret does not match");
         assert!(refused.contains("--secret-file"), "{refused}");
     }
     let notice = first.membership().next();
@@ -86,7 +86,7 @@ fn only_who_knows_the_secret_is_let_in() {
 }
 
 #[test]
-fn a_node_comes_back_with_its_name_and_finds_its_cluster_in_its_directory() {
+fn restarted_node_recovers_its_cluster_from_the_data_dir() {
     let folder = std::env::temp_dir().join(format!("ringhold-node-{}", std::process::id()));
     let settings = Settings { data_dir: Some(folder.clone()), ..named("a", &[]) };
     for _ in 0..3 {
@@ -94,7 +94,7 @@ fn a_node_comes_back_with_its_name_and_finds_its_cluster_in_its_directory() {
         let error = Node::start(&settings).expect_err("the directory is locked by the first node");
         assert!(error.to_string().contains("in use"), "{error}");
         await_all(&[&node], "the node has every slot", |cluster| {
-            cluster.nodes.len() == 1 && cluster.nodes[0].copies == ALL
+            cluster.nodes.len() == 1 && cluster.nodes[0].copies == SLOT_COUNT
         });
         node.abandon();
     }
@@ -103,7 +103,7 @@ fn a_node_comes_back_with_its_name_and_finds_its_cluster_in_its_directory() {
 
 /// The other node may have been forced to take over on the far side of a network partition.
 #[test]
-fn who_decided_alone_does_not_start_again_while_the_other_node_says_nothing() {
+fn sole_voter_does_not_restart_while_its_peer_is_unresponsive() {
     let folder = std::env::temp_dir().join(format!("ringhold-cut-off-{}", std::process::id()));
     let settings = Settings { data_dir: Some(folder.clone()), ..named("a", &[]) };
     let first = Node::start(&settings).expect("the node starts");
@@ -112,56 +112,56 @@ fn who_decided_alone_does_not_start_again_while_the_other_node_says_nothing() {
     let peer = second.peer();
     first.abandon();
     second.abandon();
-    let mute = TcpListener::bind(peer).expect("the peer port is free");
-    let told = Settings { alone: Alone::GoesOn, ..settings.clone() };
+    let unresponsive = TcpListener::bind(peer).expect("the peer port is free");
+    let forced = Settings { alone: Alone::GoesOn, ..settings.clone() };
     // Restart with the settings used when all nodes share one command line.
     let settings = Settings { join: vec![peer.to_string()], alone: Alone::Founds, ..settings };
     std::thread::scope(|scope| {
         let starting = scope.spawn(|| Node::start(&settings));
-        mute.incoming().take(5).for_each(drop);
+        unresponsive.incoming().take(5).for_each(drop);
         assert!(!starting.is_finished());
-        drop(mute);
+        drop(unresponsive);
         let node = starting.join().expect("the thread does not panic");
         node.expect("the node starts once the peer port is closed").abandon();
     });
-    let _mute = TcpListener::bind(peer).expect("the peer port is free");
-    Node::start(&told).expect("--force-alone skips the wait").abandon();
+    let _unresponsive = TcpListener::bind(peer).expect("the peer port is free");
+    Node::start(&forced).expect("--force-alone skips the wait").abandon();
     std::fs::remove_dir_all(folder).expect("the directory is removed");
 }
 
 #[test]
-fn a_directory_of_another_node_is_refused() {
+fn data_dir_of_another_node_is_rejected() {
     let folder = std::env::temp_dir().join(format!("ringhold-others-{}", std::process::id()));
-    let with_it = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
-    let first = Node::start(&with_it(named("a", &[]))).expect("the node starts");
+    let with_data_dir = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
+    let first = Node::start(&with_data_dir(named("a", &[]))).expect("the node starts");
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     // The other nodes expect the restarted node at its old peer address.
     let peer = ListenAddress::Tcp(first.peer());
     first.abandon();
-    let why = refusal(&with_it(named("c", &[&second])));
+    let why = start_error(&with_data_dir(named("c", &[&second])));
     assert!(why.contains("belongs to the node a") && why.contains("--rejoin-empty"), "{why}");
-    let again = Settings { peer, ..with_it(named("a", &[&second])) };
+    let again = Settings { peer, ..with_data_dir(named("a", &[&second])) };
     let first = Node::start(&again).expect("the directory belongs to this node");
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     second.stop();
     first.stop();
     std::fs::remove_dir_all(&folder).expect("the directory is removed");
 
     let unwritable = Settings { data_dir: Some("/sys".into()), ..named("a", &[]) };
-    assert!(refusal(&unwritable).contains("data-dir: /sys cannot be used"));
+    assert!(start_error(&unwritable).contains("data-dir: /sys cannot be used"));
 }
 
 #[test]
-fn who_is_told_of_a_node_that_is_gone_asks_those_of_its_log() {
+fn join_falls_back_to_logged_peers_when_the_seed_is_down() {
     let folder = std::env::temp_dir().join(format!("ringhold-asks-{}", std::process::id()));
-    let with_it = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
+    let with_data_dir = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
     let first = start("a", &[]);
-    let second = Node::start(&with_it(named("b", &[&first]))).expect("the node starts");
+    let second = Node::start(&with_data_dir(named("b", &[&first]))).expect("the node starts");
     let third = start("c", &[&first]);
     await_all(&[&first, &second, &third], "two replicas of every slot", |cluster| {
         replicated(cluster, 3)
@@ -171,7 +171,8 @@ fn who_is_told_of_a_node_that_is_gone_asks_those_of_its_log() {
     second.abandon();
     // Under a new name the node sets its log aside. The addresses in that log are its only way to
     // find the cluster.
-    let other = Settings { join, broken_log: BrokenLog::SetAside, ..with_it(named("d", &[])) };
+    let other =
+        Settings { join, broken_log: BrokenLog::SetAside, ..with_data_dir(named("d", &[])) };
     let fourth = Node::start(&other).expect("the node finds the cluster");
     await_all(&[&first, &third, &fourth], "the new node is a member", |cluster| {
         cluster.nodes.iter().any(|node| node.name == "d") && cluster.nodes.len() == 4
@@ -182,25 +183,29 @@ fn who_is_told_of_a_node_that_is_gone_asks_those_of_its_log() {
 
 /// Starts a node that must fail to start, and returns the error message.
 #[track_caller]
-fn refusal(settings: &Settings) -> String {
+fn start_error(settings: &Settings) -> String {
     Node::start(settings).expect_err("the node fails to start").to_string()
 }
 
 #[test]
-fn a_log_that_cannot_be_continued_is_set_aside_when_that_is_wanted() {
+fn unusable_log_is_set_aside_on_request() {
     let folder = std::env::temp_dir().join(format!("ringhold-broken-{}", std::process::id()));
     let first = start("a", &[]);
     let alone = Settings { data_dir: Some(folder.clone()), ..named("b", &[]) };
     Node::start(&alone).expect("the node bootstraps a cluster").stop();
     let joining = Settings { data_dir: Some(folder.clone()), ..named("b", &[&first]) };
-    let why = refusal(&joining);
+    let why = start_error(&joining);
     assert!(why.contains("another cluster") && why.contains("--rejoin-empty"), "{why}");
 
     std::fs::write(folder.join("meta"), "no log").expect("the log is overwritten");
-    assert!(refusal(&joining).contains("--rejoin-empty"));
-    let forgetting = |settings| Settings { broken_log: BrokenLog::SetAside, ..settings };
-    assert!(refusal(&forgetting(alone)).contains("--join"), "there is no cluster to rejoin");
-    let second = Node::start(&forgetting(joining.clone())).expect("the node joins as a new member");
+    assert!(start_error(&joining).contains("--rejoin-empty"));
+    let with_set_aside = |settings| Settings { broken_log: BrokenLog::SetAside, ..settings };
+    assert!(
+        start_error(&with_set_aside(alone)).contains("--join"),
+        "there is no cluster to rejoin"
+    );
+    let second =
+        Node::start(&with_set_aside(joining.clone())).expect("the node joins as a new member");
     await_all(&[&first, &second], "two nodes", |cluster| cluster.nodes.len() == 2);
     assert_eq!(std::fs::read(folder.join("meta.aside")).expect("the old log is kept"), b"no log");
     second.stop();
@@ -208,26 +213,26 @@ fn a_log_that_cannot_be_continued_is_set_aside_when_that_is_wanted() {
 
     std::fs::remove_dir_all(&folder).expect("the directory is removed");
     std::fs::write(&folder, "").expect("the file is written");
-    assert!(refusal(&joining).contains("cannot be used"));
+    assert!(start_error(&joining).contains("cannot be used"));
     std::fs::remove_file(folder).expect("the file is removed");
 }
 
 #[test]
-fn what_cannot_become_a_member_is_told_why() {
+fn rejected_join_names_the_flag_to_fix() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    assert!(refusal(&named("b", &[&first])).contains("--node"), "the name is taken");
+    assert!(start_error(&named("b", &[&first])).contains("--node"), "the name is taken");
     let told = Settings { replicas: Some(3), ..named("c", &[&first]) };
-    assert!(refusal(&told).contains("leave --replicas out"));
+    assert!(start_error(&told).contains("leave --replicas out"));
     let alone = named("c", &[]);
-    assert!(refusal(&Settings { alone: Alone::Founds, ..alone.clone() }).contains("--join"));
-    assert!(refusal(&Settings { duty: Duty::Witness, ..alone }).contains("--join"));
+    assert!(start_error(&Settings { alone: Alone::Founds, ..alone.clone() }).contains("--join"));
+    assert!(start_error(&Settings { duty: Duty::Witness, ..alone }).contains("--join"));
     second.stop();
     first.stop();
 }
 
 #[test]
-fn who_waits_for_a_newer_map_is_told_of_a_new_node() {
+fn map_long_poll_returns_when_a_node_joins() {
     let first = start("a", &[]);
     let mut client = Client::connect(&first.http()[0]);
     let idx = first.cluster().idx;
@@ -235,7 +240,7 @@ fn who_waits_for_a_newer_map_is_told_of_a_new_node() {
         "GET /v1/cluster?slots=false&after={idx}&wait=60s HTTP/1.1\r\nHost: localhost\r\n\r\n"
     ));
     let second = start("b", &[&first]);
-    let (head, body) = client.answer();
+    let (head, body) = client.response();
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
     assert!(
         String::from_utf8_lossy(&body).contains("\"name\":\"b\""),
@@ -246,7 +251,7 @@ fn who_waits_for_a_newer_map_is_told_of_a_new_node() {
 }
 
 #[test]
-fn who_watches_is_told_what_happens_and_goes_on_where_it_was() {
+fn event_stream_reports_changes_and_resumes_after_reconnect() {
     let first = start("a", &[]);
     let watch = |fields: &str| {
         let mut client = Client::connect(&first.http()[0]);
@@ -257,26 +262,26 @@ fn who_watches_is_told_what_happens_and_goes_on_where_it_was() {
         client
     };
     // An HTTP chunk is two lines: the length, then the data.
-    let piece = |client: &mut Client| {
+    let read_chunk = |client: &mut Client| {
         client.line();
         client.line()
     };
     let mut client = watch("");
-    let begin = piece(&mut client);
+    let begin = read_chunk(&mut client);
     let id = begin.lines().next().and_then(|line| line.strip_prefix("id: ")).expect("an id");
     let second = start("b", &[&first]);
-    let mut told = String::new();
-    while !told.contains("event: filled\n") {
-        told.push_str(&piece(&mut client));
+    let mut events = String::new();
+    while !events.contains("event: filled\n") {
+        events.push_str(&read_chunk(&mut client));
     }
     let joined = "event: node\ndata: {\"change\":\"joined\",\"node\":\"b\"}\n";
-    assert!(told.contains(joined), "{told}");
+    assert!(events.contains(joined), "{events}");
     let mut again = watch(&format!("Last-Event-ID: {id}\r\n"));
-    let told = piece(&mut again);
+    let told = read_chunk(&mut again);
     assert!(told.starts_with(joined), "{told}");
     start_with_secret("watched", "a secret that nobody else has", &[&first])
         .expect_err("the secret does not match");
-    while !piece(&mut client).contains(r#""name":"wrong-secret"}"#) {}
+    while !read_chunk(&mut client).contains(r#""name":"wrong-secret"}"#) {}
     await_all(&[&first, &second], "two replicas of every slot", |seen| replicated(seen, 2));
     let mut client = Client::connect(&first.http()[0]);
     let (status, _, plan) = send(&mut client, "POST /v1/cluster/rebalance?dry_run=true", "", "");
@@ -288,9 +293,9 @@ fn who_watches_is_told_what_happens_and_goes_on_where_it_was() {
 }
 
 #[test]
-fn three_nodes_keep_two_copies_and_go_on_without_one() {
+fn three_nodes_keep_two_replicas_and_survive_one_failure() {
     let first = start("a", &[]);
-    assert_eq!(first.cluster().slots.served, ALL, "a single node serves every slot at once");
+    assert_eq!(first.cluster().slots.served, SLOT_COUNT, "a single node serves every slot at once");
     let second = start("b", &[&first]);
     let third = start("c", &[&first, &second]);
     await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |seen| {
@@ -300,8 +305,8 @@ fn three_nodes_keep_two_copies_and_go_on_without_one() {
     third.abandon();
     await_all(&[&first, &second], "the other two have every slot", |cluster| {
         let rest = &cluster.nodes[..2];
-        rest.iter().map(|node| node.primaries).sum::<usize>() == ALL
-            && rest.iter().all(|node| node.copies == ALL)
+        rest.iter().map(|node| node.primaries).sum::<usize>() == SLOT_COUNT
+            && rest.iter().all(|node| node.copies == SLOT_COUNT)
     });
     // Measured: 4 to 14 changes, on an idle or a busy machine. One change per batch of 256 slots
     // would give at least 43.
@@ -314,25 +319,27 @@ fn three_nodes_keep_two_copies_and_go_on_without_one() {
     first.stop();
 }
 
-/// Repeats an HTTP request until the response body satisfies `is_it`.
+/// Repeats an HTTP request until the response body satisfies `predicate`.
 #[track_caller]
-fn ask_until(client: &mut Client, line: &str, is_it: impl Fn(&str) -> bool) {
-    let mut answer = String::new();
-    let is_there = (0..100_000).any(|_| {
-        answer = send(client, line, "", "").2;
-        is_it(&answer)
+fn poll_until(client: &mut Client, line: &str, predicate: impl Fn(&str) -> bool) {
+    let mut response = String::new();
+    let is_satisfied = (0..100_000).any(|_| {
+        response = send(client, line, "", "").2;
+        predicate(&response)
     });
-    assert!(is_there, "{line}: {answer}");
+    assert!(is_satisfied, "{line}: {response}");
 }
 
 #[test]
-fn what_a_cluster_misses_is_told_over_each_protocol() {
+fn degraded_cluster_is_reported_in_readyz_metrics_and_info() {
     let settings = Settings { replicas: Some(3), ..named("a", &[]) };
     let first = Node::start(&settings).expect("the node starts");
     let second = start("b", &[&first]);
     let third = start("c", &[&first]);
     let all = [&first, &second, &third];
-    await_all(&all, "three replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&all, "three replicas of every slot", |cluster| {
+        cluster.slots.replicated == SLOT_COUNT
+    });
     let mut http = Client::connect(&first.http()[0]);
     await_three_voters(&mut http);
     let (_, _, ready) = send(&mut http, "GET /readyz?verbose", "", "");
@@ -341,10 +348,10 @@ fn what_a_cluster_misses_is_told_over_each_protocol() {
     // The node hands nothing over but announces its departure, so the others need not wait for a
     // failure timeout.
     third.stop();
-    let is_degraded = |cluster: &ClusterSnapshot| cluster.slots.degraded == ALL;
+    let is_degraded = |cluster: &ClusterSnapshot| cluster.slots.degraded == SLOT_COUNT;
     await_all(&[&first, &second], "every slot is missing a replica", is_degraded);
-    ask_until(&mut http, "GET /readyz?verbose", |answer| {
-        answer.contains("\ndegraded slots: 16384\nmissing voters: 1\n")
+    poll_until(&mut http, "GET /readyz?verbose", |response| {
+        response.contains("\ndegraded slots: 16384\nmissing voters: 1\n")
     });
     let (_, _, metrics) = send(&mut http, "GET /metrics", "", "");
     for sample in [
@@ -365,13 +372,13 @@ fn what_a_cluster_misses_is_told_over_each_protocol() {
     first.stop();
 }
 
-/// Writes increasing numbers to `key` and reads each one back, until `is_over` is set.
+/// Writes increasing numbers to `key` and reads each one back, until `should_stop` is set.
 ///
 /// Starts on `client` and reconnects to one of `nodes` after each `Connection: close`. Retries a
 /// request only if the response reports that it was not applied. Returns the number of writes and
 /// the number of reconnects.
 fn write_until(
-    is_over: &AtomicBool,
+    should_stop: &AtomicBool,
     key: &str,
     mut client: Client,
     nodes: &Mutex<Vec<ListenAddress>>,
@@ -379,8 +386,8 @@ fn write_until(
     /// Retry limit per request. Each rejection means that a slot was unavailable for a second,
     /// which can happen on an overloaded machine.
     const REFUSALS_MAX: usize = 10;
-    let (mut number, mut partings) = (0, 0);
-    while !is_over.load(Ordering::Relaxed) {
+    let (mut number, mut reconnects) = (0, 0);
+    while !should_stop.load(Ordering::Relaxed) {
         number += 1;
         let value = number.to_string();
         for (method, sent, read) in [("PUT", value.as_str(), ""), ("GET", "", value.as_str())] {
@@ -390,7 +397,7 @@ fn write_until(
                 if head.contains("\r\nconnection: close\r\n") {
                     let nodes = nodes.lock().expect("the lock is not poisoned");
                     client = Client::connect(&nodes[number % nodes.len()]);
-                    partings += 1;
+                    reconnects += 1;
                 }
                 if !body.contains(r#""outcome":"not_applied""#) || refusals == REFUSALS_MAX {
                     assert!(status / 100 == 2 && body == read, "{line} {number}: {head}{body}");
@@ -399,11 +406,11 @@ fn write_until(
             }
         }
     }
-    (number, partings)
+    (number, reconnects)
 }
 
 #[test]
-fn no_request_fails_while_each_node_is_restarted_in_turn() {
+fn no_request_fails_during_a_rolling_restart() {
     /// The node that drains only its primaries and does not wait for its replicas to be rebuilt
     /// elsewhere.
     const FAST: &str = "c";
@@ -412,25 +419,25 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
     let fast = named(FAST, &nodes.iter().collect::<Vec<_>>());
     let fast = Settings { drain: Drain::Primaries, ..fast };
     nodes.push(Node::start(&fast).expect("the node joins"));
-    let is_whole = |seen: &ClusterSnapshot| replicated(seen, 3);
-    await_all(&nodes.iter().collect::<Vec<_>>(), "two replicas of every slot", is_whole);
+    let is_healthy = |seen: &ClusterSnapshot| replicated(seen, 3);
+    await_all(&nodes.iter().collect::<Vec<_>>(), "two replicas of every slot", is_healthy);
     // The map is ahead of the nodes, so wait until they serve their slots. On an overloaded machine
     // a node that is still taking up its slots may be declared failed, and the test would no longer
     // cover a clean restart.
     let mut client = Client::connect(&nodes[0].http()[0]);
     for number in 0..50 {
         let line = format!("GET /v1/keys/none{number}");
-        ask_until(&mut client, &line, |answer| answer.contains(r#""status":404"#));
+        poll_until(&mut client, &line, |response| response.contains(r#""status":404"#));
     }
     drop(client);
-    await_all(&nodes.iter().collect::<Vec<_>>(), "still two replicas of every slot", is_whole);
+    await_all(&nodes.iter().collect::<Vec<_>>(), "still two replicas of every slot", is_healthy);
     let addresses = |nodes: &[Node]| nodes.iter().map(|node| node.http()[0].clone()).collect();
-    let (is_over, served) = (AtomicBool::new(false), Mutex::new(addresses(&nodes)));
+    let (should_stop, served) = (AtomicBool::new(false), Mutex::new(addresses(&nodes)));
     std::thread::scope(|scope| {
         let writers = [0, 1, 2, 3, 4, 5].map(|idx| {
             let (key, client) = (format!("k{idx}"), Client::connect(&nodes[idx % 3].http()[0]));
-            let (is_over, served) = (&is_over, &served);
-            scope.spawn(move || write_until(is_over, &key, client, served))
+            let (should_stop, served) = (&should_stop, &served);
+            scope.spawn(move || write_until(should_stop, &key, client, served))
         });
         for name in ["a", "b", "c"] {
             let node = nodes.remove(0);
@@ -446,40 +453,40 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
             await_all(
                 &nodes.iter().collect::<Vec<_>>(),
                 "two replicas of every slot again",
-                is_whole,
+                is_healthy,
             );
             *served.lock().expect("the lock is not poisoned") = addresses(&nodes);
         }
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         for writer in writers {
-            let (written, partings) = writer.join().expect("no request failed");
-            assert!(written > 10 && partings > 0, "{written} {partings}");
+            let (written, reconnects) = writer.join().expect("no request failed");
+            assert!(written > 10 && reconnects > 0, "{written} {reconnects}");
         }
     });
     nodes.into_iter().for_each(Node::stop);
 }
 
 #[test]
-fn a_node_that_leaves_ends_each_connection_with_an_answer() {
+fn leaving_node_closes_each_connection_after_a_response() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
-    let ask = |line: &str| format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    let says_so = |head: &str| head.contains("\r\nconnection: close\r\n");
+    let request = |line: &str| format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let has_close_header = |head: &str| head.contains("\r\nconnection: close\r\n");
     let address = &second.http()[0];
     let mut before = Client::connect(address);
-    before.send(ask("HEAD /v1/keys/k"));
-    assert!(!says_so(&before.head()), "the connection stays open");
+    before.send(request("HEAD /v1/keys/k"));
+    assert!(!has_close_header(&before.head()), "the connection stays open");
     let lines = ["GET /v1/keys/k", "HEAD /v1/keys/k", "GET /livez"];
     let clients = lines.map(|_| Client::connect(address));
     assert!(second.hand_over(DEADLINE), "{:#?}", second.cluster());
     for (line, mut client) in lines.into_iter().zip(clients) {
         // Of two pipelined requests, only the second response may close the connection.
-        client.send(ask("HEAD /v1/keys/other") + &ask(line));
+        client.send(request("HEAD /v1/keys/other") + &request(line));
         let heads = [client.head(), client.head()];
-        assert!(!says_so(&heads[0]) && says_so(&heads[1]), "{line}: {heads:?}");
+        assert!(!has_close_header(&heads[0]) && has_close_header(&heads[1]), "{line}: {heads:?}");
         client.rest();
     }
     second.stop();
@@ -487,11 +494,11 @@ fn a_node_that_leaves_ends_each_connection_with_an_answer() {
 }
 
 #[test]
-fn who_was_let_in_last_by_a_node_that_leaves_is_answered() {
+fn leaving_node_serves_the_last_accepted_connection() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     let address = second.http()[0].clone();
     let mut last = Client::connect(&address);
@@ -513,21 +520,21 @@ fn who_was_let_in_last_by_a_node_that_leaves_is_answered() {
 }
 
 #[test]
-fn the_only_voter_of_two_leaves_a_cluster_that_goes_on() {
+fn two_node_cluster_survives_the_departure_of_its_sole_voter() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     assert!(first.hand_over(DEADLINE), "{:#?}", first.cluster());
     first.stop();
     await_all(&[&second], "the remaining node has every primary", |cluster| {
-        !cluster.nodes[0].is_alive && cluster.nodes[1].primaries == ALL
+        !cluster.nodes[0].is_alive && cluster.nodes[1].primaries == SLOT_COUNT
     });
     // Registering a new node requires a quorum of voters.
     let third = start("c", &[&second]);
     await_all(&[&second, &third], "two replicas of every slot again", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     third.stop();
     second.stop();

@@ -7,16 +7,16 @@ use ringhold::Node;
 use super::{Client, send, settings, start};
 
 /// Encodes a command as a RESP array of bulk strings.
-fn command(words: &[&str]) -> String {
-    let mut text = format!("*{}\r\n", words.len());
-    for word in words {
+fn command(args: &[&str]) -> String {
+    let mut text = format!("*{}\r\n", args.len());
+    for word in args {
         text.extend([&format!("${}\r\n", word.len()), *word, "\r\n"]);
     }
     text
 }
 
 #[test]
-fn a_transaction_is_executed_unless_a_watched_key_was_changed() {
+fn transaction_executes_unless_a_watched_key_changed() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let mut other = Client::connect(&node.resp()[0]);
@@ -56,7 +56,7 @@ fn a_transaction_is_executed_unless_a_watched_key_was_changed() {
 }
 
 #[test]
-fn a_large_value_is_received_in_pages_and_comes_back_whole() {
+fn large_value_sent_in_pieces_reads_back_intact() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let value: String = (0..3_000_000_u32).map(|idx| char::from(b'a' + (idx % 23) as u8)).collect();
@@ -90,7 +90,7 @@ fn a_large_value_is_received_in_pages_and_comes_back_whole() {
 }
 
 #[test]
-fn long_pieces_are_put_where_they_belong_in_a_value() {
+fn large_appends_and_range_writes_land_at_the_right_offset() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let piece = |len: usize, first: u8| -> String {
@@ -129,7 +129,7 @@ fn long_pieces_are_put_where_they_belong_in_a_value() {
         http.send(format!(
             "{line} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n{len:x}\r\n{added}\r\n0\r\n\r\n"
         ));
-        assert!(http.answer().0.starts_with("HTTP/1.1 204 "));
+        assert!(http.response().0.starts_with("HTTP/1.1 204 "));
     }
     client.check(&command(&["GET", "k"]), &format!("${}\r\n{value}\r\n", value.len()));
     // Exceeding the size limit leaves the value unchanged and the connection usable.
@@ -143,7 +143,7 @@ fn long_pieces_are_put_where_they_belong_in_a_value() {
 }
 
 #[test]
-fn large_values_that_never_end_take_no_more_than_their_share() {
+fn unfinished_large_values_stay_within_their_budget() {
     let node = start();
     let before = Client::connect(&node.resp()[0]).rss();
     // Each client announces 8 MiB of the 16 MiB budget for partial values, and sends only a few
@@ -169,7 +169,7 @@ fn large_values_that_never_end_take_no_more_than_their_share() {
 }
 
 #[test]
-fn large_values_are_part_of_the_data_set() {
+fn large_values_count_toward_used_memory_dataset() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     for key in ["a", "b", "c"] {
@@ -188,7 +188,7 @@ fn field<'i>(info: &'i str, name: &str) -> &'i str {
 }
 
 #[test]
-fn a_value_without_room_is_refused_and_the_connection_goes_on() {
+fn oversized_value_is_rejected_and_the_connection_survives() {
     let mut small = settings();
     small.value_len_max = Some(1 << 20);
     let node = Node::start(&small).expect("the node starts");
@@ -210,9 +210,9 @@ fn a_value_without_room_is_refused_and_the_connection_goes_on() {
         "PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     ));
-    assert!(web.answer().0.starts_with("HTTP/1.1 201 "));
+    assert!(web.response().0.starts_with("HTTP/1.1 201 "));
     web.send("GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    assert_eq!(web.answer().1.len(), 1 << 20);
+    assert_eq!(web.response().1.len(), 1 << 20);
     node.stop();
 }
 
@@ -252,7 +252,7 @@ fn clients_are_listed_paused_and_killed() {
 }
 
 #[test]
-fn every_key_is_scanned_while_others_are_written() {
+fn scan_returns_every_key_despite_concurrent_writes() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     for number in 0..1_000 {
@@ -285,7 +285,7 @@ fn every_key_is_scanned_while_others_are_written() {
 }
 
 #[test]
-fn databases_are_cleared_at_once_whatever_is_asked_for() {
+fn flush_takes_effect_immediately_with_sync_or_async() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let fill = "SET k v\r\nSELECT 1\r\nSET k v\r\nSELECT 0\r\n";
@@ -305,7 +305,7 @@ fn databases_are_cleared_at_once_whatever_is_asked_for() {
 }
 
 #[test]
-fn commands_are_described() {
+fn command_docs_describes_known_commands() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let docs = "*2\r\n$3\r\nget\r\n*10\r\n\
@@ -323,10 +323,10 @@ fn commands_are_described() {
 }
 
 #[test]
-fn how_an_entry_is_kept_can_be_asked() {
+fn object_and_memory_usage_describe_an_entry() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
-    for (request, answer) in [
+    for (request, reply) in [
         ("SET n 12\r\n", "+OK\r\n"),
         ("SET s hello\r\n", "+OK\r\n"),
         ("SETRANGE l 99999 x\r\n", ":100000\r\n"),
@@ -357,7 +357,7 @@ fn how_an_entry_is_kept_can_be_asked() {
         ("COMMAND GETKEYS MEMORY USAGE k\r\n", "*1\r\n$1\r\nk\r\n"),
         ("MULTI\r\nOBJECT REFCOUNT s\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n"),
     ] {
-        client.check(request, answer);
+        client.check(request, reply);
     }
     client.send("MEMORY USAGE l\r\n");
     let usage: usize = client.line()[1..].parse().expect("a number");
@@ -366,10 +366,10 @@ fn how_an_entry_is_kept_can_be_asked() {
 }
 
 #[test]
-fn a_copy_has_everything_but_the_name() {
+fn copy_preserves_the_value_and_ttl() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
-    for (request, answer) in [
+    for (request, reply) in [
         ("SET a one EX 1000\r\n", "+OK\r\n"),
         ("COPY a b\r\n", ":1\r\n"),
         ("GET b\r\n", "$3\r\none\r\n"),
@@ -393,26 +393,26 @@ fn a_copy_has_everything_but_the_name() {
         ("SELECT 3\r\n", "+OK\r\n"),
         ("GET a\r\n", "$3\r\ntwo\r\n"),
     ] {
-        client.check(request, answer);
+        client.check(request, reply);
     }
     node.stop();
 }
 
 #[test]
-fn a_policy_says_whether_a_full_node_evicts_or_refuses() {
+fn maxmemory_policy_selects_eviction_or_oom_errors() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let policy =
         |word: &str| format!("*2\r\n$16\r\nmaxmemory-policy\r\n${}\r\n{word}\r\n", word.len());
-    let ask = "CONFIG GET maxmemory-policy\r\n";
-    client.check(ask, &policy("allkeys-lfu"));
+    let get_policy = "CONFIG GET maxmemory-policy\r\n";
+    client.check(get_policy, &policy("allkeys-lfu"));
     client.check(
         "CONFIG SET maxmemory-policy volatile-lru\r\n",
         "-ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - argument(s) must be one of \
          the following: allkeys-lfu, noeviction\r\n",
     );
     client.check("CONFIG SET maxmemory-policy noeviction\r\n", "+OK\r\n");
-    client.check(ask, &policy("noeviction"));
+    client.check(get_policy, &policy("noeviction"));
     assert!(client.info().contains("maxmemory_policy:noeviction"));
     let fill = |client: &mut Client| {
         (0..400).find_map(|n| {
@@ -428,13 +428,13 @@ fn a_policy_says_whether_a_full_node_evicts_or_refuses() {
         "MULTI\r\nCONFIG SET maxmemory-policy allkeys-lfu\r\nEXEC\r\n",
         "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n",
     );
-    client.check(ask, &policy("allkeys-lfu"));
+    client.check(get_policy, &policy("allkeys-lfu"));
     assert_eq!(fill(&mut client), None, "old entries are evicted");
     node.stop();
 }
 
 #[test]
-fn a_refused_setting_leaves_the_policy_and_a_policy_takes_no_memory() {
+fn policy_change_is_atomic_and_allocates_no_memory() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let used = |client: &mut Client| {
@@ -445,10 +445,10 @@ fn a_refused_setting_leaves_the_policy_and_a_policy_takes_no_memory() {
     let before = used(&mut client);
     client.send("CONFIG SET maxmemory-policy noeviction maxmemory 1\r\n");
     assert!(client.line().starts_with("-ERR CONFIG SET failed"));
-    let ask = "CONFIG GET maxmemory-policy\r\n";
-    client.check(ask, "*2\r\n$16\r\nmaxmemory-policy\r\n$11\r\nallkeys-lfu\r\n");
+    let get_policy = "CONFIG GET maxmemory-policy\r\n";
+    client.check(get_policy, "*2\r\n$16\r\nmaxmemory-policy\r\n$11\r\nallkeys-lfu\r\n");
     client.check("CONFIG SET maxmemory-policy noeviction\r\n", "+OK\r\n");
-    client.check(ask, "*2\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n");
+    client.check(get_policy, "*2\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n");
     assert_eq!(used(&mut client), before, "empty databases allocate no directory");
     node.stop();
 }
@@ -474,7 +474,7 @@ fn refused_and_failed_commands_are_counted() {
 }
 
 #[test]
-fn an_absent_key_stays_absent_when_its_database_is_cleared() {
+fn flush_does_not_abort_a_watch_on_an_absent_key() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let mut other = Client::connect(&node.resp()[0]);
@@ -486,10 +486,10 @@ fn an_absent_key_stays_absent_when_its_database_is_cleared() {
     for before in ["", "SET {s}2 v\r\n"] {
         client.check("WATCH {s}2\r\n", "+OK\r\n");
         other.send(format!("SET {{s}}1 v\r\n{before}FLUSHDB\r\n"));
-        let answers = if before.is_empty() { 2 } else { 3 };
-        other.expect("+OK\r\n".repeat(answers));
-        let answer = if before.is_empty() { "*1\r\n+PONG\r\n" } else { "*-1\r\n" };
-        client.check(execute, &format!("+OK\r\n+QUEUED\r\n{answer}"));
+        let reply_count = if before.is_empty() { 2 } else { 3 };
+        other.expect("+OK\r\n".repeat(reply_count));
+        let reply = if before.is_empty() { "*1\r\n+PONG\r\n" } else { "*-1\r\n" };
+        client.check(execute, &format!("+OK\r\n+QUEUED\r\n{reply}"));
     }
     client.check("SET {s}2 v\r\nWATCH {s}2\r\n", "+OK\r\n+OK\r\n");
     other.check("FLUSHDB\r\n", "+OK\r\n");
@@ -498,7 +498,7 @@ fn an_absent_key_stays_absent_when_its_database_is_cleared() {
 }
 
 #[test]
-fn what_a_transaction_holds_and_answers_is_bounded() {
+fn watched_key_length_and_reply_size_are_limited() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let key = "k".repeat(65_536);
@@ -518,21 +518,21 @@ fn what_a_transaction_holds_and_answers_is_bounded() {
     let refused = "-ERR executed, but the replies would exceed 64 MiB\r\n";
     client.expect(format!("{refused}{refused}+OK\r\n"));
     client.check("GET after\r\n", "$1\r\n1\r\n");
-    let words = vec!["client"; 100_000];
+    let args = vec!["client"; 100_000];
     for sub in ["INFO", "DOCS"] {
-        let asked = command(&[&["COMMAND", sub], words.as_slice()].concat());
-        client.check(&asked, "-ERR the reply would exceed 64 MiB, ask for fewer keys\r\n");
+        let request = command(&[&["COMMAND", sub], args.as_slice()].concat());
+        client.check(&request, "-ERR the reply would exceed 64 MiB, ask for fewer keys\r\n");
     }
     node.stop();
 }
 
 #[test]
-fn words_of_client_commands_are_as_in_redis() {
+fn client_and_config_arguments_are_validated_as_in_redis() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let mut other = Client::connect(&node.resp()[0]);
     other.check("PING\r\n", "+PONG\r\n");
-    for (request, answer) in [
+    for (request, reply) in [
         ("CLIENT KILL MAXAGE abc\r\n", "-ERR maxage is not an integer or out of range\r\n"),
         ("CLIENT KILL MAXAGE 0\r\n", "-ERR maxage should be greater than 0\r\n"),
         ("CLIENT KILL MAXAGE 100000\r\n", ":0\r\n"),
@@ -550,7 +550,7 @@ fn words_of_client_commands_are_as_in_redis() {
         ("CONFIG GET maxclients\r\n", "*2\r\n$10\r\nmaxclients\r\n$5\r\n11000\r\n"),
         ("COMMAND INFO nosuch\r\n", "*1\r\n$-1\r\n"),
     ] {
-        client.check(request, answer);
+        client.check(request, reply);
     }
     other.check("PING\r\n", "+PONG\r\n");
     let pattern = "[".repeat(5_000);
@@ -566,7 +566,7 @@ fn words_of_client_commands_are_as_in_redis() {
 }
 
 #[test]
-fn a_pause_holds_for_the_next_request_of_the_same_packet() {
+fn client_pause_applies_to_the_next_pipelined_request() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let mut other = Client::connect(&node.resp()[0]);
@@ -578,7 +578,7 @@ fn a_pause_holds_for_the_next_request_of_the_same_packet() {
 }
 
 #[test]
-fn a_stop_ends_a_pause() {
+fn shutdown_ends_a_client_pause() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     client.check("CLIENT PAUSE 86400000\r\nSET k v\r\n", "+OK\r\n");
@@ -587,7 +587,7 @@ fn a_stop_ends_a_pause() {
 }
 
 #[test]
-fn thousands_of_half_received_values_hinder_nobody() {
+fn thousands_of_partial_values_do_not_block_other_clients() {
     let node = start();
     let before = Client::connect(&node.resp()[0]).rss();
     let half_sent: Vec<Client> = (0..2_000)

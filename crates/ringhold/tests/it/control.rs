@@ -6,14 +6,14 @@ use crate::{Client, send, start, with_password};
 
 /// Sends a request without a body and returns the response status and body.
 #[track_caller]
-fn ask(client: &mut Client, line: &str) -> (u16, String) {
+fn fetch(client: &mut Client, line: &str) -> (u16, String) {
     client.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
-    let (head, body) = client.answer();
+    let (head, body) = client.response();
     (head[9..12].parse().expect("a status"), String::from_utf8_lossy(&body).into_owned())
 }
 
 #[test]
-fn a_connection_goes_on_after_it_was_handed_over() {
+fn connection_keeps_working_after_the_hand_over() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     // Responses to earlier requests are sent before the hand-over, and key requests still work
@@ -23,27 +23,27 @@ fn a_connection_goes_on_after_it_was_handed_over() {
          GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n\
          GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n",
     );
-    assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
-    assert_eq!(client.answer().1, b"ok\n");
-    assert_eq!(client.answer().1, b"v");
+    assert!(client.response().0.starts_with("HTTP/1.1 201 "));
+    assert_eq!(client.response().1, b"ok\n");
+    assert_eq!(client.response().1, b"v");
     client.send(
         "PUT /v1/keys/c HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n\
          3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n",
     );
-    assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
-    assert_eq!(ask(&mut client, "GET /v1/keys/c"), (200, "abcde".to_owned()));
+    assert!(client.response().0.starts_with("HTTP/1.1 201 "));
+    assert_eq!(fetch(&mut client, "GET /v1/keys/c"), (200, "abcde".to_owned()));
     let big = "x".repeat(3_000_000);
     client.send(format!(
         "PUT /v1/keys/big HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{big}",
         big.len()
     ));
-    assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
-    assert_eq!(ask(&mut client, "GET /v1/keys/big"), (200, big));
+    assert!(client.response().0.starts_with("HTTP/1.1 201 "));
+    assert_eq!(fetch(&mut client, "GET /v1/keys/big"), (200, big));
     node.stop();
 }
 
 #[test]
-fn routes_of_the_node_are_answered() {
+fn node_routes_return_the_expected_status_and_body() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     for (line, status, part) in [
@@ -72,7 +72,7 @@ fn routes_of_the_node_are_answered() {
         ("GET /v1/cluster/operations/7", 404, "no-such-operation"),
         ("PATCH /v1/ns/db3", 405, "method-not-allowed"),
     ] {
-        let (got, body) = ask(&mut client, line);
+        let (got, body) = fetch(&mut client, line);
         assert_eq!(got, status, "{line}: {body}");
         assert!(body.contains(part), "{line}: {body}");
     }
@@ -91,7 +91,7 @@ fn keys_are_listed_page_by_page_and_cleared() {
     let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
     loop {
         let (status, body) =
-            ask(&mut client, &format!("GET /v1/keys?prefix=list%3A&limit=40&cursor={cursor}"));
+            fetch(&mut client, &format!("GET /v1/keys?prefix=list%3A&limit=40&cursor={cursor}"));
         assert_eq!(status, 200);
         keys.extend(
             body.split("\"key\":\"")
@@ -106,21 +106,21 @@ fn keys_are_listed_page_by_page_and_cleared() {
     keys.sort();
     keys.dedup();
     assert_eq!(keys.len(), 250);
-    assert!(ask(&mut client, "GET /v1/keys?prefix=%FF").1.contains("\"key_b64\":\"/w==\""));
-    let (status, cleared) = ask(&mut client, "DELETE /v1/keys?prefix=list:");
+    assert!(fetch(&mut client, "GET /v1/keys?prefix=%FF").1.contains("\"key_b64\":\"/w==\""));
+    let (status, cleared) = fetch(&mut client, "DELETE /v1/keys?prefix=list:");
     assert_eq!(status, 200);
     assert!(
         cleared.contains("\"deleted\":250") && cleared.contains("\"state\":\"done\""),
         "{cleared}"
     );
     resp.check("DBSIZE\r\n", ":2\r\n");
-    assert!(ask(&mut client, "DELETE /v1/keys?all=true").1.contains("\"deleted\":2"));
+    assert!(fetch(&mut client, "DELETE /v1/keys?all=true").1.contains("\"deleted\":2"));
     resp.check("DBSIZE\r\n", ":0\r\n");
     node.stop();
 }
 
 #[test]
-fn what_stays_is_listed_while_others_are_written() {
+fn listing_returns_every_key_despite_concurrent_writes() {
     let node = start();
     let mut writer = Client::connect(&node.resp()[0]);
     for number in 0..300 {
@@ -130,7 +130,7 @@ fn what_stays_is_listed_while_others_are_written() {
     let (mut cursor, mut keys, mut round) = ("0".to_owned(), std::collections::BTreeSet::new(), 0);
     loop {
         let line = format!("GET /v1/keys?prefix=stays&limit=20&cursor={cursor}");
-        let (status, body) = ask(&mut client, &line);
+        let (status, body) = fetch(&mut client, &line);
         assert_eq!(status, 200, "{body}");
         let page: serde_json::Value = serde_json::from_str(&body).expect("JSON");
         let names = page["keys"].as_array().expect("a list");
@@ -148,7 +148,7 @@ fn what_stays_is_listed_while_others_are_written() {
 }
 
 #[test]
-fn health_needs_no_password_and_the_rest_does() {
+fn only_health_checks_are_served_without_a_password() {
     let node = with_password("control");
     let mut client = Client::connect(&node.http()[0]);
     for (line, status) in [
@@ -160,7 +160,7 @@ fn health_needs_no_password_and_the_rest_does() {
         ("GET /v1/keys/k", 401),
         ("GET /", 401),
     ] {
-        assert_eq!(ask(&mut client, line).0, status, "{line}");
+        assert_eq!(fetch(&mut client, line).0, status, "{line}");
     }
     for (fields, status) in [
         ("Host: localhost\r\nAuthorization: Bearer secret\r\n", 200),
@@ -168,25 +168,25 @@ fn health_needs_no_password_and_the_rest_does() {
         ("Host: localhost\r\nOrigin: http://evil.example\r\nAuthorization: Bearer secret\r\n", 403),
     ] {
         client.send(format!("GET /v1/node HTTP/1.1\r\n{fields}\r\n"));
-        assert!(client.answer().0.starts_with(&format!("HTTP/1.1 {status} ")), "{fields}");
+        assert!(client.response().0.starts_with(&format!("HTTP/1.1 {status} ")), "{fields}");
     }
     let password = "Authorization: Bearer secret\r\n";
     client.send(format!(
         "GET http://evil.example/v1/node HTTP/1.1\r\nHost: localhost\r\n{password}\r\n"
     ));
     assert!(
-        client.answer().0.starts_with("HTTP/1.1 403 "),
+        client.response().0.starts_with("HTTP/1.1 403 "),
         "the host in the request line overrides the Host header"
     );
     node.stop();
 }
 
 #[test]
-fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
+fn namespace_has_its_own_keys_quota_and_ttl() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     assert_eq!(
-        ask(&mut client, "PUT /v1/ns/tenant/keys/k").0,
+        fetch(&mut client, "PUT /v1/ns/tenant/keys/k").0,
         404,
         "writing a key must not create a namespace"
     );
@@ -203,13 +203,13 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
         assert_eq!(problem["code"], code);
     }
     assert_eq!(send(&mut client, "PUT /v1/ns/Bad!", "", "{}").0, 400);
-    let terms = "{\"quota\":\"16MiB\",\"default_ttl\":\"1h\"}";
-    let (status, _, made) = send(&mut client, "PUT /v1/ns/tenant", "", terms);
+    let policy = "{\"quota\":\"16MiB\",\"default_ttl\":\"1h\"}";
+    let (status, _, made) = send(&mut client, "PUT /v1/ns/tenant", "", policy);
     assert_eq!(status, 201, "{made}");
-    assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", terms).0, 200);
+    assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", policy).0, 200);
     // The namespace has its own keys, which get its default TTL.
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant/keys/k", "", "v").0, 201);
-    assert_eq!(ask(&mut client, "GET /v1/keys/k").0, 404);
+    assert_eq!(fetch(&mut client, "GET /v1/keys/k").0, 404);
     let (status, head, value) = send(&mut client, "GET /v1/ns/tenant/keys/k", "", "");
     assert!(status == 200 && value == "v" && head.contains("cache-control: max-age=3"), "{head}");
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant/keys/k?stale_for=5s", "", "v").0, 204);
@@ -228,22 +228,22 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
         }
     }
     let used = |client: &mut Client| -> serde_json::Value {
-        serde_json::from_str(&ask(client, "GET /v1/ns/tenant").1).expect("JSON")
+        serde_json::from_str(&fetch(client, "GET /v1/ns/tenant").1).expect("JSON")
     };
     let used_bytes = used(&mut client)["used_bytes"].as_u64().expect("a number");
     assert!((1 << 20..=16 << 20).contains(&used_bytes), "{used_bytes}");
-    assert_eq!(ask(&mut client, "GET /v1/keys/mine").1, "mine");
+    assert_eq!(fetch(&mut client, "GET /v1/keys/mine").1, "mine");
     // A value larger than one shard's share of the quota is rejected permanently.
     let (status, _, problem) =
         send(&mut client, "PUT /v1/ns/tenant/keys/huge", "", &"x".repeat(5_000_000));
     assert!(status == 413, "{problem}");
     // A reduced quota takes effect immediately.
-    let terms = "{\"quota\":9000000,\"eviction\":true}";
-    assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", terms).0, 200);
+    let policy = "{\"quota\":9000000,\"eviction\":true}";
+    assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", policy).0, 200);
     assert!(used(&mut client)["used_bytes"].as_u64().expect("a number") <= 9_000_000);
     // With eviction disabled, a full namespace rejects writes with a non-retryable error.
-    let terms = "{\"quota\":9000000,\"eviction\":false}";
-    assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", terms).0, 200);
+    let policy = "{\"quota\":9000000,\"eviction\":false}";
+    assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", policy).0, 200);
     let full = (0..1000).find_map(|number| {
         let line = format!("PUT /v1/ns/tenant/keys/more{number}");
         let (status, _, body) = send(&mut client, &line, "", &large[..150_000]);
@@ -251,15 +251,15 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
     });
     let (status, problem) = full.expect("the quota is enforced");
     assert!(status == 507 && problem.contains("\"retryable\":false"), "{problem}");
-    assert_eq!(ask(&mut client, "DELETE /v1/ns/tenant").0, 204);
-    assert_eq!(ask(&mut client, "GET /v1/ns/tenant/keys/k").0, 404);
-    assert_eq!(ask(&mut client, "DELETE /v1/ns/tenant").0, 404);
-    assert_eq!(ask(&mut client, "GET /v1/keys/mine").1, "mine");
+    assert_eq!(fetch(&mut client, "DELETE /v1/ns/tenant").0, 204);
+    assert_eq!(fetch(&mut client, "GET /v1/ns/tenant/keys/k").0, 404);
+    assert_eq!(fetch(&mut client, "DELETE /v1/ns/tenant").0, 404);
+    assert_eq!(fetch(&mut client, "GET /v1/keys/mine").1, "mine");
     node.stop();
 }
 
 #[test]
-fn a_batch_is_many_requests_in_one() {
+fn batch_returns_a_result_for_each_operation() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     let batch = r#"{"operations":[
@@ -315,7 +315,7 @@ fn a_batch_is_many_requests_in_one() {
 }
 
 #[test]
-fn a_deletion_that_is_not_waited_for_is_an_operation() {
+fn async_deletion_creates_an_operation() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     for number in 0..500 {
@@ -327,18 +327,18 @@ fn a_deletion_that_is_not_waited_for_is_an_operation() {
     let location = head.lines().find_map(|line| line.strip_prefix("location: "));
     let line = format!("GET {}", location.expect("the response has a Location header"));
     let ended = (0..100_000).find_map(|_| {
-        let (status, body) = ask(&mut client, &line);
+        let (status, body) = fetch(&mut client, &line);
         assert_eq!(status, 200, "{body}");
         body.contains("\"state\":\"done\"").then_some(body)
     });
     assert!(ended.expect("the operation finishes").contains("\"deleted\":500"));
-    assert!(ask(&mut client, "GET /v1/cluster/operations").1.contains("\"id\":\"test-7380-1\""));
+    assert!(fetch(&mut client, "GET /v1/cluster/operations").1.contains("\"id\":\"test-7380-1\""));
     assert_eq!(
-        ask(&mut client, &line.replace("GET", "DELETE")).0,
+        fetch(&mut client, &line.replace("GET", "DELETE")).0,
         409,
         "the operation has already finished"
     );
-    assert_eq!(ask(&mut client, "GET /v1/keys/k1").0, 404);
+    assert_eq!(fetch(&mut client, "GET /v1/keys/k1").0, 404);
     node.stop();
 }
 
@@ -371,7 +371,7 @@ fn a_value_keeps_its_content_type_and_encoding() {
         "PUT /v1/keys/c HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/css\r\n\
          Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n",
     );
-    assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
+    assert!(client.response().0.starts_with("HTTP/1.1 201 "));
     assert!(send(&mut client, "GET /v1/keys/c", "", "").1.contains("content-type: text/css"));
     let types = "Content-Type: image/png\r\n";
     assert_eq!(send(&mut client, "PUT /v1/keys/large", types, &"x".repeat(1_000_000)).0, 201);
@@ -382,7 +382,7 @@ fn a_value_keeps_its_content_type_and_encoding() {
 }
 
 #[test]
-fn no_content_type_is_one_too_many() {
+fn thousands_of_distinct_content_types_are_preserved() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     let count = 4200;
@@ -410,7 +410,7 @@ fn no_content_type_is_one_too_many() {
 }
 
 #[test]
-fn every_route_that_is_described_is_served() {
+fn every_openapi_route_is_served() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     let (_, _, text) = send(&mut client, "GET /openapi.json", "", "");
@@ -422,7 +422,7 @@ fn every_route_that_is_described_is_served() {
             let line = format!("{} {path}", method.to_uppercase());
             let len = "Content-Length: 0";
             client.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{len}\r\n\r\n"));
-            let head = if method == "head" { client.head() } else { client.answer().0 };
+            let head = if method == "head" { client.head() } else { client.response().0 };
             let status = &head[9..12];
             assert!(status != "405" && status != "501" && status != "500", "{line}: {head}");
             let responses = operation["responses"].as_object().expect("an object");
@@ -451,7 +451,7 @@ fn every_route_that_is_described_is_served() {
 }
 
 #[test]
-fn bodies_of_those_without_the_password_take_nothing_from_others() {
+fn unauthenticated_bodies_do_not_use_the_body_budget() {
     let node = with_password("bodies");
     let head = |fields: &str| {
         format!(
@@ -464,15 +464,15 @@ fn bodies_of_those_without_the_password_take_nothing_from_others() {
     }
     let mut client = Client::connect(&node.http()[0]);
     client.send(head("Authorization: Bearer secret\r\n") + "1\r\nv\r\n0\r\n\r\n");
-    assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
+    assert!(client.response().0.starts_with("HTTP/1.1 201 "));
     for client in &mut stalled {
-        assert!(client.answer().0.starts_with("HTTP/1.1 401 "));
+        assert!(client.response().0.starts_with("HTTP/1.1 401 "));
     }
     node.stop();
 }
 
 #[test]
-fn a_batch_of_too_many_operations_is_not_read_to_its_end() {
+fn batch_parsing_stops_at_the_operation_limit() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     let operation = "{\"op\":\"get\",\"key\":\"k\"}";
@@ -485,7 +485,7 @@ fn a_batch_of_too_many_operations_is_not_read_to_its_end() {
 }
 
 #[test]
-fn a_batch_over_its_length_is_refused() {
+fn oversized_batch_body_is_rejected() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     // The `Content-Length` alone causes the rejection, before any body is sent.
@@ -493,14 +493,14 @@ fn a_batch_over_its_length_is_refused() {
         "POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
         (16 << 20) + 1
     ));
-    let (head, problem) = client.answer();
+    let (head, problem) = client.response();
     assert!(head.starts_with("HTTP/1.1 413 "), "{head}");
     assert!(String::from_utf8_lossy(&problem).contains("\"code\":\"body-too-large\""));
     node.stop();
 }
 
 #[test]
-fn who_waited_for_a_fill_is_told_that_it_was_shared() {
+fn fill_lease_waiter_gets_a_collapsed_cache_status() {
     let node = start();
     let mut first = Client::connect(&node.http()[0]);
     let mut second = Client::connect(&node.http()[0]);
@@ -512,25 +512,25 @@ fn who_waited_for_a_fill_is_told_that_it_was_shared() {
     assert!(status == 202 && is_shared, "{head}");
     // The test cannot observe whether the second client is already waiting when the value is
     // stored, so one success in many attempts is enough.
-    let is_told = (0..1_000).any(|number| {
+    let is_collapsed = (0..1_000).any(|number| {
         let line = format!("POST /v1/keys/k{number}:fill-lease");
         assert_eq!(send(&mut first, &line, "", "").0, 201);
         second.send(format!(
             "{line} HTTP/1.1\r\nHost: localhost\r\nPrefer: wait=20\r\nContent-Length: 0\r\n\r\n"
         ));
         assert_eq!(send(&mut first, &format!("PUT /v1/keys/k{number}"), "", "filled").0, 201);
-        let (head, body) = second.answer();
+        let (head, body) = second.response();
         assert!(head.starts_with("HTTP/1.1 200 ") && body == b"filled", "{head}");
         let (_, own, _) = send(&mut first, &line, "", "");
         assert!(own.contains("cache-status: ringhold; hit\r\n"), "{own}");
         head.contains("cache-status: ringhold; hit; collapsed\r\n")
     });
-    assert!(is_told);
+    assert!(is_collapsed);
     node.stop();
 }
 
 #[test]
-fn a_deletion_that_goes_on_can_be_cancelled() {
+fn running_deletion_can_be_canceled() {
     let node = start();
     let mut resp = Client::connect(&node.resp()[0]);
     for number in 0..20 {
@@ -542,18 +542,18 @@ fn a_deletion_that_goes_on_can_be_cancelled() {
         resp.check(&sets, &"+OK\r\n".repeat(1_000));
     }
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "GET /livez").0, 200);
+    assert_eq!(fetch(&mut client, "GET /livez").0, 200);
     // Send both requests in one packet, so that the cancellation arrives before the deletion
     // finishes.
     client.send(
         "DELETE /v1/keys?all=true HTTP/1.1\r\nHost: localhost\r\nPrefer: respond-async\r\n\r\n\
          DELETE /v1/cluster/operations/test-7380-1 HTTP/1.1\r\nHost: localhost\r\n\r\n",
     );
-    assert!(client.answer().0.starts_with("HTTP/1.1 202 "));
-    let (head, body) = client.answer();
+    assert!(client.response().0.starts_with("HTTP/1.1 202 "));
+    let (head, body) = client.response();
     assert!(head.starts_with("HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&body));
     let ended = (0..100_000).find_map(|_| {
-        let body = ask(&mut client, "GET /v1/cluster/operations/test-7380-1").1;
+        let body = fetch(&mut client, "GET /v1/cluster/operations/test-7380-1").1;
         let operation: serde_json::Value = serde_json::from_str(&body).expect("JSON");
         (operation["state"] != "running").then_some(operation)
     });
@@ -562,12 +562,12 @@ fn a_deletion_that_goes_on_can_be_cancelled() {
     let deleted = ended["deleted"].as_u64().expect("a number");
     assert!(deleted < 20_000, "{deleted}");
     resp.check("DBSIZE\r\n", &format!(":{}\r\n", 20_000 - deleted));
-    assert_eq!(ask(&mut client, "DELETE /v1/cluster/operations/test-7380-1").0, 409);
+    assert_eq!(fetch(&mut client, "DELETE /v1/cluster/operations/test-7380-1").0, 409);
     node.stop();
 }
 
 #[test]
-fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
+fn concurrent_chunked_uploads_succeed_within_the_memory_limit() {
     let node = start();
     let address = &node.http()[0];
     let head = |key: &str| {
@@ -578,31 +578,31 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
     let chunk = |len: usize| format!("{len:x}\r\n{}\r\n", "v".repeat(len));
     // Each value may grow to 8 MiB, so together they could far exceed the budget for buffered
     // bodies.
-    let mut halves: Vec<Client> = (0..30).map(|_| Client::connect(address)).collect();
-    for (number, client) in halves.iter_mut().enumerate() {
+    let mut partial_uploads: Vec<Client> = (0..30).map(|_| Client::connect(address)).collect();
+    for (number, client) in partial_uploads.iter_mut().enumerate() {
         client.send(head(&format!("half{number}")) + &chunk(70_000));
     }
     let mut client = Client::connect(address);
     client.send(head("k") + &chunk(3_000_000) + &chunk(7) + "0\r\n\r\n");
-    let (answer, _) = client.answer();
-    assert!(answer.starts_with("HTTP/1.1 201 "), "{answer}");
-    assert_eq!(ask(&mut client, "GET /v1/keys/k").1, "v".repeat(3_000_007));
-    for client in &mut halves {
+    let (response_head, _) = client.response();
+    assert!(response_head.starts_with("HTTP/1.1 201 "), "{response_head}");
+    assert_eq!(fetch(&mut client, "GET /v1/keys/k").1, "v".repeat(3_000_007));
+    for client in &mut partial_uploads {
         client.send("2\r\nww\r\n0\r\n\r\n");
-        assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
+        assert!(client.response().0.starts_with("HTTP/1.1 201 "));
     }
-    assert_eq!(ask(&mut client, "GET /v1/keys/half7").1, "v".repeat(70_000) + "ww");
+    assert_eq!(fetch(&mut client, "GET /v1/keys/half7").1, "v".repeat(70_000) + "ww");
     // A value over the size limit is rejected mid-stream. An abandoned upload releases its memory.
     let used = |client: &mut Client| -> u64 {
-        let text = ask(client, "GET /v1/node").1;
+        let text = fetch(client, "GET /v1/node").1;
         let node: serde_json::Value = serde_json::from_str(&text).expect("JSON");
         node["memory"]["used_bytes"].as_u64().expect("a number")
     };
     let before = used(&mut client);
     let mut long = Client::connect(address);
     long.send(head("long") + &chunk(8 << 20) + "1\r\nv\r\n");
-    let (answer, problem) = long.answer();
-    assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
+    let (response_head, problem) = long.response();
+    assert!(response_head.starts_with("HTTP/1.1 413 "), "{response_head}");
     assert!(String::from_utf8_lossy(&problem).contains("\"code\":\"value-too-large\""));
     let mut gone = Client::connect(address);
     gone.send(head("gone") + &chunk(2_000_000));
@@ -612,7 +612,7 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
     );
     drop(gone);
     assert!((0..100_000).any(|_| used(&mut client) <= before), "the memory is released");
-    assert_eq!(ask(&mut client, "GET /v1/keys/gone").0, 404);
+    assert_eq!(fetch(&mut client, "GET /v1/keys/gone").0, 404);
     // Total upload memory is limited. A client that exceeds the limit gets a 503 and can retry.
     let before = used(&mut client);
     let mut many: Vec<Client> = (0..2).map(|_| Client::connect(address)).collect();
@@ -624,46 +624,48 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
         "the partial values use memory"
     );
     client.send(head("more") + &chunk(3_000_000) + "0\r\n\r\n");
-    assert!(client.answer().0.starts_with("HTTP/1.1 503 "), "at most 8 MiB may be in flight");
+    assert!(client.response().0.starts_with("HTTP/1.1 503 "), "at most 8 MiB may be in flight");
     drop(many);
     assert!((0..100_000).any(|_| used(&mut client) <= before), "the memory is released");
     node.stop();
 }
 
 #[test]
-fn a_value_over_http2_goes_into_pages_too() {
+fn large_value_is_uploaded_over_http2() {
     let node = start();
-    let mut two = Client::connect(&node.http()[0]);
-    two.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
+    let mut h2_client = Client::connect(&node.http()[0]);
+    h2_client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
     // The node's flow-control windows apply once its SETTINGS frame is acknowledged.
     let mut head = [0; 9];
-    two.stream.read_exact(&mut head).expect("the SETTINGS frame arrives first");
-    two.stream
+    h2_client.stream.read_exact(&mut head).expect("the SETTINGS frame arrives first");
+    h2_client
+        .stream
         .read_exact(&mut vec![0; usize::from(head[2])])
         .expect("the SETTINGS payload arrives");
-    two.send(b"\0\0\0\x04\x01\0\0\0\0");
+    h2_client.send(b"\0\0\0\x04\x01\0\0\0\0");
     // HEADERS frame for `PUT http://localhost/v1/keys/two`, without a content length.
-    two.send(b"\0\0\x1f\x01\x04\0\0\0\x01\x42\x03PUT\x86\x41\x09localhost\x44\x0c/v1/keys/two");
+    h2_client
+        .send(b"\0\0\x1f\x01\x04\0\0\0\x01\x42\x03PUT\x86\x41\x09localhost\x44\x0c/v1/keys/two");
     let mut sent = 0;
     for number in 0..10_u8 {
         let end = u8::from(number == 9);
         let data = [b'a' + number; 0x2000];
-        two.send([&[0, 0x20, 0, 0, end, 0, 0, 0, 1], data.as_slice()].concat());
+        h2_client.send([&[0, 0x20, 0, 0, end, 0, 0, 0, 1], data.as_slice()].concat());
         sent += 0x2000;
     }
     let mut client = Client::connect(&node.http()[0]);
     let value = (0..100_000).find_map(|_| {
-        let (status, value) = ask(&mut client, "GET /v1/keys/two");
+        let (status, value) = fetch(&mut client, "GET /v1/keys/two");
         (status == 200).then_some(value)
     });
     let value = value.expect("the value is stored");
     assert!(value.len() == sent && value.ends_with(&"j".repeat(0x2000)), "{}", value.len());
-    drop(two);
+    drop(h2_client);
     node.stop();
 }
 
 #[test]
-fn what_cannot_be_read_of_a_connection_that_was_handed_over_is_told_as_a_problem() {
+fn malformed_request_after_hand_over_gets_a_problem_response() {
     let node = start();
     let host = "Host: localhost\r\n";
     let fields: String = (0..65).map(|number| format!("X-{number}: y\r\n")).collect();
@@ -700,9 +702,9 @@ fn what_cannot_be_read_of_a_connection_that_was_handed_over_is_told_as_a_problem
         // Earlier responses must be sent before the error, and the request after the bad one must
         // not run.
         client.send(format!("GET /livez HTTP/1.1\r\n{host}\r\nGET /openapi.json HTTP/1.1\r\n{host}\r\n{bad}DELETE /v1/keys?all=true HTTP/1.1\r\n{host}\r\n"));
-        assert_eq!(client.answer().1, b"ok\n");
-        assert!(client.answer().1.starts_with(b"{"), "{code}");
-        let (head, problem) = client.answer();
+        assert_eq!(client.response().1, b"ok\n");
+        assert!(client.response().1.starts_with(b"{"), "{code}");
+        let (head, problem) = client.response();
         assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{code}: {head}");
         assert!(head.contains("content-type: application/problem+json\r\n"), "{head}");
         assert!(head.contains("connection: close\r\n"), "{head}");
@@ -719,19 +721,19 @@ fn what_cannot_be_read_of_a_connection_that_was_handed_over_is_told_as_a_problem
     client.send(format!("{chunked}{get}{chunked}{get}").repeat(20));
     for number in 0..20 {
         let status = if number == 0 { 201 } else { 204 };
-        assert!(client.answer().0.starts_with(&format!("HTTP/1.1 {status} ")));
-        assert_eq!(client.answer().1, b"GET / ");
-        assert!(client.answer().0.starts_with("HTTP/1.1 204 "));
-        assert_eq!(client.answer().1, b"GET / ");
+        assert!(client.response().0.starts_with(&format!("HTTP/1.1 {status} ")));
+        assert_eq!(client.response().1, b"GET / ");
+        assert!(client.response().0.starts_with("HTTP/1.1 204 "));
+        assert_eq!(client.response().1, b"GET / ");
     }
     node.stop();
-    let mut impatient = crate::settings();
-    impatient.idle_timeout = std::time::Duration::from_millis(50);
-    let node = ringhold::Node::start(&impatient).expect("the node starts");
+    let mut short_timeout = crate::settings();
+    short_timeout.idle_timeout = std::time::Duration::from_millis(50);
+    let node = ringhold::Node::start(&short_timeout).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "GET /livez").0, 200);
+    assert_eq!(fetch(&mut client, "GET /livez").0, 200);
     client.send("GET /livez HT");
-    let (head, problem) = client.answer();
+    let (head, problem) = client.response();
     assert!(head.starts_with("HTTP/1.1 408 "), "{head}");
     assert!(String::from_utf8_lossy(&problem).contains("\"code\":\"request-too-slow\""));
     assert_eq!(client.rest(), "");
@@ -739,28 +741,28 @@ fn what_cannot_be_read_of_a_connection_that_was_handed_over_is_told_as_a_problem
 }
 
 #[test]
-fn who_takes_no_byte_of_an_answer_is_let_go() {
-    let mut impatient = crate::settings();
-    impatient.idle_timeout = std::time::Duration::from_millis(300);
-    let node = ringhold::Node::start(&impatient).expect("the node starts");
+fn client_that_never_reads_its_response_is_disconnected() {
+    let mut short_timeout = crate::settings();
+    short_timeout.idle_timeout = std::time::Duration::from_millis(300);
+    let node = ringhold::Node::start(&short_timeout).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
     let big = "x".repeat(8 << 20);
     assert_eq!(send(&mut client, "PUT /v1/keys/big", "", &big).0, 201);
-    assert_eq!(ask(&mut client, "GET /livez").0, 200);
+    assert_eq!(fetch(&mut client, "GET /livez").0, 200);
     let get = "GET /v1/keys/big HTTP/1.1\r\nHost: localhost\r\n\r\n";
     client.send(get.repeat(3));
     // Over HTTP/2, the client stalls with a zero flow-control window while its pings keep the
     // connection active.
-    let mut two = Client::connect(&node.http()[0]);
-    two.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0");
-    two.send(b"\0\0\x0e\x01\x05\0\0\0\x01\x82\x84\x86\x41\x09localhost");
+    let mut h2_client = Client::connect(&node.http()[0]);
+    h2_client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0");
+    h2_client.send(b"\0\0\x0e\x01\x05\0\0\0\x01\x82\x84\x86\x41\x09localhost");
     let mut resp = Client::connect(&node.resp()[0]);
-    let is_alone = (0..100_000).any(|_| {
+    let is_only_connection = (0..100_000).any(|_| {
         // A write error means that the node has closed the connection.
-        drop(two.stream.write_all(b"\0\0\x08\x06\0\0\0\0\0pingpong"));
+        drop(h2_client.stream.write_all(b"\0\0\x08\x06\0\0\0\0\0pingpong"));
         resp.info().lines().any(|line| line == "ringhold_connections:1")
     });
-    assert!(is_alone, "both stalled connections are closed");
+    assert!(is_only_connection, "both stalled connections are closed");
     let mut read = Vec::new();
     drop(client.stream.read_to_end(&mut read));
     assert!(read.len() < 3 * big.len(), "the connection is closed mid-response");
@@ -776,7 +778,7 @@ fn name_and_labels(sample: &str) -> (&str, &str) {
 }
 
 #[test]
-fn metrics_are_as_openmetrics_wants_them() {
+fn metrics_conform_to_openmetrics() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     let (_, head, text) = send(&mut client, "GET /metrics", "", "");

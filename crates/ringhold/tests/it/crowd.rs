@@ -21,19 +21,21 @@ fn echo(len: usize, mark: &str) -> (String, String) {
     let frame = |text: &str| format!("${}\r\n{text}\r\n", text.len());
     // The length prefix has a variable number of digits, so search for the longest payload that
     // fits.
-    let room = (0..len).rev().find(|room| 16 + format!("${room}\r\n").len() + room <= len);
+    let payload_len = (0..len)
+        .rev()
+        .find(|payload_len| 16 + format!("${payload_len}\r\n").len() + payload_len <= len);
     let text = frame(
         &mark
             .chars()
             .chain(std::iter::repeat('.'))
-            .take(room.expect("a payload fits"))
+            .take(payload_len.expect("a payload fits"))
             .collect::<String>(),
     );
     (format!("*2\r\n$4\r\nECHO\r\n{text}"), text)
 }
 
 #[test]
-fn each_of_many_clients_gets_its_own_answers_in_their_order() {
+fn each_of_many_clients_gets_its_own_replies_in_order() {
     for io_uring in [IoUring::Used, IoUring::Unused] {
         let mut settings = settings();
         (settings.threads, settings.io_uring) = (1, io_uring);
@@ -45,29 +47,29 @@ fn each_of_many_clients_gets_its_own_answers_in_their_order() {
             let mut rests = Vec::new();
             for (number, client) in clients.iter_mut().enumerate() {
                 let len = LENGTHS[(round + number) % LENGTHS.len()];
-                let (request, answer) = echo(len, &format!("{number}/{round}"));
+                let (request, reply) = echo(len, &format!("{number}/{round}"));
                 let requests = [request.as_str(), "PING\r\n", request.as_str()].concat();
                 // Split the requests at varying offsets.
                 let (first, rest) = requests.split_at(len * (round % 5) / 2);
                 client.send(first);
                 rests.push(rest.to_owned());
-                expected.push([answer.as_str(), "+PONG\r\n", answer.as_str()].concat());
+                expected.push([reply.as_str(), "+PONG\r\n", reply.as_str()].concat());
             }
             for (client, rest) in clients.iter_mut().zip(rests) {
                 client.send(rest);
             }
-            for (client, answers) in clients.iter_mut().zip(expected) {
-                client.expect(answers);
+            for (client, replies) in clients.iter_mut().zip(expected) {
+                client.expect(replies);
             }
         }
-        part(clients);
+        disconnect_all(clients);
         Client::connect(&node.resp()[0]).check("PING\r\n", "+PONG\r\n");
     }
 }
 
 /// Disconnects all clients. Every third one closes without reading its reply. The others shut down
 /// their write side and must still receive theirs.
-fn part(mut clients: Vec<Client>) {
+fn disconnect_all(mut clients: Vec<Client>) {
     for (number, client) in clients.iter_mut().enumerate() {
         client.send(echo(LENGTHS[number % LENGTHS.len()], &number.to_string()).0);
         if number % 3 > 0 {

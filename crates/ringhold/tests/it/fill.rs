@@ -13,22 +13,22 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     let lease = |head: &str| -> Option<String> {
         head.lines().find_map(|line| line.strip_prefix("ringhold-fill-lease: ").map(str::to_owned))
     };
-    let ask_lease = "POST /v1/keys/k:fill-lease?ttl=1h";
-    let (status, head, _) = send(&mut first, ask_lease, "", "");
+    let lease_request = "POST /v1/keys/k:fill-lease?ttl=1h";
+    let (status, head, _) = send(&mut first, lease_request, "", "");
     assert_eq!(status, 201, "{head}");
     let number = lease(&head).expect("the response has a lease number");
-    let (status, head, _) = send(&mut second, ask_lease, "", "");
+    let (status, head, _) = send(&mut second, lease_request, "", "");
     assert!(status == 202 && head.contains("retry-after: 1"), "{head}");
     // The second client waits on the node while the first one stores the value.
     second.send(format!(
-        "{ask_lease} HTTP/1.1\r\nHost: localhost\r\nPrefer: wait=20\r\nContent-Length: 0\r\n\r\n"
+        "{lease_request} HTTP/1.1\r\nHost: localhost\r\nPrefer: wait=20\r\nContent-Length: 0\r\n\r\n"
     ));
     let wrong = "Ringhold-Fill-Lease: 1\r\n";
     let (status, _, problem) = send(&mut first, "PUT /v1/keys/k", wrong, "no");
     assert!(status == 412 && problem.contains("lease-lost"), "{problem}");
     let right = format!("Ringhold-Fill-Lease: {number}\r\n");
     assert_eq!(send(&mut first, "PUT /v1/keys/k", &right, "filled").0, 201);
-    let (head, body) = second.answer();
+    let (head, body) = second.response();
     assert!(head.starts_with("HTTP/1.1 200 ") && body == b"filled", "{head}");
     assert!(head.contains("cache-control: max-age=35") || head.contains("max-age=3600"), "{head}");
     // A lease ends when the value is stored, or when the key is deleted, even if the key does not
@@ -72,7 +72,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test measures the wait time")]
-fn who_waits_for_a_fill_that_does_not_come_is_told_to_ask_again() {
+fn fill_lease_wait_times_out_with_retry_after() {
     let node = start();
     let mut first = Client::connect(&node.http()[0]);
     let mut second = Client::connect(&node.http()[0]);

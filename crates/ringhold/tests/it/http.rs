@@ -7,12 +7,12 @@ use ringhold::Node;
 
 /// Sends a request and returns the response status, body and head.
 #[track_caller]
-fn ask(client: &mut Client, line: &str, fields: &str, body: &str) -> (u16, String, String) {
+fn fetch(client: &mut Client, line: &str, fields: &str, body: &str) -> (u16, String, String) {
     let len = body.len();
     client.send(format!(
         "{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len}\r\n{fields}\r\n{body}"
     ));
-    let (head, body) = client.answer();
+    let (head, body) = client.response();
     let status = head[9..12].parse().expect("a status");
     (status, String::from_utf8(body).expect("text"), head)
 }
@@ -25,15 +25,15 @@ fn etag(head: &str) -> String {
 fn keys_are_set_read_and_deleted() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    let (status, body, head) = ask(&mut client, "GET /v1/keys/a%2Fb", "", "");
+    let (status, body, head) = fetch(&mut client, "GET /v1/keys/a%2Fb", "", "");
     assert_eq!(status, 404);
     assert!(
         body.contains("\"code\":\"no-such-key\"")
             && head.contains("cache-status: ringhold; fwd=miss")
     );
-    let (status, _, created) = ask(&mut client, "PUT /v1/keys/a%2Fb?ttl=100s", "", "value");
+    let (status, _, created) = fetch(&mut client, "PUT /v1/keys/a%2Fb?ttl=100s", "", "value");
     assert_eq!(status, 201);
-    let (status, body, head) = ask(&mut client, "GET /v1/keys/a%2Fb", "", "");
+    let (status, body, head) = fetch(&mut client, "GET /v1/keys/a%2Fb", "", "");
     assert_eq!((status, body.as_str()), (200, "value"));
     assert_eq!(etag(&head), etag(&created));
     for field in [
@@ -47,37 +47,40 @@ fn keys_are_set_read_and_deleted() {
         head.contains("cache-control: max-age=99") || head.contains("cache-control: max-age=100"),
         "{head}"
     );
-    assert_eq!(ask(&mut client, "PUT /v1/keys/a%2Fb", "", "other").0, 204);
-    assert_eq!(ask(&mut client, "DELETE /v1/keys/a%2Fb", "", "").0, 204);
-    assert_eq!(ask(&mut client, "DELETE /v1/keys/a%2Fb", "", "").0, 204);
-    assert_eq!(ask(&mut client, "DELETE /v1/keys/a%2Fb?strict=true", "", "").0, 404);
-    assert_eq!(ask(&mut client, "GET /nothing", "", "").0, 404);
-    assert_eq!(ask(&mut client, "POST /v1/keys/k", "", "").0, 404);
-    assert_eq!(ask(&mut client, "PATCH /v1/keys/k", "", "").0, 405);
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/a%2Fb", "", "other").0, 204);
+    assert_eq!(fetch(&mut client, "DELETE /v1/keys/a%2Fb", "", "").0, 204);
+    assert_eq!(fetch(&mut client, "DELETE /v1/keys/a%2Fb", "", "").0, 204);
+    assert_eq!(fetch(&mut client, "DELETE /v1/keys/a%2Fb?strict=true", "", "").0, 404);
+    assert_eq!(fetch(&mut client, "GET /nothing", "", "").0, 404);
+    assert_eq!(fetch(&mut client, "POST /v1/keys/k", "", "").0, 404);
+    assert_eq!(fetch(&mut client, "PATCH /v1/keys/k", "", "").0, 405);
     node.stop();
 }
 
 #[test]
-fn preconditions_decide_as_rfc_9110_says() {
+fn preconditions_follow_rfc_9110() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "PUT /v1/keys/k", "If-Match: *\r\n", "a").0, 412);
-    let (status, _, head) = ask(&mut client, "PUT /v1/keys/k", "If-None-Match: *\r\n", "a");
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/k", "If-Match: *\r\n", "a").0, 412);
+    let (status, _, head) = fetch(&mut client, "PUT /v1/keys/k", "If-None-Match: *\r\n", "a");
     assert_eq!(status, 201);
     let first = etag(&head);
-    let (status, _, head) = ask(&mut client, "PUT /v1/keys/k", "If-None-Match: *\r\n", "b");
+    let (status, _, head) = fetch(&mut client, "PUT /v1/keys/k", "If-None-Match: *\r\n", "b");
     assert_eq!((status, etag(&head)), (412, first.clone()));
     let (status, _, head) =
-        ask(&mut client, "PUT /v1/keys/k", &format!("If-Match: {first}\r\n"), "b");
+        fetch(&mut client, "PUT /v1/keys/k", &format!("If-Match: {first}\r\n"), "b");
     assert_eq!(status, 204);
     let second = etag(&head);
     assert_ne!(first, second);
-    assert_eq!(ask(&mut client, "DELETE /v1/keys/k", &format!("If-Match: {first}\r\n"), "").0, 412);
+    assert_eq!(
+        fetch(&mut client, "DELETE /v1/keys/k", &format!("If-Match: {first}\r\n"), "").0,
+        412
+    );
     let (status, body, _) =
-        ask(&mut client, "GET /v1/keys/k", &format!("If-None-Match: {second}\r\n"), "");
+        fetch(&mut client, "GET /v1/keys/k", &format!("If-None-Match: {second}\r\n"), "");
     assert_eq!((status, body.as_str()), (304, ""));
     assert_eq!(
-        ask(&mut client, "GET /v1/keys/k", &format!("If-None-Match: {first}\r\n"), "").0,
+        fetch(&mut client, "GET /v1/keys/k", &format!("If-None-Match: {first}\r\n"), "").0,
         200
     );
     node.stop();
@@ -92,9 +95,9 @@ fn a_large_value_comes_back_byte_for_byte() {
     client.send("PUT /v1/keys/big HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 3000001\r\n\r\n");
     client.expect("HTTP/1.1 100 Continue\r\n\r\n");
     client.send(&value);
-    assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
+    assert!(client.response().0.starts_with("HTTP/1.1 201 "));
     client.send("GET /v1/keys/big HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    assert!(client.answer().1 == value, "the value is unchanged");
+    assert!(client.response().1 == value, "the value is unchanged");
     let mut resp = Client::connect(&node.resp()[0]);
     resp.check("STRLEN big\r\n", ":3000001\r\n");
     client
@@ -108,7 +111,7 @@ fn a_large_value_comes_back_byte_for_byte() {
 }
 
 #[test]
-fn pages_of_other_sites_are_refused() {
+fn foreign_host_or_origin_is_rejected() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     for (fields, status) in [
@@ -122,7 +125,7 @@ fn pages_of_other_sites_are_refused() {
         ("Host: localhost:7380\r\nOrigin: http://localhost:7380\r\n", 404),
     ] {
         client.send(format!("GET /v1/keys/k HTTP/1.1\r\n{fields}\r\n"));
-        assert!(client.answer().0.starts_with(&format!("HTTP/1.1 {status} ")), "{fields}");
+        assert!(client.response().0.starts_with(&format!("HTTP/1.1 {status} ")), "{fields}");
     }
     node.stop();
 }
@@ -136,29 +139,29 @@ fn a_smuggled_request_is_refused_and_the_connection_closed() {
     ] {
         let mut client = Client::connect(&node.http()[0]);
         client.send(format!("PUT /v1/keys/k HTTP/1.1\r\nHost: x\r\n{fields}\r\nhello"));
-        let answer = client.rest();
-        assert!(answer.contains("connection: close"), "{answer}");
+        let response = client.rest();
+        assert!(response.contains("connection: close"), "{response}");
     }
-    assert_gone(&node, "k");
+    assert_absent(&node, "k");
     node.stop();
 }
 
-fn assert_gone(node: &Node, key: &str) {
+fn assert_absent(node: &Node, key: &str) {
     let mut client = Client::connect(&node.resp()[0]);
     client.check(&format!("EXISTS {key}\r\n"), ":0\r\n");
 }
 
 #[test]
-fn a_post_counts_touches_and_appends() {
+fn post_verbs_increment_touch_and_append() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    let mut check = |line: &str, body: &str, status: u16, answer: &str| {
-        let (got, text, head) = ask(&mut client, line, "", body);
+    let mut check = |line: &str, body: &str, status: u16, response: &str| {
+        let (got, text, head) = fetch(&mut client, line, "", body);
         assert_eq!(got, status, "{line}: {text}");
         if status < 300 {
-            assert_eq!(text, answer, "{line}");
+            assert_eq!(text, response, "{line}");
         } else {
-            assert!(text.contains(&format!("\"code\":\"{answer}\"")), "{line}: {text}");
+            assert!(text.contains(&format!("\"code\":\"{response}\"")), "{line}: {text}");
         }
         head
     };
@@ -209,12 +212,12 @@ fn a_post_counts_touches_and_appends() {
 }
 
 #[test]
-fn an_entry_is_stale_before_it_is_gone() {
+fn entry_is_served_stale_after_its_ttl() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "PUT /v1/keys/k?ttl=1ms&stale_for=60s", "", "v").0, 201);
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/k?ttl=1ms&stale_for=60s", "", "v").0, 201);
     let is_stale = (0..100_000).any(|_| {
-        let (status, body, head) = ask(&mut client, "GET /v1/keys/k", "", "");
+        let (status, body, head) = fetch(&mut client, "GET /v1/keys/k", "", "");
         assert_eq!((status, body.as_str()), (200, "v"));
         head.contains("cache-status: ringhold; hit; ttl=-")
             && head.contains("max-age=0, stale-while-revalidate=")
@@ -224,25 +227,25 @@ fn an_entry_is_stale_before_it_is_gone() {
 }
 
 #[test]
-fn a_refused_request_of_absurd_length_is_answered_and_harms_nobody() {
+fn huge_content_length_is_rejected_and_the_node_survives() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     client.send(
         "GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\n\r\n\
          GET /v1/keys/b?x=1 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 18446744073709551615\r\n\r\n",
     );
-    assert!(client.answer().0.starts_with("HTTP/1.1 404"));
+    assert!(client.response().0.starts_with("HTTP/1.1 404"));
     assert!(client.rest().starts_with("HTTP/1.1 400"));
     let mut other = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut other, "GET /v1/keys/a", "", "").0, 404);
+    assert_eq!(fetch(&mut other, "GET /v1/keys/a", "", "").0, 404);
     node.stop();
 }
 
 #[test]
-fn a_head_is_never_answered_with_a_body() {
+fn head_response_never_has_a_body() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "PUT /v1/keys/k", "", "value").0, 201);
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/k", "", "value").0, 201);
     for (target, fields, status) in [
         ("/v1/keys/k", "", 200),
         ("/v1/keys/k", "If-Match: \"1\"\r\n", 412),
@@ -254,10 +257,10 @@ fn a_head_is_never_answered_with_a_body() {
     ] {
         let head = format!("HEAD {target} HTTP/1.1\r\nHost: localhost\r\n{fields}\r\n");
         client.send(format!("{head}GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n"));
-        let answer = client.head();
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{target}: {answer}");
+        let response = client.head();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{target}: {response}");
         // The next response starts immediately after the head.
-        assert_eq!(client.answer().1, b"value", "{target} {fields}");
+        assert_eq!(client.response().1, b"value", "{target} {fields}");
     }
     client.send("HEAD /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 999999999\r\n\r\n");
     let refused = client.rest();
@@ -266,7 +269,7 @@ fn a_head_is_never_answered_with_a_body() {
 }
 
 #[test]
-fn a_refusal_does_not_wait_for_a_long_body() {
+fn error_response_does_not_wait_for_a_large_body() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     client.send(
@@ -282,7 +285,7 @@ fn a_refusal_does_not_wait_for_a_long_body() {
 }
 
 #[test]
-fn a_large_value_under_a_long_key_arrives_whole() {
+fn large_value_with_a_long_key_is_stored_intact() {
     let node = start();
     let key = "k".repeat(40_000);
     let value: String = ('a'..='w').cycle().take(300_000).collect();
@@ -293,21 +296,21 @@ fn a_large_value_under_a_long_key_arrives_whole() {
         "PUT /v1/keys/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 300000\r\n\r\n{first}"
     ));
     let mut other = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut other, "PUT /v1/keys/secret", "", "of another client").0, 201);
+    assert_eq!(fetch(&mut other, "PUT /v1/keys/secret", "", "of another client").0, 201);
     client.send(second);
-    assert!(client.answer().0.starts_with("HTTP/1.1 201"));
-    let (status, body, _) = ask(&mut client, &format!("GET /v1/keys/{key}"), "", "");
+    assert!(client.response().0.starts_with("HTTP/1.1 201"));
+    let (status, body, _) = fetch(&mut client, &format!("GET /v1/keys/{key}"), "", "");
     assert_eq!(status, 200);
     assert!(body == value, "the value is unchanged");
     node.stop();
 }
 
 #[test]
-fn reads_that_repeat_the_one_before_are_answered_alike() {
+fn repeated_request_heads_get_correct_responses() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "PUT /v1/keys/a", "", "one").0, 201);
-    assert_eq!(ask(&mut client, "PUT /v1/keys/b%20c", "", "two").0, 201);
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/a", "", "one").0, 201);
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/b%20c", "", "two").0, 201);
     let get = |target: &str| format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let cases = [
         ("/v1/keys/a", 200, "one"),
@@ -328,19 +331,19 @@ fn reads_that_repeat_the_one_before_are_answered_alike() {
             if !is_pipelined {
                 client.send(request);
             }
-            let (head, found) = client.answer();
+            let (head, found) = client.response();
             assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{target}: {head}");
             assert!(*status != 200 || found == body.as_bytes(), "{target}");
         }
     }
     // A request with a different `Host` is validated again.
     client.send("GET /v1/keys/a HTTP/1.1\r\nHost: evil.example\r\n\r\n");
-    assert!(client.answer().0.starts_with("HTTP/1.1 403"));
+    assert!(client.response().0.starts_with("HTTP/1.1 403"));
     node.stop();
 }
 
 #[test]
-fn a_precondition_says_nothing_of_what_would_fail_without_it() {
+fn other_errors_take_precedence_over_preconditions() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     for (line, status) in [
@@ -349,30 +352,30 @@ fn a_precondition_says_nothing_of_what_would_fail_without_it() {
         ("DELETE /v1/keys/none", 412),
         ("PUT /v1/keys/none", 412),
     ] {
-        assert_eq!(ask(&mut client, line, "If-Match: *\r\n", "").0, status, "{line}");
+        assert_eq!(fetch(&mut client, line, "If-Match: *\r\n", "").0, status, "{line}");
     }
     // Repeated header fields are combined into one list.
-    let (_, _, head) = ask(&mut client, "PUT /v1/keys/k", "", "v");
+    let (_, _, head) = fetch(&mut client, "PUT /v1/keys/k", "", "v");
     let tag = etag(&head);
     for fields in [
         format!("If-Match: {tag}\r\nIf-Match: \"1\"\r\n"),
         format!("If-Match: \"1\"\r\nIf-Match: {tag}\r\n"),
     ] {
-        assert_eq!(ask(&mut client, "GET /v1/keys/k", &fields, "").0, 200, "{fields}");
+        assert_eq!(fetch(&mut client, "GET /v1/keys/k", &fields, "").0, 200, "{fields}");
         let fields = fields.replace("If-Match", "If-None-Match");
-        assert_eq!(ask(&mut client, "GET /v1/keys/k", &fields, "").0, 304, "{fields}");
+        assert_eq!(fetch(&mut client, "GET /v1/keys/k", &fields, "").0, 304, "{fields}");
     }
     node.stop();
 }
 
 #[test]
-fn a_client_of_http_1_0_is_told_that_its_connection_stays() {
+fn http_1_0_keep_alive_is_confirmed_in_the_response() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     client.send("GET /v1/keys/k HTTP/1.0\r\nConnection: keep-alive\r\n\r\n");
-    assert!(client.answer().0.contains("\r\nconnection: keep-alive\r\n"));
+    assert!(client.response().0.contains("\r\nconnection: keep-alive\r\n"));
     client.send("PUT /v1/keys/k HTTP/1.0\r\nConnection: keep-alive\r\nContent-Length: 1\r\n\r\nv");
-    assert!(client.answer().0.contains("\r\nconnection: keep-alive\r\n"));
+    assert!(client.response().0.contains("\r\nconnection: keep-alive\r\n"));
     client.send("GET /v1/keys/k HTTP/1.0\r\n\r\n");
     let last = client.rest();
     assert!(last.contains("\r\nconnection: close\r\n") && last.ends_with("\r\n\r\nv"), "{last}");
@@ -380,18 +383,18 @@ fn a_client_of_http_1_0_is_told_that_its_connection_stays() {
 }
 
 #[test]
-fn a_problem_says_where_its_key_is() {
+fn problem_includes_the_slot_and_map_index() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     // The key `foo` hashes to the same slot as in Redis Cluster.
-    let (_, body, _) = ask(&mut client, "GET /v1/keys/foo", "", "");
+    let (_, body, _) = fetch(&mut client, "GET /v1/keys/foo", "", "");
     let place = format!("\"map\":{},\"slot\":12182,", node.cluster().idx);
     assert!(body.contains(&place), "{body}");
     node.stop();
 }
 
 #[test]
-fn an_answer_to_what_is_not_read_arrives() {
+fn error_response_arrives_despite_an_unread_body() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     // The node responds without storing the value. It must not reset the connection, which would
@@ -410,7 +413,7 @@ fn an_answer_to_what_is_not_read_arrives() {
 }
 
 #[test]
-fn every_answer_on_a_key_is_sandboxed() {
+fn every_key_response_has_the_sandbox_headers() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     for (line, status) in [
@@ -429,7 +432,7 @@ fn every_answer_on_a_key_is_sandboxed() {
         ("GET /v1/ns/none/keys/n", 404),
         ("PATCH /v1/keys/n", 405),
     ] {
-        let (got, body, head) = ask(&mut client, line, "", "");
+        let (got, body, head) = fetch(&mut client, line, "", "");
         assert_eq!(got, status, "{line}: {body}");
         for field in [
             "x-content-type-options: nosniff\r\n",
@@ -441,16 +444,16 @@ fn every_answer_on_a_key_is_sandboxed() {
             assert_eq!(head.matches(field).count(), 1, "{line}: {head}");
         }
     }
-    let (status, _, head) = ask(&mut client, "PUT /v1/keys/n", "If-Match: *\r\n", "");
+    let (status, _, head) = fetch(&mut client, "PUT /v1/keys/n", "If-Match: *\r\n", "");
     assert!(status == 412 && head.contains("content-security-policy: sandbox"), "{head}");
     node.stop();
 }
 
 #[test]
-fn a_read_may_say_how_fresh_it_has_to_be() {
+fn only_reads_accept_a_consistency_level() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "PUT /v1/keys/k", "", "v").0, 201);
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/k", "", "v").0, 201);
     for (line, status) in [
         ("GET /v1/keys/k?consistency=eventual", 200),
         ("GET /v1/keys/k?consistency=linearizable", 200),
@@ -460,7 +463,7 @@ fn a_read_may_say_how_fresh_it_has_to_be() {
         ("PUT /v1/keys/k?consistency=eventual", 400),
         ("DELETE /v1/keys/k?consistency=eventual", 400),
     ] {
-        let (got, body, _) = ask(&mut client, line, "", "");
+        let (got, body, _) = fetch(&mut client, line, "", "");
         assert_eq!(got, status, "{line}: {body}");
         assert!(got != 200 || body == "v", "{line}: {body}");
     }
@@ -468,7 +471,7 @@ fn a_read_may_say_how_fresh_it_has_to_be() {
 }
 
 #[test]
-fn a_body_in_an_unknown_coding_is_a_problem_and_the_end() {
+fn unknown_transfer_coding_is_rejected_and_closes_the_connection() {
     let node = start();
     for (coding, status) in [("gzip", 400), ("gzip, chunked", 501), ("chunked, gzip", 400)] {
         for path in ["/v1/keys/k", "/v1/batch"] {
@@ -476,25 +479,25 @@ fn a_body_in_an_unknown_coding_is_a_problem_and_the_end() {
             client.send(format!(
                 "PUT {path} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: {coding}\r\n\r\n0\r\n\r\n"
             ));
-            let answer = client.rest();
-            assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{coding}: {answer}");
+            let response = client.rest();
+            assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{coding}: {response}");
             for part in ["connection: close\r\n", "content-type: application/problem+json\r\n"] {
-                assert_eq!(answer.matches(part).count(), 1, "{coding}: {answer}");
+                assert_eq!(response.matches(part).count(), 1, "{coding}: {response}");
             }
         }
     }
-    assert_gone(&node, "k");
+    assert_absent(&node, "k");
     node.stop();
 }
 
 #[test]
-fn a_time_to_live_is_the_querys_or_the_fields_and_goes_with_the_value() {
+fn ttl_comes_from_query_or_header_and_is_replaced_with_the_value() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     let mut age = |line: &str, fields: &str| {
-        let (status, body, head) = ask(&mut client, line, fields, "7");
+        let (status, body, head) = fetch(&mut client, line, fields, "7");
         assert!((200..300).contains(&status), "{line}: {body}");
-        let (_, value, read) = ask(&mut client, "GET /v1/keys/k", "", "");
+        let (_, value, read) = fetch(&mut client, "GET /v1/keys/k", "", "");
         assert!(!read.contains("\r\nage:"), "{read}");
         let age = read.lines().find_map(|line| line.strip_prefix("cache-control: max-age="));
         (age.map(|age| age.parse::<u64>().expect("seconds")), value, etag(&read), head)
@@ -516,87 +519,89 @@ fn a_time_to_live_is_the_querys_or_the_fields_and_goes_with_the_value() {
 }
 
 #[test]
-fn a_counter_has_the_end_and_the_beginning_it_was_made_with() {
+fn counter_ttl_and_initial_value_apply_only_on_creation() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    let (status, value, head) = ask(&mut client, "POST /v1/keys/c:incr?ttl=1h&initial=10", "", "");
+    let (status, value, head) =
+        fetch(&mut client, "POST /v1/keys/c:incr?ttl=1h&initial=10", "", "");
     assert_eq!((status, value.as_str()), (200, "11"));
     let made = etag(&head);
-    let (_, value, head) = ask(&mut client, "POST /v1/keys/c:incr?ttl=1s&initial=500", "", "");
+    let (_, value, head) = fetch(&mut client, "POST /v1/keys/c:incr?ttl=1s&initial=500", "", "");
     assert_eq!(value, "12");
     let counted = etag(&head);
     assert_ne!(made, counted);
-    let (_, _, head) = ask(&mut client, "GET /v1/keys/c", "", "");
+    let (_, _, head) = fetch(&mut client, "GET /v1/keys/c", "", "");
     assert_eq!(etag(&head), counted);
     assert!(head.contains("max-age=359") || head.contains("max-age=3600"), "{head}");
     // `touch` changes only the expiry time.
-    assert_eq!(ask(&mut client, "POST /v1/keys/c:touch?ttl=2h", "", "").0, 204);
-    let (_, value, head) = ask(&mut client, "GET /v1/keys/c", "", "");
+    assert_eq!(fetch(&mut client, "POST /v1/keys/c:touch?ttl=2h", "", "").0, 204);
+    let (_, value, head) = fetch(&mut client, "GET /v1/keys/c", "", "");
     assert_eq!((value.as_str(), etag(&head)), ("12", counted.clone()));
     assert!(head.contains("max-age=719") || head.contains("max-age=7200"), "{head}");
-    let (status, _, head) = ask(&mut client, "POST /v1/keys/c:append", "", "3");
+    let (status, _, head) = fetch(&mut client, "POST /v1/keys/c:append", "", "3");
     assert_eq!(status, 204);
     assert_ne!(etag(&head), counted);
     node.stop();
 }
 
 #[test]
-fn a_value_does_not_grow_over_the_limit() {
+fn append_cannot_exceed_the_value_size_limit() {
     let mut small = crate::settings();
     small.value_len_max = Some(1 << 20);
     let node = Node::start(&small).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "PUT /v1/keys/k", "", &"x".repeat(1_000_000)).0, 201);
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/k", "", &"x".repeat(1_000_000)).0, 201);
     for verb in ["append", "prepend"] {
         let line = format!("POST /v1/keys/k:{verb}");
-        let (status, body, _) = ask(&mut client, &line, "", &"y".repeat(50_000));
+        let (status, body, _) = fetch(&mut client, &line, "", &"y".repeat(50_000));
         assert!(status == 413 && body.contains("value-too-large"), "{body}");
-        assert_eq!(ask(&mut client, &line, "", &"z".repeat(20_000)).0, 204);
+        assert_eq!(fetch(&mut client, &line, "", &"z".repeat(20_000)).0, 204);
     }
-    let (_, value, _) = ask(&mut client, "GET /v1/keys/k", "", "");
+    let (_, value, _) = fetch(&mut client, "GET /v1/keys/k", "", "");
     let z = "z".repeat(20_000);
     assert!(value == format!("{z}{}{z}", "x".repeat(1_000_000)));
     node.stop();
 }
 
 #[test]
-fn who_never_reads_its_answers_does_not_hinder_others() {
+fn client_that_never_reads_does_not_block_others() {
     let node = start();
     let before = Client::connect(&node.resp()[0]).rss();
     let mut client = Client::connect(&node.http()[0]);
     let value = "v".repeat(8_000);
-    assert_eq!(ask(&mut client, "PUT /v1/keys/k", "", &value).0, 201);
-    let mut deaf: Vec<Client> = (0..3).map(|_| Client::connect(&node.http()[0])).collect();
+    assert_eq!(fetch(&mut client, "PUT /v1/keys/k", "", &value).0, 201);
+    let mut stalled: Vec<Client> = (0..3).map(|_| Client::connect(&node.http()[0])).collect();
     // The last client first requests `/livez`, which hands its connection over to the control
     // plane.
-    let asked = ["", "", "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"];
+    let prefix = ["", "", "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"];
     let gets = "GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(1_000);
-    for (deaf, asked) in deaf.iter_mut().zip(asked) {
-        deaf.send(asked);
-        deaf.stream
+    for (stalled, prefix) in stalled.iter_mut().zip(prefix) {
+        stalled.send(prefix);
+        stalled
+            .stream
             .set_write_timeout(Some(std::time::Duration::from_millis(300)))
             .expect("the timeout is set");
         // The node stops reading while its responses go unread, so the socket buffer fills up.
-        while deaf.stream.write_all(gets.as_bytes()).is_ok() {}
+        while stalled.stream.write_all(gets.as_bytes()).is_ok() {}
     }
     for line in ["GET /v1/keys/k", "GET /v1/keys/k?consistency=eventual"] {
         for _ in 0..50 {
-            assert_eq!(ask(&mut client, line, "", "").1, value);
+            assert_eq!(fetch(&mut client, line, "", "").1, value);
         }
     }
-    assert_eq!(ask(&mut client, "GET /readyz", "", "").0, 200);
+    assert_eq!(fetch(&mut client, "GET /readyz", "", "").0, 200);
     let mut resp = Client::connect(&node.resp()[0]);
     let rss = resp.rss();
     assert!(rss < before + (350 << 20), "{before} {rss}");
-    drop(deaf);
+    drop(stalled);
     node.stop();
 }
 
 #[test]
-fn who_sends_too_slowly_is_told_so() {
-    let mut impatient = crate::settings();
-    impatient.idle_timeout = std::time::Duration::from_millis(50);
-    let node = Node::start(&impatient).expect("the node starts");
+fn incomplete_request_times_out_with_an_error() {
+    let mut short_timeout = crate::settings();
+    short_timeout.idle_timeout = std::time::Duration::from_millis(50);
+    let node = Node::start(&short_timeout).expect("the node starts");
     let put = "PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length";
     for half in [
         "GET /v1/keys/k HT".to_owned(),
@@ -605,11 +610,11 @@ fn who_sends_too_slowly_is_told_so() {
     ] {
         let mut client = Client::connect(&node.http()[0]);
         client.send(&half);
-        let answer = client.rest();
-        assert!(answer.starts_with("HTTP/1.1 408 Request Timeout\r\n"), "{half}: {answer}");
+        let response = client.rest();
+        assert!(response.starts_with("HTTP/1.1 408 Request Timeout\r\n"), "{half}: {response}");
         for part in ["connection: close\r\n", "\"code\":\"request-too-slow\"", "\"retryable\":true"]
         {
-            assert!(answer.contains(part), "{half}: {answer}");
+            assert!(response.contains(part), "{half}: {response}");
         }
     }
     for half in
@@ -629,9 +634,9 @@ fn who_sends_too_slowly_is_told_so() {
     }
     // Control plane connections have the same idle timeout.
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "GET /livez", "", "").0, 200);
+    assert_eq!(fetch(&mut client, "GET /livez", "", "").0, 200);
     assert_eq!(client.rest(), "");
-    assert_gone(&node, "k");
+    assert_absent(&node, "k");
     node.stop();
 }
 
@@ -650,7 +655,7 @@ fn a_key_is_its_path_percent_decoded() {
         ("%", ""),
         ("", ""),
     ] {
-        let (status, body, _) = ask(&mut client, &format!("PUT /v1/keys/{path}"), "", path);
+        let (status, body, _) = fetch(&mut client, &format!("PUT /v1/keys/{path}"), "", path);
         assert_eq!(status, if key.is_empty() { 400 } else { 201 }, "{path}: {body}");
         if !key.is_empty() {
             resp.check(&format!("GET \"{key}\"\r\n"), &format!("${}\r\n{path}\r\n", path.len()));
@@ -661,11 +666,11 @@ fn a_key_is_its_path_percent_decoded() {
 }
 
 #[test]
-fn a_long_path_is_judged_alike_on_every_connection() {
+fn long_paths_get_the_same_response_before_and_after_hand_over() {
     let node = start();
     let key = "k".repeat(30_000);
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, &format!("PUT /v1/keys/{key}"), "", "value").0, 201);
+    assert_eq!(fetch(&mut client, &format!("PUT /v1/keys/{key}"), "", "value").0, 201);
     let encoded = "%6B".repeat(30_000);
     for (target, expected) in [
         (format!("/v1/keys/{encoded}"), 200),
@@ -678,17 +683,17 @@ fn a_long_path_is_judged_alike_on_every_connection() {
     ] {
         let mut fresh = Client::connect(&node.http()[0]);
         let mut handed_over = Client::connect(&node.http()[0]);
-        assert_eq!(ask(&mut handed_over, "GET /livez", "", "").0, 200);
+        assert_eq!(fetch(&mut handed_over, "GET /livez", "", "").0, 200);
         let request = format!("GET {target}");
-        let answers = [&mut fresh, &mut handed_over].map(|client| {
-            let (status, body, _) = ask(client, &request, "", "");
+        let responses = [&mut fresh, &mut handed_over].map(|client| {
+            let (status, body, _) = fetch(client, &request, "", "");
             (status, body)
         });
-        assert_eq!(answers[0], answers[1], "{target:.20}, {}", target.len());
-        assert_eq!(answers[0].0, expected, "{target:.20}, {}", target.len());
+        assert_eq!(responses[0], responses[1], "{target:.20}, {}", target.len());
+        assert_eq!(responses[0].0, expected, "{target:.20}, {}", target.len());
         if expected != 414 {
             assert_eq!(
-                ask(&mut handed_over, "GET /livez", "", "").0,
+                fetch(&mut handed_over, "GET /livez", "", "").0,
                 200,
                 "the connection stays usable"
             );

@@ -6,7 +6,7 @@ use ringhold::{ClientError, Node};
 use ringhold_types::slot::Slot;
 use serde_json::{Value, json};
 
-use crate::client::{BOTH, connect_over, run};
+use crate::client::{TRANSPORTS, connect_over, run};
 use crate::routing::trio;
 use crate::{Client, DEADLINE, send, start};
 
@@ -27,46 +27,46 @@ fn stats(client: &mut Client, key: &str) -> [i64; 4] {
 /// Calls the closure until it returns `Some`, and panics on timeout.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
-fn until<T>(mut ask: impl FnMut() -> Option<T>) -> T {
+fn poll_until<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        match ask() {
-            Some(answer) => return answer,
+        match attempt() {
+            Some(output) => return output,
             None => assert!(start.elapsed() < DEADLINE, "timed out waiting for the condition"),
         }
     }
 }
 
 #[test]
-fn a_command_that_costs_twice_as_much_is_seen_to() {
+fn slot_stats_show_a_command_that_costs_twice_as_much() {
     let node = start();
     let mut client = Client::connect(&node.resp_cluster()[0]);
-    let (rounds, words) = (40, [("a", 2000), ("b", 4000)]);
-    let ask = |client: &mut Client| {
+    let (rounds, workloads) = (40, [("a", 2000), ("b", 4000)]);
+    let run_workloads = |client: &mut Client| {
         for _ in 0..rounds {
-            for (key, count) in words {
+            for (key, count) in workloads {
                 client.check(&format!("EXISTS{}\r\n", format!(" {key}").repeat(count)), ":0\r\n");
             }
         }
     };
     // The request rate is low enough that every request is sampled.
-    ask(&mut client);
-    for (key, count) in words {
+    run_workloads(&mut client);
+    for (key, count) in workloads {
         let len = rounds * (8 + 2 * i64::try_from(count).expect("few"));
-        let told = until(|| Some(stats(&mut client, key)).filter(|stats| stats[2] >= len));
+        let report = poll_until(|| Some(stats(&mut client, key)).filter(|stats| stats[2] >= len));
         assert_eq!(
-            [told[0], told[3]],
+            [report[0], report[3]],
             [0, rounds * 4],
             "the slot has no keys and each reply has 4 bytes"
         );
     }
     // CPU time stolen by other virtual machines is charged to the thread. Repeat until that
     // averages out.
-    until(|| {
-        let [one, other] = words.map(|(key, _)| stats(&mut client, key)[1]);
+    poll_until(|| {
+        let [one, other] = workloads.map(|(key, _)| stats(&mut client, key)[1]);
         let is_twice = (3 * one..6 * one).contains(&(2 * other));
         if !is_twice {
-            ask(&mut client);
+            run_workloads(&mut client);
         }
         is_twice.then_some(())
     });
@@ -76,7 +76,7 @@ fn a_command_that_costs_twice_as_much_is_seen_to() {
 }
 
 #[test]
-fn the_keys_that_are_asked_for_most_are_told() {
+fn hotkeys_route_reports_the_most_requested_keys() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let value = "x".repeat(5000);
@@ -85,7 +85,7 @@ fn the_keys_that_are_asked_for_most_are_told() {
         client.check(&format!("GET other{number}\r\nGET \"hot\\xff\"\r\n"), "$-1\r\n$-1\r\n");
     }
     let mut http = Client::connect(&node.http()[0]);
-    let keys = until(|| {
+    let keys = poll_until(|| {
         let (status, _, body) = send(&mut http, "GET /v1/hotkeys?limit=3", "", "");
         assert_eq!(status, 200, "{body}");
         let keys: Value = serde_json::from_str(&body).expect("the body is JSON");
@@ -112,22 +112,22 @@ fn reply(client: &mut Client) -> Value {
 }
 
 /// Returns the field `name` of the first node in a `HOTKEYS GET` reply.
-fn tracked(told: &Value, name: &str) -> Value {
-    let fields = told[0].as_array().expect("the reply has a map for each node");
+fn tracked(report: &Value, name: &str) -> Value {
+    let fields = report[0].as_array().expect("the reply has a map for each node");
     let at = fields.iter().step_by(2).position(|field| field == name);
     at.map_or(Value::Null, |at| fields[2 * at + 1].clone())
 }
 
 #[test]
-fn a_session_tells_which_keys_took_most() {
+fn hotkeys_session_reports_the_most_expensive_keys() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
-    let mut ask = |request: &str| {
+    let mut execute = |request: &str| {
         client.send(format!("{request}\r\n"));
         reply(&mut client)
     };
-    assert_eq!(ask("HOTKEYS GET"), Value::Null, "no session has started");
-    assert_eq!(ask("HOTKEYS STOP"), Value::Null);
+    assert_eq!(execute("HOTKEYS GET"), Value::Null, "no session has started");
+    assert_eq!(execute("HOTKEYS STOP"), Value::Null);
     for wrong in [
         "COUNT 3",
         "METRICS 2 CPU",
@@ -137,59 +137,63 @@ fn a_session_tells_which_keys_took_most() {
         "METRICS 1 CPU SLOTS 1 0",
         "METRICS 1 CPU TOP 3",
     ] {
-        let refused = ask(&format!("HOTKEYS START {wrong}"));
+        let refused = execute(&format!("HOTKEYS START {wrong}"));
         assert!(
             refused.as_str().is_some_and(|text| text.starts_with("ERR ")),
             "{wrong}: {refused}"
         );
     }
-    assert_eq!(ask("HOTKEYS START METRICS 2 CPU NET COUNT 1"), "OK");
-    let again = ask("HOTKEYS START METRICS 1 NET");
+    assert_eq!(execute("HOTKEYS START METRICS 2 CPU NET COUNT 1"), "OK");
+    let again = execute("HOTKEYS START METRICS 1 NET");
     assert_eq!(again, "ERR hotkey tracking session already in progress");
-    assert_eq!(ask(&format!("SET hot {}", "x".repeat(1000))), "OK");
-    let told = until(|| {
-        (0..20).for_each(|number| drop(ask(&format!("GET other{number}"))));
-        ask("GET hot");
-        let told = ask("HOTKEYS GET");
-        let is_it = |name| tracked(&told, name)[0] == "hot";
-        (is_it("by-net-bytes") && tracked(&told, "by-cpu-time-us").is_array()).then_some(told)
+    assert_eq!(execute(&format!("SET hot {}", "x".repeat(1000))), "OK");
+    let report = poll_until(|| {
+        (0..20).for_each(|number| drop(execute(&format!("GET other{number}"))));
+        execute("GET hot");
+        let report = execute("HOTKEYS GET");
+        let is_hot_first = |name| tracked(&report, name)[0] == "hot";
+        (is_hot_first("by-net-bytes") && tracked(&report, "by-cpu-time-us").is_array())
+            .then_some(report)
     });
-    let bytes = tracked(&told, "by-net-bytes");
-    assert!(bytes.as_array().map(Vec::len) == Some(2) && bytes[1].as_i64() >= Some(1000), "{told}");
-    assert!(tracked(&told, "total-net-bytes").as_i64() >= bytes[1].as_i64(), "{told}");
-    assert_eq!(tracked(&told, "selected-slots"), json!([[0, 16383]]));
-    let refused = ask("HOTKEYS RESET");
+    let bytes = tracked(&report, "by-net-bytes");
+    assert!(
+        bytes.as_array().map(Vec::len) == Some(2) && bytes[1].as_i64() >= Some(1000),
+        "{report}"
+    );
+    assert!(tracked(&report, "total-net-bytes").as_i64() >= bytes[1].as_i64(), "{report}");
+    assert_eq!(tracked(&report, "selected-slots"), json!([[0, 16383]]));
+    let refused = execute("HOTKEYS RESET");
     assert_eq!(refused, "ERR hotkey tracking session in progress, stop tracking first");
-    assert_eq!(ask("HOTKEYS STOP"), "OK");
-    let told = ask("HOTKEYS GET");
-    assert_eq!((tracked(&told, "tracking-active"), &told), (json!(0), &ask("HOTKEYS GET")));
-    assert_eq!(ask("HOTKEYS RESET"), "OK");
-    assert_eq!(ask("HOTKEYS GET"), Value::Null);
+    assert_eq!(execute("HOTKEYS STOP"), "OK");
+    let report = execute("HOTKEYS GET");
+    assert_eq!((tracked(&report, "tracking-active"), &report), (json!(0), &execute("HOTKEYS GET")));
+    assert_eq!(execute("HOTKEYS RESET"), "OK");
+    assert_eq!(execute("HOTKEYS GET"), Value::Null);
     node.stop();
 }
 
 #[test]
-fn a_session_is_one_of_all_nodes_and_of_chosen_slots_where_nodes_are_shown() {
+fn hotkeys_session_spans_all_nodes_or_selected_slots() {
     let nodes = trio();
     let mut client = Client::connect(&nodes[1].resp()[0]);
-    let ask = |client: &mut Client, request: &str| {
+    let execute = |client: &mut Client, request: &str| {
         client.send(format!("{request}\r\n"));
         reply(client)
     };
-    assert_eq!(ask(&mut client, "HOTKEYS START METRICS 1 NET"), "OK");
-    let told = ask(&mut client, "HOTKEYS GET");
-    assert_eq!(told.as_array().map(Vec::len), Some(3), "{told}");
-    let other = ask(&mut client, "HOTKEYS START METRICS 1 CPU");
+    assert_eq!(execute(&mut client, "HOTKEYS START METRICS 1 NET"), "OK");
+    let report = execute(&mut client, "HOTKEYS GET");
+    assert_eq!(report.as_array().map(Vec::len), Some(3), "{report}");
+    let other = execute(&mut client, "HOTKEYS START METRICS 1 CPU");
     assert_eq!(other, "ERR hotkey tracking session already in progress");
-    ask(&mut client, "HOTKEYS STOP");
-    assert_eq!(ask(&mut client, "HOTKEYS RESET"), "OK");
-    assert_eq!(ask(&mut client, "HOTKEYS GET"), Value::Null);
+    execute(&mut client, "HOTKEYS STOP");
+    assert_eq!(execute(&mut client, "HOTKEYS RESET"), "OK");
+    assert_eq!(execute(&mut client, "HOTKEYS GET"), Value::Null);
     // Only the node that owns the slot can start the session.
-    let mut viewers = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
+    let mut cluster_clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     let start = "HOTKEYS START METRICS 1 CPU SLOTS 1 7";
-    let started = viewers.iter_mut().filter_map(|viewer| {
-        let is_started = ask(viewer, start) == "OK";
-        is_started.then(|| ask(viewer, "HOTKEYS GET"))
+    let started = cluster_clients.iter_mut().filter_map(|cluster_client| {
+        let is_started = execute(cluster_client, start) == "OK";
+        is_started.then(|| execute(cluster_client, "HOTKEYS GET"))
     });
     let started: Vec<_> = started.collect();
     assert_eq!(started.len(), 1, "{started:?}");
@@ -199,22 +203,22 @@ fn a_session_is_one_of_all_nodes_and_of_chosen_slots_where_nodes_are_shown() {
 }
 
 #[test]
-fn every_node_tells_the_load_of_all() {
+fn any_node_reports_the_load_of_the_whole_cluster() {
     let nodes = trio();
     let mut client = Client::connect(&nodes[0].resp()[0]);
     for number in 0..60 {
         client.check(&format!("SET k{number} v\r\nGET k{number}\r\n"), "+OK\r\n$1\r\nv\r\n");
     }
     let mut http = Client::connect(&nodes[2].http()[0]);
-    let load = until(|| {
+    let load = poll_until(|| {
         let (status, _, body) = send(&mut http, "GET /v1/cluster/load?slots=30", "", "");
         assert_eq!(status, 200, "{body}");
         let load: Value = serde_json::from_str(&body).expect("the body is JSON");
         let rates = load["nodes"].as_array()?;
-        let is_told = |node: &Value| {
+        let has_load = |node: &Value| {
             node["writes_per_s"].as_f64() > Some(0.0) && node["cpu"].as_f64() > Some(0.0)
         };
-        (rates.len() == 3 && rates.iter().all(is_told)).then_some(load)
+        (rates.len() == 3 && rates.iter().all(has_load)).then_some(load)
     });
     let of = |name: &str| {
         let mut nodes = load["nodes"].as_array().expect("a list").iter();
@@ -246,7 +250,7 @@ fn counter(client: &mut Client, name: &str) -> u64 {
 
 /// Starts three nodes that lease keys read at least 50 times per second, and connects an HTTP
 /// client to each.
-fn lending_trio() -> ([Node; 3], [Client; 3]) {
+fn leasing_trio() -> ([Node; 3], [Client; 3]) {
     let nodes = trio();
     let mut web = nodes.each_ref().map(|node| Client::connect(&node.http()[0]));
     let settings = "{\"spread_from\":50,\"loan_ms\":20}";
@@ -257,7 +261,7 @@ fn lending_trio() -> ([Node; 3], [Client; 3]) {
 }
 
 /// Returns the number of reads that each node has served under a hot-key lease.
-fn borrowed(web: &mut [Client; 3]) -> [u64; 3] {
+fn leased_reads(web: &mut [Client; 3]) -> [u64; 3] {
     web.each_mut().map(|client| counter(client, "ringhold_borrowed_reads_total"))
 }
 
@@ -266,46 +270,47 @@ fn borrowed(web: &mut [Client; 3]) -> [u64; 3] {
 const GET_HOT: &str = "*2\r\n$3\r\nGET\r\n$3\r\nhot\r\n";
 
 #[test]
-fn a_hot_key_is_read_at_every_node_and_never_an_old_value_of_it() {
-    let (nodes, mut web) = lending_trio();
+fn hot_key_is_served_by_every_node_and_never_stale() {
+    let (nodes, mut web) = leasing_trio();
     let mut plain = nodes.each_ref().map(|node| Client::connect(&node.resp()[0]));
     let (mut round, mut seen) = (0, 0);
-    until(|| {
+    poll_until(|| {
         // Write through a different node in each round, then read through every node.
         plain[round % 3].check(&format!("SET hot {round:06}\r\n"), "+OK\r\n");
         for client in &mut plain {
-            let (ask, answer) = (GET_HOT.repeat(20), format!("$6\r\n{round:06}\r\n").repeat(20));
-            client.check(&ask, &answer);
+            let (requests, output) =
+                (GET_HOT.repeat(20), format!("$6\r\n{round:06}\r\n").repeat(20));
+            client.check(&requests, &output);
             client.check(GET_HOT, &format!("$6\r\n{round:06}\r\n"));
         }
         round += 1;
-        seen = borrowed(&mut web).iter().sum();
+        seen = leased_reads(&mut web).iter().sum();
         (seen >= 100 && round >= 100).then_some(())
     });
     // Each node counts the reads that it serves. The report merges the counts into one entry for
     // the key.
-    until(|| {
+    poll_until(|| {
         plain
             .iter_mut()
             .for_each(|client| client.check(GET_HOT, &format!("$6\r\n{:06}\r\n", round - 1)));
-        let (_, _, told) = send(&mut web[0], "GET /v1/hotkeys", "", "");
+        let (_, _, report) = send(&mut web[0], "GET /v1/hotkeys", "", "");
         // The key appears once in the ranking by requests and once in the ranking by bytes.
-        (told.matches(r#""key":"hot""#).count() == 2).then_some(())
+        (report.matches(r#""key":"hot""#).count() == 2).then_some(())
     });
     // After `READONLY`, a Redis Cluster client can read the hot key on any node without a redirect.
-    let mut viewers = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
-    viewers.iter_mut().for_each(|client| client.check("READONLY\r\n", "+OK\r\n"));
+    let mut cluster_clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
+    cluster_clients.iter_mut().for_each(|client| client.check("READONLY\r\n", "+OK\r\n"));
     let value = format!("$6\r\n{:06}\r\n", round - 1);
-    until(|| {
-        let answered = viewers.iter_mut().filter_map(|client| {
+    poll_until(|| {
+        let served = cluster_clients.iter_mut().filter_map(|client| {
             client.send(GET_HOT);
             let line = client.line();
             (line == "$6").then(|| client.check("", &value[4..]))
         });
-        (answered.count() == 3).then_some(())
+        (served.count() == 3).then_some(())
     });
     // After `READWRITE`, the client is redirected to the key's primary again.
-    let moved = viewers.iter_mut().map(|client| {
+    let moved = cluster_clients.iter_mut().map(|client| {
         client.check(&format!("READWRITE\r\n{GET_HOT}"), "+OK\r\n");
         client.line()
     });
@@ -314,9 +319,9 @@ fn a_hot_key_is_read_at_every_node_and_never_an_old_value_of_it() {
 }
 
 #[test]
-fn the_librarys_client_reads_a_hot_key_at_every_node() {
-    for transport in BOTH {
-        let (nodes, mut web) = lending_trio();
+fn client_spreads_hot_key_reads_over_all_nodes() {
+    for transport in TRANSPORTS {
+        let (nodes, mut web) = leasing_trio();
         let reading = async {
             let client = connect_over(transport, &nodes).await;
             let owner = client.locate("hot").swap_remove(0);
@@ -327,8 +332,8 @@ fn the_librarys_client_reads_a_hot_key_at_every_node() {
                     assert_eq!(value.as_deref(), Some(round.to_string().as_bytes()));
                 }
                 let is_owner = |node: &Node| node.http()[0].to_string() == owner;
-                let mut told = borrowed(&mut web).into_iter().zip(&nodes);
-                if told.all(|(count, node)| count > 0 || is_owner(node)) {
+                let mut report = leased_reads(&mut web).into_iter().zip(&nodes);
+                if report.all(|(count, node)| count > 0 || is_owner(node)) {
                     break;
                 }
             }

@@ -12,7 +12,9 @@ use crate::routing::trio;
 use crate::{DEADLINE, start};
 
 /// Returns a loader that yields `"loaded"` and counts its calls in `loads`.
-fn counted(loads: &Arc<AtomicUsize>) -> impl FnOnce() -> std::future::Ready<Loaded> + use<> {
+fn counting_loader(
+    loads: &Arc<AtomicUsize>,
+) -> impl FnOnce() -> std::future::Ready<Loaded> + use<> {
     let loads = Arc::clone(loads);
     move || {
         loads.fetch_add(1, Ordering::Relaxed);
@@ -23,7 +25,7 @@ fn counted(loads: &Arc<AtomicUsize>) -> impl FnOnce() -> std::future::Ready<Load
 type Loaded = Result<Option<&'static str>, String>;
 
 #[test]
-fn one_of_many_callers_of_many_clients_loads_and_all_have_the_value() {
+fn concurrent_callers_across_clients_share_one_load() {
     let nodes = trio();
     run(async {
         // Two of the four clients are in-process.
@@ -35,7 +37,7 @@ fn one_of_many_callers_of_many_clients_loads_and_all_have_the_value() {
             let (loads, key) = (Arc::new(AtomicUsize::new(0)), format!("cold:{round}"));
             let calls = (0..200).map(|number| {
                 let (client, key, load) =
-                    (clients[number % 4].clone(), key.clone(), counted(&loads));
+                    (clients[number % 4].clone(), key.clone(), counting_loader(&loads));
                 tokio::spawn(async move { client.get_or_load(key, load).await })
             });
             for call in calls.collect::<Vec<_>>() {
@@ -50,32 +52,32 @@ fn one_of_many_callers_of_many_clients_loads_and_all_have_the_value() {
 }
 
 #[test]
-fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
+fn failed_load_fails_local_waiters_and_other_clients_retry() {
     let node = start();
     run(async {
         let one = connect(std::slice::from_ref(&node)).await;
         let other = connect(std::slice::from_ref(&node)).await;
-        let (began, go_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (began, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let (loads, failing) = (Arc::new(AtomicUsize::new(0)), one.clone());
-        let (tell, wait) = (Arc::clone(&began), Arc::clone(&go_on));
+        let (started, wait) = (Arc::clone(&began), Arc::clone(&resume));
         let failed = tokio::spawn(async move {
             let load = || async move {
-                tell.notify_one();
+                started.notify_one();
                 wait.notified().await;
                 Err::<Option<&str>, _>("origin unavailable".to_owned())
             };
             failing.get_or_load("k", load).within(DEADLINE * 3).await
         });
         began.notified().await;
-        let [same, stranger] = [one.clone(), other].map(|client| {
-            let load = counted(&loads);
+        let [same, other_client_call] = [one.clone(), other].map(|client| {
+            let load = counting_loader(&loads);
             tokio::spawn(async move { client.get_or_load("k", load).within(DEADLINE * 3).await })
         });
         // Give both callers time to look up the key before the loader fails.
         for _ in 0..100 {
             assert_eq!(one.get("k").await.expect("the read succeeds"), None);
         }
-        go_on.notify_one();
+        resume.notify_one();
         for call in [failed, same] {
             let error = call.await.expect("the task does not panic").expect_err("the loader fails");
             assert!(
@@ -83,7 +85,8 @@ fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
                 "{error}"
             );
         }
-        let value = stranger.await.expect("the task does not panic").expect("the value is loaded");
+        let value =
+            other_client_call.await.expect("the task does not panic").expect("the value is loaded");
         assert_eq!((text(value).as_deref(), loads.load(Ordering::Relaxed)), (Some("loaded"), 1));
         // A loader that panics also lets the next caller load. The panic propagates to its own
         // caller.
@@ -91,23 +94,24 @@ fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
         let load = || async { panic!("broken") as Loaded };
         let call = tokio::spawn(async move { panicking.get_or_load("p", load).await });
         assert!(call.await.is_err_and(|error| error.is_panic()));
-        let value = one.get_or_load("p", counted(&loads)).await.expect("the value is loaded");
+        let value =
+            one.get_or_load("p", counting_loader(&loads)).await.expect("the value is loaded");
         assert_eq!(text(value).as_deref(), Some("loaded"));
     });
     node.stop();
 }
 
 #[test]
-fn a_load_that_takes_too_long_is_not_the_only_one() {
+fn stuck_load_is_taken_over_by_another_caller() {
     let node = start();
     run(async {
         let client = connect(std::slice::from_ref(&node)).await;
         let (began, stuck) = (Arc::new(Notify::new()), client.clone());
-        let tell = Arc::clone(&began);
+        let started = Arc::clone(&began);
         let within = Duration::from_secs(1);
         let first = tokio::spawn(async move {
             let load = || async move {
-                tell.notify_one();
+                started.notify_one();
                 std::future::pending::<Loaded>().await
             };
             stuck.get_or_load("k", load).within(within).await
@@ -115,7 +119,7 @@ fn a_load_that_takes_too_long_is_not_the_only_one() {
         began.notified().await;
         let loads = Arc::new(AtomicUsize::new(0));
         let calls = [(), (), ()].map(|()| {
-            let (client, load) = (client.clone(), counted(&loads));
+            let (client, load) = (client.clone(), counting_loader(&loads));
             tokio::spawn(async move { client.get_or_load("k", load).within(within).await })
         });
         for call in calls {
@@ -129,15 +133,15 @@ fn a_load_that_takes_too_long_is_not_the_only_one() {
 }
 
 #[test]
-fn what_was_deleted_while_it_was_loaded_is_not_for_those_who_come_later() {
+fn delete_during_a_load_hides_its_result_from_later_callers() {
     let node = start();
     run(async {
         let client = connect(std::slice::from_ref(&node)).await;
-        let (began, go_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let (tell, wait, early) = (Arc::clone(&began), Arc::clone(&go_on), client.clone());
+        let (began, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (started, wait, early) = (Arc::clone(&began), Arc::clone(&resume), client.clone());
         let old = tokio::spawn(async move {
             let load = || async move {
-                tell.notify_one();
+                started.notify_one();
                 wait.notified().await;
                 Ok::<_, String>(Some("old"))
             };
@@ -146,12 +150,12 @@ fn what_was_deleted_while_it_was_loaded_is_not_for_those_who_come_later() {
         began.notified().await;
         client.delete("k").await.expect("the delete succeeds");
         let (loads, later) = (Arc::new(AtomicUsize::new(0)), client.clone());
-        let load = counted(&loads);
+        let load = counting_loader(&loads);
         let new = tokio::spawn(async move { later.get_or_load("k", load).await });
         for _ in 0..100 {
             assert_eq!(client.get("k").await.expect("the read succeeds"), None);
         }
-        go_on.notify_one();
+        resume.notify_one();
         let [old, new] = [old.await, new.await].map(|it| it.expect("no panic").expect("a value"));
         assert_eq!((text(old).as_deref(), text(new).as_deref()), (Some("old"), Some("loaded")));
         assert_eq!(
@@ -163,7 +167,7 @@ fn what_was_deleted_while_it_was_loaded_is_not_for_those_who_come_later() {
 }
 
 #[test]
-fn without_a_cache_values_are_loaded_and_what_cannot_be_stored_is_told_or_returned() {
+fn loaded_value_is_returned_when_it_cannot_be_cached() {
     let node = start();
     run(async {
         let within = Duration::from_secs(2);
@@ -174,7 +178,7 @@ fn without_a_cache_values_are_loaded_and_what_cannot_be_stored_is_told_or_return
             .await
             .expect("the client connects");
         let loads = Arc::new(AtomicUsize::new(0));
-        let wrong = client.get_or_load("k", counted(&loads)).stale_for(DEADLINE).await;
+        let wrong = client.get_or_load("k", counting_loader(&loads)).stale_for(DEADLINE).await;
         assert!(matches!(&wrong, Err(LoadError::Cache(_))), "{wrong:?}");
         for _ in 0..2 {
             let large = || async { Ok::<_, String>(Some(vec![b'x'; 9 << 20])) };
@@ -182,21 +186,22 @@ fn without_a_cache_values_are_loaded_and_what_cannot_be_stored_is_told_or_return
             assert_eq!(value.map(|value| value.len()), Some(9 << 20));
         }
         node.stop();
-        let value = client.get_or_load("k", counted(&loads)).await.expect("the value is loaded");
+        let value =
+            client.get_or_load("k", counting_loader(&loads)).await.expect("the value is loaded");
         assert_eq!(text(value).as_deref(), Some("loaded"));
     });
 }
 
 #[test]
-fn a_load_goes_on_when_its_caller_is_gone() {
+fn load_continues_when_its_caller_is_canceled() {
     let node = start();
     run(async {
         let client = connect(std::slice::from_ref(&node)).await;
-        let (began, go_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let (tell, wait, caller) = (Arc::clone(&began), Arc::clone(&go_on), client.clone());
+        let (began, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (started, wait, caller) = (Arc::clone(&began), Arc::clone(&resume), client.clone());
         let call = tokio::spawn(async move {
             let load = || async move {
-                tell.notify_one();
+                started.notify_one();
                 wait.notified().await;
                 Ok::<_, ClientError>(Some("late"))
             };
@@ -205,10 +210,12 @@ fn a_load_goes_on_when_its_caller_is_gone() {
         began.notified().await;
         call.abort();
         assert!(call.await.is_err_and(|error| error.is_cancelled()));
-        go_on.notify_one();
+        resume.notify_one();
         let loads = Arc::new(AtomicUsize::new(0));
-        let value =
-            client.get_or_load("k", counted(&loads)).await.expect("the first load completes");
+        let value = client
+            .get_or_load("k", counting_loader(&loads))
+            .await
+            .expect("the first load completes");
         assert_eq!((text(value).as_deref(), loads.load(Ordering::Relaxed)), (Some("late"), 0));
     });
     node.stop();
@@ -223,12 +230,12 @@ async fn value_of(
 }
 
 #[test]
-fn nobody_waits_while_a_stale_value_is_renewed() {
+fn stale_value_is_served_while_it_is_refreshed() {
     let node = start();
     run(async {
         let client = connect(std::slice::from_ref(&node)).await;
         let loads = Arc::new(AtomicUsize::new(0));
-        assert_eq!(value_of(&client, counted(&loads)).await.as_deref(), Some("loaded"));
+        assert_eq!(value_of(&client, counting_loader(&loads)).await.as_deref(), Some("loaded"));
         while !client
             .entry("k")
             .await
@@ -238,9 +245,9 @@ fn nobody_waits_while_a_stale_value_is_renewed() {
         {}
         // This refresh never finishes, so every caller reads the stale value.
         let began = Arc::new(Notify::new());
-        let tell = Arc::clone(&began);
+        let started = Arc::clone(&began);
         let call = client.get_or_load("k", || async move {
-            tell.notify_one();
+            started.notify_one();
             std::future::pending::<Loaded>().await
         });
         assert_eq!(
@@ -249,7 +256,7 @@ fn nobody_waits_while_a_stale_value_is_renewed() {
         );
         began.notified().await;
         for _ in 0..100 {
-            assert_eq!(value_of(&client, counted(&loads)).await.as_deref(), Some("loaded"));
+            assert_eq!(value_of(&client, counting_loader(&loads)).await.as_deref(), Some("loaded"));
         }
         assert_eq!(loads.load(Ordering::Relaxed), 1);
     });
@@ -257,7 +264,7 @@ fn nobody_waits_while_a_stale_value_is_renewed() {
 }
 
 #[test]
-fn a_value_is_renewed_before_its_time_is_over_and_read_meanwhile() {
+fn early_refresh_runs_once_and_does_not_block_reads() {
     const HOUR: Duration = Duration::from_secs(3600);
     let node = start();
     run(async {
@@ -266,10 +273,10 @@ fn a_value_is_renewed_before_its_time_is_over_and_read_meanwhile() {
         let began = Arc::new(Notify::new());
         client.set("k", "old").ttl(HOUR).await.expect("the write succeeds");
         let read = |takes: Duration| {
-            let (tell, loads) = (Arc::clone(&began), Arc::clone(&loads));
+            let (started, loads) = (Arc::clone(&began), Arc::clone(&loads));
             let load = move || async move {
                 loads.fetch_add(1, Ordering::Relaxed);
-                tell.notify_one();
+                started.notify_one();
                 std::future::pending::<Loaded>().await
             };
             client.get_or_load("k", load).ttl(HOUR).early(takes)
@@ -292,7 +299,7 @@ fn a_value_is_renewed_before_its_time_is_over_and_read_meanwhile() {
 }
 
 #[test]
-fn that_there_is_no_value_is_remembered_when_that_is_wanted() {
+fn miss_is_cached_only_with_absent_for() {
     let node = start();
     run(async {
         let client = connect(std::slice::from_ref(&node)).await;

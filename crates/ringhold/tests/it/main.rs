@@ -98,9 +98,9 @@ impl Client {
 
     /// Sends `request` and asserts that the given reply follows.
     #[track_caller]
-    fn check(&mut self, request: &str, answer: &str) {
+    fn check(&mut self, request: &str, reply: &str) {
         self.send(request);
-        self.expect(answer);
+        self.expect(reply);
     }
 
     /// Reads a line and strips its CRLF.
@@ -144,8 +144,8 @@ impl Client {
     /// Polls `INFO` until the reply contains `line`.
     #[track_caller]
     fn await_info(&mut self, line: &str) {
-        let is_there = (0..100_000).any(|_| self.info().lines().any(|found| found == line));
-        assert!(is_there, "{line}");
+        let is_found = (0..100_000).any(|_| self.info().lines().any(|found| found == line));
+        assert!(is_found, "{line}");
     }
 
     /// Reads until the node closes the connection.
@@ -170,7 +170,7 @@ impl Client {
 
     /// Reads one HTTP response and returns its head and its body of `Content-Length` bytes.
     #[track_caller]
-    fn answer(&mut self) -> (String, Vec<u8>) {
+    fn response(&mut self) -> (String, Vec<u8>) {
         let head = self.head();
         let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; len.map_or(0, |len| len.parse().expect("a number"))];
@@ -186,7 +186,7 @@ fn send(client: &mut Client, line: &str, fields: &str, body: &str) -> (u16, Stri
     client.send(format!(
         "{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len}\r\n{fields}\r\n{body}"
     ));
-    let (head, body) = client.answer();
+    let (head, body) = client.response();
     let status = head[9..12].parse().expect("a status");
     (status, head, String::from_utf8_lossy(&body).into_owned())
 }

@@ -10,7 +10,7 @@ use ringhold::client::Transport;
 use ringhold::{Client, ClientError, Node};
 use tokio::time::Instant;
 
-use crate::client::{BOTH, connect, run, text};
+use crate::client::{TRANSPORTS, connect, run, text};
 use crate::cluster::{await_all, replicated};
 use crate::routing::trio;
 use crate::{DEADLINE, send};
@@ -29,17 +29,17 @@ async fn number(client: &Client, key: &str) -> usize {
 }
 
 #[test]
-fn nothing_is_told_that_was_overwritten_longer_ago_than_said() {
-    BOTH.into_iter().for_each(count_and_read);
+fn reads_respect_the_staleness_bound_during_a_failover() {
+    TRANSPORTS.into_iter().for_each(count_and_read);
 }
 
 /// Checks the staleness bound while one client increments a counter, another reads it through a
 /// near cache, and a node fails.
 fn count_and_read(transport: Transport) {
     let mut nodes = Vec::from(trio());
-    let is_over = AtomicBool::new(false);
+    let should_stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let (is_over, nodes) = (&is_over, &mut nodes);
+        let (should_stop, nodes) = (&should_stop, &mut nodes);
         let addresses: Vec<_> = nodes.iter().map(|node| node.http()[0].to_string()).collect();
         let reader = scope.spawn(move || {
             run(async {
@@ -48,7 +48,7 @@ fn count_and_read(transport: Transport) {
                 let reader = builder.connect(addresses).await.expect("the client connects");
                 // The time at which each counter value was acknowledged or first observed.
                 let mut acknowledged = vec![Instant::now()];
-                while !is_over.load(Ordering::Relaxed) || acknowledged.len() < 20 {
+                while !should_stop.load(Ordering::Relaxed) || acknowledged.len() < 20 {
                     match writer.incr("near:n", 1).await {
                         Ok(_) => {}
                         Err(ClientError::Unknown { .. }) => {}
@@ -73,7 +73,7 @@ fn count_and_read(transport: Transport) {
         nodes.remove(1).abandon();
         let all: Vec<&Node> = nodes.iter().collect();
         await_all(&all, "the surviving nodes have all slots", |seen| replicated(seen, 2));
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         let stats = reader.join().expect("the reader finishes");
         assert!(stats.hits > stats.misses && stats.misses > 1, "{stats:?}");
     });
@@ -81,23 +81,23 @@ fn count_and_read(transport: Transport) {
 }
 
 #[test]
-fn a_client_reads_what_it_wrote_itself() {
+fn client_reads_its_own_writes() {
     let node = crate::start();
-    for transport in BOTH {
-        read_own(&node, transport);
+    for transport in TRANSPORTS {
+        read_own_writes(&node, transport);
     }
     node.stop();
 }
 
-fn read_own(node: &Node, transport: Transport) {
+fn read_own_writes(node: &Node, transport: Transport) {
     run(async {
         let client = connect_near(transport, std::slice::from_ref(node)).await;
-        let is_over = Arc::new(AtomicBool::new(false));
+        let should_stop = Arc::new(AtomicBool::new(false));
         let others: Vec<_> = (0..4)
             .map(|_| {
-                let (client, is_over) = (client.clone(), Arc::clone(&is_over));
+                let (client, should_stop) = (client.clone(), Arc::clone(&should_stop));
                 tokio::spawn(async move {
-                    while !is_over.load(Ordering::Relaxed) {
+                    while !should_stop.load(Ordering::Relaxed) {
                         number(&client, "near:mine").await;
                         tokio::task::yield_now().await;
                     }
@@ -108,7 +108,7 @@ fn read_own(node: &Node, transport: Transport) {
             client.set("near:mine", &value.to_string()).await.expect("the write succeeds");
             assert_eq!(number(&client, "near:mine").await, value);
         }
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         for other in others {
             other.await.expect("the task finishes");
         }
@@ -132,24 +132,24 @@ fn read_own(node: &Node, transport: Transport) {
 
 /// A proxy between a client and its only known node. It can leave invalidation polls unanswered.
 #[derive(Debug, Default)]
-struct Relay {
+struct Proxy {
     is_cut: AtomicBool,
-    held: AtomicUsize,
+    stalled_polls: AtomicUsize,
 }
 
-impl Relay {
+impl Proxy {
     /// Starts proxying to `node` and returns the proxy's address.
     fn start(self: &Arc<Self>, node: &Node) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let address = listener.local_addr().expect("the listener has an address").to_string();
-        let (relay, node) = (Arc::clone(self), node.http()[0].clone());
+        let (proxy, node) = (Arc::clone(self), node.http()[0].clone());
         let spawn = |work: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().spawn(work).expect("the thread starts");
         };
         spawn(Box::new(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                let (relay, node) = (Arc::clone(&relay), crate::Client::connect(&node));
-                spawn(Box::new(move || relay.serve(client, node).unwrap_or_default()));
+                let (proxy, node) = (Arc::clone(&proxy), crate::Client::connect(&node));
+                spawn(Box::new(move || proxy.serve(client, node).unwrap_or_default()));
             }
         }));
         address
@@ -170,11 +170,11 @@ impl Relay {
                 let map = map_of(&mut node, &client.local_addr().ok()?.to_string());
                 format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{map}", map.len()).into()
             } else if head.starts_with("GET /v1/changes") && self.is_cut.load(Ordering::Relaxed) {
-                self.held.fetch_add(1, Ordering::Relaxed);
+                self.stalled_polls.fetch_add(1, Ordering::Relaxed);
                 continue;
             } else {
                 node.send([head.as_bytes(), &body].concat());
-                let (head, body) = node.answer();
+                let (head, body) = node.response();
                 [head.as_bytes(), &body].concat()
             };
             client.write_all(&answer).ok()?;
@@ -197,10 +197,10 @@ fn map_of(node: &mut crate::Client, address: &str) -> String {
     .to_string()
 }
 
-/// Reads until `is_it` holds for the number of near-cache misses since the call began.
-async fn read_until(client: &Client, is_it: impl Fn(u64) -> bool) {
+/// Reads until `predicate` holds for the number of near-cache misses since the call began.
+async fn read_until(client: &Client, predicate: impl Fn(u64) -> bool) {
     let (begun, misses) = (Instant::now(), client.near_stats().misses);
-    while !is_it(client.near_stats().misses - misses) {
+    while !predicate(client.near_stats().misses - misses) {
         assert!(begun.elapsed() < DEADLINE, "{:?}", client.near_stats());
         number(client, "near:n").await;
         tokio::task::yield_now().await;
@@ -238,11 +238,11 @@ async fn read_newest(client: &Client, newest: usize) {
 }
 
 #[test]
-fn values_are_kept_while_nobody_says_that_they_changed_and_end_when_nobody_is_heard() {
-    let (node, relay) = (crate::start(), Arc::new(Relay::default()));
+fn values_stay_cached_until_invalidated_or_polling_stalls() {
+    let (node, proxy) = (crate::start(), Arc::new(Proxy::default()));
     // A standalone node serves every key, but knows nothing of the other node's writes.
-    let stranger = crate::start();
-    let addresses = [relay.start(&node), stranger.http()[0].to_string()];
+    let unrelated = crate::start();
+    let addresses = [proxy.start(&node), unrelated.http()[0].to_string()];
     run(async {
         let writer = connect(std::slice::from_ref(&node)).await;
         let builder = Client::builder().near("near:", MAX_STALENESS);
@@ -258,21 +258,21 @@ fn values_are_kept_while_nobody_says_that_they_changed_and_end_when_nobody_is_he
         assert!(stats.staleness_mean <= stats.staleness_max, "{stats:?}");
         // Without invalidation responses the client cannot tell which keys have changed, so cached
         // values must expire.
-        relay.is_cut.store(true, Ordering::Relaxed);
-        read_until(&reader, |_| relay.held.load(Ordering::Relaxed) > 0).await;
+        proxy.is_cut.store(true, Ordering::Relaxed);
+        read_until(&reader, |_| proxy.stalled_polls.load(Ordering::Relaxed) > 0).await;
         for newest in 20..23 {
             writer.set("near:n", &newest.to_string()).await.expect("the write succeeds");
             read_newest(&reader, newest).await;
         }
         read_until(&reader, |misses| misses > 5).await;
-        relay.is_cut.store(false, Ordering::Relaxed);
+        proxy.is_cut.store(false, Ordering::Relaxed);
         read_without_requests(&reader).await;
     });
-    [node, stranger].into_iter().for_each(Node::stop);
+    [node, unrelated].into_iter().for_each(Node::stop);
 }
 
 #[test]
-fn a_value_ends_with_its_time_though_nobody_says_so() {
+fn cached_value_expires_with_its_ttl() {
     const TTL: Duration = Duration::from_secs(2);
     let node = crate::start();
     run(async {
@@ -300,7 +300,7 @@ fn a_value_ends_with_its_time_though_nobody_says_so() {
 }
 
 #[test]
-fn a_whole_namespace_is_kept() {
+fn near_cache_covers_a_whole_namespace() {
     let node = crate::start();
     run(async {
         let address = node.http()[0].to_string();
@@ -310,7 +310,7 @@ fn a_whole_namespace_is_kept() {
         for client in [&client, &of_namespace] {
             client.set("k", "7").await.expect("the write succeeds");
         }
-        read_until_used(&of_namespace).await;
+        read_until_hit(&of_namespace).await;
         let (before, other) = (client.near_stats(), client.get("k").await);
         assert_eq!(text(other.expect("the read succeeds")).as_deref(), Some("7"));
         assert_eq!(client.near_stats(), before, "other namespaces bypass the near cache");
@@ -319,7 +319,7 @@ fn a_whole_namespace_is_kept() {
 }
 
 /// Reads a key until the near cache records a hit.
-async fn read_until_used(client: &Client) {
+async fn read_until_hit(client: &Client) {
     let begun = Instant::now();
     while client.near_stats().hits == 0 {
         assert!(begun.elapsed() < DEADLINE, "{:?}", client.near_stats());

@@ -13,19 +13,19 @@ use crate::cluster::{await_all, named, start};
 use crate::routing::{http, resp, trio};
 use crate::{Client, DEADLINE, send};
 
-const ALL: usize = SLOTS as usize;
+const SLOT_COUNT: usize = SLOTS as usize;
 
 /// Sends a JSON request and returns the response status and JSON body.
 #[track_caller]
-fn ask(client: &mut Client, line: &str, body: &str) -> (u16, Value) {
+fn send_json(client: &mut Client, line: &str, body: &str) -> (u16, Value) {
     let (status, _, text) = send(client, line, "Content-Type: application/json\r\n", body);
     (status, serde_json::from_str(&text).expect("JSON"))
 }
 
 /// Requests a cluster change and waits until its operation succeeds.
 #[track_caller]
-fn change(client: &mut Client, line: &str, body: &str) -> Value {
-    let (status, operation) = ask(client, line, body);
+fn apply_change(client: &mut Client, line: &str, body: &str) -> Value {
+    let (status, operation) = send_json(client, line, body);
     assert!(matches!(status, 200 | 202), "{line}: {status} {operation}");
     let operation = await_end(client, operation);
     assert_eq!(operation["state"], "done", "{line}: {operation}");
@@ -42,12 +42,12 @@ fn await_end(client: &mut Client, mut operation: Value) -> Value {
     while operation["state"] == "running" {
         assert!(start.elapsed() < DEADLINE, "{operation}");
         std::thread::park_timeout(Duration::from_millis(5));
-        operation = ask(client, &format!("GET /v1/cluster/operations/{id}"), "").1;
+        operation = send_json(client, &format!("GET /v1/cluster/operations/{id}"), "").1;
     }
     operation
 }
 
-fn copies(node: &Node) -> Vec<usize> {
+fn replica_counts(node: &Node) -> Vec<usize> {
     node.cluster().nodes.iter().map(|node| node.copies).collect()
 }
 
@@ -58,8 +58,8 @@ fn a_standby_node_is_added_drained_and_removed() {
     let second = Node::start(&standby).expect("the node starts");
     let mut client = Client::connect(&first.http()[0]);
     let mut other = Client::connect(&second.http()[0]);
-    assert_eq!(copies(&first), [ALL, 0], "a standby node holds no replicas");
-    let node = ask(&mut other, "GET /v1/node", "").1;
+    assert_eq!(replica_counts(&first), [SLOT_COUNT, 0], "a standby node holds no replicas");
+    let node = send_json(&mut other, "GET /v1/node", "").1;
     assert_eq!((&node["role"], &node["state"]), (&"observer".into(), &"standby".into()));
     let peer = second.peer().to_string();
     assert_eq!(
@@ -71,12 +71,12 @@ fn a_standby_node_is_added_drained_and_removed() {
         201,
         "a standby node forwards requests"
     );
-    assert_eq!(ask(&mut client, "DELETE /v1/cluster/nodes/a", "").1["code"], "last-node");
+    assert_eq!(send_json(&mut client, "DELETE /v1/cluster/nodes/a", "").1["code"], "last-node");
 
     let new = format!("{{\"peer\":\"{}\",\"weight\":1.5,\"zone\":\"z\"}}", second.peer());
-    let operation = change(&mut client, "POST /v1/cluster/nodes", &new);
+    let operation = apply_change(&mut client, "POST /v1/cluster/nodes", &new);
     assert_eq!((&operation["kind"], &operation["node"]), (&"add".into(), &"b".into()));
-    assert_eq!(operation["slots_total"], ALL, "every slot gets a second replica");
+    assert_eq!(operation["slots_total"], SLOT_COUNT, "every slot gets a second replica");
     assert!(
         operation["bytes_total"].as_u64() > Some(0),
         "the bytes of key k are counted: {operation}"
@@ -88,16 +88,16 @@ fn a_standby_node_is_added_drained_and_removed() {
         "/v1/cluster/operations/{}",
         operation["id"].as_str().expect("the operation has an ID")
     );
-    assert_eq!(ask(&mut other, &format!("GET {path}"), ""), (200, operation));
-    assert_eq!(ask(&mut other, &format!("DELETE {path}"), "").1["code"], "operation-ended");
-    assert_eq!(ask(&mut other, "GET /v1/cluster/operations/a-99", "").0, 404);
+    assert_eq!(send_json(&mut other, &format!("GET {path}"), ""), (200, operation));
+    assert_eq!(send_json(&mut other, &format!("DELETE {path}"), "").1["code"], "operation-ended");
+    assert_eq!(send_json(&mut other, "GET /v1/cluster/operations/a-99", "").0, 404);
     let list = "GET /v1/cluster/operations";
-    assert_eq!(ask(&mut other, list, ""), ask(&mut client, list, ""));
-    assert_eq!(ask(&mut client, "GET /v1/cluster", "").1["nodes"][1]["zone"], "z");
-    assert_eq!(copies(&first), [ALL, ALL]);
+    assert_eq!(send_json(&mut other, list, ""), send_json(&mut client, list, ""));
+    assert_eq!(send_json(&mut client, "GET /v1/cluster", "").1["nodes"][1]["zone"], "z");
+    assert_eq!(replica_counts(&first), [SLOT_COUNT, SLOT_COUNT]);
 
-    change(&mut client, "PATCH /v1/cluster/nodes/b", "{\"drain\":true}");
-    assert_eq!(copies(&first), [ALL, 0]);
+    apply_change(&mut client, "PATCH /v1/cluster/nodes/b", "{\"drain\":true}");
+    assert_eq!(replica_counts(&first), [SLOT_COUNT, 0]);
     assert_eq!(first.cluster().nodes[1].state, "standby");
     assert_eq!(
         send(&mut other, "GET /v1/keys/k", "", "").2,
@@ -105,14 +105,14 @@ fn a_standby_node_is_added_drained_and_removed() {
         "a drained node still forwards requests"
     );
 
-    change(&mut client, "PATCH /v1/cluster/nodes/2", "{\"drain\":false}");
-    assert_eq!(copies(&first), [ALL, ALL]);
+    apply_change(&mut client, "PATCH /v1/cluster/nodes/2", "{\"drain\":false}");
+    assert_eq!(replica_counts(&first), [SLOT_COUNT, SLOT_COUNT]);
     let membership = second.membership();
     let ending = std::thread::Builder::new().spawn(move || {
         assert!(matches!(membership.next(), Some(Notice::LetGo)));
         second.stop();
     });
-    change(&mut client, "DELETE /v1/cluster/nodes/b", "");
+    apply_change(&mut client, "DELETE /v1/cluster/nodes/b", "");
     let gone = &first.cluster().nodes[1];
     assert!(!gone.is_alive && gone.copies == 0, "{gone:?}");
     ending
@@ -123,36 +123,40 @@ fn a_standby_node_is_added_drained_and_removed() {
 }
 
 #[test]
-fn copies_follow_the_zones_of_nodes() {
+fn replicas_are_spread_across_zones() {
     let first = start("a", &[]);
     let (second, third) = (start("b", &[&first]), start("c", &[&first]));
     let nodes = [&first, &second, &third];
     await_all(&nodes, "three nodes", |cluster| {
-        cluster.slots.replicated == ALL && cluster.nodes.iter().all(|node| node.copies > 0)
+        cluster.slots.replicated == SLOT_COUNT && cluster.nodes.iter().all(|node| node.copies > 0)
     });
     let mut client = Client::connect(&second.http()[0]);
-    change(&mut client, "POST /v1/cluster/rebalance", "");
-    assert!(copies(&second)[2] < ALL, "the replicas are spread over all nodes");
-    let operation = change(&mut client, "PATCH /v1/cluster/nodes/c", "{\"zone\":\"z\"}");
+    apply_change(&mut client, "POST /v1/cluster/rebalance", "");
+    assert!(replica_counts(&second)[2] < SLOT_COUNT, "the replicas are spread over all nodes");
+    let operation = apply_change(&mut client, "PATCH /v1/cluster/nodes/c", "{\"zone\":\"z\"}");
     assert_eq!(operation["kind"], "zone");
-    assert_eq!(copies(&second)[2], ALL, "only one replica of each slot is in the zone of a and b");
+    assert_eq!(
+        replica_counts(&second)[2],
+        SLOT_COUNT,
+        "only one replica of each slot is in the zone of a and b"
+    );
     let long = format!("{{\"zone\":\"{}\"}}", "z".repeat(65));
-    assert_eq!(ask(&mut client, "PATCH /v1/cluster/nodes/c", &long).1["code"], "bad-zone");
+    assert_eq!(send_json(&mut client, "PATCH /v1/cluster/nodes/c", &long).1["code"], "bad-zone");
     [third, second, first].into_iter().for_each(Node::stop);
 }
 
 #[test]
-fn copies_follow_the_settings_and_the_last_one_is_not_given_up_unasked() {
+fn replica_count_follows_settings_and_last_replica_is_protected() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     let mut client = Client::connect(&second.http()[0]);
-    change(&mut client, "PATCH /v1/cluster", "{\"replicas\":1}");
-    assert_eq!(copies(&second).iter().sum::<usize>(), ALL);
+    apply_change(&mut client, "PATCH /v1/cluster", "{\"replicas\":1}");
+    assert_eq!(replica_counts(&second).iter().sum::<usize>(), SLOT_COUNT);
     let gone = "DELETE /v1/cluster/nodes/b?mode=dead";
-    let (status, problem) = ask(&mut client, gone, "");
+    let (status, problem) = send_json(&mut client, gone, "");
     assert_eq!((status, &problem["code"]), (409, &"last-copy".into()), "{problem}");
     for (line, body, code) in [
         ("PATCH /v1/cluster", "{\"replicas\":9}", "bad-setting"),
@@ -162,93 +166,97 @@ fn copies_follow_the_settings_and_the_last_one_is_not_given_up_unasked() {
         ("POST /v1/cluster/nodes", "{\"peer\":\"10.0.0.1:1\"}", "no-such-node"),
         ("DELETE /v1/cluster/nodes/b?mode=soon", "", "bad-parameter"),
     ] {
-        assert_eq!(ask(&mut client, line, body).1["code"], code, "{line} {body}");
+        assert_eq!(send_json(&mut client, line, body).1["code"], code, "{line} {body}");
     }
-    change(&mut client, "PATCH /v1/cluster", "{\"replicas\":2}");
-    assert_eq!(copies(&second), [ALL, ALL]);
+    apply_change(&mut client, "PATCH /v1/cluster", "{\"replicas\":2}");
+    assert_eq!(replica_counts(&second), [SLOT_COUNT, SLOT_COUNT]);
     second.stop();
     first.stop();
 }
 
 #[test]
-fn entries_get_the_memory_that_the_cluster_says_where_a_node_was_not_told() {
-    let told = |name, join: &[&Node], memory_by| {
+fn cluster_memory_setting_applies_unless_the_node_sets_its_own() {
+    let start_with = |name, join: &[&Node], memory_by| {
         Node::start(&Settings { memory_by, ..named(name, join) }).expect("the node starts")
     };
-    let first = told("a", &[], MemoryBy::Cluster);
-    let second = told("b", &[&first], MemoryBy::Node);
+    let first = start_with("a", &[], MemoryBy::Cluster);
+    let second = start_with("b", &[&first], MemoryBy::Node);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     let mut clients = [&first, &second].map(|node| Client::connect(&node.http()[0]));
-    let limit =
-        |client: &mut Client| ask(client, "GET /v1/node", "").1["memory"]["limit_bytes"].clone();
+    let limit = |client: &mut Client| {
+        send_json(client, "GET /v1/node", "").1["memory"]["limit_bytes"].clone()
+    };
     let before = limit(&mut clients[0]);
     for memory in [24 << 20, 48 << 20] {
-        change(&mut clients[0], "PATCH /v1/cluster", &format!("{{\"memory\":{memory}}}"));
+        apply_change(&mut clients[0], "PATCH /v1/cluster", &format!("{{\"memory\":{memory}}}"));
         assert_eq!(clients.each_mut().map(limit), [memory.into(), before.clone()]);
     }
-    let (_, refused) = ask(&mut clients[0], "PATCH /v1/cluster", "{\"memory\":1000}");
+    let (_, refused) = send_json(&mut clients[0], "PATCH /v1/cluster", "{\"memory\":1000}");
     assert_eq!(refused["code"], "bad-setting");
-    change(&mut clients[0], "PATCH /v1/cluster", "{\"memory\":0}");
+    apply_change(&mut clients[0], "PATCH /v1/cluster", "{\"memory\":0}");
     assert_eq!(clients.each_mut().map(limit), [before.clone(), before]);
     second.stop();
     first.stop();
 }
 
 #[test]
-fn writes_are_acknowledged_as_the_cluster_says_where_no_namespace_does() {
+fn cluster_ack_mode_is_the_default_for_namespaces() {
     let first = start("a", &[]);
     let mut client = Client::connect(&first.http()[0]);
     let put = |client: &mut Client, name: &str, body: &str| {
-        ask(client, &format!("PUT /v1/ns/{name}"), body).1["ack"].clone()
+        send_json(client, &format!("PUT /v1/ns/{name}"), body).1["ack"].clone()
     };
     assert_eq!(put(&mut client, "old", "{}"), "strict");
-    change(&mut client, "PATCH /v1/cluster", "{\"ack\":\"relaxed\"}");
-    let settings = ask(&mut client, "GET /v1/cluster?slots=false", "").1["settings"].clone();
+    apply_change(&mut client, "PATCH /v1/cluster", "{\"ack\":\"relaxed\"}");
+    let settings = send_json(&mut client, "GET /v1/cluster?slots=false", "").1["settings"].clone();
     assert_eq!((&settings["ack"], &settings["replicas"]), (&"relaxed".into(), &2.into()));
     assert_eq!(put(&mut client, "new", "{}"), "relaxed");
     assert_eq!(put(&mut client, "told", "{\"ack\":\"confirm\"}"), "confirm");
     let ack_of = |client: &mut Client, name: &str| {
-        ask(client, &format!("GET /v1/ns/{name}"), "").1["ack"].clone()
+        send_json(client, &format!("GET /v1/ns/{name}"), "").1["ack"].clone()
     };
     for (name, ack) in [("default", "relaxed"), ("old", "strict"), ("told", "confirm")] {
         assert_eq!(ack_of(&mut client, name), ack, "{name}");
     }
-    assert_eq!(ask(&mut client, "PATCH /v1/cluster", "{\"ack\":\"no\"}").1["code"], "bad-body");
+    assert_eq!(
+        send_json(&mut client, "PATCH /v1/cluster", "{\"ack\":\"no\"}").1["code"],
+        "bad-body"
+    );
     first.stop();
 }
 
 #[test]
-fn a_node_that_died_is_let_go_for_good_as_often_as_that_is_said() {
+fn removing_a_dead_node_is_permanent_and_idempotent() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     let mut client = Client::connect(&first.http()[0]);
     second.abandon();
     await_all(&[&first], "node b is down", |cluster| !cluster.nodes[1].is_alive);
     assert_eq!(
         first.cluster().slots.degraded,
-        ALL,
+        SLOT_COUNT,
         "the slots stay degraded while the node may return"
     );
-    let (status, problem) = ask(&mut client, "DELETE /v1/cluster/nodes/b", "");
+    let (status, problem) = send_json(&mut client, "DELETE /v1/cluster/nodes/b", "");
     assert_eq!((status, &problem["code"]), (409, &"node-dead".into()), "{problem}");
 
     for line in ["b?mode=dead", "b?mode=dead", "2?mode=dead", "b"] {
-        let operation = change(&mut client, &format!("DELETE /v1/cluster/nodes/{line}"), "");
+        let operation = apply_change(&mut client, &format!("DELETE /v1/cluster/nodes/{line}"), "");
         assert_eq!((&operation["node"], &operation["slots_lost"]), (&"b".into(), &0.into()));
         let cluster = first.cluster();
         assert_eq!((cluster.nodes[1].state, cluster.slots.degraded), ("removed", 0));
     }
-    let (status, problem) = ask(&mut client, "DELETE /v1/cluster/nodes/c?mode=dead", "");
+    let (status, problem) = send_json(&mut client, "DELETE /v1/cluster/nodes/c?mode=dead", "");
     assert_eq!((status, &problem["code"]), (404, &"no-such-node".into()), "{problem}");
 
     let again = start("b", &[&first]);
     await_all(&[&first, &again], "b joins as a new node", |cluster| {
-        cluster.slots.replicated == ALL
+        cluster.slots.replicated == SLOT_COUNT
     });
     again.stop();
     first.stop();
@@ -256,7 +264,7 @@ fn a_node_that_died_is_let_go_for_good_as_often_as_that_is_said() {
 
 /// Sends a command to `port` and follows `MOVED` redirects, as a Redis Cluster client does. Returns
 /// the port that replied, the reply, and the number of redirects.
-fn follow(
+fn follow_redirects(
     clients: &mut BTreeMap<String, Client>,
     mut port: String,
     command: &str,
@@ -272,18 +280,18 @@ fn follow(
 }
 
 #[test]
-fn who_follows_redirections_is_not_sent_to_and_fro_while_slots_move() {
+fn redirects_do_not_loop_while_slots_move() {
     let nodes = trio();
     let mut clients: BTreeMap<String, Client> = nodes
         .iter()
         .map(|node| &node.resp_cluster()[0])
-        .map(|door| (crate::tcp(door).port().to_string(), Client::connect(door)))
+        .map(|address| (crate::tcp(address).port().to_string(), Client::connect(address)))
         .collect();
     let first = clients.keys().next().expect("there are three nodes").clone();
     let mut home_of = |number: usize, home: String| {
         let command = format!("EXISTS key:{number}\r\n");
-        let (port, answer, redirections) = follow(&mut clients, home, &command);
-        assert_eq!(answer, ":0");
+        let (port, reply, redirections) = follow_redirects(&mut clients, home, &command);
+        assert_eq!(reply, ":0");
         // Redis client libraries give up after 5 or 16 redirects.
         assert!(redirections <= 5, "{redirections} redirects for key:{number}");
         (port, redirections > 0)
@@ -295,8 +303,8 @@ fn who_follows_redirections_is_not_sent_to_and_fro_while_slots_move() {
         scope.spawn(|| {
             let mut operator = Client::connect(&nodes[0].http()[0]);
             for _ in 0..3 {
-                change(&mut operator, "PATCH /v1/cluster/nodes/c", "{\"drain\":true}");
-                change(&mut operator, "PATCH /v1/cluster/nodes/c", "{\"drain\":false}");
+                apply_change(&mut operator, "PATCH /v1/cluster/nodes/c", "{\"drain\":true}");
+                apply_change(&mut operator, "PATCH /v1/cluster/nodes/c", "{\"drain\":false}");
             }
             has_changed.store(true, Ordering::Relaxed);
         });
@@ -316,18 +324,18 @@ fn who_follows_redirections_is_not_sent_to_and_fro_while_slots_move() {
 
 /// Loads data and throttles transfers so much that any operation that must sync a replica keeps
 /// running.
-fn slow_down(node: &Node) {
+fn throttle_transfers(node: &Node) {
     let mut client = resp(node);
     for number in 0..300 {
         client.check(&format!("SETRANGE k{number} 29999 x\r\n"), ":30000\r\n");
     }
-    change(&mut http(node), "PATCH /v1/cluster", r#"{"transfer_rate":10000}"#);
+    apply_change(&mut http(node), "PATCH /v1/cluster", r#"{"transfer_rate":10000}"#);
 }
 
 /// Starts a long-running change and returns the request line that cancels it.
 #[track_caller]
-fn begin(client: &mut Client, line: &str, body: &str) -> String {
-    let (status, operation) = ask(client, line, body);
+fn begin_change(client: &mut Client, line: &str, body: &str) -> String {
+    let (status, operation) = send_json(client, line, body);
     assert_eq!(status, 202, "{line}: {operation}");
     format!(
         "DELETE /v1/cluster/operations/{}",
@@ -338,85 +346,85 @@ fn begin(client: &mut Client, line: &str, body: &str) -> String {
 /// Starts a change on the first node, cancels it on the second, and asserts that the cluster is
 /// restored.
 #[track_caller]
-fn check_cancelled([first, second]: [&Node; 2], line: &str, body: &str) {
+fn check_canceled([first, second]: [&Node; 2], line: &str, body: &str) {
     let (client, other) = (&mut http(first), &mut http(second));
     let described = |client: &mut Client| {
-        let cluster = ask(client, "GET /v1/cluster?slots=false", "").1;
+        let cluster = send_json(client, "GET /v1/cluster?slots=false", "").1;
         let nodes = cluster["nodes"].as_array().expect("a list").iter();
         let nodes =
             nodes.map(|node| ["alive", "state", "weight", "zone"].map(|it| node[it].clone()));
         (nodes.collect::<Vec<_>>(), cluster["settings"].clone())
     };
     let before = described(client);
-    let (status, operation) = ask(other, &begin(client, line, body), "");
+    let (status, operation) = send_json(other, &begin_change(client, line, body), "");
     assert_eq!(status, 200, "{line} {body}: {operation}");
     assert_eq!(await_end(client, operation)["state"], "cancelled", "{line} {body}");
     assert_eq!(described(client), before, "{line} {body}");
 }
 
 #[track_caller]
-fn check_cancelled_of_three(line: &str, body: &str) {
+fn check_canceled_on_trio(line: &str, body: &str) {
     let nodes = trio();
-    slow_down(&nodes[0]);
-    check_cancelled([&nodes[0], &nodes[1]], line, body);
+    throttle_transfers(&nodes[0]);
+    check_canceled([&nodes[0], &nodes[1]], line, body);
     nodes.into_iter().for_each(Node::abandon);
 }
 
 #[test]
-fn a_node_whose_drain_is_cancelled_is_active_again() {
-    check_cancelled_of_three("PATCH /v1/cluster/nodes/c", r#"{"drain":true}"#);
+fn canceled_drain_reactivates_the_node() {
+    check_canceled_on_trio("PATCH /v1/cluster/nodes/c", r#"{"drain":true}"#);
 }
 
 #[test]
-fn a_node_whose_removal_is_cancelled_stays() {
-    check_cancelled_of_three("DELETE /v1/cluster/nodes/c", "");
-    check_cancelled_of_three("DELETE /v1/cluster/nodes/c?mode=dead", "");
+fn canceled_removal_keeps_the_node() {
+    check_canceled_on_trio("DELETE /v1/cluster/nodes/c", "");
+    check_canceled_on_trio("DELETE /v1/cluster/nodes/c?mode=dead", "");
 }
 
 #[test]
-fn a_cancelled_change_of_a_share_or_of_settings_is_taken_back() {
-    check_cancelled_of_three("PATCH /v1/cluster/nodes/c", r#"{"weight":3,"zone":"z"}"#);
-    check_cancelled_of_three("PATCH /v1/cluster", r#"{"replicas":3,"ack":"relaxed"}"#);
+fn canceled_weight_or_settings_change_is_rolled_back() {
+    check_canceled_on_trio("PATCH /v1/cluster/nodes/c", r#"{"weight":3,"zone":"z"}"#);
+    check_canceled_on_trio("PATCH /v1/cluster", r#"{"replicas":3,"ack":"relaxed"}"#);
 }
 
 #[test]
-fn a_node_whose_adding_is_cancelled_is_a_standby_node_again() {
+fn canceled_add_returns_the_node_to_standby() {
     let first = start("a", &[]);
-    slow_down(&first);
+    throttle_transfers(&first);
     let standby = Settings { is_standby: true, ..named("b", &[&first]) };
     let second = Node::start(&standby).expect("the node starts");
     let new = format!(r#"{{"peer":"{}","weight":2,"zone":"z"}}"#, second.peer());
-    check_cancelled([&first, &first], "POST /v1/cluster/nodes", &new);
+    check_canceled([&first, &first], "POST /v1/cluster/nodes", &new);
     await_all(&[&first], "node b holds no replicas", |cluster| cluster.nodes[1].copies == 0);
     [second, first].into_iter().for_each(Node::stop);
 }
 
 #[test]
-fn a_request_that_only_repeats_another_is_not_cancelled() {
+fn duplicate_operation_cannot_be_canceled() {
     let nodes = trio();
-    slow_down(&nodes[0]);
+    throttle_transfers(&nodes[0]);
     let client = &mut http(&nodes[0]);
-    begin(client, "DELETE /v1/cluster/nodes/c", "");
+    begin_change(client, "DELETE /v1/cluster/nodes/c", "");
     await_all(&[&nodes[0]], "slots are moving off node c", |cluster| cluster.slots.moving > 0);
-    let cancel = begin(client, "DELETE /v1/cluster/nodes/c", "");
-    let (status, problem) = ask(client, &cancel, "");
+    let cancel = begin_change(client, "DELETE /v1/cluster/nodes/c", "");
+    let (status, problem) = send_json(client, &cancel, "");
     assert!(status == 409 && problem.to_string().contains("earlier request"), "{problem}");
     nodes.into_iter().for_each(Node::abandon);
 }
 
 #[test]
-fn what_cannot_be_taken_back_is_not_cancelled() {
+fn irreversible_operation_cannot_be_canceled() {
     let [first, second, third] = trio();
-    slow_down(&first);
+    throttle_transfers(&first);
     third.abandon();
     await_all(&[&first, &second], "node c is down", |cluster| !cluster.nodes[2].is_alive);
     for (line, why) in [
         ("DELETE /v1/cluster/nodes/c?mode=dead", "declared dead"),
         ("POST /v1/cluster/rebalance", "by itself"),
     ] {
-        let cancel = begin(&mut http(&first), line, "");
+        let cancel = begin_change(&mut http(&first), line, "");
         for node in [&first, &second] {
-            let (status, problem) = ask(&mut http(node), &cancel, "");
+            let (status, problem) = send_json(&mut http(node), &cancel, "");
             assert_eq!((status, &problem["code"]), (409, &"cannot-cancel".into()), "{problem}");
             assert!(problem["detail"].as_str().is_some_and(|it| it.contains(why)), "{problem}");
         }
@@ -425,11 +433,11 @@ fn what_cannot_be_taken_back_is_not_cancelled() {
 }
 
 #[test]
-fn a_change_warns_of_too_few_copies_and_of_a_node_that_may_be_alive() {
+fn change_warns_of_too_few_replicas_and_a_possibly_live_node() {
     let [first, second, third] = trio();
     let client = &mut http(&first);
     let mut check = |line: &str, body: &str, expected: &[&str]| {
-        let operation = change(client, line, body);
+        let operation = apply_change(client, line, body);
         let warnings = operation["warnings"].as_array().expect("a list");
         let has = |(warning, word): (&Value, &&str)| warning.to_string().contains(word);
         assert_eq!(warnings.len(), expected.len(), "{operation}");

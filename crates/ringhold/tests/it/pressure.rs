@@ -26,7 +26,7 @@ fn start_small(name: &str, join: &[&Node]) -> Node {
 
 /// The results that a client has observed.
 #[derive(Debug, Default)]
-struct Seen {
+struct Observed {
     /// The last acknowledged value of each key.
     written: BTreeMap<u64, u64>,
     hits: u64,
@@ -37,7 +37,7 @@ struct Seen {
 
 /// Sends about `count` random writes and reads. Asserts that each read returns the last
 /// acknowledged value or a miss.
-fn overwrite(client: &mut Client, seen: &mut Seen, prng: &mut Prng, count: u64) {
+fn overwrite(client: &mut Client, seen: &mut Observed, prng: &mut Prng, count: u64) {
     let filler = "x".repeat(VALUE_LEN - 20);
     for _ in 0..count / BATCH as u64 {
         // Keys are unique within a batch, so the expected value is known even if a write is
@@ -73,32 +73,40 @@ fn overwrite(client: &mut Client, seen: &mut Seen, prng: &mut Prng, count: u64) 
 }
 
 #[test]
-fn a_full_cluster_keeps_its_copies_and_its_promises() {
+fn full_cluster_keeps_its_replicas_and_never_serves_stale_values() {
     let first = start_small("a", &[]);
     let second = start_small("b", &[&first]);
     let third = start_small("c", &[&first]);
     await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |it| {
         replicated(it, 3)
     });
-    let (mut seen, mut prng) = (Seen::default(), Prng::new(1));
+    let (mut seen, mut prng) = (Observed::default(), Prng::new(1));
     let mut clients = [&first, &second].map(|node| Client::connect(&node.resp()[0]));
     // Write ten times as much as the cluster can hold with two replicas.
-    let is_whole = |it: &ClusterSnapshot| it.slots.replicated == usize::from(SLOTS);
-    for turn in 0..60 {
-        overwrite(&mut clients[turn % 2], &mut seen, &mut prng, 1000);
-        assert!(is_whole(&first.cluster()), "a replica was dropped: {:#?}", first.cluster());
+    let is_fully_replicated = |it: &ClusterSnapshot| it.slots.replicated == usize::from(SLOTS);
+    for round in 0..60 {
+        overwrite(&mut clients[round % 2], &mut seen, &mut prng, 1000);
+        assert!(
+            is_fully_replicated(&first.cluster()),
+            "a replica was dropped: {:#?}",
+            first.cluster()
+        );
     }
     third.abandon();
     await_all(&[&first, &second], "two replicas of every slot on two nodes", |it| {
-        is_whole(it) && it.nodes.iter().filter(|node| node.is_alive).count() == 2
+        is_fully_replicated(it) && it.nodes.iter().filter(|node| node.is_alive).count() == 2
     });
     (seen.hits, seen.misses) = (0, 0);
-    for turn in 0..60 {
-        overwrite(&mut clients[turn % 2], &mut seen, &mut prng, 1000);
-        assert!(is_whole(&first.cluster()), "a replica was dropped: {:#?}", first.cluster());
+    for round in 0..60 {
+        overwrite(&mut clients[round % 2], &mut seen, &mut prng, 1000);
+        assert!(
+            is_fully_replicated(&first.cluster()),
+            "a replica was dropped: {:#?}",
+            first.cluster()
+        );
     }
     // With two replicas of each entry, 16 MiB holds about a tenth of the keys.
-    let Seen { hits, misses, refused, .. } = seen;
+    let Observed { hits, misses, refused, .. } = seen;
     assert!(hits * 100 > (hits + misses) * 6, "{hits} hits and {misses} misses");
     assert!(refused * 100 < hits + misses, "{refused} requests were rejected");
     second.stop();

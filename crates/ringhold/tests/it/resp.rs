@@ -7,10 +7,10 @@ use crate::{Client, settings, start, with_password};
 use ringhold::Node;
 
 #[test]
-fn commands_do_what_redis_does() {
+fn basic_commands_match_redis() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
-    for (request, answer) in [
+    for (request, expected) in [
         ("PING\r\n", "+PONG\r\n"),
         ("PING hello\r\n", "$5\r\nhello\r\n"),
         ("ECHO \"a b\"\r\n", "$3\r\na b\r\n"),
@@ -64,7 +64,7 @@ fn commands_do_what_redis_does() {
         ("GET k\r\n", "$4\r\nzero\r\n"),
         ("HELLO 4\r\n", "-NOPROTO unsupported protocol version\r\n"),
     ] {
-        client.check(request, answer);
+        client.check(request, expected);
     }
     client.send("HELLO 3\r\n");
     client.expect("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.2.5\r\n$5\r\nproto\r\n:3\r\n");
@@ -74,7 +74,7 @@ fn commands_do_what_redis_does() {
 }
 
 #[test]
-fn a_pipeline_of_a_hundred_thousand_commands_is_answered_in_order() {
+fn long_pipeline_gets_its_replies_in_order() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let mut writer = client.stream.try_clone().expect("the socket can be cloned");
@@ -91,27 +91,27 @@ fn a_pipeline_of_a_hundred_thousand_commands_is_answered_in_order() {
 }
 
 #[test]
-fn who_never_reads_its_answers_does_not_hinder_others() {
+fn client_that_never_reads_does_not_block_others() {
     let node = start();
-    let mut deaf = Client::connect(&node.resp()[0]);
+    let mut stalled = Client::connect(&node.resp()[0]);
     let value = "v".repeat(8_000);
-    deaf.check(&format!("SET k {value}\r\n"), "+OK\r\n");
-    deaf.stream.set_nonblocking(true).expect("the socket becomes nonblocking");
+    stalled.check(&format!("SET k {value}\r\n"), "+OK\r\n");
+    stalled.stream.set_nonblocking(true).expect("the socket becomes nonblocking");
     let gets = "GET k\r\n".repeat(10_000);
     // The node stops reading while its replies go unread, so the socket buffer fills up.
-    while std::io::Write::write_all(&mut deaf.stream, gets.as_bytes()).is_ok() {}
+    while std::io::Write::write_all(&mut stalled.stream, gets.as_bytes()).is_ok() {}
     for _ in 0..4 {
         let mut other = Client::connect(&node.resp()[0]);
         other.check("GET k\r\n", &format!("$8000\r\n{value}\r\n"));
     }
-    drop(deaf);
+    drop(stalled);
     node.stop();
 }
 
 #[test]
-fn a_broken_protocol_is_told_and_the_connection_closed() {
+fn protocol_error_is_reported_and_closes_the_connection() {
     let node = start();
-    for (bytes, answer) in [
+    for (bytes, expected) in [
         ("*1\r\n:1\r\n", "-ERR Protocol error: expected '$', got ':'\r\n"),
         ("*-x\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
         ("*1\r\n$99999999999\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
@@ -123,16 +123,16 @@ fn a_broken_protocol_is_told_and_the_connection_closed() {
         let mut client = Client::connect(&node.resp()[0]);
         client.check("PING\r\n", "+PONG\r\n");
         client.send(bytes);
-        assert_eq!(client.rest(), answer);
+        assert_eq!(client.rest(), expected);
     }
     node.stop();
 }
 
 #[test]
-fn nothing_is_done_before_the_password() {
+fn commands_require_authentication() {
     let node = with_password("test");
     let mut client = Client::connect(&node.resp()[0]);
-    for (request, answer) in [
+    for (request, expected) in [
         ("GET k\r\n", "-NOAUTH Authentication required.\r\n"),
         ("AUTH wrong\r\n", "-WRONGPASS invalid username-password pair or user is disabled.\r\n"),
         (
@@ -144,21 +144,21 @@ fn nothing_is_done_before_the_password() {
             "-NOAUTH Authentication required.\r\n+OK\r\n$-1\r\n",
         ),
     ] {
-        client.check(request, answer);
+        client.check(request, expected);
     }
     let mut other = Client::connect(&node.resp()[0]);
     other.send("*2\r\n$4\r\nECHO\r\n$20000\r\n");
     assert_eq!(other.rest(), "-ERR Protocol error: unauthenticated bulk length\r\n");
     let mut web = Client::connect(&node.http()[0]);
     web.send("GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    assert!(web.answer().0.starts_with("HTTP/1.1 401 "));
+    assert!(web.response().0.starts_with("HTTP/1.1 401 "));
     web.send("GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer secret\r\n\r\n");
-    assert!(web.answer().0.starts_with("HTTP/1.1 404 "));
+    assert!(web.response().0.starts_with("HTTP/1.1 404 "));
     node.stop();
 }
 
 #[test]
-fn a_reply_or_a_command_without_bounds_is_refused() {
+fn oversized_reply_is_rejected() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let value = "v".repeat(4_000);
@@ -173,30 +173,30 @@ fn a_reply_or_a_command_without_bounds_is_refused() {
 }
 
 #[test]
-fn the_end_of_a_client_is_noticed_with_its_last_bytes() {
+fn eof_that_arrives_with_the_last_request_is_detected() {
     let node = start();
-    for (addresses, request, answer) in [
+    for (addresses, request, expected) in [
         (node.resp(), "PING\r\n", "+PONG\r\n"),
         (node.http(), "GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n", "HTTP/1.1 404 "),
     ] {
         for _ in 0..20 {
             let mut client = Client::connect(&addresses[0]);
             client.send(request);
-            let mut first = vec![0; answer.len()];
+            let mut first = vec![0; expected.len()];
             client.stream.read_exact(&mut first).expect("the node replies");
             // Cork the socket so that the request and the FIN arrive in one segment.
             let socket = socket2::SockRef::from(&client.stream);
             socket.set_tcp_cork(true).expect("TCP_CORK is set");
             client.send(request);
             client.stream.shutdown(Shutdown::Write).expect("the socket is open");
-            assert!(client.rest().contains(answer), "{request}");
+            assert!(client.rest().contains(expected), "{request}");
         }
     }
     node.stop();
 }
 
 #[test]
-fn one_packet_may_hold_a_password_and_what_follows() {
+fn commands_can_be_pipelined_after_auth() {
     let node = with_password("packet");
     let mut client = Client::connect(&node.resp()[0]);
     client.check("\r\nAUTH secret\r\nPING\r\n", "+OK\r\n+PONG\r\n");
@@ -217,7 +217,7 @@ fn one_packet_may_hold_a_password_and_what_follows() {
 }
 
 #[test]
-fn who_is_one_too_many_is_told_so() {
+fn connection_over_the_limit_gets_an_error() {
     let mut few = settings();
     few.connections_max = 1;
     let node = Node::start(&few).expect("the node starts");
@@ -236,23 +236,23 @@ fn who_is_one_too_many_is_told_so() {
 }
 
 /// Starts a node whose connections share a 1 MiB buffer budget.
-fn start_narrow() -> Node {
+fn start_with_small_budget() -> Node {
     let mut settings = settings();
     settings.in_flight_len_max = 1 << 20;
     Node::start(&settings).expect("the node starts")
 }
 
 #[test]
-fn while_answers_are_not_taken_others_wait_or_go_on_and_nobody_is_closed() {
-    let node = start_narrow();
+fn unread_replies_cause_backpressure_without_disconnects() {
+    let node = start_with_small_budget();
     let mut client = Client::connect(&node.resp()[0]);
     let value = "v".repeat(4_000);
     client.check(&format!("SET k {value}\r\n"), "+OK\r\n");
     // A 16 MB reply, which is larger than the socket buffers.
     let command = format!("*4001\r\n$4\r\nMGET\r\n{}", "$1\r\nk\r\n".repeat(4_000));
     let whole = "*4000\r\n".len() + 4_000 * (value.len() + "$4000\r\n\r\n".len());
-    let mut deaf: Vec<Client> = (0..6).map(|_| Client::connect(&node.resp()[0])).collect();
-    for client in &mut deaf {
+    let mut stalled: Vec<Client> = (0..6).map(|_| Client::connect(&node.resp()[0])).collect();
+    for client in &mut stalled {
         client.send(&command);
     }
     // Counts the clients that hold a large unread reply.
@@ -271,7 +271,7 @@ fn while_answers_are_not_taken_others_wait_or_go_on_and_nobody_is_closed() {
         assert!(holding() <= 3, "at most one reply per worker, plus the priority client's");
     }
     std::thread::scope(|scope| {
-        for client in &mut deaf {
+        for client in &mut stalled {
             scope.spawn(|| {
                 let mut reply = vec![0; whole];
                 client.stream.read_exact(&mut reply).expect("the reply eventually arrives");
@@ -283,13 +283,13 @@ fn while_answers_are_not_taken_others_wait_or_go_on_and_nobody_is_closed() {
 }
 
 #[test]
-fn long_commands_of_many_clients_do_not_stand_in_each_others_way() {
-    let node = start_narrow();
+fn concurrent_large_commands_do_not_deadlock() {
+    let node = start_with_small_budget();
     let value = "v".repeat(4_000_000);
     std::thread::scope(|scope| {
         // `DELIFEQ` always buffers its value before it executes. `APPEND` does too when other
         // clients have used up the budget.
-        for (name, answer) in [("$7\r\nDELIFEQ", ":0\r\n"), ("$6\r\nAPPEND", ":4000000\r\n")] {
+        for (name, expected) in [("$7\r\nDELIFEQ", ":0\r\n"), ("$6\r\nAPPEND", ":4000000\r\n")] {
             for number in 0..6 {
                 let (node, value) = (&node, &value);
                 scope.spawn(move || {
@@ -297,7 +297,7 @@ fn long_commands_of_many_clients_do_not_stand_in_each_others_way() {
                     let key = format!("{}{number}", &name[4..5]);
                     client.send(format!("*3\r\n{name}\r\n$2\r\n{key}\r\n$4000000\r\n"));
                     client.send(value);
-                    client.check("\r\n", answer);
+                    client.check("\r\n", expected);
                 });
             }
         }
@@ -306,7 +306,7 @@ fn long_commands_of_many_clients_do_not_stand_in_each_others_way() {
 }
 
 #[test]
-fn a_greeting_may_bring_the_password() {
+fn hello_can_authenticate() {
     let node = with_password("hello");
     let mut client = Client::connect(&node.resp()[0]);
     let refused = "-NOAUTH HELLO must be called with the client already authenticated, otherwise \
@@ -327,7 +327,7 @@ fn a_greeting_may_bring_the_password() {
 }
 
 #[test]
-fn who_waits_for_copies_that_there_are_not_waits_for_as_long_as_it_said() {
+fn wait_for_missing_replicas_blocks_until_timeout_or_unblock() {
     let node = start();
     let connect = || Client::connect(&node.resp()[0]);
     let (mut one, mut other) = (connect(), connect());
@@ -389,15 +389,15 @@ fn who_waits_for_copies_that_there_are_not_waits_for_as_long_as_it_said() {
 }
 
 #[test]
-fn what_clients_hold_is_to_be_seen() {
+fn client_buffer_usage_is_reported() {
     let node = start();
     let connect = || Client::connect(&node.resp()[0]);
-    let (mut half, mut deaf, mut other) = (connect(), connect(), connect());
+    let (mut half, mut stalled, mut other) = (connect(), connect(), connect());
     let id = |client: &mut Client| -> String {
         client.send("CLIENT ID\r\n");
         client.line()[1..].to_owned()
     };
-    let (half_id, deaf_id) = (id(&mut half), id(&mut deaf));
+    let (half_id, stalled_id) = (id(&mut half), id(&mut stalled));
     let field = |other: &mut Client, id: &str, name: &str| -> u64 {
         other.send(format!("CLIENT LIST ID {id}\r\n"));
         let list = other.bulk();
@@ -420,14 +420,14 @@ fn what_clients_hold_is_to_be_seen() {
         &format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n{}\r\n", "v".repeat(100_000)),
         "+OK\r\n",
     );
-    deaf.send("GET k\r\n".repeat(1_000));
+    stalled.send("GET k\r\n".repeat(1_000));
     let is_held = (0..100_000).any(|_| {
-        let of_deaf = |other: &mut Client, name| field(other, &deaf_id, name);
-        of_deaf(&mut other, "obl") > 1_000_000 && of_deaf(&mut other, "oll") > 1
+        let stalled_field = |other: &mut Client, name| field(other, &stalled_id, name);
+        stalled_field(&mut other, "obl") > 1_000_000 && stalled_field(&mut other, "oll") > 1
     });
     assert!(is_held, "a thousand unread 100 kB replies are queued");
     assert!(
-        field(&mut other, &deaf_id, "omem") < 1_000_000,
+        field(&mut other, &stalled_id, "omem") < 1_000_000,
         "queued replies reference the stored value instead of copying it"
     );
     other.send("NOTHING\r\nINCR small x\r\n");
@@ -445,6 +445,6 @@ fn what_clients_hold_is_to_be_seen() {
     assert!(info.contains("# Errorstats\r\nerrorstat_ERR:count=2\r\n"), "{info}");
     assert!(info.contains("cmdstat_client|list:calls="), "{info}");
     assert!(info.contains("cmdstat_client|id:calls=2,"), "{info}");
-    drop(deaf);
+    drop(stalled);
     node.stop();
 }

@@ -47,7 +47,7 @@ fn race<R: Send>(nodes: &[Node; 3], act: impl Fn(usize, &mut Client) -> R + Sync
 }
 
 #[test]
-fn pipelined_commands_answer_as_on_one_node_wherever_their_keys_are() {
+fn cross_node_pipelines_reply_as_a_single_node_would() {
     let nodes = trio();
     let keys = nodes.each_ref().map(keys_of::<2>);
     let client = &mut resp(&nodes[0]);
@@ -84,7 +84,7 @@ fn pipelined_commands_answer_as_on_one_node_wherever_their_keys_are() {
 }
 
 #[test]
-fn a_large_value_travels_with_its_deadline_and_content_type() {
+fn cross_node_rename_keeps_the_deadline_and_content_type() {
     let nodes = trio();
     let [[a], [b], [c]] = nodes.each_ref().map(keys_of);
     let (client, web) = (&mut resp(&nodes[0]), &mut http(&nodes[0]));
@@ -128,7 +128,7 @@ fn competing_transactions_lose_no_update() {
 }
 
 #[test]
-fn of_competing_msetnx_and_renames_one_succeeds() {
+fn exactly_one_competing_msetnx_or_rename_succeeds() {
     let nodes = trio();
     let keys = nodes.each_ref().map(keys_of::<2>);
     let [[a, _], [b, _], [c, _]] = &keys;
@@ -175,7 +175,7 @@ fn a_transaction_aborts_when_the_primary_of_a_watched_key_has_died() {
 }
 
 #[test]
-fn a_round_that_nobody_serves_ends_its_command_with_what_was_done() {
+fn unserved_step_fails_the_command_and_reports_progress() {
     let (node, [own, lost]) = with_lost_slots();
     let client = &mut resp(&node);
     check(client, &format!("SET {own} 1; RENAME {own} {lost}; INCR {own}"), "+OK");
@@ -188,7 +188,7 @@ fn a_round_that_nobody_serves_ends_its_command_with_what_was_done() {
 }
 
 #[test]
-fn a_long_transaction_of_another_node_is_executed() {
+fn long_transaction_is_forwarded_and_executed() {
     const COUNT: usize = 40_000;
     let nodes = trio();
     let ([key], client) = (keys_of(&nodes[1]), &mut resp(&nodes[0]));
@@ -201,7 +201,7 @@ fn a_long_transaction_of_another_node_is_executed() {
 }
 
 #[test]
-fn large_values_count_in_the_limit_of_a_reply_that_travels() {
+fn large_values_count_toward_the_forwarded_reply_limit() {
     let nodes = trio();
     let ([key], client) = (keys_of(&nodes[1]), &mut resp(&nodes[0]));
     check(client, &format!("SETRANGE {key} 999999 x"), ":1000000");
@@ -247,7 +247,7 @@ fn send_and_reset(mut client: Client, commands: &str) {
 }
 
 #[test]
-fn a_command_in_rounds_runs_to_its_end_when_its_client_is_gone() {
+fn multi_step_command_completes_after_its_client_disconnects() {
     let nodes = trio();
     let [[c], [a], [b]] = nodes.each_ref().map(keys_of);
     let other = &mut resp(&nodes[0]);
@@ -268,7 +268,7 @@ fn a_command_in_rounds_runs_to_its_end_when_its_client_is_gone() {
 }
 
 #[test]
-fn a_command_in_rounds_runs_to_its_end_while_its_client_does_not_read() {
+fn multi_step_command_completes_while_its_client_does_not_read() {
     const COUNT: usize = 8;
     let nodes = trio();
     let [[big], [a], [b]] = nodes.each_ref().map(keys_of);

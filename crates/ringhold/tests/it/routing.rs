@@ -30,7 +30,7 @@ pub(crate) fn http(node: &Node) -> Client {
 }
 
 #[test]
-fn what_is_written_through_one_node_is_read_through_another() {
+fn write_through_one_node_is_visible_through_another() {
     let nodes = trio();
     let (mut a, mut b, mut c) = (resp(&nodes[0]), http(&nodes[1]), http(&nodes[2]));
     for number in 0..60 {
@@ -55,7 +55,7 @@ fn what_is_written_through_one_node_is_read_through_another() {
 }
 
 #[test]
-fn a_large_value_reaches_the_node_that_its_key_lives_on() {
+fn large_value_is_forwarded_to_its_primary() {
     let nodes = trio();
     let value = "0123456789abcdef".repeat(20_000);
     let mut clients = nodes.each_ref().map(resp);
@@ -73,7 +73,7 @@ fn a_large_value_reaches_the_node_that_its_key_lives_on() {
             let fields = "Host: localhost\r\nTransfer-Encoding: chunked";
             chunked
                 .send(format!("{line} HTTP/1.1\r\n{fields}\r\n\r\n{len:x}\r\n{half}\r\n0\r\n\r\n"));
-            assert!(chunked.answer().0.starts_with("HTTP/1.1 20"), "{line}");
+            assert!(chunked.response().0.starts_with("HTTP/1.1 20"), "{line}");
         }
         for client in &mut clients {
             for name in ["k", "w", "c"] {
@@ -135,10 +135,10 @@ fn commands_on_many_keys_reach_all_nodes() {
 }
 
 #[test]
-fn a_version_that_one_node_tells_is_compared_on_another() {
+fn version_from_one_node_is_valid_on_another() {
     let nodes = trio();
     let (mut a, mut b, mut c) = (resp(&nodes[0]), resp(&nodes[1]), resp(&nodes[2]));
-    let mut seeking = Client::connect(&nodes[0].resp_cluster()[0]);
+    let mut cluster_client = Client::connect(&nodes[0].resp_cluster()[0]);
     let long = "v".repeat(100_000);
     let mut moved = 0;
     for number in 0..12 {
@@ -156,17 +156,17 @@ fn a_version_that_one_node_tells_is_compared_on_another() {
         b.check(&next, "-ERR update version is stale\r\n");
         a.check(&format!("EXCAD k{number:02} {version}\r\n"), ":0\r\n");
         b.check(&format!("EXINCRBY n{number} 1 DEF 5 PX 9000 KEEPTTL\r\n"), ":5\r\n");
-        seeking.send(format!("EXINCRBY n{number} 1 KEEPTTL\r\n"));
-        let answer = seeking.line();
-        moved += usize::from(answer.starts_with("-MOVED "));
-        assert!(answer.starts_with("-MOVED ") || answer == ":6", "{answer}");
+        cluster_client.send(format!("EXINCRBY n{number} 1 KEEPTTL\r\n"));
+        let reply = cluster_client.line();
+        moved += usize::from(reply.starts_with("-MOVED "));
+        assert!(reply.starts_with("-MOVED ") || reply == ":6", "{reply}");
     }
     assert!((1..12).contains(&moved), "{moved}");
     nodes.into_iter().for_each(Node::stop);
 }
 
 #[test]
-fn what_a_connection_sends_together_is_done_in_its_order() {
+fn pipelined_requests_execute_in_order() {
     let nodes = trio();
     let (mut client, mut web) = (resp(&nodes[0]), http(&nodes[0]));
     for n in 0..40 {
@@ -197,8 +197,8 @@ fn what_a_connection_sends_together_is_done_in_its_order() {
         client.send(format!(
             "PUT /v1/keys/w{n} {put}GET /v1/node HTTP/1.1\r\nHost: localhost\r\n\r\n"
         ));
-        assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
-        assert!(client.answer().0.starts_with("HTTP/1.1 200 "));
+        assert!(client.response().0.starts_with("HTTP/1.1 201 "));
+        assert!(client.response().0.starts_with("HTTP/1.1 200 "));
         web.send(format!("HEAD /v1/keys/w{n} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
         assert!(web.head().starts_with("HTTP/1.1 200 "));
     }
@@ -206,7 +206,7 @@ fn what_a_connection_sends_together_is_done_in_its_order() {
 }
 
 #[test]
-fn a_namespace_that_one_node_makes_is_on_all() {
+fn namespace_created_on_one_node_exists_on_all() {
     let nodes = trio();
     let mut clients = nodes.each_ref().map(http);
     assert_eq!(send(&mut clients[0], "PUT /v1/ns/x", "", r#"{"default_ttl":"1h"}"#).0, 201);
@@ -254,7 +254,7 @@ fn every_ack_mode_serves_reads_and_writes() {
 }
 
 #[test]
-fn a_write_needs_as_many_copies_as_the_cluster_was_told() {
+fn write_requires_the_minimum_of_in_sync_replicas() {
     let mut settings = named("a", &[]);
     (settings.replicas, settings.insync_min) = (Some(2), Some(2));
     let first = Node::start(&settings).expect("the node starts");
@@ -275,12 +275,12 @@ fn a_write_needs_as_many_copies_as_the_cluster_was_told() {
     first.stop();
 }
 
-/// Writes increasing numbers to `key` through `node` until `is_over` is set, and returns the last
+/// Writes increasing numbers to `key` through `node` until `should_stop` is set, and returns the last
 /// acknowledged one. Rejected and in-doubt writes do not count.
-fn count_up(node: &Node, key: &str, is_over: &AtomicBool) -> u64 {
+fn count_up(node: &Node, key: &str, should_stop: &AtomicBool) -> u64 {
     let mut client = resp(node);
     let (mut acknowledged, mut next) = (0, 0);
-    while !is_over.load(Ordering::Relaxed) {
+    while !should_stop.load(Ordering::Relaxed) {
         next += 1;
         client.send(format!("SET {key} {next}\r\n"));
         if client.line() == "+OK" {
@@ -293,12 +293,12 @@ fn count_up(node: &Node, key: &str, is_over: &AtomicBool) -> u64 {
 #[test]
 fn an_acknowledged_write_survives_the_crash_of_a_node() {
     let [first, second, third] = trio();
-    let (survivor, is_over) = (&first, &AtomicBool::new(false));
+    let (survivor, should_stop) = (&first, &AtomicBool::new(false));
     let names: Vec<String> = (0..12).map(|number| format!("k{number}")).collect();
     let acknowledged: Vec<u64> = std::thread::scope(|scope| {
         let writers: Vec<_> = names
             .iter()
-            .map(|name| scope.spawn(move || count_up(survivor, name, is_over)))
+            .map(|name| scope.spawn(move || count_up(survivor, name, should_stop)))
             .collect();
         let mut client = resp(survivor);
         client.check("SET begun 1\r\n", "+OK\r\n");
@@ -306,7 +306,7 @@ fn an_acknowledged_write_survives_the_crash_of_a_node() {
         await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| {
             replicated(seen, 2)
         });
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().expect("the writer finishes")).collect()
     });
     for node in [&first, &second] {
@@ -325,7 +325,7 @@ fn an_acknowledged_write_survives_the_crash_of_a_node() {
 }
 
 #[test]
-fn a_fill_lease_outlives_the_node_that_gave_it() {
+fn fill_lease_survives_a_failover() {
     let nodes = trio();
     let mut clients = nodes.each_ref().map(http);
     let mut leases = Vec::new();
@@ -361,23 +361,22 @@ fn a_fill_lease_outlives_the_node_that_gave_it() {
 }
 
 #[test]
-fn clients_of_redis_cluster_are_told_where_keys_are() {
+fn cluster_clients_are_redirected_to_the_primary() {
     let nodes = trio();
     let mut clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     // The slot's primary executes the command. The other nodes redirect to it.
     clients[0].check("CLUSTER KEYSLOT {user}.name\r\n", ":5474\r\n");
-    let answers = clients.each_mut().map(|client| {
+    let replies = clients.each_mut().map(|client| {
         client.send("SET {user}.name x\r\n");
         client.line()
     });
-    let primary =
-        answers.iter().position(|answer| answer == "+OK").expect("one node owns the slot");
+    let primary = replies.iter().position(|reply| reply == "+OK").expect("one node owns the slot");
     let port = match &nodes[primary].resp_cluster()[0] {
         ringhold::settings::ListenAddress::Tcp(address) => address.port(),
         other => panic!("{other:?} is not a TCP address"),
     };
     let moved = format!("-MOVED 5474 127.0.0.1:{port}");
-    assert_eq!(answers.iter().filter(|answer| **answer == moved).count(), 2, "{answers:?}");
+    assert_eq!(replies.iter().filter(|reply| **reply == moved).count(), 2, "{replies:?}");
     let client = &mut clients[primary];
     client.check("SET {user}.mail y\r\nCLUSTER COUNTKEYSINSLOT 5474\r\n", "+OK\r\n:2\r\n");
     client.send("CLUSTER GETKEYSINSLOT 5474 10\r\n");
@@ -393,39 +392,39 @@ fn clients_of_redis_cluster_are_told_where_keys_are() {
 /// Repeats `GET key` until the reply starts with `expected`.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
-fn await_answer(client: &mut Client, key: &str, expected: &str) {
+fn await_reply(client: &mut Client, key: &str, expected: &str) {
     let start = Instant::now();
     loop {
         client.send(format!("GET {key}\r\n"));
-        let answer = client.line();
-        if answer.starts_with(expected) {
+        let reply = client.line();
+        if reply.starts_with(expected) {
             break;
         }
-        let is_known = ["$-1", "-TRYAGAIN", "-MOVED"].iter().any(|word| answer.starts_with(word));
-        assert!(is_known && start.elapsed() < DEADLINE, "{answer}");
+        let is_known = ["$-1", "-TRYAGAIN", "-MOVED"].iter().any(|word| reply.starts_with(word));
+        assert!(is_known && start.elapsed() < DEADLINE, "{reply}");
     }
 }
 
 /// Returns two absent keys: one that the client's node owns and one that another node owns.
-fn own_and_others(client: &mut Client) -> [String; 2] {
+fn local_and_remote_keys(client: &mut Client) -> [String; 2] {
     let mut key_of = |is_own: bool| {
         let mut keys = (0..100).map(|number| format!("k{number}"));
-        let is_it = |key: &String| {
+        let is_match = |key: &String| {
             client.send(format!("GET {key}\r\n"));
             (client.line() == "$-1") == is_own
         };
-        keys.find(is_it).expect("each node owns some of the 100 keys")
+        keys.find(is_match).expect("each node owns some of the 100 keys")
     };
     [key_of(true), key_of(false)]
 }
 
 #[test]
-fn asking_is_accepted_and_opens_no_other_nodes_slot() {
+fn asking_is_accepted_but_does_not_prevent_redirects() {
     let nodes = trio();
     let mut client = Client::connect(&nodes[0].resp_cluster()[0]);
-    let [own, others] = own_and_others(&mut client);
+    let [own, remote] = local_and_remote_keys(&mut client);
     client.check(&format!("ASKING\r\nSET {own} v\r\n"), "+OK\r\n+OK\r\n");
-    client.check(&format!("ASKING\r\nSET {others} v\r\n"), "+OK\r\n-MOVED ");
+    client.check(&format!("ASKING\r\nSET {remote} v\r\n"), "+OK\r\n-MOVED ");
     for command in ["ASKING", "READWRITE", "CLUSTER MYSHARDID"] {
         let refused = "-ERR This instance has cluster support disabled\r\n";
         resp(&nodes[0]).check(&format!("{command}\r\n"), refused);
@@ -434,35 +433,35 @@ fn asking_is_accepted_and_opens_no_other_nodes_slot() {
 }
 
 #[test]
-fn a_transaction_that_is_refused_ends_the_watching_of_its_keys() {
+fn rejected_transaction_unwatches_its_keys() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
-    let [own, others] = own_and_others(&mut Client::connect(&first.resp_cluster()[0]));
+    let [own, remote] = local_and_remote_keys(&mut Client::connect(&first.resp_cluster()[0]));
     let mut client = resp(&first);
     client.check(&format!("WATCH {own}\r\nMULTI\r\nDBSIZE\r\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
     client.send("EXEC\r\n");
     assert!(client.line().starts_with("-ERR 'dbsize' cannot be in a transaction with watched"));
     client.check(&format!("SET {own} v\r\n"), "+OK\r\n");
-    let again = format!("MULTI\r\nSET {others} v\r\nEXEC\r\n");
+    let again = format!("MULTI\r\nSET {remote} v\r\nEXEC\r\n");
     client.check(&again, "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n");
     [first, second].into_iter().for_each(Node::stop);
 }
 
 #[test]
-fn clients_are_told_when_nobody_decides() {
+fn quorum_loss_is_reported_as_cluster_down() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let mut client = Client::connect(&second.resp_cluster()[0]);
     client.send("CLUSTER INFO\r\n");
     assert!(client.bulk().starts_with("cluster_state:ok"));
-    let [own, others] = own_and_others(&mut client);
+    let [own, remote] = local_and_remote_keys(&mut client);
     // In a two-node cluster the older node is the sole voter.
     first.abandon();
-    for key in [&own, &others] {
-        await_answer(&mut client, key, "-CLUSTERDOWN The cluster is down");
-        await_answer(&mut Client::connect(&second.resp()[0]), key, "-CLUSTERDOWN");
+    for key in [&own, &remote] {
+        await_reply(&mut client, key, "-CLUSTERDOWN The cluster is down");
+        await_reply(&mut Client::connect(&second.resp()[0]), key, "-CLUSTERDOWN");
         let mut http = Client::connect(&second.http()[0]);
         let (status, _, body) = send(&mut http, &format!("GET /v1/keys/{key}"), "", "");
         assert!(status == 503 && body.contains("cluster-down"), "{status} {body}");
@@ -470,9 +469,9 @@ fn clients_are_told_when_nobody_decides() {
     client.send("CLUSTER INFO\r\n");
     assert!(client.bulk().starts_with("cluster_state:fail"));
     let membership = second.membership();
-    let is_told = |notice| matches!(notice, Notice::Undecided { .. });
+    let is_quorum_lost = |notice| matches!(notice, Notice::Undecided { .. });
     assert!(
-        std::iter::from_fn(|| membership.next()).any(is_told),
+        std::iter::from_fn(|| membership.next()).any(is_quorum_lost),
         "the operator is notified of the quorum loss"
     );
     second.stop();
@@ -492,17 +491,17 @@ pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
     };
     await_all(&[&first, &second], "one replica of every slot", is_single);
     let mut client = Client::connect(&first.resp_cluster()[0]);
-    let [own, lost] = own_and_others(&mut client);
+    let [own, lost] = local_and_remote_keys(&mut client);
     second.abandon();
     // Until the survivor notices the closed connections, a write forwarded to the dead node is in
     // doubt.
-    await_answer(&mut resp(&first), &lost, "-TRYAGAIN");
+    await_reply(&mut resp(&first), &lost, "-TRYAGAIN");
     (first, [own, lost])
 }
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test measures the wait time")]
-fn a_request_that_nobody_serves_is_held_for_a_second_and_then_refused() {
+fn request_for_an_unserved_slot_waits_a_second_then_fails() {
     let (node, [_, lost]) = with_lost_slots();
     let is_held = |since: Instant| (950..4000).contains(&since.elapsed().as_millis());
     let (mut client, since) = (resp(&node), Instant::now());
@@ -517,20 +516,20 @@ fn a_request_that_nobody_serves_is_held_for_a_second_and_then_refused() {
 }
 
 #[test]
-fn clients_of_redis_cluster_are_told_of_slots_that_nobody_has() {
+fn cluster_clients_get_clusterdown_for_lost_slots() {
     let (first, [own, lost]) = with_lost_slots();
     let (mut client, mut http) = (Client::connect(&first.resp_cluster()[0]), http(&first));
     let gone = "DELETE /v1/cluster/nodes/b?mode=dead&force=true";
     assert!(matches!(send(&mut http, gone, "", "").0, 200 | 202));
-    await_answer(&mut client, &lost, "-CLUSTERDOWN Hash slot not served");
-    await_answer(&mut client, &own, "$-1");
+    await_reply(&mut client, &lost, "-CLUSTERDOWN Hash slot not served");
+    await_reply(&mut client, &own, "$-1");
     client.send("CLUSTER INFO\r\n");
     assert!(client.bulk().starts_with("cluster_state:fail"));
     first.stop();
 }
 
 #[test]
-fn clients_of_redis_cluster_are_told_of_every_node() {
+fn cluster_topology_commands_list_every_node() {
     let nodes = trio();
     let mut clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     let ids = clients.each_mut().map(|client| {
@@ -595,10 +594,10 @@ fn clients_of_redis_cluster_are_told_of_every_node() {
 }
 
 #[test]
-fn what_nodes_ask_each_other_is_not_told_to_clients() {
+fn internal_commands_are_rejected_from_clients() {
     let nodes = trio();
-    for door in [&nodes[0].resp()[0], &nodes[0].resp_cluster()[0]] {
-        let mut client = Client::connect(door);
+    for address in [&nodes[0].resp()[0], &nodes[0].resp_cluster()[0]] {
+        let mut client = Client::connect(address);
         for words in ["OPERATIONS a-1", "LOAD-REPORT", "SLOT-LOAD 1", "hot-keys 1"] {
             client.send(format!("CLUSTER {words}\r\n"));
             assert_eq!(client.line(), "-ERR only the nodes of a cluster send this command");

@@ -21,7 +21,7 @@ fn a_port_in_use_is_refused_even_by_another_ringhold() {
 }
 
 #[test]
-fn a_unix_socket_and_ipv6_are_served_beside_ipv4() {
+fn node_listens_on_ipv4_ipv6_and_a_unix_socket() {
     let path: PathBuf = std::env::temp_dir().join(format!("ringhold-{}.sock", std::process::id()));
     let mut several = settings();
     several.resp.push("[::1]:0".parse().expect("an address"));
@@ -30,19 +30,19 @@ fn a_unix_socket_and_ipv6_are_served_beside_ipv4() {
     for address in &node.resp()[..2] {
         Client::connect(address).check("PING\r\n", "+PONG\r\n");
     }
-    let told = send(&mut Client::connect(&node.http()[0]), "GET /v1/node", "", "").2;
-    assert!(told.contains(&format!("\"unix:{}\"", path.display())), "{told}");
+    let node_info = send(&mut Client::connect(&node.http()[0]), "GET /v1/node", "", "").2;
+    assert!(node_info.contains(&format!("\"unix:{}\"", path.display())), "{node_info}");
     let mut stream = std::os::unix::net::UnixStream::connect(&path).expect("the node is listening");
     std::io::Write::write_all(&mut stream, b"QUIT\r\n").expect("the write succeeds");
-    let mut answer = String::new();
-    std::io::Read::read_to_string(&mut stream, &mut answer).expect("the node replies");
-    assert_eq!(answer, "+OK\r\n");
+    let mut reply = String::new();
+    std::io::Read::read_to_string(&mut stream, &mut reply).expect("the node replies");
+    assert_eq!(reply, "+OK\r\n");
     node.stop();
     assert!(!path.exists(), "the socket file is removed");
 }
 
 #[test]
-fn a_stop_answers_what_was_sent_and_lets_nobody_new_in() {
+fn shutdown_replies_to_requests_already_sent() {
     let node = start();
     let address = node.resp()[0].clone();
     let mut client = Client::connect(&address);
@@ -53,7 +53,7 @@ fn a_stop_answers_what_was_sent_and_lets_nobody_new_in() {
 }
 
 #[test]
-fn settings_that_cannot_be_are_refused_with_the_way_out() {
+fn invalid_settings_are_rejected_with_a_hint() {
     let mut bad = settings();
     bad.resp = vec!["0.0.0.0:0".parse().expect("an address")];
     assert!(

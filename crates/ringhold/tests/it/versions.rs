@@ -6,13 +6,13 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use ringhold::{Node, Notice};
 use ringhold_node::membership::handshake::{Handshake, Secret, Step};
-use ringhold_node::membership::peers::{PEER_VERSION, refused_by};
+use ringhold_node::membership::peers::{PEER_VERSION, parse_version_mismatch};
 use ringhold_types::slot::SLOTS;
 
 use crate::cluster::{await_all, named, start};
 use crate::{DEADLINE, start as start_alone};
 
-const OTHER: u8 = PEER_VERSION + 1;
+const OTHER_VERSION: u8 = PEER_VERSION + 1;
 
 /// The test's end of a peer connection.
 struct Peer {
@@ -22,7 +22,7 @@ struct Peer {
 
 impl Peer {
     /// Performs this side of the secret handshake.
-    fn prove(stream: TcpStream, mut handshake: Handshake) -> Self {
+    fn authenticate(stream: TcpStream, mut handshake: Handshake) -> Self {
         stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
         let mut peer = Self { stream, input: Vec::new() };
         loop {
@@ -65,17 +65,17 @@ impl Peer {
 
 /// Starts a mock node on `address` that rejects every peer with a version mismatch. Returns the
 /// bound address.
-fn listen_as_other(address: SocketAddr) -> SocketAddr {
+fn listen_with_other_version(address: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind(address).expect("the port is free");
     let address = listener.local_addr().expect("the listener has an address");
     let thread = std::thread::Builder::new().spawn(move || {
         for stream in listener.incoming() {
-            let (handshake, greeting) = Handshake::listens(Secret::default(), [7; 32]);
+            let (handshake, greeting) = Handshake::listener(Secret::default(), [7; 32]);
             let mut stream = stream.expect("a connection is accepted");
             if stream.write_all(&greeting).is_ok() {
-                let mut peer = Peer::prove(stream, handshake);
+                let mut peer = Peer::authenticate(stream, handshake);
                 assert_eq!(peer.frame()[0], PEER_VERSION);
-                peer.send(&[b"version", &[OTHER][..]].concat());
+                peer.send(&[b"version", &[OTHER_VERSION][..]].concat());
             }
         }
     });
@@ -84,35 +84,36 @@ fn listen_as_other(address: SocketAddr) -> SocketAddr {
 }
 
 #[track_caller]
-fn check_told(node: &Node) {
+fn assert_mismatch_notice(node: &Node) {
     let notice = node.membership().next();
     let Some(Notice::OtherVersion { versions, .. }) = notice else { panic!("{notice:?}") };
-    assert_eq!(versions.theirs, OTHER);
+    assert_eq!(versions.theirs, OTHER_VERSION);
 }
 
 #[test]
-fn who_dials_with_another_version_is_told_and_so_is_the_operator() {
+fn inbound_version_mismatch_is_reported_to_peer_and_operator() {
     let node = start_alone();
     let stream = TcpStream::connect(node.peer()).expect("the node is listening");
-    let mut peer = Peer::prove(stream, Handshake::dialled(Secret::default(), [7; 32]));
-    peer.send(&[OTHER, 1, 2, 3]);
-    assert_eq!(refused_by(&peer.frame()), Some(PEER_VERSION));
-    check_told(&node);
+    let mut peer = Peer::authenticate(stream, Handshake::dialer(Secret::default(), [7; 32]));
+    peer.send(&[OTHER_VERSION, 1, 2, 3]);
+    assert_eq!(parse_version_mismatch(&peer.frame()), Some(PEER_VERSION));
+    assert_mismatch_notice(&node);
     node.stop();
 }
 
 #[test]
-fn who_wants_to_join_nodes_of_another_version_is_told() {
-    let other = listen_as_other("127.0.0.1:0".parse().expect("an address"));
+fn join_fails_on_a_version_mismatch() {
+    let other = listen_with_other_version("127.0.0.1:0".parse().expect("an address"));
     let mut settings = named("a", &[]);
     settings.join = vec![other.to_string()];
     let error = Node::start(&settings).expect_err("the versions differ").to_string();
-    let (theirs, ours) = (format!("speaks version {OTHER} "), format!("version {PEER_VERSION}:"));
+    let (theirs, ours) =
+        (format!("speaks version {OTHER_VERSION} "), format!("version {PEER_VERSION}:"));
     assert!(error.contains(&theirs) && error.contains(&ours), "{error}");
 }
 
 #[test]
-fn a_member_whose_neighbour_comes_back_with_another_version_is_told() {
+fn peer_restarting_with_another_version_raises_a_notice() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
@@ -120,7 +121,7 @@ fn a_member_whose_neighbour_comes_back_with_another_version_is_told() {
     });
     let address = second.peer();
     second.abandon();
-    listen_as_other(address);
-    check_told(&first);
+    listen_with_other_version(address);
+    assert_mismatch_notice(&first);
     first.stop();
 }

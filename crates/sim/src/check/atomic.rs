@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::Anomaly;
-use crate::check::per_key::{Act, KeyHistory};
+use crate::check::per_key::{KeyHistory, KeyOp};
 use crate::history::{History, Key, Operation, Outcome, Record, Value};
 use crate::workload::GROUP_LEN;
 
@@ -48,7 +48,7 @@ pub fn check(history: &History, keys: &[KeyHistory]) -> Result<(), Anomaly> {
                         ordered.insert((idx, other));
                         records[other].returned >= write.invoked && !ordered.contains(&(other, idx))
                     }
-                    None => may_go_between(keys, key, write, read),
+                    None => may_be_removed_between(keys, key, write, read),
                 };
                 if !may_be_later {
                     let text = format!("key {}: {read:?} saw only part of {write:?}", key.0);
@@ -81,20 +81,19 @@ fn writers(records: &[Record]) -> BTreeMap<Value, usize> {
 /// Returns the pairs of a `SetMany` whose keys share one slot, or nothing for other operations.
 fn pairs_in_one_slot(operation: &Operation) -> &[(Key, Value)] {
     let Operation::SetMany(pairs) = operation else { return &[] };
-    let is_in_one = pairs.iter().all(|pair| pair.0.0 / GROUP_LEN == pairs[0].0.0 / GROUP_LEN);
-    if is_in_one { pairs } else { &[] }
+    let is_in_one_slot = pairs.iter().all(|pair| pair.0.0 / GROUP_LEN == pairs[0].0.0 / GROUP_LEN);
+    if is_in_one_slot { pairs } else { &[] }
 }
 
 /// Returns whether `key` may have been deleted, expired or evicted between `write` and `read`.
-fn may_go_between(keys: &[KeyHistory], key: Key, write: &Record, read: &Record) -> bool {
+fn may_be_removed_between(keys: &[KeyHistory], key: Key, write: &Record, read: &Record) -> bool {
     let idx = keys
         .binary_search_by_key(&key, |it| it.key)
         .expect("a key that was read is in the history");
-    let acts = keys[idx].entries.iter().map(|entry| &entry.timed);
-    let mut between =
-        acts.filter(|act| act.returned >= write.invoked && act.invoked <= read.returned);
-    between.any(|act| {
-        matches!(act.act, Act::Delete(None | Some(true)))
-            || act.written().is_some() && act.vanishes_from <= read.returned
+    let ops = keys[idx].entries.iter().map(|entry| &entry.timed);
+    let mut between = ops.filter(|op| op.returned >= write.invoked && op.invoked <= read.returned);
+    between.any(|op| {
+        matches!(op.op, KeyOp::Delete(None | Some(true)))
+            || op.written().is_some() && op.vanishes_from <= read.returned
     })
 }

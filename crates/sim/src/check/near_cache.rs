@@ -11,10 +11,10 @@
 use ringhold_cluster::timing::DRIFT_THOUSANDTHS;
 use ringhold_types::time::Duration;
 
-use crate::check::per_key::{self, Act, Entry, Timed};
+use crate::check::per_key::{self, KeyEvent, KeyOp, TimedOp};
 use crate::check::search::{self, Verdict};
 use crate::check::{Anomaly, STEPS_MAX, explain};
-use crate::history::{History, Recalled};
+use crate::history::{CacheHit, History};
 use crate::time::{Moment, nanos};
 
 /// Checks every key that had a near-cache hit.
@@ -24,40 +24,40 @@ use crate::time::{Moment, nanos};
 /// Returns `stale` if a value was used too long after it was overwritten, or `undecided` if a
 /// search exceeded its step limit.
 pub fn check(history: &History) -> Result<(), Anomaly> {
-    if history.recalled().next().is_none() {
+    if history.cache_hits().next().is_none() {
         return Ok(());
     }
     for mut key in per_key::split(history) {
-        let recalled = history.recalled().filter(|recalled| recalled.key == key.key);
+        let hit = history.cache_hits().filter(|hit| hit.key == key.key);
         let before = key.entries.len();
         let generation = key.entries.iter().find_map(|entry| entry.generation);
-        key.entries.extend(recalled.map(|recalled| entry(recalled, generation)));
+        key.entries.extend(hit.map(|hit| entry(hit, generation)));
         if key.entries.len() == before {
             continue;
         }
         key.entries.sort_by_key(|entry| entry.timed.invoked);
-        for (generation, acts) in per_key::generations(&key)? {
-            let kind = match search::linearizable(&acts, STEPS_MAX) {
+        for (generation, ops) in per_key::generations(&key)? {
+            let kind = match search::linearizable(&ops, STEPS_MAX) {
                 Verdict::Yes => continue,
                 Verdict::No => "stale",
                 Verdict::Undecided => "undecided",
             };
-            return Err(Anomaly { kind, text: explain(&key, generation, &acts) });
+            return Err(Anomaly { kind, text: explain(&key, generation, &ops) });
         }
     }
     Ok(())
 }
 
 /// Converts a cache hit to a read that spans the allowed staleness.
-fn entry(recalled: &Recalled, generation: Option<u64>) -> Entry {
-    let invoked = Moment(recalled.at.0.saturating_sub(nanos(by_true_time(recalled.within))));
-    let act = Act::Read(recalled.value);
-    let timed = Timed { act, invoked, returned: recalled.at, vanishes_from: Moment::NEVER };
-    Entry { timed, generation, version: 0 }
+fn entry(hit: &CacheHit, generation: Option<u64>) -> KeyEvent {
+    let invoked = Moment(hit.at.0.saturating_sub(nanos(true_duration_max(hit.within))));
+    let op = KeyOp::Read(hit.value);
+    let timed = TimedOp { op, invoked, returned: hit.at, vanishes_from: Moment::NEVER };
+    KeyEvent { timed, generation, version: 0 }
 }
 
 /// Returns the longest true duration that a client's clock can measure as `within`.
-fn by_true_time(within: Duration) -> Duration {
+fn true_duration_max(within: Duration) -> Duration {
     let nanos = within.as_nanos() * 1000 / (1000 - DRIFT_THOUSANDTHS) + 1;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::check::Anomaly;
-use crate::check::per_key::{Act, Entry, KeyHistory};
+use crate::check::per_key::{KeyEvent, KeyHistory, KeyOp};
 use crate::history::Value;
 
 /// Checks the generation and version order of one key in O(n log n).
@@ -17,10 +17,10 @@ use crate::history::Value;
 ///
 /// Returns `generation-back`, `version-back` or `version-of-two-values`.
 pub fn check(key: &KeyHistory) -> Result<(), Anomaly> {
-    let answered = || key.entries.iter().filter(|entry| entry.generation.is_some());
-    let mut by_invocation: Vec<&Entry> = answered().collect();
+    let completed = || key.entries.iter().filter(|entry| entry.generation.is_some());
+    let mut by_invocation: Vec<&KeyEvent> = completed().collect();
     by_invocation.sort_by_key(|entry| entry.timed.invoked);
-    let mut by_return: Vec<&Entry> = answered().collect();
+    let mut by_return: Vec<&KeyEvent> = completed().collect();
     by_return.sort_by_key(|entry| entry.timed.returned);
     let mut known = by_return.into_iter().peekable();
     let mut generation = 0;
@@ -35,8 +35,8 @@ pub fn check(key: &KeyHistory) -> Result<(), Anomaly> {
             *known = before.version.max(*known);
         }
         let version = versions[resets_by(entry.timed.returned)];
-        let found = |kind, what: String| {
-            Err(Anomaly { kind, text: format!("key {}: {}: {what}", key.key.0, entry.timed) })
+        let found = |kind, detail: String| {
+            Err(Anomaly { kind, text: format!("key {}: {}: {detail}", key.key.0, entry.timed) })
         };
         if entry.generation.is_some_and(|own| own < generation) {
             return found(
@@ -47,20 +47,20 @@ pub fn check(key: &KeyHistory) -> Result<(), Anomaly> {
         if entry.version == 0 {
             continue;
         }
-        let (is_write, value) = match entry.timed.act {
-            Act::Read(value) => (false, value),
-            Act::Write(value) | Act::Cas(_, value) => (true, value),
-            Act::Incr(sum) => (true, sum.unwrap_or(Value::ABSENT)),
-            Act::Delete(_) | Act::CasRefused(_) => continue,
+        let (is_write, value) = match entry.timed.op {
+            KeyOp::Read(value) => (false, value),
+            KeyOp::Write(value) | KeyOp::Cas(_, value) => (true, value),
+            KeyOp::Incr(sum) => (true, sum.unwrap_or(Value::ABSENT)),
+            KeyOp::Delete(_) | KeyOp::CasFailed(_) => continue,
         };
         if entry.version < version || (is_write && entry.version == version) {
-            let what = format!("got version {} after version {version}", entry.version);
-            return found("version-back", what);
+            let detail = format!("got version {} after version {version}", entry.version);
+            return found("version-back", detail);
         }
         let first = *values.entry(entry.version).or_insert(value);
         if first != value {
-            let what = format!("version {} already belongs to value {}", entry.version, first.0);
-            return found("version-of-two-values", what);
+            let detail = format!("version {} already belongs to value {}", entry.version, first.0);
+            return found("version-of-two-values", detail);
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use crate::time::Moment;
 
 /// The effect of one operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Act {
+pub enum KeyOp {
     /// Read a value, or found the key absent.
     Read(Value),
     /// Wrote a value.
@@ -20,15 +20,15 @@ pub enum Act {
     /// Found the first value and replaced it with the second.
     Cas(Value, Value),
     /// Failed a compare-and-set because the key did not hold this value.
-    CasRefused(Value),
+    CasFailed(Value),
     /// Incremented the key. Holds the new value, if a reply arrived.
     Incr(Option<Value>),
 }
 
 /// A single-key operation and the interval in which it took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timed {
-    pub act: Act,
+pub struct TimedOp {
+    pub op: KeyOp,
     /// Earliest time at which the operation can have taken effect.
     pub invoked: Moment,
     /// Latest time at which the operation can have taken effect. [`Moment::NEVER`] means that it is
@@ -38,13 +38,13 @@ pub struct Timed {
     pub vanishes_from: Moment,
 }
 
-impl Timed {
+impl TimedOp {
     /// Returns the value written by a plain write or a successful compare-and-set.
     #[must_use]
     pub(crate) fn written(&self) -> Option<Value> {
-        match self.act {
-            Act::Write(value) | Act::Cas(_, value) => Some(value),
-            Act::Read(_) | Act::Delete(_) | Act::CasRefused(_) | Act::Incr(_) => None,
+        match self.op {
+            KeyOp::Write(value) | KeyOp::Cas(_, value) => Some(value),
+            KeyOp::Read(_) | KeyOp::Delete(_) | KeyOp::CasFailed(_) | KeyOp::Incr(_) => None,
         }
     }
 
@@ -58,17 +58,17 @@ impl Timed {
         if self.returned.0 <= end {
             return Some(*self);
         }
-        let act = match self.act {
-            Act::Read(_) | Act::CasRefused(_) => return None,
-            Act::Delete(_) => Act::Delete(None),
-            Act::Incr(_) => Act::Incr(None),
-            same @ (Act::Write(_) | Act::Cas(..)) => same,
+        let op = match self.op {
+            KeyOp::Read(_) | KeyOp::CasFailed(_) => return None,
+            KeyOp::Delete(_) => KeyOp::Delete(None),
+            KeyOp::Incr(_) => KeyOp::Incr(None),
+            same @ (KeyOp::Write(_) | KeyOp::Cas(..)) => same,
         };
-        Some(Self { act, returned: Moment::NEVER, ..*self })
+        Some(Self { op, returned: Moment::NEVER, ..*self })
     }
 }
 
-impl core::fmt::Display for Timed {
+impl core::fmt::Display for TimedOp {
     fn fmt(&self, text: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(text, "{}..", self.invoked)?;
         if self.returned == Moment::NEVER {
@@ -79,22 +79,22 @@ impl core::fmt::Display for Timed {
         if self.vanishes_from != Moment::NEVER {
             write!(text, "(may be gone from {}) ", self.vanishes_from)?;
         }
-        match self.act {
-            Act::Read(Value::ABSENT) => write!(text, "read nothing"),
-            Act::Read(value) => write!(text, "read {}", value.0),
-            Act::Write(value) => write!(text, "write {}", value.0),
-            Act::Delete(found) => write!(text, "delete (existed: {found:?})"),
-            Act::Cas(from, to) => write!(text, "cas {} to {}", from.0, to.0),
-            Act::CasRefused(from) => write!(text, "cas from {} failed", from.0),
-            Act::Incr(sum) => write!(text, "incr to {:?}", sum.map(|sum| sum.0)),
+        match self.op {
+            KeyOp::Read(Value::ABSENT) => write!(text, "read nothing"),
+            KeyOp::Read(value) => write!(text, "read {}", value.0),
+            KeyOp::Write(value) => write!(text, "write {}", value.0),
+            KeyOp::Delete(found) => write!(text, "delete (existed: {found:?})"),
+            KeyOp::Cas(from, to) => write!(text, "cas {} to {}", from.0, to.0),
+            KeyOp::CasFailed(from) => write!(text, "cas from {} failed", from.0),
+            KeyOp::Incr(sum) => write!(text, "incr to {:?}", sum.map(|sum| sum.0)),
         }
     }
 }
 
 /// A single-key operation with the ordering information from its reply.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry {
-    pub timed: Timed,
+pub struct KeyEvent {
+    pub timed: TimedOp,
     /// Slot generation in the reply, or `None` if the operation is in doubt.
     pub generation: Option<u64>,
     /// Version of the entry that was read or written, or 0 if the reply had none.
@@ -105,7 +105,7 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub struct KeyHistory {
     pub key: Key,
-    pub entries: Vec<Entry>,
+    pub entries: Vec<KeyEvent>,
     /// Times of the slot resets that replies do not report.
     pub resets: Vec<Moment>,
 }
@@ -117,12 +117,12 @@ const CLOCK_FAST_PERCENT: u32 = 5;
 const DEADLINE_UNIT: Duration = Duration::from_millis(1);
 /// Maximum assumed delay from the invocation of a write until it takes effect, even if the reply
 /// comes later.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const APPLY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the earliest time at which an entry written with `ttl` may have expired. One node's
 /// clock sets the deadline, and another node's clock may evaluate it.
 fn expires(history: &History, record: &Record, ttl: Duration) -> Moment {
-    let written = record.returned.min(record.invoked.after(ANSWER_MAX));
+    let written = record.returned.min(record.invoked.after(APPLY_DELAY_MAX));
     let early = history.clocks.between(record.invoked, written.after(ttl)) + DEADLINE_UNIT;
     record.invoked.after(ttl.saturating_sub(early) * 100 / (100 + CLOCK_FAST_PERCENT))
 }
@@ -131,52 +131,52 @@ fn expires(history: &History, record: &Record, ttl: Duration) -> Moment {
 /// carry no information and are dropped.
 #[must_use]
 pub fn split(history: &History) -> Vec<KeyHistory> {
-    let mut keys: BTreeMap<Key, Vec<Entry>> = BTreeMap::new();
+    let mut keys: BTreeMap<Key, Vec<KeyEvent>> = BTreeMap::new();
     for record in history.records() {
         let reply = match record.outcome {
             Outcome::Done(reply) => Some(reply),
             Outcome::Unknown => None,
             Outcome::NotApplied => continue,
         };
-        let mut add = |key: Key, act: Option<Act>, expires: Moment| {
-            let Some(act) = act else { return };
-            let given_up_from = history.given_up_from(key, record.invoked);
-            let vanishes_from = expires.min(history.evictable_from(key)).min(given_up_from);
-            keys.entry(key).or_default().push(entry(record, reply, act, vanishes_from));
+        let mut add = |key: Key, op: Option<KeyOp>, expires: Moment| {
+            let Some(op) = op else { return };
+            let reset_at = history.next_reset(key, record.invoked);
+            let vanishes_from = expires.min(history.evictable_from(key)).min(reset_at);
+            keys.entry(key).or_default().push(entry(record, reply, op, vanishes_from));
         };
         match &record.operation {
             Operation::SetMany(pairs) => {
                 for &(key, value) in pairs {
-                    add(key, Some(Act::Write(value)), Moment::NEVER);
+                    add(key, Some(KeyOp::Write(value)), Moment::NEVER);
                 }
             }
             Operation::GetMany(keys) => {
                 for (&key, &value) in keys.iter().zip(&record.values) {
-                    add(key, reply.map(|_| Act::Read(value)), Moment::NEVER);
+                    add(key, reply.map(|_| KeyOp::Read(value)), Moment::NEVER);
                 }
             }
             Operation::SetFor(key, value, ttl) => {
-                add(*key, Some(Act::Write(*value)), expires(history, record, *ttl));
+                add(*key, Some(KeyOp::Write(*value)), expires(history, record, *ttl));
             }
-            Operation::Set(key, value) => add(*key, Some(Act::Write(*value)), Moment::NEVER),
+            Operation::Set(key, value) => add(*key, Some(KeyOp::Write(*value)), Moment::NEVER),
             Operation::Get(key) => {
-                add(*key, reply.map(|reply| Act::Read(reply.value)), Moment::NEVER);
+                add(*key, reply.map(|reply| KeyOp::Read(reply.value)), Moment::NEVER);
             }
             Operation::Delete(key) => {
                 let found = reply.map(|reply| reply.is_applied);
-                add(*key, Some(Act::Delete(found)), Moment::NEVER);
+                add(*key, Some(KeyOp::Delete(found)), Moment::NEVER);
             }
             Operation::Cas { key, expected, value } => {
-                let is_refused = reply.is_some_and(|reply| !reply.is_applied);
-                let act = if is_refused {
-                    Act::CasRefused(*expected)
+                let has_failed = reply.is_some_and(|reply| !reply.is_applied);
+                let op = if has_failed {
+                    KeyOp::CasFailed(*expected)
                 } else {
-                    Act::Cas(*expected, *value)
+                    KeyOp::Cas(*expected, *value)
                 };
-                add(*key, Some(act), Moment::NEVER);
+                add(*key, Some(op), Moment::NEVER);
             }
             Operation::Incr(key) => {
-                add(*key, Some(Act::Incr(reply.map(|reply| reply.value))), Moment::NEVER);
+                add(*key, Some(KeyOp::Incr(reply.map(|reply| reply.value))), Moment::NEVER);
             }
         }
     }
@@ -185,9 +185,9 @@ pub fn split(history: &History) -> Vec<KeyHistory> {
         .collect()
 }
 
-fn entry(record: &Record, reply: Option<Reply>, act: Act, vanishes_from: Moment) -> Entry {
-    let timed = Timed { act, invoked: record.invoked, returned: record.returned, vanishes_from };
-    Entry {
+fn entry(record: &Record, reply: Option<Reply>, op: KeyOp, vanishes_from: Moment) -> KeyEvent {
+    let timed = TimedOp { op, invoked: record.invoked, returned: record.returned, vanishes_from };
+    KeyEvent {
         timed,
         generation: reply.map(|reply| reply.generation),
         version: reply.map_or(0, |reply| reply.version),
@@ -203,8 +203,8 @@ fn entry(record: &Record, reply: Option<Reply>, act: Act, vanishes_from: Moment)
 /// # Errors
 ///
 /// Returns `value-in-two-generations` if a value survived a slot reset.
-pub fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<Timed>)>, Anomaly> {
-    let mut split: BTreeMap<u64, Vec<Timed>> = BTreeMap::new();
+pub fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<TimedOp>)>, Anomaly> {
+    let mut split: BTreeMap<u64, Vec<TimedOp>> = BTreeMap::new();
     for entry in &key.entries {
         if let Some(generation) = entry.generation {
             split.entry(generation).or_default().push(entry.timed);
@@ -215,50 +215,53 @@ pub fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<Timed>)>, Anomaly> 
         let generation = split.keys().next().copied().unwrap_or(0);
         return Ok(vec![(generation, key.entries.iter().map(|entry| entry.timed).collect())]);
     }
-    let homes = homes(key)?;
+    let generation_by_value = generation_by_value(key)?;
     for entry in key.entries.iter().filter(|entry| entry.generation.is_none()) {
-        match entry.timed.act {
-            Act::Write(value) | Act::Cas(_, value) => {
-                match homes.get(&value).and_then(|home| split.get_mut(home)) {
-                    Some(acts) => acts.push(entry.timed),
+        match entry.timed.op {
+            KeyOp::Write(value) | KeyOp::Cas(_, value) => {
+                match generation_by_value
+                    .get(&value)
+                    .and_then(|first_generation| split.get_mut(first_generation))
+                {
+                    Some(ops) => ops.push(entry.timed),
                     // Only a delete, an increment or a failed compare-and-set can have seen this
                     // value, and those do not report the value they saw.
-                    None => split.values_mut().for_each(|acts| acts.push(entry.timed)),
+                    None => split.values_mut().for_each(|ops| ops.push(entry.timed)),
                 }
             }
-            Act::Delete(_) | Act::Incr(_) => {
-                split.values_mut().for_each(|acts| acts.push(entry.timed));
+            KeyOp::Delete(_) | KeyOp::Incr(_) => {
+                split.values_mut().for_each(|ops| ops.push(entry.timed));
             }
-            Act::Read(_) | Act::CasRefused(_) => {}
+            KeyOp::Read(_) | KeyOp::CasFailed(_) => {}
         }
     }
-    for acts in split.values_mut() {
-        acts.sort_by_key(|act| act.invoked);
+    for ops in split.values_mut() {
+        ops.sort_by_key(|op| op.invoked);
     }
     Ok(split.into_iter().collect())
 }
 
 /// Maps each value to the generation in which it was read or acknowledged.
-fn homes(key: &KeyHistory) -> Result<BTreeMap<Value, u64>, Anomaly> {
-    let has_counters = key.entries.iter().any(|entry| matches!(entry.timed.act, Act::Incr(_)));
-    let mut homes = BTreeMap::new();
+fn generation_by_value(key: &KeyHistory) -> Result<BTreeMap<Value, u64>, Anomaly> {
+    let has_counters = key.entries.iter().any(|entry| matches!(entry.timed.op, KeyOp::Incr(_)));
+    let mut generation_by_value = BTreeMap::new();
     for entry in &key.entries {
         let Some(generation) = entry.generation else { continue };
-        let seen = match entry.timed.act {
-            Act::Read(value) | Act::Write(value) => [value, Value::ABSENT],
-            Act::Cas(from, to) => [from, to],
-            Act::Delete(_) | Act::CasRefused(_) | Act::Incr(_) => continue,
+        let seen = match entry.timed.op {
+            KeyOp::Read(value) | KeyOp::Write(value) => [value, Value::ABSENT],
+            KeyOp::Cas(from, to) => [from, to],
+            KeyOp::Delete(_) | KeyOp::CasFailed(_) | KeyOp::Incr(_) => continue,
         };
         for value in seen.into_iter().filter(|&value| value != Value::ABSENT) {
-            let home = *homes.entry(value).or_insert(generation);
-            if home != generation && !has_counters {
+            let first_generation = *generation_by_value.entry(value).or_insert(generation);
+            if first_generation != generation && !has_counters {
                 let text = format!(
-                    "key {}: value {} appears in generations {home} and {generation}",
+                    "key {}: value {} appears in generations {first_generation} and {generation}",
                     key.key.0, value.0
                 );
                 return Err(Anomaly { kind: "value-in-two-generations", text });
             }
         }
     }
-    Ok(homes)
+    Ok(generation_by_value)
 }

@@ -7,7 +7,7 @@
 //!   return the state as of the failover.
 //!
 //! Replies do not identify the primary that sent them, so nodes report their [`Tenures`].
-//! [`excused`] removes exactly these two exceptions from a history, and the rest is checked as for
+//! [`apply_exceptions`] removes exactly these two exceptions from a history, and the rest is checked as for
 //! a strict namespace. Neither exception applies to a hand-over.
 
 use std::collections::BTreeMap;
@@ -109,18 +109,19 @@ impl Tenures {
 /// Returns a copy of the history with the two exceptions applied. Writes that may be lost become in
 /// doubt, and reads that may be stale are extended back to the failover.
 #[must_use]
-pub fn excused(history: &History) -> History {
+pub fn apply_exceptions(history: &History) -> History {
     let failovers = history.tenures.failovers();
-    let mut excused = history.clone();
-    for record in excused.records_mut() {
+    let mut adjusted = history.clone();
+    for record in adjusted.records_mut() {
         let Outcome::Done(reply) = record.outcome else { continue };
         let Record { invoked, returned, .. } = *record;
         let overlaps = |&[from, until]: &[Moment; 2]| invoked <= until && returned >= from;
         let is_conditional =
             matches!(record.operation, Operation::Cas { .. } | Operation::Delete(_));
         let is_read = !record.operation.is_write() || is_conditional && !reply.is_applied;
-        let its = record.operation.keys().filter_map(|key| failovers.get(&(key.0 / GROUP_LEN)));
-        for failover in its.flatten() {
+        let key_failovers =
+            record.operation.keys().filter_map(|key| failovers.get(&(key.0 / GROUP_LEN)));
+        for failover in key_failovers.flatten() {
             if failover.lost.as_ref().is_some_and(overlaps) {
                 mark("relaxed.may-be-lost");
                 record.outcome = if is_read { Outcome::NotApplied } else { Outcome::Unknown };
@@ -131,5 +132,5 @@ pub fn excused(history: &History) -> History {
             }
         }
     }
-    excused
+    adjusted
 }

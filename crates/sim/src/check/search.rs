@@ -31,8 +31,8 @@ use std::collections::BTreeMap;
 
 use hashbrown::HashSet;
 
-use crate::check::per_key::{Act, Timed};
-use crate::digest::mixed;
+use crate::check::per_key::{KeyOp, TimedOp};
+use crate::digest::mix_bits;
 use crate::history::Value;
 use crate::time::Moment;
 
@@ -60,18 +60,18 @@ impl State {
 
     /// Returns the state after an operation, or `None` if the operation's reply is impossible in
     /// this state.
-    pub(crate) fn after(self, timed: &Timed) -> Option<Self> {
+    pub(crate) fn after(self, timed: &TimedOp) -> Option<Self> {
         let written = |value: Value| Self { value: value.0, vanishes_from: timed.vanishes_from.0 };
-        match timed.act {
-            Act::Read(seen) => (seen.0 == self.value).then_some(self),
-            Act::Write(value) => Some(written(value)),
-            Act::Delete(found) => {
-                let is_there = self.value != 0;
-                found.is_none_or(|found| found == is_there).then_some(Self::ABSENT)
+        match timed.op {
+            KeyOp::Read(seen) => (seen.0 == self.value).then_some(self),
+            KeyOp::Write(value) => Some(written(value)),
+            KeyOp::Delete(found) => {
+                let exists = self.value != 0;
+                found.is_none_or(|found| found == exists).then_some(Self::ABSENT)
             }
-            Act::Cas(from, to) => (from.0 == self.value).then(|| written(to)),
-            Act::CasRefused(from) => (from.0 != self.value).then_some(self),
-            Act::Incr(sum) => {
+            KeyOp::Cas(from, to) => (from.0 == self.value).then(|| written(to)),
+            KeyOp::CasFailed(from) => (from.0 != self.value).then_some(self),
+            KeyOp::Incr(sum) => {
                 let next = self.value + 1;
                 let vanishes_from =
                     if self.value == 0 { timed.vanishes_from.0 } else { self.vanishes_from };
@@ -84,46 +84,46 @@ impl State {
 /// Searches for an order of the operations that is consistent with all replies. The key starts
 /// absent.
 #[must_use]
-pub fn linearizable(acts: &[Timed], steps_max: u64) -> Verdict {
-    Search::new(pruned(acts)).run(steps_max)
+pub fn linearizable(ops: &[TimedOp], steps_max: u64) -> Verdict {
+    Search::new(pruned(ops)).run(steps_max)
 }
 
 /// Removes in-doubt writes that no client can have observed.
 ///
 /// Writes that can have been observed only through the key's presence, or through its having
 /// changed, are interchangeable. They all get the value [`UNSEEN`].
-fn pruned(acts: &[Timed]) -> Vec<Timed> {
-    let mut kept = acts.to_vec();
-    if kept.iter().any(|act| matches!(act.act, Act::Incr(_))) {
+fn pruned(ops: &[TimedOp]) -> Vec<TimedOp> {
+    let mut kept = ops.to_vec();
+    if kept.iter().any(|op| matches!(op.op, KeyOp::Incr(_))) {
         return kept; // counter values are not unique, so they may reveal a write
     }
     // Removing a write must not remove a chance for the key to vanish. A write is removed only if
     // the value it overwrites can vanish at least as early.
-    let latest = kept.iter().filter_map(|act| act.written().map(|_| act.vanishes_from)).max();
-    let is_witnessed =
-        kept.iter().any(|act| matches!(act.act, Act::Delete(Some(true)) | Act::CasRefused(_)));
+    let latest = kept.iter().filter_map(|op| op.written().map(|_| op.vanishes_from)).max();
+    let has_indirect_observer =
+        kept.iter().any(|op| matches!(op.op, KeyOp::Delete(Some(true)) | KeyOp::CasFailed(_)));
     loop {
         let mut seen: Vec<Value> = kept
             .iter()
-            .filter_map(|timed| match timed.act {
-                Act::Read(value) | Act::Cas(value, _) => Some(value),
-                Act::CasRefused(value) => Some(value),
-                Act::Write(_) | Act::Delete(_) | Act::Incr(_) => None,
+            .filter_map(|timed| match timed.op {
+                KeyOp::Read(value) | KeyOp::Cas(value, _) => Some(value),
+                KeyOp::CasFailed(value) => Some(value),
+                KeyOp::Write(_) | KeyOp::Delete(_) | KeyOp::Incr(_) => None,
             })
             .collect();
         seen.sort_unstable();
         let before = kept.len();
-        let is_unseen = |timed: &Timed| {
+        let is_unseen = |timed: &TimedOp| {
             let written = timed.written().filter(|_| timed.returned == Moment::NEVER);
             written.is_some_and(|value| seen.binary_search(&value).is_err())
         };
         kept.retain(|timed| {
-            !is_unseen(timed) || is_witnessed || Some(timed.vanishes_from) != latest
+            !is_unseen(timed) || has_indirect_observer || Some(timed.vanishes_from) != latest
         });
         if kept.len() == before {
             for timed in &mut kept {
-                if is_unseen(timed) && matches!(timed.act, Act::Write(_)) {
-                    timed.act = Act::Write(UNSEEN);
+                if is_unseen(timed) && matches!(timed.op, KeyOp::Write(_)) {
+                    timed.op = KeyOp::Write(UNSEEN);
                 }
             }
             return kept;
@@ -138,15 +138,15 @@ const UNSEEN: Value = Value(u64::MAX);
 ///
 /// An operation may be linearized only after that twin. It makes no difference which of the two
 /// took effect, and the earlier one fits wherever the later one does.
-fn twins(acts: &[Timed]) -> Vec<Option<usize>> {
-    let mut last: BTreeMap<(Act, Moment), usize> = BTreeMap::new();
-    let mut order: Vec<usize> = (0..acts.len()).collect();
-    order.sort_by_key(|&idx| acts[idx].invoked);
-    let mut twins = vec![None; acts.len()];
+fn twins(ops: &[TimedOp]) -> Vec<Option<usize>> {
+    let mut last: BTreeMap<(KeyOp, Moment), usize> = BTreeMap::new();
+    let mut order: Vec<usize> = (0..ops.len()).collect();
+    order.sort_by_key(|&idx| ops[idx].invoked);
+    let mut twins = vec![None; ops.len()];
     for idx in order {
-        let act = &acts[idx];
-        if act.returned == Moment::NEVER {
-            twins[idx] = last.insert((act.act, act.vanishes_from), idx);
+        let op = &ops[idx];
+        if op.returned == Moment::NEVER {
+            twins[idx] = last.insert((op.op, op.vanishes_from), idx);
         }
     }
     twins
@@ -154,25 +154,25 @@ fn twins(acts: &[Timed]) -> Vec<Option<usize>> {
 
 /// A node of the linked list: an invocation or a response.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct ListNode {
     at: u64,
     is_response: bool,
-    act: usize,
+    op: usize,
     next: usize,
     previous: usize,
 }
 
 /// An undo record for one linearized operation.
 #[derive(Clone, Copy, Debug)]
-struct Taken {
-    place: usize,
+struct Undo {
+    node: usize,
     before: State,
 }
 
 struct Search {
-    acts: Vec<Timed>,
+    ops: Vec<TimedOp>,
     /// The linked list. Index 0 is the head sentinel and the last element is the tail sentinel.
-    places: Vec<Place>,
+    nodes: Vec<ListNode>,
     response_of: Vec<usize>,
     zobrist: Vec<u128>,
     twins: Vec<Option<usize>>,
@@ -180,7 +180,7 @@ struct Search {
     done: u128,
     certain_left: usize,
     state: State,
-    taken: Vec<Taken>,
+    taken: Vec<Undo>,
     seen: HashSet<Configuration, BuildHasherDefault<FoldHasher>>,
 }
 
@@ -193,39 +193,39 @@ struct Configuration {
 }
 
 impl Search {
-    fn new(acts: Vec<Timed>) -> Self {
-        let mut marks: Vec<(u64, bool, usize)> = Vec::with_capacity(acts.len() * 2);
-        for (idx, act) in acts.iter().enumerate() {
-            marks.push((act.invoked.0, false, idx));
-            marks.push((act.returned.0, true, idx));
+    fn new(ops: Vec<TimedOp>) -> Self {
+        let mut marks: Vec<(u64, bool, usize)> = Vec::with_capacity(ops.len() * 2);
+        for (idx, op) in ops.iter().enumerate() {
+            marks.push((op.invoked.0, false, idx));
+            marks.push((op.returned.0, true, idx));
         }
         // An invocation at the same time as a response is concurrent with it, so it sorts first.
         marks.sort_unstable();
         let end = marks.len() + 1;
-        let mut places = vec![Place { at: 0, is_response: false, act: 0, next: 1, previous: 0 }];
-        let mut response_of = vec![0; acts.len()];
-        for (idx, (at, is_response, act)) in marks.into_iter().enumerate() {
-            places.push(Place { at, is_response, act, next: idx + 2, previous: idx });
+        let mut nodes = vec![ListNode { at: 0, is_response: false, op: 0, next: 1, previous: 0 }];
+        let mut response_of = vec![0; ops.len()];
+        for (idx, (at, is_response, op)) in marks.into_iter().enumerate() {
+            nodes.push(ListNode { at, is_response, op, next: idx + 2, previous: idx });
             if is_response {
-                response_of[act] = idx + 1;
+                response_of[op] = idx + 1;
             }
         }
-        places.push(Place {
+        nodes.push(ListNode {
             at: u64::MAX,
             is_response: true,
-            act: 0,
+            op: 0,
             next: end,
             previous: end - 1,
         });
-        let zobrist = (1..=acts.len() as u64)
-            .map(|idx| u128::from(mixed(idx)) << 64 | u128::from(mixed(!idx)))
+        let zobrist = (1..=ops.len() as u64)
+            .map(|idx| u128::from(mix_bits(idx)) << 64 | u128::from(mix_bits(!idx)))
             .collect();
-        let certain_left = acts.iter().filter(|act| act.returned != Moment::NEVER).count();
+        let certain_left = ops.iter().filter(|op| op.returned != Moment::NEVER).count();
         Self {
-            twins: twins(&acts),
-            is_done: vec![false; acts.len()],
-            acts,
-            places,
+            twins: twins(&ops),
+            is_done: vec![false; ops.len()],
+            ops,
+            nodes,
             response_of,
             zobrist,
             done: 0,
@@ -248,13 +248,13 @@ impl Search {
                 return Verdict::Undecided;
             }
             if let Some((at, has_vanished)) = choices.pop().flatten() {
-                if self.try_take(at, has_vanished) {
+                if self.try_linearize(at, has_vanished) {
                     choices.push(None);
                     self.list_choices(&mut choices);
                 }
             } else {
                 let Some(taken) = self.taken.pop() else { return Verdict::No };
-                self.take_back(taken);
+                self.undo(taken);
             }
         }
         Verdict::Yes
@@ -263,28 +263,28 @@ impl Search {
     /// Appends the invocations that can be linearized next, each with whether the key vanishes
     /// before it. The most promising choice comes last.
     fn list_choices(&self, choices: &mut Vec<Option<(usize, bool)>>) {
-        let places =
-            core::iter::successors(Some(self.places[0].next), |&at| Some(self.places[at].next));
-        let open = places.take_while(|&at| !self.places[at].is_response);
-        let act_at = |at: usize| &self.acts[self.places[at].act];
+        let nodes =
+            core::iter::successors(Some(self.nodes[0].next), |&at| Some(self.nodes[at].next));
+        let open = nodes.take_while(|&at| !self.nodes[at].is_response);
+        let op_at = |at: usize| &self.ops[self.nodes[at].op];
         let is_satisfied = |&at: &usize| {
             let is_observer = matches!(
-                act_at(at).act,
-                Act::Read(_) | Act::CasRefused(_) | Act::Delete(Some(false))
+                op_at(at).op,
+                KeyOp::Read(_) | KeyOp::CasFailed(_) | KeyOp::Delete(Some(false))
             );
             is_observer
-                && act_at(at).returned != Moment::NEVER
-                && self.state.after(act_at(at)).is_some()
+                && op_at(at).returned != Moment::NEVER
+                && self.state.after(op_at(at)).is_some()
         };
         if let Some(at) = open.clone().find(is_satisfied) {
             return choices.push(Some((at, false)));
         }
         let is_after_doubt =
-            self.taken.last().is_some_and(|taken| act_at(taken.place).returned == Moment::NEVER);
+            self.taken.last().is_some_and(|taken| op_at(taken.node).returned == Moment::NEVER);
         let may_vanish = self.state.value != 0 && self.state.vanishes_from <= self.first_response();
         let from = choices.len();
         for at in open {
-            let is_blind = matches!(act_at(at).act, Act::Write(_) | Act::Delete(None));
+            let is_blind = matches!(op_at(at).op, KeyOp::Write(_) | KeyOp::Delete(None));
             if may_vanish && !is_blind {
                 choices.push(Some((at, true)));
             }
@@ -292,66 +292,66 @@ impl Search {
                 choices.push(Some((at, false)));
             }
         }
-        choices[from..].sort_by_key(|choice| Reverse(choice.map(|(at, _)| act_at(at).returned)));
+        choices[from..].sort_by_key(|choice| Reverse(choice.map(|(at, _)| op_at(at).returned)));
     }
 
     /// Returns the time of the first remaining response. The next operation must take effect by
     /// then.
     fn first_response(&self) -> u64 {
-        let mut at = self.places[0].next;
-        while !self.places[at].is_response {
-            at = self.places[at].next;
+        let mut at = self.nodes[0].next;
+        while !self.nodes[at].is_response {
+            at = self.nodes[at].next;
         }
-        self.places[at].at
+        self.nodes[at].at
     }
 
     /// Linearizes the operation at list index `at` if its reply fits the state and the resulting
     /// configuration is new. Returns whether it did.
-    fn try_take(&mut self, at: usize, has_vanished: bool) -> bool {
-        let place = self.places[at];
-        if self.twins[place.act].is_some_and(|twin| !self.is_done[twin]) {
+    fn try_linearize(&mut self, at: usize, has_vanished: bool) -> bool {
+        let node = self.nodes[at];
+        if self.twins[node.op].is_some_and(|twin| !self.is_done[twin]) {
             return false;
         }
         let from = if has_vanished { State::ABSENT } else { self.state };
-        let act = &self.acts[place.act];
-        let Some(state) = from.after(act) else { return false };
-        let done = self.done ^ self.zobrist[place.act];
-        let is_after_doubt = act.returned == Moment::NEVER;
+        let op = &self.ops[node.op];
+        let Some(state) = from.after(op) else { return false };
+        let done = self.done ^ self.zobrist[node.op];
+        let is_after_doubt = op.returned == Moment::NEVER;
         if is_after_doubt && state == from
             || !self.seen.insert(Configuration { done, state, is_after_doubt })
         {
             return false;
         }
-        self.taken.push(Taken { place: at, before: self.state });
-        self.certain_left -= usize::from(act.returned != Moment::NEVER);
+        self.taken.push(Undo { node: at, before: self.state });
+        self.certain_left -= usize::from(op.returned != Moment::NEVER);
         self.done = done;
-        self.is_done[place.act] = true;
+        self.is_done[node.op] = true;
         self.state = state;
         self.unlink(at);
-        self.unlink(self.response_of[place.act]);
+        self.unlink(self.response_of[node.op]);
         true
     }
 
-    fn take_back(&mut self, taken: Taken) {
-        let act = self.places[taken.place].act;
-        self.relink(self.response_of[act]);
-        self.relink(taken.place);
-        self.done ^= self.zobrist[act];
-        self.is_done[act] = false;
-        self.certain_left += usize::from(self.acts[act].returned != Moment::NEVER);
+    fn undo(&mut self, taken: Undo) {
+        let op = self.nodes[taken.node].op;
+        self.relink(self.response_of[op]);
+        self.relink(taken.node);
+        self.done ^= self.zobrist[op];
+        self.is_done[op] = false;
+        self.certain_left += usize::from(self.ops[op].returned != Moment::NEVER);
         self.state = taken.before;
     }
 
     fn unlink(&mut self, at: usize) {
-        let Place { next, previous, .. } = self.places[at];
-        self.places[previous].next = next;
-        self.places[next].previous = previous;
+        let ListNode { next, previous, .. } = self.nodes[at];
+        self.nodes[previous].next = next;
+        self.nodes[next].previous = previous;
     }
 
     fn relink(&mut self, at: usize) {
-        let Place { next, previous, .. } = self.places[at];
-        self.places[previous].next = at;
-        self.places[next].previous = at;
+        let ListNode { next, previous, .. } = self.nodes[at];
+        self.nodes[previous].next = at;
+        self.nodes[next].previous = at;
     }
 }
 
@@ -371,7 +371,7 @@ impl Hasher for FoldHasher {
     }
 
     fn write_u64(&mut self, word: u64) {
-        self.0 = mixed(self.0.rotate_left(5) ^ word);
+        self.0 = mix_bits(self.0.rotate_left(5) ^ word);
     }
 
     fn write_u128(&mut self, word: u128) {

@@ -16,7 +16,7 @@ pub fn check(balancing: &Balancing) -> Result<(), Anomaly> {
         // If the clock went backward between two decisions, the time between them is unknown.
         let earlier = balancing.decisions[..idx].iter().filter(|it| it.at_ms <= later.at_ms);
         for earlier in earlier.filter(|it| later.at_ms - it.at_ms < cooldown_ms) {
-            let mut slots = later.shifts.iter().flat_map(|shift| shift.slots.iter());
+            let mut slots = later.moves.iter().flat_map(|shift| shift.slots.iter());
             if let Some(slot) = slots.find(|slot| earlier.has_moved(*slot)) {
                 let text = format!(
                     "{slot:?} was moved twice within the cooldown: by {earlier:?} and by {later:?}"

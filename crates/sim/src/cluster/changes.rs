@@ -9,7 +9,7 @@ use crate::workload::GROUP_LEN;
 
 /// Reports the slot changes between two maps. The keys of a slot that lost all replicas start a new
 /// history.
-pub fn tell(before: &Map, after: &Map, out: &mut Outputs) {
+pub fn report(before: &Map, after: &Map, out: &mut Outputs) {
     if before.idx == after.idx {
         return;
     }
@@ -18,7 +18,7 @@ pub fn tell(before: &Map, after: &Map, out: &mut Outputs) {
         if old.ver == new.ver {
             continue;
         }
-        let event = event_of(old, new).filter(|_| old.generation.0 > 0);
+        let event = slot_event(old, new).filter(|_| old.generation.0 > 0);
         event.into_iter().for_each(|event| out.cover(event));
         if new.generation > old.generation && new.generation.0 > 1 {
             for key in (0..KEYS_MAX).filter(|&key| slot_of(key) == slot) {
@@ -27,35 +27,36 @@ pub fn tell(before: &Map, after: &Map, out: &mut Outputs) {
         }
     }
     if before.idx.0 > 0 {
-        of_all(before, after).for_each(|event| out.cover(event));
+        cluster_events(before, after).for_each(|event| out.cover(event));
     }
 }
 
 /// Returns the coverage events for changes that are not specific to one slot.
-fn of_all(before: &Map, after: &Map) -> impl Iterator<Item = &'static str> {
-    let is_left = |map: &Map| map.nodes().filter(|(_, record)| !record.is_alive).count();
-    let wishes = |map: &Map| map.nodes().map(|(id, record)| (id, record.state)).collect::<Vec<_>>();
-    let spaces = |map: &Map| map.namespaces().count();
+fn cluster_events(before: &Map, after: &Map) -> impl Iterator<Item = &'static str> {
+    let dead_count = |map: &Map| map.nodes().filter(|(_, record)| !record.is_alive).count();
+    let node_states =
+        |map: &Map| map.nodes().map(|(id, record)| (id, record.state)).collect::<Vec<_>>();
+    let namespace_count = |map: &Map| map.namespaces().count();
     let is_new = |member| before.members().all(|known| known != member);
-    let known = wishes(before);
+    let known = node_states(before);
     let events = [
         (after.members().any(is_new), "map.register"),
-        (is_left(after) > is_left(before), "map.declare-dead"),
-        (wishes(after).iter().zip(&known).any(|(new, old)| new != old), "map.set-node"),
+        (dead_count(after) > dead_count(before), "map.declare-dead"),
+        (node_states(after).iter().zip(&known).any(|(new, old)| new != old), "map.set-node"),
         (after.settings != before.settings, "map.set-cluster"),
         (
             after.namespaces().any(|it| !before.namespaces().any(|old| old == it)),
             "map.put-namespace",
         ),
-        (spaces(after) < spaces(before), "map.drop-namespace"),
+        (namespace_count(after) < namespace_count(before), "map.drop-namespace"),
         (after.balancing.overrides != before.balancing.overrides, "map.set-override"),
-        (after.balancing.next() > before.balancing.next(), "map.balancer-record"),
+        (after.balancing.next_number() > before.balancing.next_number(), "map.balancer-record"),
     ];
     events.into_iter().filter_map(|(has_happened, event)| has_happened.then_some(event))
 }
 
 /// Returns the coverage event for a change to one slot's configuration, if there is one.
-fn event_of(old: &SlotConfig, new: &SlotConfig) -> Option<&'static str> {
+fn slot_event(old: &SlotConfig, new: &SlotConfig) -> Option<&'static str> {
     if new.generation > old.generation {
         return Some("map.reset");
     }
@@ -68,6 +69,8 @@ fn event_of(old: &SlotConfig, new: &SlotConfig) -> Option<&'static str> {
     match new.isr.len().cmp(&old.isr.len()) {
         std::cmp::Ordering::Greater => Some("map.add-replica"),
         std::cmp::Ordering::Less => Some("map.remove-replica"),
-        std::cmp::Ordering::Equal => (new.filling != old.filling).then_some("map.set-filling"),
+        std::cmp::Ordering::Equal => {
+            (new.transfer_targets != old.transfer_targets).then_some("map.set-filling")
+        }
     }
 }

@@ -31,23 +31,23 @@ pub struct Conditions {
     /// Whether clients write long values and probes read throughout the run.
     pub is_heavy: Cell<bool>,
     /// Whether replication messages are corrupted so that they fail the receiver's checks.
-    pub is_garbling: Cell<bool>,
+    pub is_corrupting: Cell<bool>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
-    garbled: RefCell<BTreeMap<Slot, Member>>,
+    corrupted: RefCell<BTreeMap<Slot, Member>>,
 }
 
 impl Conditions {
     /// Corrupts the epoch in a replication message, at most once per run for each slot with keys.
     ///
     /// The receiver is a backup for half of the slots and a new primary for the others.
-    pub fn garble(&self, to: Member, message: &mut Message) {
+    pub fn corrupt(&self, to: Member, message: &mut Message) {
         let Some((group, slot)) = groups().find(|it| it.1 == message.slot) else { return };
         let position = match (&mut message.body, group % 2) {
             (Body::Replicate { prev, .. }, 0) => prev,
             (Body::SyncAck { last, .. }, 1) => last,
             _ => return,
         };
-        self.garbled.borrow_mut().entry(slot).or_insert_with(|| {
+        self.corrupted.borrow_mut().entry(slot).or_insert_with(|| {
             position.epoch = position.epoch.next();
             to
         });
@@ -55,8 +55,8 @@ impl Conditions {
 
     /// Returns whether member `to` received a corrupted message for `slot`.
     #[must_use]
-    pub fn was_garbled(&self, slot: Slot, to: Option<Member>) -> bool {
-        self.garbled.borrow().get(&slot).is_some_and(|&it| Some(it) == to)
+    pub fn was_corrupted(&self, slot: Slot, to: Option<Member>) -> bool {
+        self.corrupted.borrow().get(&slot).is_some_and(|&it| Some(it) == to)
     }
 
     /// Updates the deficit from the number of operations invoked so far.

@@ -33,27 +33,27 @@ struct Entry {
 pub fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
     for slot in (0..GROUPS).map(|group| slot_of(group * GROUP_LEN)) {
         let is_in_sync = |node: &&&Node| {
-            node.core().me().is_some_and(|me| map.slot(slot).isr.contains(&me))
-                && node.core().map().slot(slot).ver == map.slot(slot).ver
+            node.controller().me().is_some_and(|me| map.slot(slot).isr.contains(&me))
+                && node.controller().map().slot(slot).ver == map.slot(slot).ver
         };
-        let mut copies: Vec<(Seq, Vec<Entry>)> = Vec::new();
+        let mut replicas: Vec<(Seq, Vec<Entry>)> = Vec::new();
         for node in nodes.iter().filter(is_in_sync) {
-            let Some(copy) = copy_of(node, slot) else { continue };
-            let other = copies.iter().find(|other| other.0 == copy.0);
-            if let Some(other) = other.filter(|other| other.1 != copy.1) {
-                let lone = |of: &[Entry], beside: &[Entry]| {
-                    let lone = of.iter().filter(|entry| !beside.contains(entry));
-                    lone.map(|entry| (entry.key, entry.version)).collect::<Vec<_>>()
+            let Some(replica) = replica_of(node, slot) else { continue };
+            let other = replicas.iter().find(|other| other.0 == replica.0);
+            if let Some(other) = other.filter(|other| other.1 != replica.1) {
+                let difference = |of: &[Entry], others: &[Entry]| {
+                    let difference = of.iter().filter(|entry| !others.contains(entry));
+                    difference.map(|entry| (entry.key, entry.version)).collect::<Vec<_>>()
                 };
                 let text = format!(
                     "{slot:?} at {:?}: only one replica has {:?}, only the other has {:?}",
-                    copy.0,
-                    lone(&other.1, &copy.1),
-                    lone(&copy.1, &other.1)
+                    replica.0,
+                    difference(&other.1, &replica.1),
+                    difference(&replica.1, &other.1)
                 );
                 return Err(Anomaly { kind: "copies-differ", text });
             }
-            copies.push(copy);
+            replicas.push(replica);
         }
     }
     Ok(())
@@ -61,14 +61,14 @@ pub fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
 
 /// Returns the last sequence number and the entries of a node's replica. Returns `None` if the node
 /// has always been the only member.
-fn copy_of(node: &Node, slot: Slot) -> Option<(Seq, Vec<Entry>)> {
-    let cell = node.shards().read(node.shards().shard_of(slot));
-    let last = cell.replicas()?.last(slot);
+fn replica_of(node: &Node, slot: Slot) -> Option<(Seq, Vec<Entry>)> {
+    let shard = node.shards().read(node.shards().shard_of(slot));
+    let last = shard.replicas()?.last(slot);
     let seed = HashSeed::new(HASH_SEED);
     let entry = |key: u32| {
         let name = name_of(key);
         let (bytes, at) = (name.as_bytes(), seed.key(name.as_bytes()));
-        let found = cell.shard().peek(NamespaceId::DEFAULT, bytes, at, UnixTime(0));
+        let found = shard.store().peek(NamespaceId::DEFAULT, bytes, at, UnixTime(0));
         let Lookup::Hit(entry) = found else { return None };
         if entry.deadlines() != Deadlines::NEVER {
             // A replica synced after the deadline does not receive the entry, although the primary

@@ -15,10 +15,10 @@ use ringhold_types::time::Duration;
 
 use crate::cluster::KEYS_MAX;
 use crate::cluster::conditions::Conditions;
-use crate::cluster::node::{Design, Node, Successor};
-use crate::cluster::takeover::{self, Ambush, Takeover};
+use crate::cluster::node::{Node, NodeConfig, Successor};
+use crate::cluster::takeover::{self, Takeover, TimedCut};
 use crate::history::Key;
-use crate::host::{Kind, PauseKind};
+use crate::host::{HostKind, PauseKind};
 use crate::machine::HostId;
 use crate::world::World;
 
@@ -26,20 +26,20 @@ use crate::world::World;
 const DEAD_MS_MAX: u64 = 1000;
 /// Range of a long outage after the fault's first phase, in ms. Members are declared dead after 15
 /// s.
-const GONE_MS: [u64; 2] = [12_000, 20_000];
+const OUTAGE_MS: [u64; 2] = [12_000, 20_000];
 /// Time that two nodes stay partitioned after the fault's first phase, in ms. They suspect each
 /// other after 600 ms, and the leader breaks a tie after another 500 ms.
-const APART_MS: u64 = 2500;
+const PARTITION_MS: u64 = 2500;
 /// Range of time from a node's partition to its crash, in ms, chosen so that its failure reports
 /// are sent but not yet decided. The node suspects its peers after 600 ms, and the leader holds the
 /// report for 250 ms.
-const ACCUSING_MS: [u64; 2] = [650, 950];
+const REPORT_WINDOW_MS: [u64; 2] = [650, 950];
 /// Maximum segment loss rate of [`Fault::Loss`], per mille.
 const LOST_PER_MILLE_MAX: u64 = 50;
 /// One-way delay of a slow link. The round trip exceeds the suspicion timeout of 600 ms.
-const DISTANCE: Duration = Duration::from_millis(330);
+const SLOW_LINK_DELAY: Duration = Duration::from_millis(330);
 /// Time that the nodes of [`Fault::ManySilent`] stay paused after the first phase.
-const SILENCE: Duration = Duration::from_millis(16_000);
+const MASS_PAUSE: Duration = Duration::from_millis(16_000);
 /// Duration of temporary memory pressure.
 const SQUEEZE: Duration = Duration::from_millis(2500);
 /// Time allowed for messages caused by a fault to arrive.
@@ -127,42 +127,42 @@ impl Fault {
 
 /// An action performed at the end of a fault's phase.
 #[derive(Clone, Debug)]
-pub(super) enum Deed {
+pub(super) enum Action {
     Kill(HostId),
     Vanish(HostId),
     Start(HostId),
-    Mend(HostId, HostId),
+    Heal(HostId, HostId),
     Resume(HostId),
     /// Stops the process with the duplicate name.
     End(HostId),
     /// Ends segment loss.
-    Deliver,
+    EndLoss,
     /// Restores the normal latency of a link.
-    Quicken(HostId, HostId),
+    RestoreLatency(HostId, HostId),
     /// Stops corrupting messages.
-    Ungarble(Rc<Conditions>),
-    /// Cuts a link until [`Deed::Reconnect`].
+    EndCorruption(Rc<Conditions>),
+    /// Cuts a link until [`Action::Reconnect`].
     Cut(HostId, HostId),
     Reconnect,
-    Ambush(Ambush),
+    ArmCut(TimedCut),
     /// Records the newest map just before hosts are permanently lost.
-    Doom,
+    RecordMap,
     /// Forces a takeover on this host, as an operator would.
-    Force(HostId),
+    ForceTakeover(HostId),
     /// Replaces a lost host with a new one.
-    Replace(HostId, Design),
+    Replace(HostId, NodeConfig),
     /// Ends memory pressure.
-    Relieve(Rc<Conditions>),
+    RestoreMemory(Rc<Conditions>),
 }
 
 /// The phases that follow a fault's first phase, each with its initial actions and its duration.
 /// The last element ends the fault.
-pub(super) type Rest = VecDeque<(Vec<Deed>, Duration)>;
+pub(super) type Phases = VecDeque<(Vec<Action>, Duration)>;
 
 /// The active cluster-specific faults.
 #[derive(Debug, Default)]
 pub struct Faults {
-    active: BTreeMap<u32, Rest>,
+    active: BTreeMap<u32, Phases>,
     /// Duration of the latest fault's first phase, or `None` for a random duration.
     first_length: Option<Duration>,
     count: u32,
@@ -172,62 +172,69 @@ pub struct Faults {
 
 /// The cluster state needed to choose the targets of a fault.
 #[derive(Clone, Debug)]
-pub struct Scene {
+pub struct FaultContext {
     /// Hosts whose node is running.
     pub nodes: Vec<HostId>,
     /// Host of the metadata leader.
     pub leader: Option<HostId>,
     /// Host of the sole voter, as in a two-node cluster. When partitioned it continues alone, so
     /// its data is lost if it then crashes.
-    pub decides_alone: Option<HostId>,
+    pub sole_voter: Option<HostId>,
     /// Configuration for new nodes.
-    pub design: Design,
+    pub design: NodeConfig,
     /// Whether the run tests the guarantees for one fault at a time.
     pub is_one_at_a_time: bool,
 }
 
-impl Scene {
+impl FaultContext {
     /// Splits the nodes into voters and non-voters. Returns `None` if there is no leader or a node
     /// is not running.
     pub(super) fn voters_and_others(&self, world: &World) -> Option<(Vec<HostId>, Vec<HostId>)> {
-        let log_of = |host: HostId| world.host(host).machine::<Node>()?.core().log();
+        let log_of = |host: HostId| world.host(host).machine::<Node>()?.controller().log();
         let voters = &log_of(self.leader?)?.membership().voters;
         let votes =
             |host: &HostId| log_of(*host).is_some_and(|log| voters.contains(&log.raft_id()));
-        let are_all_there = self.nodes.len() == world.of_kind(Kind::Node).count();
+        let are_all_running = self.nodes.len() == world.of_kind(HostKind::Node).count();
         let mut others = self.nodes.clone();
         let voting = others.extract_if(.., |host| votes(host)).collect();
-        are_all_there.then_some((voting, others))
+        are_all_running.then_some((voting, others))
     }
 }
 
 impl Faults {
     /// Starts a random fault and returns its number, or `None` if the chosen fault is not possible
     /// now.
-    pub fn begin_any(&mut self, world: &mut World, scene: &Scene, prng: &mut Prng) -> Option<u32> {
-        let fault = Fault::ALL[below(prng, Fault::ALL.len())];
-        self.begin(world, scene, fault, prng)
+    pub fn begin_any(
+        &mut self,
+        world: &mut World,
+        context: &FaultContext,
+        prng: &mut Prng,
+    ) -> Option<u32> {
+        let fault = Fault::ALL[random_index(prng, Fault::ALL.len())];
+        self.begin(world, context, fault, prng)
     }
 
     /// Starts `fault` and returns its number, or `None` if it is not possible now.
     pub fn begin(
         &mut self,
         world: &mut World,
-        scene: &Scene,
+        context: &FaultContext,
         fault: Fault,
         prng: &mut Prng,
     ) -> Option<u32> {
-        if matches!(fault, Fault::Namesake) && scene.design.successor == Successor::NewNode {
+        if matches!(fault, Fault::Namesake) && context.design.successor == Successor::NewNode {
             return None;
         }
-        let rest = strike(world, scene, fault, prng)?;
+        let phases = inject(world, context, fault, prng)?;
         world.cover(fault.event());
-        world.note(|| format!("{}, then {rest:?}", fault.event()));
+        world.note(|| format!("{}, then {phases:?}", fault.event()));
         self.count += 1;
-        self.active.insert(self.count, rest);
-        let is_accuser = matches!(fault, Fault::Accuser);
-        self.first_length = is_accuser.then(|| {
-            Duration::from_millis(ACCUSING_MS[0] + prng.below(ACCUSING_MS[1] - ACCUSING_MS[0]))
+        self.active.insert(self.count, phases);
+        let crashes_after_report = matches!(fault, Fault::Accuser);
+        self.first_length = crashes_after_report.then(|| {
+            Duration::from_millis(
+                REPORT_WINDOW_MS[0] + prng.below(REPORT_WINDOW_MS[1] - REPORT_WINDOW_MS[0]),
+            )
         });
         if matches!(fault, Fault::Squeeze) {
             self.first_length = Some(SQUEEZE);
@@ -243,89 +250,94 @@ impl Faults {
 
     /// Ends the current phase of a fault. Returns the duration of the next phase, or `None` if the
     /// fault is over.
-    pub fn go_on(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
-        let rest = self.active.get_mut(&fault)?;
-        let (deeds, length) = rest.pop_front()?;
-        let is_over = rest.is_empty();
+    pub fn advance(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
+        let phases = self.active.get_mut(&fault)?;
+        let (actions, length) = phases.pop_front()?;
+        let is_over = phases.is_empty();
         if is_over {
             self.active.remove(&fault);
         }
-        deeds.into_iter().for_each(|deed| act(world, deed, &mut self.takeover));
+        actions.into_iter().for_each(|action| perform(world, action, &mut self.takeover));
         (!is_over).then_some(length)
     }
 }
 
-fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Option<Rest> {
-    let Scene { nodes, leader, .. } = scene;
-    let victim = *nodes.get(below(prng, nodes.len()))?;
-    let is_promised = |victim| !scene.is_one_at_a_time || scene.decides_alone != Some(victim);
+fn inject(
+    world: &mut World,
+    context: &FaultContext,
+    fault: Fault,
+    prng: &mut Prng,
+) -> Option<Phases> {
+    let FaultContext { nodes, leader, .. } = context;
+    let victim = *nodes.get(random_index(prng, nodes.len()))?;
+    let is_tolerated = |victim| !context.is_one_at_a_time || context.sole_voter != Some(victim);
     let without = |one: HostId| nodes.iter().copied().filter(move |&other| other != one);
     let both = |one, other| [(one, other), (other, one)];
-    let at_end = |deeds| Some(Rest::from([(deeds, Duration::ZERO)]));
+    let at_end = |actions| Some(Phases::from([(actions, Duration::ZERO)]));
     match fault {
-        Fault::Deaf if !is_promised(victim) => None,
+        Fault::Deaf if !is_tolerated(victim) => None,
         Fault::Deaf => {
             let cuts: Vec<_> = without(victim).map(|other| (other, victim)).collect();
-            sicken(world, victim, &cuts, prng)
+            partition_then_crash(world, victim, &cuts, prng)
         }
         Fault::CutOff => {
             let leader = leader.filter(|&leader| leader != victim)?;
             let lost = without(victim).filter(|&other| other != leader);
             let cuts: Vec<_> = lost.flat_map(|other| both(other, victim)).collect();
-            sicken(world, victim, &cuts, prng)
+            partition_then_crash(world, victim, &cuts, prng)
         }
         Fault::SickLeader => {
-            let leader = leader.filter(|&leader| is_promised(leader))?;
+            let leader = leader.filter(|&leader| is_tolerated(leader))?;
             let mut lost: Vec<HostId> = without(leader).collect();
             while lost.len() > 2 && prng.chance(1, 2) {
-                lost.swap_remove(below(prng, lost.len()));
+                lost.swap_remove(random_index(prng, lost.len()));
             }
             // Cut the leader's incoming links, its outgoing links, or both.
-            let ways = [0..1, 1..2, 0..2][below(prng, 3)].clone();
+            let directions = [0..1, 1..2, 0..2][random_index(prng, 3)].clone();
             let cuts =
-                lost.into_iter().flat_map(|other| both(other, leader)[ways.clone()].to_vec());
-            sicken(world, leader, &cuts.collect::<Vec<_>>(), prng)
+                lost.into_iter().flat_map(|other| both(other, leader)[directions.clone()].to_vec());
+            partition_then_crash(world, leader, &cuts.collect::<Vec<_>>(), prng)
         }
         Fault::PausedLeader => {
             let leader = (*leader)?;
             world.pause(leader, PauseKind::Between);
-            at_end(vec![Deed::Resume(leader)])
+            at_end(vec![Action::Resume(leader)])
         }
         Fault::Namesake => {
-            let design = Design { name_of: Some(victim.0), ..scene.design.clone() };
-            at_end(vec![Deed::End(world.add_host(Kind::Guest, design.into_factory()))])
+            let design = NodeConfig { name_of: Some(victim.0), ..context.design.clone() };
+            at_end(vec![Action::End(world.add_host(HostKind::Extra, design.into_factory()))])
         }
-        Fault::Squeeze => Some(squeeze(world, &scene.design.conditions)),
-        Fault::MajorityGone => takeover::strike(world, scene, prng),
-        Fault::Garble => Some(garble(&scene.design.conditions)),
-        Fault::Distant => distance(world, without((*leader)?).collect(), prng),
-        Fault::ManySilent => silence(world, scene),
-        Fault::MuteSqueeze => Some(mute_squeeze(world, scene, victim)),
+        Fault::Squeeze => Some(squeeze(world, &context.design.conditions)),
+        Fault::MajorityGone => takeover::plan(world, context, prng),
+        Fault::Garble => Some(corrupt_messages(&context.design.conditions)),
+        Fault::Distant => slow_link(world, without((*leader)?).collect(), prng),
+        Fault::ManySilent => pause_many(world, context),
+        Fault::MuteSqueeze => Some(mute_squeeze(world, context, victim)),
         Fault::Loss => {
             world.lose_segments(1 + prng.below(LOST_PER_MILLE_MAX));
-            at_end(vec![Deed::Deliver])
+            at_end(vec![Action::EndLoss])
         }
         Fault::LongGone => {
-            let is_another_gone = !scene.is_one_at_a_time && prng.chance(1, 2);
+            let is_another_gone = !context.is_one_at_a_time && prng.chance(1, 2);
             let other = without(victim).next().filter(|_| is_another_gone);
             Some(vanish_for_long(world, std::iter::once(victim).chain(other).collect(), prng))
         }
-        Fault::TwoAtOnce | Fault::Accuser if scene.is_one_at_a_time => None,
+        Fault::TwoAtOnce | Fault::Accuser if context.is_one_at_a_time => None,
         Fault::TwoAtOnce => {
             let other = without(victim).next_back()?;
             [victim, other].into_iter().for_each(|host| world.kill(host));
-            at_end(vec![Deed::Start(victim), Deed::Start(other)])
+            at_end(vec![Action::Start(victim), Action::Start(other)])
         }
         // `Accuser` counts as two faults: one node is partitioned while another crashes.
         Fault::Apart | Fault::Accuser => {
-            let cuts = parting(victim, (*leader)?, without(victim).collect(), prng)?;
+            let cuts = mutual_partition(victim, (*leader)?, without(victim).collect(), prng)?;
             if let Fault::Accuser = fault {
-                return sicken(world, victim, &cuts, prng);
+                return partition_then_crash(world, victim, &cuts, prng);
             }
             cuts.iter().for_each(|&(from, to)| world.cut(from, to));
-            let mended = cuts.into_iter().map(|(from, to)| Deed::Mend(from, to)).collect();
-            let length = Duration::from_millis(APART_MS);
-            Some(Rest::from([(Vec::new(), length), (mended, Duration::ZERO)]))
+            let heals = cuts.into_iter().map(|(from, to)| Action::Heal(from, to)).collect();
+            let length = Duration::from_millis(PARTITION_MS);
+            Some(Phases::from([(Vec::new(), length), (heals, Duration::ZERO)]))
         }
     }
 }
@@ -337,67 +349,67 @@ pub fn allow_eviction(world: &mut World) {
 }
 
 /// Puts all nodes under memory pressure.
-pub fn tighten(world: &mut World, conditions: &Conditions) {
+pub fn limit_memory(world: &mut World, conditions: &Conditions) {
     allow_eviction(world);
     conditions.is_tight.set(true);
 }
 
-fn vanish_for_long(world: &mut World, gone: Vec<HostId>, prng: &mut Prng) -> Rest {
+fn vanish_for_long(world: &mut World, gone: Vec<HostId>, prng: &mut Prng) -> Phases {
     gone.iter().for_each(|&host| world.vanish(host));
-    let length = Duration::from_millis(GONE_MS[0] + prng.below(GONE_MS[1] - GONE_MS[0]));
-    let returns = gone.into_iter().map(Deed::Start).collect();
-    Rest::from([(Vec::new(), length), (returns, Duration::ZERO)])
+    let length = Duration::from_millis(OUTAGE_MS[0] + prng.below(OUTAGE_MS[1] - OUTAGE_MS[0]));
+    let returns = gone.into_iter().map(Action::Start).collect();
+    Phases::from([(Vec::new(), length), (returns, Duration::ZERO)])
 }
 
-fn distance(world: &mut World, mut among: Vec<HostId>, prng: &mut Prng) -> Option<Rest> {
+fn slow_link(world: &mut World, mut among: Vec<HostId>, prng: &mut Prng) -> Option<Phases> {
     let one = among.pop()?;
-    let other = *among.get(below(prng, among.len()))?;
-    world.slow(one, other, DISTANCE);
-    world.slow(other, one, DISTANCE);
-    let end = vec![Deed::Quicken(one, other), Deed::Quicken(other, one)];
-    Some(Rest::from([
-        (Vec::new(), Duration::from_millis(APART_MS)),
+    let other = *among.get(random_index(prng, among.len()))?;
+    world.slow(one, other, SLOW_LINK_DELAY);
+    world.slow(other, one, SLOW_LINK_DELAY);
+    let end = vec![Action::RestoreLatency(one, other), Action::RestoreLatency(other, one)];
+    Some(Phases::from([
+        (Vec::new(), Duration::from_millis(PARTITION_MS)),
         (end, SETTLING),
         (Vec::new(), Duration::ZERO),
     ]))
 }
 
-fn silence(world: &mut World, scene: &Scene) -> Option<Rest> {
-    let (mut voters, mut silent) = scene.voters_and_others(world)?;
+fn pause_many(world: &mut World, context: &FaultContext) -> Option<Phases> {
+    let (mut voters, mut paused) = context.voters_and_others(world)?;
     let minority = voters.len().saturating_sub(1) / 2;
-    voters.retain(|&host| Some(host) != scene.leader);
-    silent.extend(voters.into_iter().take(minority));
-    if silent.len() <= (scene.nodes.len() / 3).max(1) {
+    voters.retain(|&host| Some(host) != context.leader);
+    paused.extend(voters.into_iter().take(minority));
+    if paused.len() <= (context.nodes.len() / 3).max(1) {
         return None;
     }
-    silent.iter().for_each(|&host| world.pause(host, PauseKind::Between));
-    Some(Rest::from([
-        (Vec::new(), SILENCE),
-        (silent.into_iter().map(Deed::Resume).collect(), Duration::ZERO),
+    paused.iter().for_each(|&host| world.pause(host, PauseKind::Between));
+    Some(Phases::from([
+        (Vec::new(), MASS_PAUSE),
+        (paused.into_iter().map(Action::Resume).collect(), Duration::ZERO),
     ]))
 }
 
-fn garble(conditions: &Rc<Conditions>) -> Rest {
-    conditions.is_garbling.set(true);
-    Rest::from([
-        (vec![Deed::Ungarble(Rc::clone(conditions))], SETTLING),
+fn corrupt_messages(conditions: &Rc<Conditions>) -> Phases {
+    conditions.is_corrupting.set(true);
+    Phases::from([
+        (vec![Action::EndCorruption(Rc::clone(conditions))], SETTLING),
         (Vec::new(), Duration::ZERO),
     ])
 }
 
-fn mute_squeeze(world: &mut World, scene: &Scene, victim: HostId) -> Rest {
-    let mut rest = squeeze(world, &scene.design.conditions);
-    for &other in scene.nodes.iter().filter(|&&other| other != victim) {
+fn mute_squeeze(world: &mut World, context: &FaultContext, victim: HostId) -> Phases {
+    let mut phases = squeeze(world, &context.design.conditions);
+    for &other in context.nodes.iter().filter(|&&other| other != victim) {
         world.cut(victim, other);
-        rest[1].0.push(Deed::Mend(victim, other));
+        phases[1].0.push(Action::Heal(victim, other));
     }
-    rest
+    phases
 }
 
-fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Rest {
-    tighten(world, conditions);
-    Rest::from([
-        (vec![Deed::Relieve(Rc::clone(conditions))], SETTLING),
+fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Phases {
+    limit_memory(world, conditions);
+    Phases::from([
+        (vec![Action::RestoreMemory(Rc::clone(conditions))], SETTLING),
         (Vec::new(), Duration::ZERO),
     ])
 }
@@ -408,7 +420,7 @@ fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Rest {
 /// The victim and that node then have no relay between them, and each reports the other with equal
 /// justification. This needs at least four nodes: with three, the other node would receive nothing
 /// at all.
-fn parting(
+fn mutual_partition(
     victim: HostId,
     leader: HostId,
     others: Vec<HostId>,
@@ -418,66 +430,66 @@ fn parting(
     if victim == leader || others.len() < 2 {
         return None;
     }
-    let unheard = others[below(prng, others.len())];
+    let unreachable_host = others[random_index(prng, others.len())];
     let mut cuts: Vec<(HostId, HostId)> = others.iter().map(|&other| (victim, other)).collect();
-    cuts.push((leader, unheard));
+    cuts.push((leader, unreachable_host));
     Some(cuts)
 }
 
 /// Applies `cuts` and schedules the victim's crash. Returns `None` unless the cuts separate it from
 /// at least two nodes.
-fn sicken(
+fn partition_then_crash(
     world: &mut World,
     victim: HostId,
     cuts: &[(HostId, HostId)],
     prng: &mut Prng,
-) -> Option<Rest> {
-    let rest = death_after(victim, cuts, prng)?;
+) -> Option<Phases> {
+    let phases = crash_phases(victim, cuts, prng)?;
     cuts.iter().for_each(|&(from, to)| world.cut(from, to));
-    Some(rest)
+    Some(phases)
 }
 
 /// Returns the phases that crash and restart the victim, or `None` unless `cuts` separate it from
 /// at least two nodes.
-fn death_after(victim: HostId, cuts: &[(HostId, HostId)], prng: &mut Prng) -> Option<Rest> {
+fn crash_phases(victim: HostId, cuts: &[(HostId, HostId)], prng: &mut Prng) -> Option<Phases> {
     let lost = |&(from, to): &(HostId, HostId)| if from == victim { to } else { from };
     let first = lost(cuts.first()?);
     if cuts.iter().all(|cut| lost(cut) == first) {
         return None;
     }
-    let death = if prng.chance(1, 2) { Deed::Kill(victim) } else { Deed::Vanish(victim) };
+    let death = if prng.chance(1, 2) { Action::Kill(victim) } else { Action::Vanish(victim) };
     let length = Duration::from_millis(10 + prng.below(DEAD_MS_MAX));
-    let mended = cuts.iter().map(|&(from, to)| Deed::Mend(from, to));
-    let end = std::iter::once(Deed::Start(victim)).chain(mended).collect();
-    Some(Rest::from([(vec![death], length), (end, Duration::ZERO)]))
+    let heals = cuts.iter().map(|&(from, to)| Action::Heal(from, to));
+    let end = std::iter::once(Action::Start(victim)).chain(heals).collect();
+    Some(Phases::from([(vec![death], length), (end, Duration::ZERO)]))
 }
 
-fn act(world: &mut World, deed: Deed, takeover: &mut Takeover) {
-    match deed {
-        Deed::Kill(host) => world.kill(host),
-        Deed::Vanish(host) => world.vanish(host),
-        Deed::Start(host) => world.start(host),
-        Deed::Mend(from, to) => world.mend(from, to),
-        Deed::Resume(host) => world.resume(host),
-        Deed::End(host) if world.host(host).has_process() => world.kill(host),
+fn perform(world: &mut World, action: Action, takeover: &mut Takeover) {
+    match action {
+        Action::Kill(host) => world.kill(host),
+        Action::Vanish(host) => world.vanish(host),
+        Action::Start(host) => world.start(host),
+        Action::Heal(from, to) => world.heal(from, to),
+        Action::Resume(host) => world.resume(host),
+        Action::End(host) if world.host(host).has_process() => world.kill(host),
         // The process is about to be restarted, which only taking its host down prevents.
-        Deed::End(host) => world.vanish(host),
-        Deed::Cut(from, to) => takeover.cut(world, (from, to)),
-        Deed::Reconnect => takeover.mend(world),
-        Deed::Ambush(ambush) => takeover.lay(world, ambush),
-        Deed::Doom => takeover.doom(world),
-        Deed::Force(heir) => takeover.force(world, heir),
-        Deed::Replace(host, design) => world.replace_host(host, design.into_factory()),
-        Deed::Quicken(from, to) => world.slow(from, to, Duration::ZERO),
-        Deed::Deliver => world.lose_segments(0),
-        Deed::Relieve(conditions) => {
+        Action::End(host) => world.vanish(host),
+        Action::Cut(from, to) => takeover.cut(world, (from, to)),
+        Action::Reconnect => takeover.heal(world),
+        Action::ArmCut(ambush) => takeover.arm(world, ambush),
+        Action::RecordMap => takeover.record_map(world),
+        Action::ForceTakeover(successor) => takeover.force(world, successor),
+        Action::Replace(host, design) => world.replace_host(host, design.into_factory()),
+        Action::RestoreLatency(from, to) => world.slow(from, to, Duration::ZERO),
+        Action::EndLoss => world.lose_segments(0),
+        Action::RestoreMemory(conditions) => {
             conditions.is_tight.set(false);
         }
-        Deed::Ungarble(conditions) => conditions.is_garbling.set(false),
+        Action::EndCorruption(conditions) => conditions.is_corrupting.set(false),
     }
 }
 
 /// Returns a random index below `len`, or 0 if `len` is 0.
-pub(super) fn below(prng: &mut Prng, len: usize) -> usize {
+pub(super) fn random_index(prng: &mut Prng, len: usize) -> usize {
     usize::try_from(prng.below(len.max(1) as u64)).unwrap_or(0)
 }

@@ -17,7 +17,7 @@ use crate::check::Anomaly;
 use crate::cluster::node::Node;
 use crate::cluster::{GROUPS, groups};
 use crate::history::Key;
-use crate::host::Kind;
+use crate::host::HostKind;
 use crate::time::Moment;
 use crate::workload::GROUP_LEN;
 use crate::world::World;
@@ -26,21 +26,21 @@ use crate::world::World;
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
 /// Each slot is checked in one sample out of this many. A fault affects many slots alike, so every
 /// sample includes some of them.
-const TURNS: u32 = 4;
+const SAMPLE_STRIDE: u32 = 4;
 
 /// State accumulated from earlier samples.
 #[derive(Debug, Default)]
 pub struct Invariants {
     /// The newest map that any node has held.
     map: Option<Arc<Map>>,
-    slots: [Served; GROUPS as usize],
-    turn: u32,
+    slots: [HighWaterMark; GROUPS as usize],
+    sample_idx: u32,
     recovery: Recovery,
 }
 
 /// The highest epoch and commit position reached by any primary of a slot.
 #[derive(Clone, Copy, Debug, Default)]
-struct Served {
+struct HighWaterMark {
     epoch: Epoch,
     commit: (Generation, Seq),
 }
@@ -49,14 +49,14 @@ struct Served {
 enum Recovery {
     /// A fault is active.
     #[default]
-    Struck,
+    Faulted,
     /// No fault has been active since this time, and recovery may take this long.
     Due(Moment, Duration),
     Done,
 }
 
 /// A running member and its local time.
-struct Live<'a> {
+struct LiveMember<'a> {
     me: Member,
     node: &'a Node,
     now: Instant,
@@ -64,7 +64,7 @@ struct Live<'a> {
 
 impl Invariants {
     /// Remembers `map` if it is the newest so far.
-    pub fn note(&mut self, map: &Arc<Map>) {
+    pub fn observe_map(&mut self, map: &Arc<Map>) {
         if self.map.as_ref().is_none_or(|known| known.idx < map.idx) {
             self.map = Some(Arc::clone(map));
         }
@@ -77,18 +77,18 @@ impl Invariants {
     /// Returns `two-primaries` (S2), `commit-missing` (S3), `logs-differ` (S5) or `slow-recovery`
     /// (S7).
     pub fn sample(&mut self, world: &World, is_calm: bool) -> Result<(), Anomaly> {
-        let hosts = world.hosts().iter().filter(|host| host.kind() != Kind::Client);
-        let live: Vec<Live<'_>> = hosts
+        let hosts = world.hosts().iter().filter(|host| host.kind() != HostKind::Client);
+        let live: Vec<LiveMember<'_>> = hosts
             .filter_map(|host| {
                 let node = host.machine::<Node>()?;
-                Some(Live { me: node.core().me()?, node, now: host.local(world.now()) })
+                Some(LiveMember { me: node.controller().me()?, node, now: host.local(world.now()) })
             })
             .collect();
-        live.iter().for_each(|one| self.note(one.node.core().map()));
+        live.iter().for_each(|one| self.observe_map(one.node.controller().map()));
         let Some(map) = self.map.clone() else { return Ok(()) };
-        self.turn = (self.turn + 1) % TURNS;
-        for (group, slot) in groups().filter(|it| it.0 % TURNS == self.turn) {
-            if world.history().forfeited.contains(&Key(group * GROUP_LEN)) {
+        self.sample_idx = (self.sample_idx + 1) % SAMPLE_STRIDE;
+        for (group, slot) in groups().filter(|it| it.0 % SAMPLE_STRIDE == self.sample_idx) {
+            if world.history().unchecked_keys.contains(&Key(group * GROUP_LEN)) {
                 continue;
             }
             let served = &mut self.slots[group as usize];
@@ -96,22 +96,22 @@ impl Invariants {
             let checked = served
                 .check_primaries(&live, slot)
                 .and_then(|()| served.check_logs(&live, slot, config));
-            checked.map_err(|(kind, who)| Anomaly {
+            checked.map_err(|(kind, member)| Anomaly {
                 kind,
-                text: format!("{} {slot:?} at {who}: {served:?}, {config:?}", world.now()),
+                text: format!("{} {slot:?} at {member}: {served:?}, {config:?}", world.now()),
             })?;
         }
         self.recovery =
-            if is_calm { self.recovery.next(world.now(), &live, &map)? } else { Recovery::Struck };
+            if is_calm { self.recovery.next(world.now(), &live, &map)? } else { Recovery::Faulted };
         Ok(())
     }
 }
 
-impl Served {
+impl HighWaterMark {
     /// Checks S2: once an epoch has been served, no primary of an older epoch may serve a read.
     fn check_primaries(
         &mut self,
-        live: &[Live<'_>],
+        live: &[LiveMember<'_>],
         slot: Slot,
     ) -> Result<(), (&'static str, Member)> {
         let mut oldest: Option<(Epoch, Member)> = None;
@@ -136,7 +136,7 @@ impl Served {
     /// replicas the shorter log is a prefix of the longer, as far as the logs are retained.
     fn check_logs(
         &self,
-        live: &[Live<'_>],
+        live: &[LiveMember<'_>],
         slot: Slot,
         config: &SlotConfig,
     ) -> Result<(), (&'static str, Member)> {
@@ -145,21 +145,21 @@ impl Served {
                 let replicas = one.node.shards().replicas(slot)?;
                 // A member that has not yet seen a slot reset may still hold the previous
                 // generation.
-                let is_told = replicas.view().map.slot(slot).generation == config.generation;
-                let is_void =
-                    replicas.role(slot) == Role::Idle && one.node.shards().has_voided(slot);
-                (is_told && !is_void).then_some((one.me, replicas))
+                let is_current = replicas.view().map.slot(slot).generation == config.generation;
+                let is_invalid =
+                    replicas.role(slot) == Role::Idle && one.node.shards().was_invalidated(slot);
+                (is_current && !is_invalid).then_some((one.me, replicas))
             })
         };
-        for (who, copy) in in_sync() {
-            let seq = copy.last(slot);
+        for (member, replica) in in_sync() {
+            let seq = replica.last(slot);
             if (config.generation, seq) < self.commit {
-                return Err(("commit-missing", who));
+                return Err(("commit-missing", member));
             }
-            let last = copy.position(slot, seq);
+            let last = replica.position(slot, seq);
             if in_sync().filter_map(|other| other.1.position(slot, seq)).any(|it| Some(it) != last)
             {
-                return Err(("logs-differ", who));
+                return Err(("logs-differ", member));
             }
         }
         Ok(())
@@ -168,17 +168,17 @@ impl Served {
 
 impl Recovery {
     /// Checks S7 (recovery time) while no fault is active, and returns the next state.
-    fn next(self, now: Moment, live: &[Live<'_>], map: &Map) -> Result<Self, Anomaly> {
+    fn next(self, now: Moment, live: &[LiveMember<'_>], map: &Map) -> Result<Self, Anomaly> {
         let (since, mut limit) = match self {
-            Self::Struck => (now, RECOVERY_MAX),
+            Self::Faulted => (now, RECOVERY_MAX),
             Self::Due(since, limit) => (since, limit),
             Self::Done => return Ok(self),
         };
         let find =
             |member: Member| live.iter().find(|one| one.me == member && map.is_alive(member));
-        let takers =
-            map.nodes().filter(|(id, it)| it.takes_data() && find(it.member(*id)).is_some());
-        let copies = takers.count().min(map.settings.replicas.into());
+        let data_nodes =
+            map.nodes().filter(|(id, it)| it.is_live_data_node() && find(it.member(*id)).is_some());
+        let replicas_wanted = data_nodes.count().min(map.settings.replicas.into());
         let running = |config: &SlotConfig| config.isr.iter().filter_map(|&it| find(it)).count();
         let configs = || map.configs().map(|it| it.0).filter(|config| config.generation.0 > 0);
         let is_served = |slot: Slot| {
@@ -187,7 +187,7 @@ impl Recovery {
                 .and_then(find)
                 .is_some_and(|one| one.node.role(slot) == Role::Primary(Phase::Serving))
         };
-        let degraded = configs().find(|config| running(config) < copies);
+        let degraded = configs().find(|config| running(config) < replicas_wanted);
         let unserved = || groups().find(|it| !is_served(it.1)).map(|it| map.slot(it.1));
         let Some(config) = degraded.or_else(unserved) else { return Ok(Self::Done) };
         if now.since(since) > limit && configs().any(|config| running(config) == 0) {

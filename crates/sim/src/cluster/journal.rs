@@ -11,12 +11,12 @@ use crate::machine::{Output, Outputs};
 #[derive(Debug, Default)]
 pub struct Journal {
     last: [Option<Serving>; GROUPS as usize],
-    untold: Vec<Output>,
+    unreported: Vec<Output>,
 }
 
 impl Journal {
     /// Records the changes made by one step of a shard.
-    pub fn note(&mut self, replicas: &Replicas) {
+    pub fn record(&mut self, replicas: &Replicas) {
         for (group, slot) in groups().filter(|&(_, slot)| replicas.has(slot)) {
             let config = replicas.view().map.slot(slot);
             let is_serving =
@@ -28,13 +28,13 @@ impl Journal {
                 seq: replicas.last(slot).0,
             });
             if std::mem::replace(&mut self.last[group as usize], serving) != serving {
-                self.untold.push(Output::Serves { group, serving });
+                self.unreported.push(Output::Serves { group, serving });
             }
         }
     }
 
     /// Reports the recorded changes to the history.
-    pub fn tell(&mut self, out: &mut Outputs) {
-        self.untold.drain(..).for_each(|output| out.push(output));
+    pub fn report(&mut self, out: &mut Outputs) {
+        self.unreported.drain(..).for_each(|output| out.push(output));
     }
 }

@@ -40,7 +40,7 @@ impl Memory {
 
     /// Sets the memory limit according to `conditions`. The tight limit cannot hold everything that
     /// clients write.
-    pub(super) fn follow(&self, conditions: &Conditions) {
+    pub(super) fn update_limit(&self, conditions: &Conditions) {
         let limit = if conditions.is_tight.get() { LIMIT_TIGHT } else { LIMIT };
         self.budget.set_limit(limit).expect("the limit is large enough for the shards");
     }

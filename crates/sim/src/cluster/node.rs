@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::codec::Encode as _;
 use ringhold_cluster::map::node::{Addresses, Announcement};
-use ringhold_cluster::map::{AckMode, ClusterId, Founding, Settings};
+use ringhold_cluster::map::{AckMode, BootstrapParams, ClusterId, Settings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::{self, Expected};
 use ringhold_cluster::meta::membership::RaftId;
@@ -20,7 +20,7 @@ use ringhold_node::membership::{
     Input as MemberInput, MemberMachine, Origin, Output as MemberOutput, Write,
 };
 use ringhold_node::shard::content_types::ContentTypes;
-use ringhold_node::shard::invalidation::Questions;
+use ringhold_node::shard::invalidation::InvalidationPolls;
 use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
@@ -30,10 +30,11 @@ use crate::cluster::conditions::Conditions;
 use crate::cluster::memory::Memory;
 use crate::cluster::operator::Order;
 use crate::cluster::shards::{Shards, Staggered};
-use crate::cluster::worker::{Speaks, Worker};
+use crate::cluster::worker::{Protocol, Worker};
 use crate::cluster::{changes, trace};
 use crate::machine::{
-    Address, Birth, ConnId, DiskId, Factory, Framing, HostId, Input, Machine, Output, Outputs,
+    Address, ConnId, DiskId, Factory, Framing, HostId, Input, Machine, Output, Outputs,
+    StartContext,
 };
 
 /// Port for HTTP clients.
@@ -43,9 +44,9 @@ pub const PORT_RESP: u16 = 3;
 /// Port for operator orders.
 pub const PORT_OPERATOR: u16 = 4;
 /// Port for Redis Cluster clients, which route requests themselves.
-pub const PORT_VIEW: u16 = 5;
+pub const PORT_RESP_CLUSTER: u16 = 5;
 /// Port on which near caches request invalidations.
-pub const PORT_CHANGES: u16 = 6;
+pub const PORT_INVALIDATIONS: u16 = 6;
 /// Interval in ticks at which shards reclaim expired entries, and the maximum number of entries per
 /// pass.
 const TICKS_PER_RECLAIM: u64 = 10;
@@ -66,35 +67,35 @@ const LOG: &str = "meta";
 /// The state machine of one simulated node process.
 #[derive(Debug)]
 pub struct Node {
-    participant: MemberMachine,
+    machine: MemberMachine,
     shards: Shards,
     worker: Worker,
     memory: Memory,
     conditions: Rc<Conditions>,
     ack: AckMode,
     /// The permanently lost members, while a forced takeover is in progress.
-    rescue: Option<Vec<Member>>,
+    takeover_lost: Option<Vec<Member>>,
     syncs: u64,
     ticks: u64,
     /// Startup delay of a node that starts late.
-    begins_after: Option<Duration>,
-    begins_at: Option<Instant>,
+    start_delay: Option<Duration>,
+    start_at: Option<Instant>,
     /// Connections from operators.
     operators: BTreeSet<ConnId>,
     /// Connections from clients that request invalidations, and the state of their requests.
-    curious: BTreeSet<ConnId>,
-    questions: Questions,
+    invalidation_conns: BTreeSet<ConnId>,
+    questions: InvalidationPolls,
     /// The host whose node is being reactivated, until the map shows it as active.
-    awaited: Option<u8>,
+    activating_host: Option<u8>,
     /// The progress of a graceful leave, if one was ordered.
     leaving: Option<admin::Leaving>,
     /// The voters last seen in this node's metadata log.
     voters: Vec<RaftId>,
-    /// See [`Design::is_staggered`]. Client input then waits for a map change or for the next step.
+    /// See [`NodeConfig::is_staggered`]. Client input then waits for a map change or for the next step.
     is_staggered: bool,
-    is_over: bool,
+    has_exited: bool,
     /// Reusable buffer for the outputs of the member machine. It is empty between steps.
-    wanted: Vec<MemberOutput>,
+    member_outputs: Vec<MemberOutput>,
 }
 
 /// The identity that a host's next process takes.
@@ -108,7 +109,7 @@ pub enum Successor {
 
 /// The configuration of a simulated node, which applies to every process of its host.
 #[derive(Clone, Debug)]
-pub struct Design {
+pub struct NodeConfig {
     /// Number of hosts that run nodes, numbered from 0. The first process of host 0 bootstraps the
     /// cluster.
     pub hosts: u32,
@@ -119,7 +120,7 @@ pub struct Design {
     /// The identity of the host's later processes.
     pub successor: Successor,
     /// Startup delay of the host's first process.
-    pub begins_after: Duration,
+    pub start_delay: Duration,
     /// The host whose node name this node uses, if not its own.
     pub name_of: Option<u32>,
     /// Whether shards receive a new map one at a time, with clients being served in between.
@@ -130,7 +131,7 @@ pub struct Design {
     pub witness: Option<u32>,
 }
 
-impl Design {
+impl NodeConfig {
     /// Returns a factory for the processes of a host.
     #[must_use]
     pub fn into_factory(self) -> Factory {
@@ -141,93 +142,94 @@ impl Design {
 impl Node {
     /// Creates a process for a host.
     #[must_use]
-    pub fn new(birth: &Birth<'_>, design: &Design) -> Self {
-        let Design { hosts, slots, .. } = *design;
+    pub fn new(birth: &StartContext<'_>, config: &NodeConfig) -> Self {
+        let NodeConfig { hosts, slots, .. } = *config;
         let mut prng = Prng::new(birth.seed);
         let nonce = u128::from(prng.next_u64()) << 64 | u128::from(prng.next_u64());
         let file = birth.disk.read(LOG).unwrap_or_default();
-        let is_new = design.successor == Successor::NewNode && birth.incarnation > 0;
+        let is_new = config.successor == Successor::NewNode && birth.incarnation > 0;
         let recovered = disk::recover(file, Expected::default()).ok().filter(|_| !is_new);
         let raft_id =
             recovered.as_ref().map_or_else(|| RaftId(prng.next_u64() | 1), |it| it.header.raft_id);
         let mut announced = Announcement::of(nonce, raft_id.0, &birth.host.0.to_string());
-        let view = format!("{}:{PORT_VIEW}", birth.host.0);
+        let view = format!("{}:{PORT_RESP_CLUSTER}", birth.host.0);
         announced.resp_cluster = Addresses(std::iter::once(Arc::from(view)).collect());
         if hosts == ZONED_HOSTS {
             announced.zone = Arc::from(format!("zone-{}", birth.host.0 / 2));
         }
-        announced.is_witness = design.witness == Some(design.name_of.unwrap_or(birth.host.0));
+        announced.is_witness = config.witness == Some(config.name_of.unwrap_or(birth.host.0));
         let identity = Identity {
             name: if is_new {
                 admin::name_of_next(birth.host.0, birth.incarnation)
             } else {
-                admin::name_of(design.name_of.unwrap_or(birth.host.0))
+                admin::name_of(config.name_of.unwrap_or(birth.host.0))
             },
             announced,
             seed: prng.next_u64(),
             durability: Durability::Disk,
         };
-        let settings = Settings { replicas: 2, ..Settings::STANDARD };
-        let founding = Founding { cluster: ClusterId(1), hash_seed: HASH_SEED, settings, slots };
+        let settings = Settings { replicas: 2, ..Settings::DEFAULT };
+        let bootstrap =
+            BootstrapParams { cluster: ClusterId(1), hash_seed: HASH_SEED, settings, slots };
         let origin = match &recovered {
             Some(recovered) => Origin::Recover(recovered),
-            None if birth.host.0 == 0 && birth.incarnation == 0 => Origin::Found(founding),
+            None if birth.host.0 == 0 && birth.incarnation == 0 => Origin::Bootstrap(bootstrap),
             None => Origin::Join,
         };
         let others = (0..hosts).filter(|&host| host != birth.host.0);
         let seeds = others.map(|host| Arc::from(format!("{host}"))).collect();
         let memory = Memory::new(HASH_SEED);
         let content_types = Arc::new(ContentTypes::default());
-        let is_founder = matches!(origin, Origin::Found(_));
+        let is_bootstrap_node = matches!(origin, Origin::Bootstrap(_));
         let mut shards = Shards::new(
             &memory,
             Arc::clone(&content_types),
-            Rc::clone(&design.conditions),
-            is_founder,
+            Rc::clone(&config.conditions),
+            is_bootstrap_node,
         );
-        shards.journal = (design.ack == AckMode::Relaxed).then(RefCell::default);
+        shards.journal = (config.ack == AckMode::Relaxed).then(RefCell::default);
         Self {
-            participant: MemberMachine::new(Now::default(), identity, &origin, (seeds, 0)),
+            machine: MemberMachine::new(Now::default(), identity, &origin, (seeds, 0)),
             shards,
-            ack: design.ack,
-            rescue: None,
+            ack: config.ack,
+            takeover_lost: None,
             worker: Worker::new(&memory, content_types),
             memory,
-            conditions: Rc::clone(&design.conditions),
+            conditions: Rc::clone(&config.conditions),
             syncs: 0,
             ticks: 0,
-            begins_after: Some(design.begins_after)
+            start_delay: Some(config.start_delay)
                 .filter(|after| birth.incarnation == 0 && !after.is_zero()),
-            begins_at: None,
+            start_at: None,
             operators: BTreeSet::new(),
-            curious: BTreeSet::new(),
-            questions: Questions::new(birth.seed),
-            awaited: None,
+            invalidation_conns: BTreeSet::new(),
+            questions: InvalidationPolls::new(birth.seed),
+            activating_host: None,
             leaving: None,
             voters: Vec::new(),
-            is_staggered: design.is_staggered,
-            is_over: false,
-            wanted: Vec::new(),
+            is_staggered: config.is_staggered,
+            has_exited: false,
+            member_outputs: Vec::new(),
         }
     }
 
     /// Returns whether the node is still in its startup delay.
     #[must_use]
-    pub fn is_to_come(&self) -> bool {
-        self.begins_after.is_some()
+    pub fn is_start_delayed(&self) -> bool {
+        self.start_delay.is_some()
     }
 
     /// Returns the node's cluster controller.
     #[must_use]
-    pub fn core(&self) -> &Controller {
-        self.participant.core()
+    pub fn controller(&self) -> &Controller {
+        self.machine.controller()
     }
 
     /// Returns whether the direct links between this node and its heartbeat peers work in both
     /// directions.
     #[must_use]
-    pub fn hears_all(&self) -> bool {
-        self.participant.hears_all()
+    pub fn has_all_direct_links(&self) -> bool {
+        self.machine.are_all_links_direct()
     }
 
     /// Returns the node's shards.
@@ -252,49 +254,49 @@ impl Node {
     }
 
     /// Steps the member machine and processes all resulting outputs.
-    fn with_participant(&mut self, now: Now, input: MemberInput<'_>, out: &mut Outputs) {
-        let mut wanted = std::mem::take(&mut self.wanted);
-        let before = Arc::clone(self.core().map());
+    fn step_machine(&mut self, now: Now, input: MemberInput<'_>, out: &mut Outputs) {
+        let mut member_outputs = std::mem::take(&mut self.member_outputs);
+        let before = Arc::clone(self.controller().map());
         let (shards, worker) = (&mut self.shards, &mut self.worker);
         if self.is_staggered {
             let mut shards = Staggered { shards, worker, out };
-            self.participant.step(now, input, &mut shards, &mut wanted);
+            self.machine.step(now, input, &mut shards, &mut member_outputs);
         } else {
-            self.participant.step(now, input, shards, &mut wanted);
+            self.machine.step(now, input, shards, &mut member_outputs);
         }
-        if self.core().map().idx != before.idx {
-            out.note(|| trace::changes(&before, self.core().map()));
+        if self.controller().map().idx != before.idx {
+            out.note(|| trace::changes(&before, self.controller().map()));
         }
-        changes::tell(&before, self.core().map(), out);
-        self.carry_out(wanted, out);
-        self.carry_on(now, out);
+        changes::report(&before, self.controller().map(), out);
+        self.apply_outputs(member_outputs, out);
+        self.run_until_idle(now, out);
     }
 
     /// Serves clients and sends the shards' messages until no work remains.
-    fn carry_on(&mut self, now: Now, out: &mut Outputs) {
-        while self.worker.is_asked() || !self.shards.post.get_mut().is_empty() {
+    fn run_until_idle(&mut self, now: Now, out: &mut Outputs) {
+        while self.worker.has_ready_sessions() || !self.shards.outbox.get_mut().is_empty() {
             self.worker.serve(now, &self.shards, out);
-            let post = self.shards.post.get_mut();
-            let messages = std::mem::take(&mut post.messages);
-            let requests = std::mem::take(&mut post.requests);
+            let outbox = self.shards.outbox.get_mut();
+            let messages = std::mem::take(&mut outbox.messages);
+            let requests = std::mem::take(&mut outbox.requests);
             if messages.is_empty() && requests.is_empty() {
                 break;
             }
-            let mut wanted = std::mem::take(&mut self.wanted);
+            let mut member_outputs = std::mem::take(&mut self.member_outputs);
             let requests =
                 requests.into_iter().map(|(to, frame)| MemberInput::Request { to, frame });
             let messages = (!messages.is_empty()).then_some(MemberInput::Messages { messages });
             for input in messages.into_iter().chain(requests) {
-                self.participant.step(now, input, &mut self.shards, &mut wanted);
+                self.machine.step(now, input, &mut self.shards, &mut member_outputs);
             }
-            self.carry_out(wanted, out);
+            self.apply_outputs(member_outputs, out);
         }
-        self.shards.journal.iter_mut().for_each(|journal| journal.get_mut().tell(out));
+        self.shards.journal.iter_mut().for_each(|journal| journal.get_mut().report(out));
         self.shards.covered.drain(..).for_each(|event| out.cover(event));
     }
 
-    fn carry_out(&mut self, mut wanted: Vec<MemberOutput>, out: &mut Outputs) {
-        for output in wanted.drain(..) {
+    fn apply_outputs(&mut self, mut member_outputs: Vec<MemberOutput>, out: &mut Outputs) {
+        for output in member_outputs.drain(..) {
             match output {
                 MemberOutput::Connect { connection, address } => {
                     let host =
@@ -305,7 +307,7 @@ impl Node {
                 // The simulator does all peer I/O on one thread, so there is no connection to hand
                 // over.
                 MemberOutput::ChannelOpen { .. }
-                | MemberOutput::SlotsOpen { .. }
+                | MemberOutput::ReplicationOpen { .. }
                 | MemberOutput::RequestsOpen { .. } => {}
                 MemberOutput::Close { connection } => out.push(Output::Close(conn(connection))),
                 MemberOutput::Write { write } => {
@@ -320,29 +322,29 @@ impl Node {
                     }
                 }
                 MemberOutput::Request { from, frame } => {
-                    self.shards.post.get_mut().came.push((from, frame));
+                    self.shards.outbox.get_mut().received.push((from, frame));
                 }
                 MemberOutput::Unsent { frames, .. } => self.worker.unsent(&frames),
                 MemberOutput::Lost { to } => self.worker.lost(to),
-                MemberOutput::Misbehaved { from } => {
+                MemberOutput::ProtocolViolation { from } => {
                     panic!(
                         "{from:?} violated the peer protocol, but no simulated node is malicious"
                     )
                 }
-                MemberOutput::OtherVersion { .. } => {
+                MemberOutput::VersionMismatch { .. } => {
                     unreachable!("all simulated nodes run the same version")
                 }
-                MemberOutput::Called { .. } => unreachable!("a run has only one cluster"),
+                MemberOutput::Recalled { .. } => unreachable!("a run has only one cluster"),
                 MemberOutput::NameTaken | MemberOutput::Superseded => {
                     if matches!(output, MemberOutput::NameTaken) {
                         out.cover("cluster.name-taken");
                     }
-                    self.is_over = true;
+                    self.has_exited = true;
                     out.push(Output::Exit);
                 }
             }
         }
-        self.wanted = wanted;
+        self.member_outputs = member_outputs;
     }
 
     /// Starts listening on all ports and starts the member machine.
@@ -350,24 +352,24 @@ impl Node {
         out.push(Output::Listen { port: PORT_PEER, framing: Framing::Frames });
         out.push(Output::Listen { port: PORT_HTTP, framing: Framing::Stream });
         out.push(Output::Listen { port: PORT_RESP, framing: Framing::Stream });
-        out.push(Output::Listen { port: PORT_VIEW, framing: Framing::Stream });
+        out.push(Output::Listen { port: PORT_RESP_CLUSTER, framing: Framing::Stream });
         out.push(Output::Listen { port: PORT_OPERATOR, framing: Framing::Frames });
-        out.push(Output::Listen { port: PORT_CHANGES, framing: Framing::Frames });
-        self.with_participant(now, MemberInput::Start, out);
+        out.push(Output::Listen { port: PORT_INVALIDATIONS, framing: Framing::Frames });
+        self.step_machine(now, MemberInput::Start, out);
     }
 
     /// Sends a client the invalidations after its cursor `since`.
-    fn tell_changes(&self, (conn, since): (ConnId, &[u8]), now: Now, out: &mut Outputs) {
+    fn send_invalidations(&self, (conn, since): (ConnId, &[u8]), now: Now, out: &mut Outputs) {
         let since = std::str::from_utf8(since).ok().and_then(|since| since.parse().ok());
         let mut bytes = out.buffer();
-        let cluster = self.core().map().cluster;
-        self.questions.answer((&self.shards, cluster), since, now).encode(&mut bytes);
+        let cluster = self.controller().map().cluster;
+        self.questions.poll((&self.shards, cluster), since, now).encode(&mut bytes);
         out.send(conn, bytes);
     }
 
     /// Records coverage when the voter set changes after it has reached three voters.
-    fn look_at_voters(&mut self, out: &mut Outputs) {
-        let Some(log) = self.core().log() else { return };
+    fn track_voter_changes(&mut self, out: &mut Outputs) {
+        let Some(log) = self.controller().log() else { return };
         let voters = &log.membership().voters;
         if *voters != self.voters {
             let is_change = self.voters.len() >= 3;
@@ -379,36 +381,36 @@ impl Node {
     }
 
     fn tick(&mut self, now: Now, out: &mut Outputs) {
-        if let Some(after) = self.begins_after {
-            if now.instant < *self.begins_at.get_or_insert_with(|| now.instant.after(after)) {
+        if let Some(after) = self.start_delay {
+            if now.instant < *self.start_at.get_or_insert_with(|| now.instant.after(after)) {
                 return;
             }
-            self.begins_after = None;
+            self.start_delay = None;
             out.cover("cluster.came-late");
             return self.start(now, out);
         }
         self.ticks += 1;
-        self.memory.follow(&self.conditions);
+        self.memory.update_limit(&self.conditions);
         self.leave(now, out);
-        if self.is_over {
+        if self.has_exited {
             return;
         }
         if self.ticks.is_multiple_of(TICKS_PER_RECLAIM) {
             self.shards.reclaim(now, RECLAIMED_MAX);
         }
         self.worker.tick(now);
-        self.with_participant(now, MemberInput::Tick, out);
-        if self.participant.is_transferring() {
-            self.with_participant(now, MemberInput::Transfer { len: TRANSFER_LEN }, out);
+        self.step_machine(now, MemberInput::Tick, out);
+        if self.machine.is_transferring() {
+            self.step_machine(now, MemberInput::Transfer { len: TRANSFER_LEN }, out);
         }
-        self.look_at_voters(out);
+        self.track_voter_changes(out);
         if self.ticks.is_multiple_of(TICKS_PER_REPORT) {
             let report = self.worker.load(now, &self.shards);
-            self.with_participant(now, MemberInput::Load { report }, out);
+            self.step_machine(now, MemberInput::Load { report }, out);
             self.tune(now, out);
         }
-        if !self.is_over {
-            self.ask_again(now, out);
+        if !self.has_exited {
+            self.retry_activation(now, out);
             self.take_over(now, out);
         }
     }
@@ -416,36 +418,37 @@ impl Node {
 
 impl Machine for Node {
     fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs) {
-        if self.is_over {
+        if self.has_exited {
             return;
         }
         let input = match input {
-            Input::Start if self.is_to_come() => return,
+            Input::Start if self.is_start_delayed() => return,
             Input::Start => return self.start(now, out),
             Input::Tick => return self.tick(now, out),
             Input::Opened(id) => MemberInput::Opened { connection: number(id) },
             Input::Refused(id) => MemberInput::Refused { connection: number(id) },
             Input::Accepted { conn, port: PORT_HTTP, .. } => {
-                return self.worker.accept(now, conn, Speaks::Http);
+                return self.worker.accept(now, conn, Protocol::Http);
             }
             Input::Accepted { conn, port: PORT_RESP, .. } => {
-                return self.worker.accept(now, conn, Speaks::Resp);
+                return self.worker.accept(now, conn, Protocol::Resp);
             }
-            Input::Accepted { conn, port: PORT_VIEW, .. } => {
-                return self.worker.accept(now, conn, Speaks::View);
+            Input::Accepted { conn, port: PORT_RESP_CLUSTER, .. } => {
+                return self.worker.accept(now, conn, Protocol::View);
             }
             Input::Accepted { conn, port: PORT_OPERATOR, .. } => {
                 self.operators.insert(conn);
                 return;
             }
-            Input::Accepted { conn, port: PORT_CHANGES, .. } => {
-                self.curious.insert(conn);
+            Input::Accepted { conn, port: PORT_INVALIDATIONS, .. } => {
+                self.invalidation_conns.insert(conn);
                 return;
             }
             Input::Accepted { conn, .. } => MemberInput::Accepted { connection: number(conn) },
             Input::Closed(id) => {
-                let is_members = !self.operators.remove(&id) && !self.curious.remove(&id);
-                if !is_members || self.worker.closed(id, &self.shards) {
+                let is_node_conn =
+                    !self.operators.remove(&id) && !self.invalidation_conns.remove(&id);
+                if !is_node_conn || self.worker.closed(id, &self.shards) {
                     return;
                 }
                 MemberInput::Closed { connection: number(id) }
@@ -453,27 +456,27 @@ impl Machine for Node {
             Input::Received { conn, bytes } => {
                 if self.worker.received(conn, bytes) {
                     if !self.is_staggered {
-                        self.carry_on(now, out);
+                        self.run_until_idle(now, out);
                     }
                     return;
                 }
-                if self.curious.contains(&conn) {
-                    return self.tell_changes((conn, bytes), now, out);
+                if self.invalidation_conns.contains(&conn) {
+                    return self.send_invalidations((conn, bytes), now, out);
                 }
                 if self.operators.contains(&conn) {
-                    let order = Order::of(bytes).expect("operators send valid orders");
-                    return self.obey(now, order, out);
+                    let order = Order::decode(bytes).expect("operators send valid orders");
+                    return self.execute_order(now, order, out);
                 }
                 MemberInput::Received { connection: number(conn), frame: bytes }
             }
             Input::Synced(_) => MemberInput::Persisted,
             Input::DiskFailed(_) | Input::Contents { .. } => {
                 // A voter that cannot write to its disk cannot vote, so the process exits.
-                self.is_over = true;
+                self.has_exited = true;
                 return out.push(Output::Exit);
             }
         };
-        self.with_participant(now, input, out);
+        self.step_machine(now, input, out);
     }
 }
 

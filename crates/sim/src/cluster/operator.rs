@@ -14,7 +14,7 @@ use crate::time::nanos;
 /// Maximum time between two commands.
 const GAP_MAX: Duration = Duration::from_secs(10);
 /// Time to wait for a connection before opening another one.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An operator command, encoded as one byte for the kind and one for the argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum Order {
 }
 
 impl Order {
-    fn bytes(self) -> [u8; 2] {
+    fn encode(self) -> [u8; 2] {
         match self {
             Self::Drain(host) => [0, host],
             Self::Activate(host) => [1, host],
@@ -47,7 +47,7 @@ impl Order {
 
     /// Decodes a command.
     #[must_use]
-    pub fn of(bytes: &[u8]) -> Option<Self> {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         match *bytes {
             [0, host] => Some(Self::Drain(host)),
             [1, host] => Some(Self::Activate(host)),
@@ -69,7 +69,7 @@ pub struct Operator {
     /// Whether the unused namespace exists.
     has_spare: bool,
     /// The host that was drained and has not been reactivated yet.
-    away: Option<u8>,
+    drained: Option<u8>,
     order: Option<Order>,
     conn: u32,
     next_at: Instant,
@@ -86,7 +86,7 @@ impl Operator {
             nodes,
             has_modes,
             has_spare: false,
-            away: None,
+            drained: None,
             order: None,
             conn: 0,
             next_at: Instant::default(),
@@ -97,13 +97,13 @@ impl Operator {
         u8::try_from(self.prng.below(u64::from(count))).unwrap_or(0)
     }
 
-    fn rest(&mut self, now: Instant) {
+    fn schedule_next(&mut self, now: Instant) {
         self.next_at = now.after(Duration::from_nanos(self.prng.below(nanos(GAP_MAX))));
     }
 
-    fn decide(&mut self) -> Order {
-        if let Some(away) = self.away.take() {
-            return Order::Activate(away);
+    fn next_order(&mut self) -> Order {
+        if let Some(drained) = self.drained.take() {
+            return Order::Activate(drained);
         }
         if std::mem::take(&mut self.has_spare) {
             return Order::Spare(0);
@@ -118,7 +118,7 @@ impl Operator {
             0 => Order::Replicas(2 + self.below(2)),
             1 => Order::Leave(host),
             _ => {
-                self.away = Some(host);
+                self.drained = Some(host);
                 Order::Drain(host)
             }
         }
@@ -129,13 +129,13 @@ impl Machine for Operator {
     fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs) {
         let now = now.instant;
         match input {
-            Input::Start => self.rest(now),
+            Input::Start => self.schedule_next(now),
             Input::Tick if now >= self.next_at => {
                 if self.order.is_none() {
-                    self.order = Some(self.decide());
+                    self.order = Some(self.next_order());
                 }
                 // If the connection does not open in time, retry on a random node.
-                self.next_at = now.after(PATIENCE);
+                self.next_at = now.after(CONNECT_TIMEOUT);
                 self.conn += 1;
                 let any = self.below(self.nodes);
                 let host = match self.order {
@@ -149,10 +149,10 @@ impl Machine for Operator {
             Input::Opened(conn) if conn.0 == self.conn => {
                 if let Some(order) = self.order.take() {
                     let mut bytes = out.buffer();
-                    bytes.extend_from_slice(&order.bytes());
+                    bytes.extend_from_slice(&order.encode());
                     out.send(conn, bytes);
                     out.push(Output::Close(conn));
-                    self.rest(now);
+                    self.schedule_next(now);
                 }
             }
             Input::Tick

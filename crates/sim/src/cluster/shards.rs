@@ -1,6 +1,6 @@
 //! The shards of a simulated node. One thread steps them all, so they need no locks.
 //!
-//! As in production, their output waits in the [`Post`] until the node delivers it.
+//! As in production, their output waits in the [`ShardOutbox`] until the node delivers it.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
@@ -11,9 +11,9 @@ use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::replication::message::Message;
 use ringhold_cluster::replication::{Event, Phase, Release, Replicas, Role, Ticket};
 use ringhold_node::dispatch::prefetch;
-use ringhold_node::forward_frame::Length;
+use ringhold_node::forward_frame::SizeClass;
 use ringhold_node::membership::peers::Frames;
-use ringhold_node::membership::{self, Steps};
+use ringhold_node::membership::{self, ShardAccess};
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_node::shard::content_types::ContentTypes;
@@ -35,29 +35,29 @@ const CONGESTED_EVERY: u64 = 8;
 
 /// Pending output for other members and for clients that wait on this node.
 #[derive(Debug, Default)]
-pub struct Post {
+pub struct ShardOutbox {
     /// Replication messages for other members.
     pub messages: Frames,
     /// Outgoing frames of forwarded requests and their replies.
     pub requests: Vec<(Member, Vec<u8>)>,
     /// Incoming frames of forwarded requests and their replies, including those that this member
     /// sent to itself.
-    pub came: Vec<(Member, Vec<u8>)>,
+    pub received: Vec<(Member, Vec<u8>)>,
     /// Replies that were waiting for a commit and can now be sent.
     pub released: Vec<(Ticket, Release)>,
     /// Whether waiting requests can be retried.
     pub is_ready: bool,
     /// Slots whose replica was invalidated, each with the name of the failed check.
-    pub voided: Vec<(Slot, &'static str)>,
+    pub invalidated: Vec<(Slot, &'static str)>,
 }
 
-impl Post {
+impl ShardOutbox {
     /// Returns whether nothing is pending for the worker or for other members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()
             && self.requests.is_empty()
-            && self.came.is_empty()
+            && self.received.is_empty()
             && self.released.is_empty()
             && !self.is_ready
     }
@@ -66,10 +66,10 @@ impl Post {
 /// All shards of one simulated node.
 #[derive(Debug)]
 pub struct Shards {
-    cells: Vec<RefCell<ShardState>>,
+    states: Vec<RefCell<ShardState>>,
     routes: RefCell<Option<Arc<View>>>,
     /// Pending output of the shards.
-    pub post: RefCell<Post>,
+    pub outbox: RefCell<ShardOutbox>,
     content_types: Arc<ContentTypes>,
     hash_seed: HashSeed,
     conditions: Rc<Conditions>,
@@ -80,9 +80,9 @@ pub struct Shards {
     /// Total number of evicted entries at the last check.
     evicted: u64,
     /// The latest view, while this node has bootstrapped a cluster and is still its only member.
-    alone: Option<Arc<View>>,
+    standalone_view: Option<Arc<View>>,
     /// Number of backpressure checks made for long replies.
-    room_asked: Cell<u64>,
+    backpressure_checks: Cell<u64>,
 }
 
 impl Shards {
@@ -92,46 +92,46 @@ impl Shards {
         memory: &Memory,
         content_types: Arc<ContentTypes>,
         conditions: Rc<Conditions>,
-        is_founder: bool,
+        is_bootstrap: bool,
     ) -> Self {
         let count = memory.geometry.shards;
-        let cell = |idx| ShardState::new(idx, &memory.geometry, memory.seed, &memory.budget);
+        let shard = |idx| ShardState::new(idx, &memory.geometry, memory.seed, &memory.budget);
         let view = Arc::new(View {
             map: Arc::new(Map::unknown()),
             me: Member::default(),
             leases: Arc::new(Leases::default()),
         });
         let shards = Self {
-            cells: (0..count).map(|idx| RefCell::new(cell(idx))).collect(),
+            states: (0..count).map(|idx| RefCell::new(shard(idx))).collect(),
             routes: RefCell::new(None),
-            post: RefCell::default(),
+            outbox: RefCell::default(),
             content_types,
             hash_seed: memory.seed,
             covered: Vec::new(),
             evicted: 0,
             conditions,
             journal: None,
-            room_asked: Cell::new(0),
-            alone: is_founder.then(|| Arc::clone(&view)),
+            backpressure_checks: Cell::new(0),
+            standalone_view: is_bootstrap.then(|| Arc::clone(&view)),
         };
-        if !is_founder {
-            shards.copy(&view, |idx| Replicas::new(Arc::clone(&view), idx, count));
+        if !is_bootstrap {
+            shards.enable_replication(&view, |idx| Replicas::new(Arc::clone(&view), idx, count));
         }
         shards
     }
 
     /// Enables replication on every shard and routes requests by `view`.
-    fn copy(&self, view: &Arc<View>, replicas: impl Fn(usize) -> Replicas) {
-        for (idx, cell) in self.cells.iter().enumerate() {
-            cell.borrow_mut().copy(replicas(idx), Arc::clone(&self.content_types));
+    fn enable_replication(&self, view: &Arc<View>, replicas: impl Fn(usize) -> Replicas) {
+        for (idx, shard) in self.states.iter().enumerate() {
+            shard.borrow_mut().enable_replication(replicas(idx), Arc::clone(&self.content_types));
         }
         *self.routes.borrow_mut() = Some(Arc::clone(view));
     }
 
     /// Sends the reply to a forwarded request to the requesting member, which may be this one.
-    pub fn answer(&self, to: Member, frame: Vec<u8>) {
+    pub fn send_reply(&self, to: Member, frame: Vec<u8>) {
         if self.routes.borrow().as_ref().is_some_and(|view| view.me == to) {
-            self.request_here(to, frame);
+            self.send_to_self(to, frame);
         } else {
             self.send_request(to, frame);
         }
@@ -146,15 +146,15 @@ impl Shards {
 
     /// Returns whether this node's replica of a slot was ever invalidated.
     #[must_use]
-    pub fn has_voided(&self, slot: Slot) -> bool {
-        self.post.borrow().voided.iter().any(|it| it.0 == slot)
+    pub fn was_invalidated(&self, slot: Slot) -> bool {
+        self.outbox.borrow().invalidated.iter().any(|it| it.0 == slot)
     }
 
     /// Returns this member's role for a slot.
     #[must_use]
     pub fn role(&self, slot: Slot) -> Role {
-        let cell = self.read(self.shard_of(slot));
-        cell.replicas().map_or(Role::Primary(Phase::Serving), |replicas| replicas.role(slot))
+        let shard = self.read(self.shard_of(slot));
+        shard.replicas().map_or(Role::Primary(Phase::Serving), |replicas| replicas.role(slot))
     }
 
     /// Checks the invariants of every shard.
@@ -163,27 +163,27 @@ impl Shards {
     ///
     /// Panics if an invariant is violated.
     pub fn check_invariants(&self) {
-        for cell in &self.cells {
-            let cell = cell.borrow();
-            cell.replicas().inspect(|replicas| replicas.check_invariants());
-            cell.check_invariants();
+        for shard in &self.states {
+            let shard = shard.borrow();
+            shard.replicas().inspect(|replicas| replicas.check_invariants());
+            shard.check_invariants();
         }
     }
 
     /// Reclaims expired entries and records coverage for expiry and eviction.
     pub fn reclaim(&mut self, now: Now, items_max: u64) {
         let mut is_any = false;
-        for cell in &self.cells {
-            let mut cell = cell.borrow_mut();
-            let expired = cell.removed().expired;
-            cell.tick(now, items_max);
-            self.settle(&mut cell, now);
-            is_any |= cell.removed().expired > expired;
+        for shard in &self.states {
+            let mut shard = shard.borrow_mut();
+            let expired = shard.removed().expired;
+            shard.tick(now, items_max);
+            self.flush(&mut shard, now);
+            is_any |= shard.removed().expired > expired;
         }
         if is_any {
             self.covered.push("cluster.expired");
         }
-        let evicted = self.cells.iter().map(|cell| cell.borrow().removed().evicted).sum();
+        let evicted = self.states.iter().map(|shard| shard.borrow().removed().evicted).sum();
         if evicted > self.evicted {
             self.evicted = evicted;
             self.covered.push("cluster.evicted");
@@ -191,19 +191,19 @@ impl Shards {
     }
 }
 
-impl Steps for Shards {
+impl ShardAccess for Shards {
     fn count(&self) -> usize {
-        if self.alone.is_some() { 0 } else { self.cells.len() }
+        if self.standalone_view.is_some() { 0 } else { self.states.len() }
     }
 
     fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
-        let mut cell = self.cells[idx].borrow_mut();
-        step(&mut cell);
-        self.settle(&mut cell, now);
+        let mut shard = self.states[idx].borrow_mut();
+        step(&mut shard);
+        self.flush(&mut shard, now);
     }
 
     fn search(&self, messages: &[Message]) -> Vec<Probe> {
-        prefetch::search(self, self.hash_seed, messages)
+        prefetch::probe_messages(self, self.hash_seed, messages)
     }
 }
 
@@ -224,9 +224,9 @@ pub struct Staggered<'a> {
     pub out: &'a mut Outputs,
 }
 
-impl Steps for Staggered<'_> {
+impl ShardAccess for Staggered<'_> {
     fn count(&self) -> usize {
-        Steps::count(self.shards)
+        ShardAccess::count(self.shards)
     }
 
     fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
@@ -242,7 +242,7 @@ impl membership::Shards for Staggered<'_> {
     fn publish(&mut self, now: Now, view: &Arc<View>) {
         let (worker, out) = (&mut *self.worker, &mut *self.out);
         self.shards.publish_each(now, view, |shards| {
-            if worker.is_asked() {
+            if worker.has_ready_sessions() {
                 out.cover("cluster.shard-behind");
                 worker.serve(now, shards, out);
             }
@@ -254,20 +254,22 @@ impl Shards {
     /// Gives `view` to every shard and calls `between` after each one.
     fn publish_each(&mut self, now: Now, view: &Arc<View>, mut between: impl FnMut(&Self)) {
         self.covered.push("cluster.publish");
-        if let Some(last) = self.alone.take() {
-            if view.is_alone() {
-                self.alone = Some(Arc::clone(view));
+        if let Some(last) = self.standalone_view.take() {
+            if view.is_standalone() {
+                self.standalone_view = Some(Arc::clone(view));
                 return;
             }
-            let count = self.cells.len();
-            self.copy(view, |idx| Replicas::alone(Arc::clone(&last), idx, count));
+            let count = self.states.len();
+            self.enable_replication(view, |idx| {
+                Replicas::standalone(Arc::clone(&last), idx, count)
+            });
         }
-        for idx in 0..self.cells.len() {
-            self.step(now, idx, |cell| cell.set_view(now, Arc::clone(view)));
+        for idx in 0..self.states.len() {
+            self.step(now, idx, |shard| shard.set_view(now, Arc::clone(view)));
             between(self);
         }
         *self.routes.borrow_mut() = Some(Arc::clone(view));
-        self.post.borrow_mut().is_ready = true;
+        self.outbox.borrow_mut().is_ready = true;
     }
 }
 
@@ -280,54 +282,54 @@ impl ShardLocks for Shards {
         self.routes.borrow()
     }
 
-    fn settle(&self, cell: &mut ShardState, now: Now) {
-        cell.flush(now);
-        if let (Some(journal), Some(replicas)) = (&self.journal, cell.replicas()) {
-            journal.borrow_mut().note(replicas);
+    fn flush(&self, shard: &mut ShardState, now: Now) {
+        shard.flush(now);
+        if let (Some(journal), Some(replicas)) = (&self.journal, shard.replicas()) {
+            journal.borrow_mut().record(replicas);
         }
-        let Some(outbox) = cell.outbox() else { return };
-        let mut post = self.post.borrow_mut();
+        let Some(outbox) = shard.outbox() else { return };
+        let mut pending = self.outbox.borrow_mut();
         for (to, mut message) in outbox.messages.drain(..) {
-            if self.conditions.is_garbling.get() {
-                self.conditions.garble(to, &mut message);
+            if self.conditions.is_corrupting.get() {
+                self.conditions.corrupt(to, &mut message);
             }
-            post.messages.push(to, &message);
+            pending.messages.push(to, &message);
         }
         for event in outbox.events.drain(..) {
             match event {
-                Event::Release { ticket, release } => post.released.push((ticket, release)),
-                Event::Ready { .. } | Event::Deposed { .. } => post.is_ready = true,
-                Event::Void { slot, check } => post.voided.push((slot, check)),
+                Event::Release { ticket, release } => pending.released.push((ticket, release)),
+                Event::Ready { .. } | Event::Deposed { .. } => pending.is_ready = true,
+                Event::Invalidated { slot, check } => pending.invalidated.push((slot, check)),
             }
         }
     }
 
     fn send_request(&self, to: Member, frame: Vec<u8>) {
-        self.post.borrow_mut().requests.push((to, frame));
+        self.outbox.borrow_mut().requests.push((to, frame));
     }
 
-    fn request_here(&self, me: Member, frame: Vec<u8>) {
-        self.post.borrow_mut().came.push((me, frame));
+    fn send_to_self(&self, me: Member, frame: Vec<u8>) {
+        self.outbox.borrow_mut().received.push((me, frame));
     }
 
-    fn undelivered_len(&self, _to: Member, _me: Member, _length: Length) -> usize {
-        let asked = self.room_asked.replace(self.room_asked.get() + 1);
-        if asked.is_multiple_of(CONGESTED_EVERY) { usize::MAX / 2 } else { 0 }
+    fn undelivered_len(&self, _to: Member, _me: Member, _length: SizeClass) -> usize {
+        let checks = self.backpressure_checks.replace(self.backpressure_checks.get() + 1);
+        if checks.is_multiple_of(CONGESTED_EVERY) { usize::MAX / 2 } else { 0 }
     }
 
     fn count(&self) -> usize {
-        self.cells.len()
+        self.states.len()
     }
 
     fn read(&self, idx: usize) -> Self::Read<'_> {
-        self.cells[idx].borrow()
+        self.states[idx].borrow()
     }
 
     fn write(&self, idx: usize) -> Self::Write<'_> {
-        self.cells[idx].borrow_mut()
+        self.states[idx].borrow_mut()
     }
 
     fn try_write(&self, idx: usize) -> Option<Self::Write<'_>> {
-        self.cells[idx].try_borrow_mut().ok()
+        self.states[idx].try_borrow_mut().ok()
     }
 }

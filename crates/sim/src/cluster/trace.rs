@@ -27,14 +27,15 @@ pub fn changes(old: &Map, new: &Map) -> String {
     for &member in before.iter().filter(|member| !after.contains(member)) {
         write(format!(", - {}", name(member)));
     }
-    let mut alike: BTreeMap<String, (Slot, usize, Vec<u32>)> = BTreeMap::new();
+    let mut by_change: BTreeMap<String, (Slot, usize, Vec<u32>)> = BTreeMap::new();
     for slot in new.changed_since(old) {
-        let change = format!("{} => {}", shown(old.slot(slot)), shown(new.slot(slot)));
-        let (_, count, groups) = alike.entry(change).or_insert((slot, 0, Vec::new()));
+        let change =
+            format!("{} => {}", format_config(old.slot(slot)), format_config(new.slot(slot)));
+        let (_, count, groups) = by_change.entry(change).or_insert((slot, 0, Vec::new()));
         *count += 1;
         groups.extend((0..GROUPS).filter(|group| slot_of(group * GROUP_LEN) == slot));
     }
-    for (change, (first, count, groups)) in alike.iter().take(SHOWN_MAX) {
+    for (change, (first, count, groups)) in by_change.iter().take(SHOWN_MAX) {
         let first = first.index();
         write(format!("\n      {count} slots like {first}, key groups {groups:?}: {change}"));
     }
@@ -45,16 +46,17 @@ fn name(member: Member) -> String {
     format!("m{}.{}", member.node.0, member.incarnation.0)
 }
 
-fn shown(config: &SlotConfig) -> String {
+fn format_config(config: &SlotConfig) -> String {
     let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
     let others: Vec<String> = others.copied().map(name).collect();
-    let filling: Vec<String> = config.filling.iter().map(|it| name(it.member)).collect();
+    let transfer_targets: Vec<String> =
+        config.transfer_targets.iter().map(|it| name(it.member)).collect();
     let primary = config.primary.map(name).unwrap_or_default();
     format!(
         "e{} g{} {primary} [{}] +[{}]",
         config.epoch.0,
         config.generation.0,
         others.join(" "),
-        filling.join(" ")
+        transfer_targets.join(" ")
     )
 }

@@ -11,15 +11,19 @@ use ringhold_node::auth::Passwords;
 use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::{ClientRecord, Clients};
 use ringhold_node::commands::load_report;
-use ringhold_node::dispatch::forwarded::{PeerSessions, gather};
+use ringhold_node::dispatch::forwarded::{PeerSessions, copy_output};
 use ringhold_node::dispatch::{RequestBatch, Sessions};
-use ringhold_node::forward_frame::{Frame, GUEST_FIRST, place_of, ticket_of};
+use ringhold_node::forward_frame::{
+    Frame, PEER_SESSION_FIRST, connection_and_number_of, ticket_of,
+};
 use ringhold_node::load::Load;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::{Disposition, Progress, Session};
 use ringhold_node::shard::access::{Access, ShardLocks as _};
 use ringhold_node::shard::content_types::ContentTypes;
-use ringhold_node::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
+use ringhold_node::state::{
+    DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
+};
 use ringhold_node::stats::Stats;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Instant, Now};
@@ -30,7 +34,7 @@ use crate::machine::{ConnId, Output, Outputs};
 
 /// The protocol of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Speaks {
+pub enum Protocol {
     Http,
     /// Plain RESP, where the node forwards requests for keys that it does not own.
     Resp,
@@ -62,24 +66,24 @@ impl Connections {
 }
 
 /// All sessions of the worker: client connections and forwarded requests.
-struct Everybody<'a> {
+struct AllSessions<'a> {
     connections: &'a mut Connections,
-    guests: &'a mut PeerSessions,
+    peer_sessions: &'a mut PeerSessions,
 }
 
-impl<'a> Everybody<'a> {
+impl<'a> AllSessions<'a> {
     fn into_session(self, idx: usize) -> Option<&'a mut Session> {
-        if idx < GUEST_FIRST {
+        if idx < PEER_SESSION_FIRST {
             return self.connections.get(idx).map(|connection| &mut connection.session);
         }
-        self.guests.session(idx)
+        self.peer_sessions.session(idx)
     }
 }
 
-impl Sessions for Everybody<'_> {
+impl Sessions for AllSessions<'_> {
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
-        let (connections, guests) = (&mut *self.connections, &mut *self.guests);
-        Everybody { connections, guests }.into_session(idx)
+        let (connections, peer_sessions) = (&mut *self.connections, &mut *self.peer_sessions);
+        AllSessions { connections, peer_sessions }.into_session(idx)
     }
 }
 
@@ -87,9 +91,9 @@ impl Sessions for Everybody<'_> {
 #[derive(Debug)]
 pub struct Worker {
     node: NodeState,
-    turn: RequestBatch,
+    batch: RequestBatch,
     connections: Connections,
-    guests: PeerSessions,
+    peer_sessions: PeerSessions,
     ready: VecDeque<usize>,
     /// Sessions to poll again when slot state changes or their timer is due.
     waiting: BTreeSet<usize>,
@@ -112,24 +116,24 @@ impl Worker {
             budget: Arc::clone(&memory.budget),
             passwords: Passwords::default(),
             server_names: Vec::new(),
-            disabled_commands: Disabled::default(),
+            disabled_commands: DisabledCommands::default(),
             namespaces: Namespaces::default(),
             content_types,
             tunables: Tunables::new(0, usize::MAX),
             clients: Clients::default(),
-            held: BufferBudget::default(),
+            buffer_budget: BufferBudget::default(),
             stats: Stats::new(1),
             // Load accounting counts requests but assigns them no CPU time.
             load: Load::new(Instant(0), || 0),
             operations: Default::default(),
             process: Process { capacity: 1000.into(), ..Process::default() },
-            newest: Newest::default(),
+            latest_view: LatestView::default(),
         };
         Self {
-            turn: RequestBatch::new(&node, 0),
+            batch: RequestBatch::new(&node, 0),
             node,
             connections: Connections::default(),
-            guests: PeerSessions::default(),
+            peer_sessions: PeerSessions::default(),
             ready: VecDeque::new(),
             waiting: BTreeSet::new(),
             clients_seen: 0,
@@ -137,14 +141,14 @@ impl Worker {
     }
 
     /// Registers a new client connection.
-    pub fn accept(&mut self, now: Now, conn: ConnId, speaks: Speaks) {
+    pub fn accept(&mut self, now: Now, conn: ConnId, protocol: Protocol) {
         self.clients_seen += 1;
         let (id, address) = (self.clients_seen, || Box::from("client:1"));
         let record = || Arc::new(ClientRecord::new(id, address(), address(), now.unix()));
-        let session = match speaks {
-            Speaks::Http => Session::http(),
-            Speaks::Resp => Session::resp(record(), false),
-            Speaks::View => Session::resp_cluster(record(), false),
+        let session = match protocol {
+            Protocol::Http => Session::http(),
+            Protocol::Resp => Session::resp(record(), false),
+            Protocol::View => Session::resp_cluster(record(), false),
         };
         let connection =
             Some(Connection { conn, session, inbox: VecDeque::new(), is_queued: false });
@@ -185,12 +189,12 @@ impl Worker {
 
     /// Returns whether any session is ready to be served.
     #[must_use]
-    pub fn is_asked(&self) -> bool {
+    pub fn has_ready_sessions(&self) -> bool {
         !self.ready.is_empty()
     }
 
     fn enqueue(&mut self, idx: usize) {
-        if idx >= GUEST_FIRST {
+        if idx >= PEER_SESSION_FIRST {
             return self.ready.push_back(idx);
         }
         if let Some(connection) = self.connections.get(idx)
@@ -201,15 +205,15 @@ impl Worker {
     }
 
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
-        let (connections, guests) = (&mut self.connections, &mut self.guests);
-        Everybody { connections, guests }.into_session(idx)
+        let (connections, peer_sessions) = (&mut self.connections, &mut self.peer_sessions);
+        AllSessions { connections, peer_sessions }.into_session(idx)
     }
 
-    /// Calls `tell` on the session that waits on `ticket`, and queues the session if the call
+    /// Calls `notify` on the session that waits on `ticket`, and queues the session if the call
     /// returns true.
-    fn with_session(&mut self, ticket: Ticket, tell: impl FnOnce(&mut Session, u32) -> bool) {
-        let (idx, number) = place_of(ticket);
-        if self.session(idx).is_some_and(|session| tell(session, number)) {
+    fn with_session(&mut self, ticket: Ticket, notify: impl FnOnce(&mut Session, u32) -> bool) {
+        let (idx, number) = connection_and_number_of(ticket);
+        if self.session(idx).is_some_and(|session| notify(session, number)) {
             self.enqueue(idx);
         }
     }
@@ -217,14 +221,14 @@ impl Worker {
     /// Notifies the waiting sessions that these forwarded frames were never sent.
     pub fn unsent(&mut self, frames: &[Vec<u8>]) {
         for ticket in frames.iter().filter_map(|frame| ticket_of(frame)) {
-            self.with_session(ticket, |session, number| session.unsent(number));
+            self.with_session(ticket, |session, number| session.on_send_failed(number));
         }
     }
 
     /// Notifies all client sessions that requests sent to member `to` may have been lost.
     pub fn lost(&mut self, to: Member) {
         for idx in 0..self.connections.slab.len() {
-            if self.session(idx).is_some_and(|session| session.lost(to)) {
+            if self.session(idx).is_some_and(|session| session.on_peer_lost(to)) {
                 self.enqueue(idx);
             }
         }
@@ -234,7 +238,7 @@ impl Worker {
     pub fn tick(&mut self, now: Now) {
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };
-            if session.care_at().is_some_and(|at| at <= now.instant) {
+            if session.next_poll_at().is_some_and(|at| at <= now.instant) {
                 self.enqueue(idx);
             } else if session.is_paused() || session.awaits_replies() {
                 self.waiting.insert(idx);
@@ -245,53 +249,61 @@ impl Worker {
     /// Processes the shards' output for this node and serves sessions until none is ready.
     pub fn serve(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
         if let Some(view) = &*shards.routes()
-            && view.map.idx.0 != self.node.newest.idx()
+            && view.map.idx.0 != self.node.latest_view.idx()
         {
-            self.node.newest.set(Arc::clone(view));
+            self.node.latest_view.set(Arc::clone(view));
         }
         loop {
-            self.take_post(now, shards, out);
+            self.drain_outbox(now, shards, out);
             if self.ready.is_empty() {
                 return;
             }
-            self.turn.begin();
-            while self.turn.has_room()
+            self.batch.begin();
+            while self.batch.has_capacity()
                 && let Some(idx) = self.ready.pop_front()
             {
                 self.read(idx);
             }
-            let (connections, guests) = (&mut self.connections, &mut self.guests);
-            self.turn.execute(&mut Everybody { connections, guests }, shards, &self.node, now);
-            for number in 0..self.turn.answers() {
-                self.answer(number, shards, out);
+            let (connections, peer_sessions) = (&mut self.connections, &mut self.peer_sessions);
+            self.batch.execute(
+                &mut AllSessions { connections, peer_sessions },
+                shards,
+                &self.node,
+                now,
+            );
+            for number in 0..self.batch.output_count() {
+                self.send_reply(number, shards, out);
             }
         }
     }
 
-    fn take_post(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
-        let mut post = shards.post.borrow_mut();
-        let (released, came) = (std::mem::take(&mut post.released), std::mem::take(&mut post.came));
-        let is_ready = std::mem::take(&mut post.is_ready);
-        drop(post);
+    fn drain_outbox(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
+        let mut outbox = shards.outbox.borrow_mut();
+        let (released, received) =
+            (std::mem::take(&mut outbox.released), std::mem::take(&mut outbox.received));
+        let is_ready = std::mem::take(&mut outbox.is_ready);
+        drop(outbox);
         for (ticket, release) in released {
             self.with_session(ticket, |session, number| {
-                session.released(number, release) != Progress::Nothing
+                session.on_release(number, release) != Progress::Nothing
             });
         }
-        for (from, frame) in came {
+        for (from, frame) in received {
             match Frame::from_bytes(&frame).expect("members send valid frames") {
-                Frame::ForwardedRequest(ask) => {
+                Frame::ForwardedRequest(request) => {
                     out.cover("cluster.forwarded");
-                    let idx = self.guests.admit(from, &ask, now);
+                    let idx = self.peer_sessions.admit(from, &request, now);
                     self.ready.push_back(idx);
                 }
-                Frame::Answer { ticket, map, outcome } => {
-                    self.turn.answered(ticket, outcome);
-                    let (idx, number) = place_of(ticket);
-                    let (connections, guests) = (&mut self.connections, &mut self.guests);
-                    let session = Everybody { connections, guests }.into_session(idx);
-                    if session.is_some_and(|it| it.answered(number, map, outcome, &self.node.held))
-                    {
+                Frame::Reply { ticket, map, outcome } => {
+                    self.batch.cache_leased_reply(ticket, outcome);
+                    let (idx, number) = connection_and_number_of(ticket);
+                    let (connections, peer_sessions) =
+                        (&mut self.connections, &mut self.peer_sessions);
+                    let session = AllSessions { connections, peer_sessions }.into_session(idx);
+                    if session.is_some_and(|it| {
+                        it.on_peer_reply(number, map, outcome, &self.node.buffer_budget)
+                    }) {
                         self.enqueue(idx);
                     }
                 }
@@ -304,9 +316,9 @@ impl Worker {
 
     /// First pass of a batch: passes a session's received bytes to the batch.
     fn read(&mut self, idx: usize) {
-        if idx >= GUEST_FIRST {
-            if let Some(session) = self.guests.session(idx) {
-                self.turn.received(&self.node, idx, session, 0);
+        if idx >= PEER_SESSION_FIRST {
+            if let Some(session) = self.peer_sessions.session(idx) {
+                self.batch.received(&self.node, idx, session, 0);
             }
             return;
         }
@@ -316,24 +328,25 @@ impl Worker {
             return;
         }
         let session = &mut connection.session;
-        let may_read =
-            !session.is_paused() && !session.has_work() && session.fate() == Disposition::Open;
-        let buffer = self.turn.space(session);
+        let may_read = !session.is_paused()
+            && !session.has_work()
+            && session.disposition() == Disposition::Open;
+        let buffer = self.batch.read_buffer(session);
         let len = if may_read { buffer.len().min(connection.inbox.len()) } else { 0 };
         connection
             .inbox
             .read_exact(&mut buffer[..len])
             .expect("the inbox holds at least `len` bytes");
-        self.turn.received(&self.node, idx, session, len);
+        self.batch.received(&self.node, idx, session, len);
     }
 
     /// Third pass of a batch: sends a reply, then keeps, requeues or closes its connection.
-    fn answer(&mut self, number: usize, shards: &Shards, out: &mut Outputs) {
-        let answer = self.turn.answer(number);
+    fn send_reply(&mut self, number: usize, shards: &Shards, out: &mut Outputs) {
+        let answer = self.batch.output_of(number);
         let idx = answer.connection;
-        if idx >= GUEST_FIRST {
-            match self.guests.answer((&self.turn, number), (shards, &self.node)) {
-                Some((to, frame)) => shards.answer(to, frame),
+        if idx >= PEER_SESSION_FIRST {
+            match self.peer_sessions.take_reply((&self.batch, number), (shards, &self.node)) {
+                Some((to, frame)) => shards.send_reply(to, frame),
                 None => drop(self.waiting.insert(idx)),
             }
             return;
@@ -341,15 +354,15 @@ impl Worker {
         let Some(connection) = self.connections.get(idx) else { return };
         if answer.from < answer.to || !answer.inserts.is_empty() {
             let mut bytes = out.buffer();
-            gather(self.turn.output(), answer, &mut bytes);
+            copy_output(self.batch.output(), answer, &mut bytes);
             out.send(connection.conn, bytes);
         }
         let (conn, session) = (connection.conn, &connection.session);
         let has_more = session.has_work() || !connection.inbox.is_empty();
-        if session.care_at().is_some() || session.is_paused() {
+        if session.next_poll_at().is_some() || session.is_paused() {
             self.waiting.insert(idx);
         }
-        match session.fate() {
+        match session.disposition() {
             Disposition::Open if !session.is_paused() && has_more => self.enqueue(idx),
             Disposition::Open => {}
             Disposition::Close | Disposition::HandOver if session.awaits_replies() => {}

@@ -11,19 +11,19 @@ use crate::machine::{Address, ConnId, HostId, Input, Machine, Output, Outputs};
 use crate::selftest::message::{Command, Request, Response, Status, next_message};
 use crate::selftest::node::PORT_CLIENT;
 use crate::time::nanos;
-use crate::workload::Source;
+use crate::workload::Workload;
 
 /// Timeout of an operation.
-const DEADLINE: Duration = Duration::from_millis(400);
+const TIMEOUT: Duration = Duration::from_millis(400);
 /// One operation in this many goes to a random node, as from a new client, so that deposed leaders
 /// also get requests.
-const STRAY: u64 = 10;
+const OPERATIONS_PER_RECONNECT: u64 = 10;
 /// Delay before a retry after a rejection or a failed connection attempt.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The operation in flight.
 #[derive(Debug)]
-struct Current {
+struct InFlight {
     call: u32,
     operation: Operation,
     version: u64,
@@ -36,7 +36,7 @@ struct Current {
 #[derive(Debug)]
 pub struct Client {
     prng: Prng,
-    source: Source,
+    source: Workload,
     nodes: u32,
     think: Duration,
     target: u32,
@@ -45,14 +45,14 @@ pub struct Client {
     conn_next: u32,
     stream: Vec<u8>,
     calls: u32,
-    current: Option<Current>,
+    current: Option<InFlight>,
     next_at: Instant,
 }
 
 impl Client {
     /// Creates a client that runs the operations from `source` with a mean pause of `think`.
     #[must_use]
-    pub fn new(seed: u64, source: Source, nodes: u32, think: Duration) -> Self {
+    pub fn new(seed: u64, source: Workload, nodes: u32, think: Duration) -> Self {
         Self {
             prng: Prng::new(seed),
             source,
@@ -78,7 +78,7 @@ impl Client {
         };
         if now >= current.deadline {
             let outcome = if current.is_sent { Outcome::Unknown } else { Outcome::NotApplied };
-            self.hang_up(out);
+            self.disconnect(out);
             self.finish(now, outcome, out);
         } else if current.retry_at.is_some_and(|at| now >= at) {
             current.retry_at = None;
@@ -91,11 +91,11 @@ impl Client {
         let call = self.calls;
         self.calls += 1;
         out.push(Output::Invoked { call: CallId(call), operation: operation.clone() });
-        let deadline = now.after(DEADLINE);
+        let deadline = now.after(TIMEOUT);
         self.current =
-            Some(Current { call, operation, version, deadline, retry_at: None, is_sent: false });
-        if self.prng.chance(1, STRAY) {
-            self.hang_up(out);
+            Some(InFlight { call, operation, version, deadline, retry_at: None, is_sent: false });
+        if self.prng.chance(1, OPERATIONS_PER_RECONNECT) {
+            self.disconnect(out);
         }
         self.attempt(out);
     }
@@ -121,7 +121,7 @@ impl Client {
         }
     }
 
-    fn hang_up(&mut self, out: &mut Outputs) {
+    fn disconnect(&mut self, out: &mut Outputs) {
         if let Some(conn) = self.conn.take() {
             out.push(Output::Close(conn));
         }
@@ -129,7 +129,7 @@ impl Client {
         self.target = self.any_node();
     }
 
-    fn lost(&mut self, conn: ConnId, now: Instant, out: &mut Outputs) {
+    fn on_disconnect(&mut self, conn: ConnId, now: Instant, out: &mut Outputs) {
         if self.conn != Some(conn) {
             return;
         }
@@ -145,13 +145,13 @@ impl Client {
 
     fn retry_later(&mut self, now: Instant, out: &mut Outputs) {
         if let Some(current) = &mut self.current {
-            let at = now.after(RETRY);
+            let at = now.after(RETRY_DELAY);
             current.retry_at = Some(at);
             out.push(Output::WakeAt(at));
         }
     }
 
-    fn answered(&mut self, response: Response, now: Instant, out: &mut Outputs) {
+    fn on_response(&mut self, response: Response, now: Instant, out: &mut Outputs) {
         let Some(current) = &mut self.current else { return };
         if current.call != response.call {
             return; // late response to an abandoned call
@@ -166,7 +166,7 @@ impl Client {
             Status::NotLeader => {
                 current.is_sent = false;
                 let hint = u32::try_from(response.value).ok().filter(|hint| *hint < self.nodes);
-                self.hang_up(out);
+                self.disconnect(out);
                 self.target = hint.unwrap_or(self.target);
                 self.retry_later(now, out);
                 return;
@@ -178,7 +178,7 @@ impl Client {
             version: response.version,
             generation: response.generation,
         };
-        self.source.answered(&current.operation, &reply);
+        self.source.record_reply(&current.operation, &reply);
         self.finish(now, Outcome::Done(reply), out);
     }
 
@@ -205,11 +205,11 @@ impl Machine for Client {
                 self.is_open = true;
                 self.attempt(out);
             }
-            Input::Refused(conn) | Input::Closed(conn) => self.lost(conn, now, out),
+            Input::Refused(conn) | Input::Closed(conn) => self.on_disconnect(conn, now, out),
             Input::Received { conn, bytes } if self.conn == Some(conn) => {
                 self.stream.extend_from_slice(bytes);
                 while let Some(message) = next_message(&mut self.stream) {
-                    self.answered(Response::decode(&message), now, out);
+                    self.on_response(Response::decode(&message), now, out);
                 }
             }
             Input::Opened(_)

@@ -7,13 +7,13 @@ use crate::selftest::state::{Effect, Stamp, State};
 
 /// A message between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Peer {
+pub enum PeerMessage {
     /// A candidate requests a vote.
-    Vote,
+    RequestVote,
     /// Grants a vote and carries the voter's full state.
     Voted(State),
     /// A snapshot of the leader's full state.
-    Whole(State),
+    Snapshot(State),
     /// The leader's next operation.
     Apply(Stamp, Vec<Effect>),
     /// Acknowledges that everything up to this stamp is durable on the sender.
@@ -23,7 +23,7 @@ pub enum Peer {
     /// A numbered heartbeat from the leader.
     Heartbeat(u64),
     /// Acknowledges the heartbeat with this number.
-    Heard(u64),
+    HeartbeatAck(u64),
 }
 
 /// A peer message with its sender and term.
@@ -33,7 +33,7 @@ pub struct Envelope {
     pub from: u32,
     /// The sender's term.
     pub term: u32,
-    pub message: Peer,
+    pub message: PeerMessage,
 }
 
 /// A request from a client.
@@ -123,13 +123,13 @@ impl Numbers<'_> {
     }
 
     /// Reads the next number, which must exist and fit in a `u32`.
-    pub(crate) fn small(&mut self) -> u32 {
+    pub(crate) fn expect_u32(&mut self) -> u32 {
         self.next()
             .and_then(|number| u32::try_from(number).ok())
             .expect("the message continues with a u32")
     }
 
-    pub(crate) fn sure(&mut self) -> u64 {
+    pub(crate) fn expect_u64(&mut self) -> u64 {
         self.next().expect("the message continues with a number")
     }
 }
@@ -139,23 +139,23 @@ impl Envelope {
     pub fn encode(&self, out: &mut Vec<u8>) {
         put(out, &[u64::from(self.from), u64::from(self.term)]);
         match &self.message {
-            Peer::Vote => put(out, &[0]),
-            Peer::Voted(state) => {
+            PeerMessage::RequestVote => put(out, &[0]),
+            PeerMessage::Voted(state) => {
                 put(out, &[1]);
                 state.encode(out);
             }
-            Peer::Whole(state) => {
+            PeerMessage::Snapshot(state) => {
                 put(out, &[2]);
                 state.encode(out);
             }
-            Peer::Apply(stamp, effects) => {
+            PeerMessage::Apply(stamp, effects) => {
                 put(out, &[3, stamp.0]);
                 Effect::encode(effects, out);
             }
-            Peer::Applied(stamp) => put(out, &[4, stamp.0]),
-            Peer::Refused(stamp) => put(out, &[5, stamp.0]),
-            Peer::Heartbeat(id) => put(out, &[6, *id]),
-            Peer::Heard(id) => put(out, &[7, *id]),
+            PeerMessage::Applied(stamp) => put(out, &[4, stamp.0]),
+            PeerMessage::Refused(stamp) => put(out, &[5, stamp.0]),
+            PeerMessage::Heartbeat(id) => put(out, &[6, *id]),
+            PeerMessage::HeartbeatAck(id) => put(out, &[7, *id]),
         }
     }
 
@@ -167,22 +167,26 @@ impl Envelope {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         let mut numbers = Numbers(bytes);
-        let (from, term) = (numbers.small(), numbers.small());
-        let message = match numbers.sure() {
-            0 => Peer::Vote,
-            1 => Peer::Voted(State::decode(&mut numbers).expect("the message contains a state")),
-            2 => Peer::Whole(State::decode(&mut numbers).expect("the message contains a state")),
+        let (from, term) = (numbers.expect_u32(), numbers.expect_u32());
+        let message = match numbers.expect_u64() {
+            0 => PeerMessage::RequestVote,
+            1 => PeerMessage::Voted(
+                State::decode(&mut numbers).expect("the message contains a state"),
+            ),
+            2 => PeerMessage::Snapshot(
+                State::decode(&mut numbers).expect("the message contains a state"),
+            ),
             3 => {
-                let stamp = Stamp(numbers.sure());
-                Peer::Apply(
+                let stamp = Stamp(numbers.expect_u64());
+                PeerMessage::Apply(
                     stamp,
                     Effect::decode(&mut numbers).expect("the message contains effects"),
                 )
             }
-            4 => Peer::Applied(Stamp(numbers.sure())),
-            5 => Peer::Refused(Stamp(numbers.sure())),
-            6 => Peer::Heartbeat(numbers.sure()),
-            7 => Peer::Heard(numbers.sure()),
+            4 => PeerMessage::Applied(Stamp(numbers.expect_u64())),
+            5 => PeerMessage::Refused(Stamp(numbers.expect_u64())),
+            6 => PeerMessage::Heartbeat(numbers.expect_u64()),
+            7 => PeerMessage::HeartbeatAck(numbers.expect_u64()),
             kind => panic!("unknown message kind {kind}"),
         };
         Self { from, term, message }
@@ -220,20 +224,20 @@ impl Request {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         let mut numbers = Numbers(bytes);
-        let call = numbers.small();
-        let command = match numbers.sure() {
-            0 => Command::Get(numbers.small()),
-            1 => Command::Delete(numbers.small()),
-            2 => Command::Incr(numbers.small()),
-            3 => Command::Cas(numbers.small(), numbers.sure(), numbers.sure()),
+        let call = numbers.expect_u32();
+        let command = match numbers.expect_u64() {
+            0 => Command::Get(numbers.expect_u32()),
+            1 => Command::Delete(numbers.expect_u32()),
+            2 => Command::Incr(numbers.expect_u32()),
+            3 => Command::Cas(numbers.expect_u32(), numbers.expect_u64(), numbers.expect_u64()),
             4 => {
                 let mut pairs = Vec::new();
                 while !numbers.0.is_empty() {
-                    pairs.push((numbers.small(), numbers.sure()));
+                    pairs.push((numbers.expect_u32(), numbers.expect_u64()));
                 }
                 Command::Set(pairs)
             }
-            5 => Command::SetFor(numbers.small(), numbers.sure(), numbers.sure()),
+            5 => Command::SetFor(numbers.expect_u32(), numbers.expect_u64(), numbers.expect_u64()),
             kind => panic!("unknown command kind {kind}"),
         };
         Self { call, command }
@@ -260,16 +264,16 @@ impl Response {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         let mut numbers = Numbers(bytes);
-        let call = numbers.small();
-        let status = match numbers.sure() {
+        let call = numbers.expect_u32();
+        let status = match numbers.expect_u64() {
             0 => Status::Done,
             1 => Status::Refused,
             2 => Status::NotLeader,
             3 => Status::InDoubt,
             status => panic!("unknown status {status}"),
         };
-        let (value, version) = (numbers.sure(), numbers.sure());
-        Self { call, status, value, version, generation: numbers.sure() }
+        let (value, version) = (numbers.expect_u64(), numbers.expect_u64());
+        Self { call, status, value, version, generation: numbers.expect_u64() }
     }
 }
 

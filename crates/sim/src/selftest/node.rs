@@ -25,10 +25,12 @@ use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::machine::{
-    Address, Birth, ConnId, DiskId, Framing, HostId, Input, Machine, Output, Outputs,
+    Address, ConnId, DiskId, Framing, HostId, Input, Machine, Output, Outputs, StartContext,
 };
 use crate::selftest::Flaw;
-use crate::selftest::message::{Command, Envelope, Peer, Request, Response, Status, next_message};
+use crate::selftest::message::{
+    Command, Envelope, PeerMessage, Request, Response, Status, next_message,
+};
 use crate::selftest::state::{Effect, LogRecord, Stamp, State};
 
 /// Port for operations and votes between nodes.
@@ -43,11 +45,11 @@ pub const GRANT: Duration = Duration::from_millis(110);
 /// Time after sending a heartbeat during which the leader may serve reads.
 pub const LEASE: Duration = Duration::from_millis(100);
 /// Interval between heartbeats.
-const BEAT: Duration = Duration::from_millis(30);
+const HEARTBEAT_PERIOD: Duration = Duration::from_millis(30);
 /// Minimum election timeout in nanoseconds. The actual timeout is random, up to twice this.
 const ELECTION_NANOS: u64 = 200_000_000;
 /// Time after which a lagging peer is sent another snapshot.
-const WHOLE_AGAIN: Duration = Duration::from_millis(300);
+const SNAPSHOT_RETRY: Duration = Duration::from_millis(300);
 /// Maximum number of responses waiting for replication. Further requests are rejected.
 const GATED_MAX: usize = 4096;
 /// Number of recent heartbeats whose acknowledgment still extends the lease.
@@ -72,10 +74,10 @@ struct Link {
     beat: Dial,
     /// Whether a snapshot was sent on the current connection, so that single operations can follow.
     is_streaming: bool,
-    whole_sent: Instant,
+    snapshot_sent_at: Instant,
     matched: Stamp,
     lease_until: Instant,
-    heard: Instant,
+    last_contact: Instant,
 }
 
 /// An outgoing connection to a peer.
@@ -99,8 +101,8 @@ struct Gated {
 enum Deferred {
     Applied { to: u32, term: u32, stamp: Stamp },
     Vote { to: u32, term: u32 },
-    Stand { term: u32 },
-    Own { term: u32, stamp: Stamp },
+    RequestVotes { term: u32 },
+    LocalDurable { term: u32, stamp: Stamp },
 }
 
 /// The state machine of a register node.
@@ -140,7 +142,7 @@ pub struct Node {
 impl Node {
     /// Creates a node from its host's disk. The nodes are hosts `0..nodes`.
     #[must_use]
-    pub fn new(birth: &Birth<'_>, nodes: u32, flaw: Flaw) -> Self {
+    pub fn new(birth: &StartContext<'_>, nodes: u32, flaw: Flaw) -> Self {
         let log = birth.disk.read(LOG);
         let (term, state) = log.map(LogRecord::replay).unwrap_or_default();
         Self {
@@ -207,8 +209,8 @@ impl Node {
     fn majority(&self) -> usize {
         let majority = self.nodes as usize / 2 + 1;
         if self.flaw == Flaw::SplitBrain {
-            let is_near = |link: &&Link| self.now.since(link.heard) < 2 * LEASE;
-            return majority.min(1 + self.links.iter().filter(is_near).count());
+            let is_reachable = |link: &&Link| self.now.since(link.last_contact) < 2 * LEASE;
+            return majority.min(1 + self.links.iter().filter(is_reachable).count());
         }
         majority
     }
@@ -228,7 +230,7 @@ impl Node {
         // Compact the log into a snapshot, which also removes any torn tail.
         let mut bytes = out.buffer();
         LogRecord::Term(self.term).encode(&mut bytes);
-        LogRecord::Whole(self.state.clone()).encode(&mut bytes);
+        LogRecord::Snapshot(self.state.clone()).encode(&mut bytes);
         out.push(Output::Replace { file: LOG, bytes, id: DiskId(0) });
     }
 
@@ -244,9 +246,9 @@ impl Node {
             if self.now >= self.beat_at {
                 self.send_beats(out);
             }
-            self.send_whole_again(out);
+            self.resend_snapshots(out);
         } else if self.now >= self.election_at && self.now >= self.granted_until {
-            self.stand(out);
+            self.start_election(out);
         }
     }
 
@@ -304,26 +306,28 @@ impl Node {
     fn run_deferred(&mut self, after: Deferred, out: &mut Outputs) {
         match after {
             Deferred::Applied { to, term, stamp } if term == self.term => {
-                self.send(to, Peer::Applied(stamp), out);
+                self.send(to, PeerMessage::Applied(stamp), out);
             }
             Deferred::Vote { to, term } if term == self.term => {
-                self.send(to, Peer::Voted(self.state.clone()), out);
+                self.send(to, PeerMessage::Voted(self.state.clone()), out);
             }
-            Deferred::Stand { term } if term == self.term && self.role == Role::Candidate => {
+            Deferred::RequestVotes { term }
+                if term == self.term && self.role == Role::Candidate =>
+            {
                 for peer in self.peers() {
-                    self.send(peer, Peer::Vote, out);
+                    self.send(peer, PeerMessage::RequestVote, out);
                 }
                 self.count_vote(self.id, self.state.clone(), out);
             }
-            Deferred::Own { term, stamp } if term == self.term => {
+            Deferred::LocalDurable { term, stamp } if term == self.term => {
                 self.durable = self.durable.max(stamp);
                 self.advance(out);
             }
             // The action belongs to an earlier term.
             Deferred::Applied { .. }
             | Deferred::Vote { .. }
-            | Deferred::Stand { .. }
-            | Deferred::Own { .. } => {}
+            | Deferred::RequestVotes { .. }
+            | Deferred::LocalDurable { .. } => {}
         }
     }
 
@@ -334,7 +338,7 @@ impl Node {
         self.election_at = self.now.after(Duration::from_nanos(wait));
     }
 
-    fn stand(&mut self, out: &mut Outputs) {
+    fn start_election(&mut self, out: &mut Outputs) {
         self.term += 1;
         self.role = Role::Candidate;
         self.leader = None;
@@ -343,7 +347,7 @@ impl Node {
         self.restart_election_clock();
         out.cover("register.candidate");
         let term = self.term;
-        self.persist(&LogRecord::Term(term), Deferred::Stand { term }, out);
+        self.persist(&LogRecord::Term(term), Deferred::RequestVotes { term }, out);
     }
 
     fn count_vote(&mut self, from: u32, state: State, out: &mut Outputs) {
@@ -355,11 +359,11 @@ impl Node {
             self.best = state;
         }
         if self.votes.len() >= self.majority() {
-            self.lead(out);
+            self.become_leader(out);
         }
     }
 
-    fn lead(&mut self, out: &mut Outputs) {
+    fn become_leader(&mut self, out: &mut Outputs) {
         self.role = Role::Leader;
         self.leader = Some(self.id);
         self.state = core::mem::take(&mut self.best);
@@ -372,10 +376,10 @@ impl Node {
             link.lease_until = Instant::default();
         }
         out.cover("register.takeover");
-        let record = LogRecord::Whole(self.state.clone());
-        self.persist(&record, Deferred::Own { term: self.term, stamp }, out);
+        let record = LogRecord::Snapshot(self.state.clone());
+        self.persist(&record, Deferred::LocalDurable { term: self.term, stamp }, out);
         for peer in self.peers() {
-            self.send_whole(peer, out);
+            self.send_snapshot(peer, out);
         }
         self.send_beats(out);
     }
@@ -416,18 +420,18 @@ impl Node {
     }
 
     fn send_beats(&mut self, out: &mut Outputs) {
-        self.beat_at = self.now.after(BEAT);
+        self.beat_at = self.now.after(HEARTBEAT_PERIOD);
         self.beat_id += 1;
         self.beats.push_back((self.beat_id, self.now));
         if self.beats.len() > BEATS_MAX {
             self.beats.pop_front();
         }
         for peer in self.peers() {
-            self.send_beat(peer, Peer::Heartbeat(self.beat_id), out);
+            self.send_beat(peer, PeerMessage::Heartbeat(self.beat_id), out);
         }
     }
 
-    fn heard(&mut self, from: u32, id: u64) {
+    fn on_heartbeat_ack(&mut self, from: u32, id: u64) {
         let sent = self.beats.iter().find(|beat| beat.0 == id);
         if let (Role::Leader, Some(&(_, sent))) = (self.role, sent) {
             let link = &mut self.links[from as usize];
@@ -437,24 +441,24 @@ impl Node {
 
     // --- replication ---
 
-    fn send_whole(&mut self, peer: u32, out: &mut Outputs) {
+    fn send_snapshot(&mut self, peer: u32, out: &mut Outputs) {
         let state = self.state.clone();
         let now = self.now;
         let link = &mut self.links[peer as usize];
         if link.data.is_open {
             link.is_streaming = true;
-            link.whole_sent = now;
+            link.snapshot_sent_at = now;
             out.cover("register.state-sent");
-            self.send(peer, Peer::Whole(state), out);
+            self.send(peer, PeerMessage::Snapshot(state), out);
         }
     }
 
-    fn send_whole_again(&mut self, out: &mut Outputs) {
+    fn resend_snapshots(&mut self, out: &mut Outputs) {
         for peer in self.peers() {
             let link = &self.links[peer as usize];
             let is_behind = link.matched < self.commit;
-            if is_behind && self.now.since(link.whole_sent) > WHOLE_AGAIN {
-                self.send_whole(peer, out);
+            if is_behind && self.now.since(link.snapshot_sent_at) > SNAPSHOT_RETRY {
+                self.send_snapshot(peer, out);
             }
         }
     }
@@ -481,55 +485,61 @@ impl Node {
 
     fn peer_message(&mut self, envelope: Envelope, out: &mut Outputs) {
         let Envelope { from, term, message } = envelope;
-        self.links[from as usize].heard = self.now;
-        if message == Peer::Vote {
-            self.vote_asked(from, term, out);
+        self.links[from as usize].last_contact = self.now;
+        if message == PeerMessage::RequestVote {
+            self.on_vote_request(from, term, out);
             return;
         }
         if term < self.term {
-            if matches!(message, Peer::Whole(_) | Peer::Apply(..) | Peer::Heartbeat(_)) {
-                self.send(from, Peer::Refused(self.state.stamp), out);
+            if matches!(
+                message,
+                PeerMessage::Snapshot(_) | PeerMessage::Apply(..) | PeerMessage::Heartbeat(_)
+            ) {
+                self.send(from, PeerMessage::Refused(self.state.stamp), out);
             }
             return;
         }
-        let is_leaders = matches!(message, Peer::Whole(_) | Peer::Apply(..) | Peer::Heartbeat(_));
+        let is_from_leader = matches!(
+            message,
+            PeerMessage::Snapshot(_) | PeerMessage::Apply(..) | PeerMessage::Heartbeat(_)
+        );
         if term > self.term {
             self.follow(term, out);
-        } else if is_leaders && self.role == Role::Candidate {
+        } else if is_from_leader && self.role == Role::Candidate {
             self.become_follower(out);
         }
-        if is_leaders {
+        if is_from_leader {
             self.leader = Some(from);
             self.restart_election_clock();
         }
         match message {
-            Peer::Vote => {}
-            Peer::Voted(state) => self.count_vote(from, state, out),
-            Peer::Whole(state) => self.take_whole(from, state, out),
-            Peer::Apply(stamp, effects) => self.take_operation(from, stamp, effects, out),
-            Peer::Applied(stamp) => {
+            PeerMessage::RequestVote => {}
+            PeerMessage::Voted(state) => self.count_vote(from, state, out),
+            PeerMessage::Snapshot(state) => self.install_snapshot(from, state, out),
+            PeerMessage::Apply(stamp, effects) => self.apply_operation(from, stamp, effects, out),
+            PeerMessage::Applied(stamp) => {
                 let link = &mut self.links[from as usize];
                 link.matched = link.matched.max(stamp);
                 self.advance(out);
             }
-            Peer::Refused(_) => {
+            PeerMessage::Refused(_) => {
                 let link = &self.links[from as usize];
-                let is_due = self.now.since(link.whole_sent) > Duration::from_millis(20);
+                let is_due = self.now.since(link.snapshot_sent_at) > Duration::from_millis(20);
                 if self.role == Role::Leader && is_due {
-                    self.send_whole(from, out);
+                    self.send_snapshot(from, out);
                 }
             }
-            Peer::Heartbeat(id) => {
+            PeerMessage::Heartbeat(id) => {
                 self.granted_until = self.granted_until.max(self.now.after(GRANT));
-                self.send_beat(from, Peer::Heard(id), out);
+                self.send_beat(from, PeerMessage::HeartbeatAck(id), out);
             }
-            Peer::Heard(id) => self.heard(from, id),
+            PeerMessage::HeartbeatAck(id) => self.on_heartbeat_ack(from, id),
         }
     }
 
-    fn vote_asked(&mut self, from: u32, term: u32, out: &mut Outputs) {
+    fn on_vote_request(&mut self, from: u32, term: u32, out: &mut Outputs) {
         if term < self.term {
-            self.send(from, Peer::Refused(self.state.stamp), out);
+            self.send(from, PeerMessage::Refused(self.state.stamp), out);
             return;
         }
         let has_promised = self.now < self.granted_until || self.holds_lease();
@@ -541,12 +551,12 @@ impl Node {
         self.after_sync(Deferred::Vote { to: from, term }, out);
     }
 
-    fn take_whole(&mut self, from: u32, state: State, out: &mut Outputs) {
+    fn install_snapshot(&mut self, from: u32, state: State, out: &mut Outputs) {
         let (term, stamp) = (self.term, state.stamp);
         // An older snapshot can arrive late, over a connection that has since been reset.
         if stamp > self.state.stamp {
             self.state = state;
-            let record = LogRecord::Whole(self.state.clone());
+            let record = LogRecord::Snapshot(self.state.clone());
             self.persist(&record, Deferred::Applied { to: from, term, stamp }, out);
         } else {
             let stamp = self.state.stamp;
@@ -554,7 +564,13 @@ impl Node {
         }
     }
 
-    fn take_operation(&mut self, from: u32, stamp: Stamp, effects: Vec<Effect>, out: &mut Outputs) {
+    fn apply_operation(
+        &mut self,
+        from: u32,
+        stamp: Stamp,
+        effects: Vec<Effect>,
+        out: &mut Outputs,
+    ) {
         let (term, own) = (self.term, self.state.stamp);
         if stamp <= own {
             self.after_sync(Deferred::Applied { to: from, term, stamp: own }, out);
@@ -563,21 +579,21 @@ impl Node {
             let record = LogRecord::Apply(stamp, effects);
             self.persist(&record, Deferred::Applied { to: from, term, stamp }, out);
         } else {
-            self.send(from, Peer::Refused(own), out);
+            self.send(from, PeerMessage::Refused(own), out);
         }
     }
 
-    fn send(&self, to: u32, message: Peer, out: &mut Outputs) {
+    fn send(&self, to: u32, message: PeerMessage, out: &mut Outputs) {
         let dial = self.links[to as usize].data;
         self.send_on(dial, message, out);
     }
 
-    fn send_beat(&self, to: u32, message: Peer, out: &mut Outputs) {
+    fn send_beat(&self, to: u32, message: PeerMessage, out: &mut Outputs) {
         let dial = self.links[to as usize].beat;
         self.send_on(dial, message, out);
     }
 
-    fn send_on(&self, dial: Dial, message: Peer, out: &mut Outputs) {
+    fn send_on(&self, dial: Dial, message: PeerMessage, out: &mut Outputs) {
         if let (Some(conn), true) = (dial.conn, dial.is_open) {
             let mut bytes = out.buffer();
             Envelope { from: self.id, term: self.term, message }.encode(&mut bytes);
@@ -597,12 +613,12 @@ impl Node {
 
     fn request(&mut self, conn: ConnId, request: Request, out: &mut Outputs) {
         let Request { call, command } = request;
-        let turned_away =
+        let not_leader =
             |value| Response { call, status: Status::NotLeader, value, version: 0, generation: 1 };
-        let is_free_read = self.flaw == Flaw::ReadsAnywhere && matches!(command, Command::Get(_));
-        if !is_free_read && !self.is_serving() {
+        let is_local_read = self.flaw == Flaw::ReadsAnywhere && matches!(command, Command::Get(_));
+        if !is_local_read && !self.is_serving() {
             let hint = self.leader.filter(|&leader| leader != self.id);
-            self.respond(conn, turned_away(hint.map_or(u64::MAX, u64::from)), out);
+            self.respond(conn, not_leader(hint.map_or(u64::MAX, u64::from)), out);
             return;
         }
         let (response, effects) = self.evaluate(call, &command);
@@ -611,9 +627,9 @@ impl Node {
             out.cover("register.stale-lease");
             out.note(|| "serves a read under an expired lease".to_owned());
         }
-        let is_blind = is_read && !is_free_read && !self.may_read();
-        if is_blind || self.gated.len() >= GATED_MAX {
-            self.respond(conn, turned_away(u64::MAX), out);
+        let lacks_lease = is_read && !is_local_read && !self.may_read();
+        if lacks_lease || self.gated.len() >= GATED_MAX {
+            self.respond(conn, not_leader(u64::MAX), out);
             return;
         }
         if !is_read {
@@ -624,7 +640,7 @@ impl Node {
         let is_seen = is_read && response.version > 0;
         let stamp = if is_seen { Stamp(response.version) } else { self.state.stamp };
         let response = if is_read { response } else { Response { version: stamp.0, ..response } };
-        let is_ungated = is_free_read || self.flaw == Flaw::AcksBeforeReplicating;
+        let is_ungated = is_local_read || self.flaw == Flaw::AcksBeforeReplicating;
         if stamp <= self.commit || is_ungated {
             self.respond(conn, response, out);
         } else {
@@ -635,32 +651,32 @@ impl Node {
     /// Computes a command's response and effects against the current state.
     fn evaluate(&self, call: u32, command: &Command) -> (Response, Vec<Effect>) {
         let found = |key: &u32| self.state.entries.get(key).copied().unwrap_or((0, 0));
-        let answer =
+        let response =
             |status, value, version| Response { call, status, value, version, generation: 1 };
         match command {
             Command::Get(key) => {
                 let (value, version) = found(key);
-                (answer(Status::Done, value, version), Vec::new())
+                (response(Status::Done, value, version), Vec::new())
             }
             Command::Delete(key) if found(key).0 == 0 => {
-                (answer(Status::Refused, 0, 0), Vec::new())
+                (response(Status::Refused, 0, 0), Vec::new())
             }
             Command::Delete(key) => {
-                (answer(Status::Done, 0, 0), vec![Effect { key: *key, value: 0 }])
+                (response(Status::Done, 0, 0), vec![Effect { key: *key, value: 0 }])
             }
             Command::Incr(key) => {
                 let value = found(key).0 + 1;
-                (answer(Status::Done, value, 0), vec![Effect { key: *key, value }])
+                (response(Status::Done, value, 0), vec![Effect { key: *key, value }])
             }
             Command::Cas(key, version, _) if found(key).1 != *version => {
-                (answer(Status::Refused, 0, 0), Vec::new())
+                (response(Status::Refused, 0, 0), Vec::new())
             }
             Command::Cas(key, _, value) => {
-                (answer(Status::Done, 0, 0), vec![Effect { key: *key, value: *value }])
+                (response(Status::Done, 0, 0), vec![Effect { key: *key, value: *value }])
             }
             Command::Set(pairs) => {
                 let effects = pairs.iter().map(|&(key, value)| Effect { key, value }).collect();
-                (answer(Status::Done, 0, 0), effects)
+                (response(Status::Done, 0, 0), effects)
             }
             Command::SetFor(..) => unreachable!("the register workload has no TTLs"),
         }
@@ -671,11 +687,11 @@ impl Node {
         self.state.apply(stamp, &effects);
         for peer in self.peers() {
             if self.links[peer as usize].is_streaming {
-                self.send(peer, Peer::Apply(stamp, effects.clone()), out);
+                self.send(peer, PeerMessage::Apply(stamp, effects.clone()), out);
             }
         }
         let record = LogRecord::Apply(stamp, effects);
-        self.persist(&record, Deferred::Own { term: self.term, stamp }, out);
+        self.persist(&record, Deferred::LocalDurable { term: self.term, stamp }, out);
     }
 
     fn respond(&self, conn: ConnId, response: Response, out: &mut Outputs) {
@@ -697,7 +713,7 @@ impl Node {
             if link.data.conn == Some(conn) {
                 link.data.is_open = true;
                 if self.role == Role::Leader {
-                    self.send_whole(peer, out);
+                    self.send_snapshot(peer, out);
                 }
             }
         }

@@ -100,11 +100,11 @@ pub enum LogRecord {
     /// One applied operation.
     Apply(Stamp, Vec<Effect>),
     /// A snapshot of the full state.
-    Whole(State),
+    Snapshot(State),
 }
 
 /// Size of a record's header in 8-byte numbers: the body length and the checksum.
-const HEAD: usize = 2;
+const HEADER_WORDS: usize = 2;
 
 impl LogRecord {
     /// Appends the encoded record to `out`.
@@ -116,12 +116,12 @@ impl LogRecord {
                 put(&mut body, &[1, stamp.0]);
                 Effect::encode(effects, &mut body);
             }
-            Self::Whole(state) => {
+            Self::Snapshot(state) => {
                 put(&mut body, &[2]);
                 state.encode(&mut body);
             }
         }
-        put(out, &[body.len() as u64, sum(&body)]);
+        put(out, &[body.len() as u64, checksum(&body)]);
         out.extend_from_slice(&body);
     }
 
@@ -133,7 +133,7 @@ impl LogRecord {
             match record {
                 Self::Term(promised) => term = promised,
                 Self::Apply(stamp, effects) => state.apply(stamp, &effects),
-                Self::Whole(whole) => state = whole,
+                Self::Snapshot(snapshot) => state = snapshot,
             }
         }
         (term, state)
@@ -142,9 +142,9 @@ impl LogRecord {
     fn next(log: &mut &[u8]) -> Option<Self> {
         let mut head = Numbers(log);
         let (body_len, expected) = (usize::try_from(head.next()?).ok()?, head.next()?);
-        let end = body_len.checked_add(HEAD * 8)?;
-        let body = log.get(HEAD * 8..end)?;
-        if sum(body) != expected {
+        let end = body_len.checked_add(HEADER_WORDS * 8)?;
+        let body = log.get(HEADER_WORDS * 8..end)?;
+        if checksum(body) != expected {
             return None;
         }
         *log = &log[end..];
@@ -152,13 +152,13 @@ impl LogRecord {
         Some(match numbers.next()? {
             0 => Self::Term(u32::try_from(numbers.next()?).ok()?),
             1 => Self::Apply(Stamp(numbers.next()?), Effect::decode(&mut numbers)?),
-            2 => Self::Whole(State::decode(&mut numbers)?),
+            2 => Self::Snapshot(State::decode(&mut numbers)?),
             _ => return None,
         })
     }
 }
 
-fn sum(bytes: &[u8]) -> u64 {
+fn checksum(bytes: &[u8]) -> u64 {
     let mut digest = Digest::new();
     digest.add_bytes(bytes);
     digest.0

@@ -6,7 +6,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::clock::HostClock;
 use crate::disk::{Disk, DiskFaults};
-use crate::host::{Kind, PauseKind};
+use crate::host::{HostKind, PauseKind};
 use crate::machine::{Address, ConnId, DiskId, Framing, HostId, Input, Machine, Output, Outputs};
 use crate::network::NetworkProfile;
 use crate::queue::Queue;
@@ -90,7 +90,7 @@ fn world(profile: WorldProfile, seed: u64, dials: &[Vec<Address>]) -> World {
     let mut world = World::new(profile, seed);
     for dials in dials {
         let dials = dials.clone();
-        let factory = move |birth: &crate::machine::Birth<'_>| -> Box<dyn Machine> {
+        let factory = move |birth: &crate::machine::StartContext<'_>| -> Box<dyn Machine> {
             Box::new(Recorder {
                 dials: if birth.incarnation == 0 { dials.clone() } else { Vec::new() },
                 open: Vec::new(),
@@ -102,12 +102,12 @@ fn world(profile: WorldProfile, seed: u64, dials: &[Vec<Address>]) -> World {
                 at_start: birth.disk.read(FILE).unwrap_or_default().to_vec(),
             })
         };
-        world.add_host(Kind::Node, Box::new(factory));
+        world.add_host(HostKind::Node, Box::new(factory));
     }
     world
 }
 
-fn to(host: u32, port: u16) -> Address {
+fn address(host: u32, port: u16) -> Address {
     Address { host: HostId(host), port }
 }
 
@@ -116,22 +116,22 @@ const B: HostId = HostId(1);
 
 /// Creates two hosts, connects the first to the second and runs for 200 ms.
 fn pair(port: u16, seed: u64) -> World {
-    let mut world = world(WorldProfile::calm(), seed, &[vec![to(1, port)], vec![]]);
-    pass(&mut world, 200);
+    let mut world = world(WorldProfile::calm(), seed, &[vec![address(1, port)], vec![]]);
+    run_for_ms(&mut world, 200);
     world
 }
 
-fn pass(world: &mut World, ms: u64) {
+fn run_for_ms(world: &mut World, ms: u64) {
     let until = Moment(world.now().0 + ms * MILLISECOND);
     world.run_until(until);
 }
 
-fn of(world: &World, host: HostId) -> &Recorder {
+fn recorder(world: &World, host: HostId) -> &Recorder {
     world.host(host).machine().expect("the host runs a recorder")
 }
 
 fn numbers(world: &World, host: HostId) -> Vec<u32> {
-    of(world, host).received.iter().map(|one| one.1).collect()
+    recorder(world, host).received.iter().map(|one| one.1).collect()
 }
 
 /// Returns whether `numbers` is 1, 2, 3, ... without a gap.
@@ -140,7 +140,7 @@ fn is_prefix(numbers: &[u32]) -> bool {
 }
 
 #[test]
-fn events_of_one_moment_happen_in_the_order_they_were_put_in() {
+fn simultaneous_events_pop_in_insertion_order() {
     let mut queue = Queue::new();
     let mut prng = Prng::new(1);
     let mut expected = Vec::new();
@@ -161,7 +161,7 @@ fn events_of_one_moment_happen_in_the_order_they_were_put_in() {
 }
 
 #[test]
-fn a_clock_keeps_its_rate_and_never_goes_back() {
+fn clock_follows_its_rate_and_is_monotonic() {
     let mut clock = HostClock::exact(1_000_000);
     clock.set_rate(Moment(SECOND), 1_040_000);
     assert_eq!(clock.local(Moment(2 * SECOND)), Instant(2 * SECOND + 40 * MILLISECOND));
@@ -177,7 +177,7 @@ fn a_clock_keeps_its_rate_and_never_goes_back() {
 }
 
 #[test]
-fn a_wall_clock_that_jumps_is_followed_slowly_until_the_process_starts_anew() {
+fn wall_clock_jump_is_slewed_until_the_process_restarts() {
     let mut clock = HostClock::exact(50_000_000);
     assert_eq!(clock.read(Moment(SECOND)).unix_micros, 51_000_000);
     clock.jump_wall(-10_000_000);
@@ -193,8 +193,8 @@ fn ticks_come_every_ten_milliseconds_of_local_time() {
     let mut world = world(WorldProfile::calm(), 3, &[vec![]]);
     world.run_until(Moment::ZERO);
     world.set_clock_rate(A, 960_000);
-    pass(&mut world, 10_000);
-    let ticks = of(&world, A).ticks.clone();
+    run_for_ms(&mut world, 10_000);
+    let ticks = recorder(&world, A).ticks.clone();
     assert!((958..=961).contains(&ticks.len()), "{} ticks on a slow clock", ticks.len());
     let late = |pair: &[Now]| pair[1].instant.since(pair[0].instant);
     assert!(ticks.windows(2).all(|pair| late(pair) < Duration::from_millis(11)));
@@ -205,7 +205,7 @@ fn ticks_come_every_ten_milliseconds_of_local_time() {
 fn frames_arrive_whole_once_and_in_order() {
     for (seed, port) in [(1, FRAMES), (2, STREAM), (3, DATAGRAMS)] {
         let mut world = pair(port, seed);
-        pass(&mut world, 3000);
+        run_for_ms(&mut world, 3000);
         let numbers = numbers(&world, B);
         assert!(is_prefix(&numbers), "{numbers:?}");
         assert!(numbers.len() > 250, "only {} frames arrived", numbers.len());
@@ -213,29 +213,29 @@ fn frames_arrive_whole_once_and_in_order() {
 }
 
 #[test]
-fn datagrams_are_lost_doubled_and_reordered_only_if_the_profile_says_so() {
+fn loss_and_duplication_affect_only_datagrams() {
     let mut world = pair(DATAGRAMS, 4);
-    world.trouble_datagrams([100, 100, 0]);
-    pass(&mut world, 10_000);
+    world.set_datagram_faults([100, 100, 0]);
+    run_for_ms(&mut world, 10_000);
     let mut found = numbers(&world, B);
     assert!(found.is_sorted(), "datagrams must not be reordered");
     let all = found.len();
     found.dedup();
     assert!(all > found.len(), "some datagrams must be duplicated");
-    assert!(found.len() < of(&world, A).sent as usize - 50, "some datagrams must be lost");
+    assert!(found.len() < recorder(&world, A).sent as usize - 50, "some datagrams must be lost");
     let mut calm = pair(FRAMES, 4);
-    calm.trouble_datagrams([500, 500, 500]);
-    pass(&mut calm, 3000);
+    calm.set_datagram_faults([500, 500, 500]);
+    run_for_ms(&mut calm, 3000);
     assert!(is_prefix(&numbers(&calm, B)), "datagram faults must not affect frames");
 }
 
 #[test]
-fn a_datagram_may_overtake_others() {
+fn datagrams_can_be_reordered() {
     let mut profile = WorldProfile::calm();
     profile.network.delay_max = Duration::from_millis(100);
     profile.network.reorder_per_mille = 500;
-    let mut world = world(profile, 5, &[vec![to(1, DATAGRAMS)], vec![]]);
-    pass(&mut world, 5000);
+    let mut world = world(profile, 5, &[vec![address(1, DATAGRAMS)], vec![]]);
+    run_for_ms(&mut world, 5000);
     let mut found = numbers(&world, B);
     assert!(!found.is_sorted());
     found.sort_unstable();
@@ -244,109 +244,111 @@ fn a_datagram_may_overtake_others() {
 }
 
 #[test]
-fn a_cut_is_one_way_and_what_waited_arrives_in_order_after_it() {
-    let mut world = world(WorldProfile::calm(), 6, &[vec![to(1, FRAMES)], vec![to(0, FRAMES)]]);
-    pass(&mut world, 500);
+fn cut_is_one_way_and_delayed_frames_arrive_in_order() {
+    let mut world =
+        world(WorldProfile::calm(), 6, &[vec![address(1, FRAMES)], vec![address(0, FRAMES)]]);
+    run_for_ms(&mut world, 500);
     world.cut(A, B);
-    pass(&mut world, 5);
+    run_for_ms(&mut world, 5);
     let (at_b, at_a) = (numbers(&world, B).len(), numbers(&world, A).len());
-    pass(&mut world, 1000);
+    run_for_ms(&mut world, 1000);
     assert_eq!(numbers(&world, B).len(), at_b, "nothing may arrive at B");
     assert!(numbers(&world, A).len() > at_a + 80, "frames from B must still arrive");
-    world.mend(A, B);
-    pass(&mut world, 1000);
+    world.heal(A, B);
+    run_for_ms(&mut world, 1000);
     assert!(numbers(&world, B).len() > at_b + 180, "the delayed frames must arrive");
     assert!(is_prefix(&numbers(&world, B)));
     assert!(is_prefix(&numbers(&world, A)));
 }
 
 #[test]
-fn a_silent_connection_is_given_up_by_its_sender_and_stays_half_open() {
+fn stalled_connection_times_out_and_stays_half_open() {
     let mut profile = WorldProfile::calm();
     profile.network.stall_max = Duration::from_millis(500);
-    let mut world = world(profile, 7, &[vec![to(1, FRAMES)], vec![]]);
-    pass(&mut world, 200);
+    let mut world = world(profile, 7, &[vec![address(1, FRAMES)], vec![]]);
+    run_for_ms(&mut world, 200);
     world.cut(A, B);
     world.cut(B, A);
-    pass(&mut world, 2000);
-    assert!(of(&world, A).events.contains(&"closed".to_owned()));
+    run_for_ms(&mut world, 2000);
+    assert!(recorder(&world, A).events.contains(&"closed".to_owned()));
     assert!(
-        !of(&world, B).events.contains(&"closed".to_owned()),
+        !recorder(&world, B).events.contains(&"closed".to_owned()),
         "B sends nothing, so it must not notice"
     );
 }
 
 #[test]
-fn a_one_way_cut_keeps_acknowledgements_back() {
+fn one_way_cut_blocks_acknowledgments() {
     let mut profile = WorldProfile::calm();
     profile.network.stall_max = Duration::from_millis(500);
-    let mut world = world(profile, 8, &[vec![to(1, FRAMES)], vec![]]);
-    pass(&mut world, 200);
+    let mut world = world(profile, 8, &[vec![address(1, FRAMES)], vec![]]);
+    run_for_ms(&mut world, 200);
     world.cut(B, A);
-    pass(&mut world, 400);
+    run_for_ms(&mut world, 400);
     assert!(numbers(&world, B).len() > 40, "frames from A must still arrive");
-    pass(&mut world, 600);
+    run_for_ms(&mut world, 600);
     assert!(
-        of(&world, A).events.contains(&"closed".to_owned()),
+        recorder(&world, A).events.contains(&"closed".to_owned()),
         "A must time out without acknowledgments"
     );
 }
 
 #[test]
-fn a_reset_loses_what_is_in_flight_but_a_prefix_and_never_reorders() {
+fn reset_delivers_only_a_prefix_of_frames_in_flight() {
     let mut lost = 0;
     for seed in 0..200 {
         let mut profile = WorldProfile::calm();
         profile.network.delay_max = Duration::from_millis(100);
-        let mut world = world(profile, seed, &[vec![to(1, FRAMES)], vec![]]);
-        pass(&mut world, 1000);
+        let mut world = world(profile, seed, &[vec![address(1, FRAMES)], vec![]]);
+        run_for_ms(&mut world, 1000);
         world.reset_between(A, B);
-        pass(&mut world, 3000);
+        run_for_ms(&mut world, 3000);
         let numbers = numbers(&world, B);
         assert!(is_prefix(&numbers), "seed {seed}: {numbers:?}");
-        lost += of(&world, A).sent - u32::try_from(numbers.len()).unwrap();
+        lost += recorder(&world, A).sent - u32::try_from(numbers.len()).unwrap();
         // Even if the reset did not reach A, its later sends trigger another one.
-        assert!(of(&world, A).events.contains(&"closed".to_owned()), "seed {seed}");
+        assert!(recorder(&world, A).events.contains(&"closed".to_owned()), "seed {seed}");
     }
     assert!(lost > 200, "only {lost} frames were lost");
 }
 
 #[test]
-fn a_process_is_not_told_of_the_reset_of_a_dial_that_never_reached_it() {
+fn reset_of_an_unaccepted_connection_is_not_reported() {
     for seed in 0..10 {
-        let mut world = world(WorldProfile::calm(), seed, &[vec![to(1, FRAMES)], vec![]]);
+        let mut world = world(WorldProfile::calm(), seed, &[vec![address(1, FRAMES)], vec![]]);
         world.cut(A, B);
-        pass(&mut world, 100);
-        world.mend(A, B);
+        run_for_ms(&mut world, 100);
+        world.heal(A, B);
         world.reset_between(A, B);
-        pass(&mut world, 2000);
-        assert_eq!(of(&world, A).events, ["closed"], "seed {seed}");
-        assert!(of(&world, B).events.is_empty(), "seed {seed}");
+        run_for_ms(&mut world, 2000);
+        assert_eq!(recorder(&world, A).events, ["closed"], "seed {seed}");
+        assert!(recorder(&world, B).events.is_empty(), "seed {seed}");
     }
 }
 
 #[test]
-fn the_ends_of_a_reset_learn_of_it_at_different_times() {
-    let mut one_alone = 0;
+fn reset_reaches_the_two_ends_at_different_times() {
+    let mut one_sided = 0;
     for seed in 0..50 {
         let mut profile = WorldProfile::calm();
         profile.network.delay_max = Duration::from_millis(100);
-        let mut world = world(profile, seed, &[vec![to(1, FRAMES)], vec![]]);
-        pass(&mut world, 1000);
+        let mut world = world(profile, seed, &[vec![address(1, FRAMES)], vec![]]);
+        run_for_ms(&mut world, 1000);
         world.reset_between(A, B);
-        let is_closed = |world: &World, host| of(world, host).events.contains(&"closed".to_owned());
+        let is_closed =
+            |world: &World, host| recorder(world, host).events.contains(&"closed".to_owned());
         while !is_closed(&world, A) && !is_closed(&world, B) {
-            pass(&mut world, 1);
+            run_for_ms(&mut world, 1);
         }
-        one_alone += u32::from(is_closed(&world, A) != is_closed(&world, B));
+        one_sided += u32::from(is_closed(&world, A) != is_closed(&world, B));
     }
-    assert!(one_alone > 40, "{one_alone} of 50");
+    assert!(one_sided > 40, "{one_sided} of 50");
 }
 
 #[test]
-fn a_dial_is_refused_by_a_host_without_process_and_hangs_on_a_vanished_one() {
+fn connect_is_refused_after_a_kill_and_hangs_after_power_loss() {
     for (vanishes, expected) in [(false, "refused"), (true, "closed")] {
-        let mut world = world(WorldProfile::calm(), 9, &[vec![to(1, FRAMES)], vec![]]);
+        let mut world = world(WorldProfile::calm(), 9, &[vec![address(1, FRAMES)], vec![]]);
         // Stop the second host before the connection attempt arrives.
         if vanishes {
             world.vanish(B);
@@ -359,44 +361,44 @@ fn a_dial_is_refused_by_a_host_without_process_and_hangs_on_a_vanished_one() {
         } else {
             world.kill(B);
         }
-        pass(&mut world, 20);
-        let early = of(&world, A).events.clone();
+        run_for_ms(&mut world, 20);
+        let early = recorder(&world, A).events.clone();
         assert_eq!(early, if vanishes { vec![] } else { vec!["refused"] });
-        pass(&mut world, 1000);
-        assert_eq!(of(&world, A).events, [expected]);
+        run_for_ms(&mut world, 1000);
+        assert_eq!(recorder(&world, A).events, [expected]);
     }
 }
 
 #[test]
-fn a_dial_to_a_port_where_nobody_listens_is_refused() {
+fn connect_to_a_port_without_a_listener_is_refused() {
     let world = pair(9, 10);
-    assert_eq!(of(&world, A).events, ["refused"]);
+    assert_eq!(recorder(&world, A).events, ["refused"]);
 }
 
 #[test]
-fn a_cut_off_dial_times_out() {
-    let mut world = world(WorldProfile::calm(), 11, &[vec![to(1, FRAMES)], vec![]]);
+fn connect_over_a_cut_link_times_out() {
+    let mut world = world(WorldProfile::calm(), 11, &[vec![address(1, FRAMES)], vec![]]);
     world.cut(A, B);
-    pass(&mut world, 999);
-    assert!(of(&world, A).events.is_empty());
-    pass(&mut world, 2);
-    assert_eq!(of(&world, A).events, ["closed"]);
+    run_for_ms(&mut world, 999);
+    assert!(recorder(&world, A).events.is_empty());
+    run_for_ms(&mut world, 2);
+    assert_eq!(recorder(&world, A).events, ["closed"]);
 }
 
 #[test]
-fn a_kill_closes_connections_and_a_vanishing_does_not() {
+fn kill_closes_connections_but_power_loss_does_not() {
     let mut killed = pair(FRAMES, 12);
     killed.kill(B);
-    pass(&mut killed, 50);
-    assert_eq!(of(&killed, A).events, ["opened 0", "closed"]);
+    run_for_ms(&mut killed, 50);
+    assert_eq!(recorder(&killed, A).events, ["opened 0", "closed"]);
     let mut vanished = pair(FRAMES, 12);
     vanished.vanish(B);
-    pass(&mut vanished, 4000);
-    assert_eq!(of(&vanished, A).events, ["opened 0"], "silence");
+    run_for_ms(&mut vanished, 4000);
+    assert_eq!(recorder(&vanished, A).events, ["opened 0"], "silence");
     vanished.start(B);
-    pass(&mut vanished, 500);
+    run_for_ms(&mut vanished, 500);
     assert_eq!(
-        of(&vanished, A).events,
+        recorder(&vanished, A).events,
         ["opened 0", "closed"],
         "the restarted host must reset the connection"
     );
@@ -404,56 +406,60 @@ fn a_kill_closes_connections_and_a_vanishing_does_not() {
 }
 
 #[test]
-fn frames_sent_before_a_kill_arrive_whole_or_a_prefix_of_them() {
+fn prefix_of_frames_sent_before_a_kill_arrives() {
     for seed in 0..50 {
         let mut world = pair(FRAMES, seed);
         world.kill(A);
-        pass(&mut world, 100);
+        run_for_ms(&mut world, 100);
         assert!(is_prefix(&numbers(&world, B)), "seed {seed}");
-        assert!(of(&world, B).events.contains(&"closed".to_owned()), "seed {seed}");
+        assert!(recorder(&world, B).events.contains(&"closed".to_owned()), "seed {seed}");
     }
 }
 
 #[test]
-fn a_paused_process_finds_everything_when_it_goes_on() {
+fn paused_process_receives_queued_inputs_on_resume() {
     let mut world = pair(FRAMES, 13);
     let before = numbers(&world, B).len();
-    let ticks = of(&world, B).ticks.len();
+    let ticks = recorder(&world, B).ticks.len();
     world.pause(B, PauseKind::Between);
-    pass(&mut world, 1000);
+    run_for_ms(&mut world, 1000);
     assert_eq!(numbers(&world, B).len(), before);
-    assert_eq!(of(&world, B).ticks.len(), ticks);
+    assert_eq!(recorder(&world, B).ticks.len(), ticks);
     world.resume(B);
     assert!(numbers(&world, B).len() >= before + 99);
     assert!(is_prefix(&numbers(&world, B)));
-    assert_eq!(of(&world, B).ticks.len(), ticks + 1, "missed ticks must be coalesced into one");
-    let last = of(&world, B).ticks[ticks].instant;
-    assert!(last.since(of(&world, B).ticks[ticks - 1].instant) > Duration::from_millis(900));
+    assert_eq!(
+        recorder(&world, B).ticks.len(),
+        ticks + 1,
+        "missed ticks must be coalesced into one"
+    );
+    let last = recorder(&world, B).ticks[ticks].instant;
+    assert!(last.since(recorder(&world, B).ticks[ticks - 1].instant) > Duration::from_millis(900));
 }
 
 #[test]
-fn a_pause_within_a_step_holds_back_what_the_step_did() {
+fn pause_within_a_step_delays_its_outputs() {
     let mut world = pair(FRAMES, 14);
-    pass(&mut world, 5);
+    run_for_ms(&mut world, 5);
     world.pause(A, PauseKind::WithinStep);
-    let (sent, arrived) = (of(&world, A).sent, numbers(&world, B).len());
-    pass(&mut world, 500);
-    assert_eq!(of(&world, A).sent, sent + 1, "exactly one more step must run");
+    let (sent, arrived) = (recorder(&world, A).sent, numbers(&world, B).len());
+    run_for_ms(&mut world, 500);
+    assert_eq!(recorder(&world, A).sent, sent + 1, "exactly one more step must run");
     assert!(numbers(&world, B).len() <= sent as usize, "the step's output must be held back");
     assert!(numbers(&world, B).len() >= arrived);
     world.resume(A);
-    pass(&mut world, 5);
+    run_for_ms(&mut world, 5);
     assert!(numbers(&world, B).contains(&(sent + 1)));
     assert!(is_prefix(&numbers(&world, B)));
 }
 
 #[test]
-fn the_same_seed_gives_the_same_world() {
+fn same_seed_gives_the_same_digest() {
     let run = |seed| {
         let mut world = pair(STREAM, seed);
         world.kill(B);
         world.start(B);
-        pass(&mut world, 1000);
+        run_for_ms(&mut world, 1000);
         (world.digest(), world.counts())
     };
     assert_eq!(run(1), run(1));
@@ -467,7 +473,7 @@ fn appended(disk: &mut Disk, bytes: &[u8], prng: &mut Prng) {
 }
 
 #[test]
-fn a_crash_keeps_what_was_synced_and_of_the_rest_a_prefix_with_a_torn_tail() {
+fn crash_keeps_synced_data_and_a_prefix_of_the_rest() {
     let (mut kept_all, mut torn) = (0, 0);
     for seed in 0..500 {
         let mut prng = Prng::new(seed);
@@ -497,7 +503,7 @@ fn a_crash_keeps_what_was_synced_and_of_the_rest_a_prefix_with_a_torn_tail() {
 }
 
 #[test]
-fn what_is_found_after_a_crash_of_the_host_stays() {
+fn data_that_survives_a_host_crash_is_durable() {
     let mut prng = Prng::new(5);
     let mut disk = Disk::default();
     appended(&mut disk, b"0123456789", &mut prng);
@@ -508,7 +514,7 @@ fn what_is_found_after_a_crash_of_the_host_stays() {
 }
 
 #[test]
-fn a_replacement_is_the_old_or_the_new_file() {
+fn file_replacement_is_atomic() {
     let (mut old, mut new) = (0, 0);
     for seed in 0..100 {
         let mut prng = Prng::new(seed);
@@ -532,7 +538,7 @@ fn a_replacement_is_the_old_or_the_new_file() {
 }
 
 #[test]
-fn a_full_disk_breaks_the_file_until_it_is_replaced() {
+fn full_disk_breaks_the_file_until_it_is_replaced() {
     let mut prng = Prng::new(6);
     let mut disk = Disk::default();
     disk.faults = DiskFaults { is_full: true, ..DiskFaults::default() };
@@ -551,7 +557,7 @@ fn a_full_disk_breaks_the_file_until_it_is_replaced() {
 }
 
 #[test]
-fn an_unreadable_disk_fails_reads_and_a_slow_one_takes_its_time() {
+fn unreadable_disk_fails_reads_and_slow_disk_delays_syncs() {
     let mut disk = Disk::default();
     disk.faults.is_unreadable = true;
     assert!(disk.read(FILE).is_err());
@@ -587,32 +593,33 @@ impl Machine for Writer {
 }
 
 #[test]
-fn a_disk_answers_in_order() {
+fn disk_requests_complete_in_order() {
     let mut world = World::new(WorldProfile::calm(), 15);
-    let host = world.add_host(Kind::Node, Box::new(|_| Box::new(Writer { events: Vec::new() })));
-    pass(&mut world, 50);
+    let host =
+        world.add_host(HostKind::Node, Box::new(|_| Box::new(Writer { events: Vec::new() })));
+    run_for_ms(&mut world, 50);
     let writer: &Writer = world.host(host).machine().unwrap();
     assert_eq!(writer.events, ["synced 1", "read 2 5", "synced 3", "read 4 1"]);
     world.set_disk_faults(host, DiskFaults { is_full: true, ..DiskFaults::default() });
     world.kill(host);
     world.start(host);
-    pass(&mut world, 50);
+    run_for_ms(&mut world, 50);
     let writer: &Writer = world.host(host).machine().unwrap();
     assert_eq!(writer.events[0], "failed 1");
     assert_eq!(writer.events[2], "failed 3");
 }
 
 #[test]
-fn a_process_is_born_with_what_the_disk_kept() {
+fn restarted_process_sees_synced_data() {
     let mut world = pair(FRAMES, 16);
-    assert!(of(&world, B).at_start.is_empty());
+    assert!(recorder(&world, B).at_start.is_empty());
     let mut prng = Prng::new(1);
     world.disk_mut(B).append(FILE, b"kept", &mut prng);
     let mark = world.disk_mut(B).sync_started(FILE);
     assert!(world.disk_mut(B).sync_ended(mark));
     world.vanish(B);
     world.start(B);
-    assert_eq!(of(&world, B).at_start[..4], *b"kept");
+    assert_eq!(recorder(&world, B).at_start[..4], *b"kept");
 }
 
 /// Exits on its third tick.
@@ -632,10 +639,10 @@ impl Machine for Quitter {
 }
 
 #[test]
-fn a_process_that_exits_is_started_again() {
+fn process_that_exits_is_restarted() {
     let mut world = World::new(WorldProfile::calm(), 17);
-    let host = world.add_host(Kind::Node, Box::new(|_| Box::new(Quitter { ticks: 0 })));
-    pass(&mut world, 3000);
+    let host = world.add_host(HostKind::Node, Box::new(|_| Box::new(Quitter { ticks: 0 })));
+    run_for_ms(&mut world, 3000);
     assert!(world.host(host).incarnation() >= 4, "{}", world.host(host).incarnation());
 }
 
@@ -653,10 +660,11 @@ impl Machine for Sleeper {
 }
 
 #[test]
-fn a_machine_is_woken_at_its_earliest_wish() {
+fn machine_wakes_at_the_earliest_requested_time() {
     let mut world = World::new(WorldProfile::calm(), 18);
-    let host = world.add_host(Kind::Node, Box::new(|_| Box::new(Sleeper { woken: Vec::new() })));
-    pass(&mut world, 1000);
+    let host =
+        world.add_host(HostKind::Node, Box::new(|_| Box::new(Sleeper { woken: Vec::new() })));
+    run_for_ms(&mut world, 1000);
     let sleeper: &Sleeper = world.host(host).machine().unwrap();
     let longest = sleeper.woken.windows(2).map(|pair| pair[1].since(pair[0])).max();
     assert!(longest < Some(Duration::from_micros(2300)), "{longest:?}");
@@ -664,7 +672,7 @@ fn a_machine_is_woken_at_its_earliest_wish() {
 }
 
 #[test]
-fn a_network_profile_bounds_its_delays() {
+fn network_delays_stay_within_the_profile() {
     let profile = NetworkProfile { spike_per_mille: 0, ..NetworkProfile::calm() };
     let mut network = crate::network::Network::new(profile, Prng::new(1));
     network.host_added();

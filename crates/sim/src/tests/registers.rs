@@ -3,17 +3,17 @@
 use crate::runner::run;
 use crate::selftest::ENTRIES;
 use crate::swarm::Overrides;
-use crate::system::Entry;
+use crate::system::SystemEntry;
 
 /// Maximum number of seeds needed to catch a flawed register.
 const SEEDS_MAX: u64 = 100;
 
-fn entry(name: &str) -> Entry {
+fn entry(name: &str) -> SystemEntry {
     ENTRIES.into_iter().find(|entry| entry.name == name).expect("the system is registered")
 }
 
 /// Asserts that a flawed register produces one of these anomaly kinds within [`SEEDS_MAX`] seeds.
-fn is_caught(name: &str, kinds: &[&str]) {
+fn assert_caught(name: &str, kinds: &[&str]) {
     let entry = entry(name);
     let found = (0..SEEDS_MAX).find(|&seed| {
         let anomaly = run(&entry, seed, &Overrides::default(), false).anomaly;
@@ -23,7 +23,7 @@ fn is_caught(name: &str, kinds: &[&str]) {
 }
 
 #[test]
-fn the_right_register_passes() {
+fn correct_register_passes() {
     let entry = entry("register");
     let mut done = 0;
     for seed in 0..30 {
@@ -36,25 +36,25 @@ fn the_right_register_passes() {
 
 #[test]
 fn acknowledging_before_replicating_is_caught() {
-    is_caught("register-acks-early", &["not-linearizable"]);
+    assert_caught("register-acks-early", &["not-linearizable"]);
 }
 
 #[test]
 fn reading_from_any_node_is_caught() {
-    is_caught("register-reads-anywhere", &["not-linearizable"]);
+    assert_caught("register-reads-anywhere", &["not-linearizable"]);
 }
 
 #[test]
-fn forgetting_what_was_acknowledged_is_caught() {
-    is_caught("register-forgets", &["not-linearizable"]);
+fn losing_acknowledged_writes_is_caught() {
+    assert_caught("register-forgets", &["not-linearizable"]);
 }
 
 #[test]
-fn a_split_brain_is_caught() {
-    is_caught("register-split-brain", &["not-linearizable"]);
+fn split_brain_is_caught() {
+    assert_caught("register-split-brain", &["not-linearizable"]);
 }
 
 #[test]
-fn believing_in_a_lease_after_a_pause_is_caught() {
-    is_caught("register-stale-lease", &["not-linearizable"]);
+fn using_an_expired_lease_after_a_pause_is_caught() {
+    assert_caught("register-stale-lease", &["not-linearizable"]);
 }

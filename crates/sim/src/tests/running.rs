@@ -3,20 +3,20 @@
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
-use crate::coverage::{Coverage, Shares, minimum, rare};
+use crate::coverage::{Coverage, CoverageSummary, minimum, rare};
 use crate::digest::Digest;
 use crate::faults::{FaultKind, KindSet};
 use crate::history::{Operation, Reply, Value};
 use crate::minimize::{flags, minimize};
 use crate::runner::run;
 use crate::scale::Scale;
-use crate::seeds::{Kept, parse};
+use crate::seeds::{RegressionSeed, parse};
 use crate::selftest::ENTRIES;
 use crate::swarm::{Mix, Mode, Overrides};
-use crate::workload::{Source, Weights};
+use crate::workload::{Weights, Workload};
 
 #[test]
-fn a_seed_run_twice_is_the_same_run() {
+fn seed_is_deterministic() {
     for seed in 0..6 {
         let run = || run(&ENTRIES[0], seed, &Overrides::default(), false);
         let (one, other) = (run(), run());
@@ -26,7 +26,7 @@ fn a_seed_run_twice_is_the_same_run() {
 }
 
 #[test]
-fn nothing_is_found_in_the_cluster_with_one_fault_at_a_time() {
+fn cluster_passes_with_one_fault_at_a_time() {
     for seed in 0..3 {
         let mode = Some(Mode::OneAtATime);
         let overrides = Overrides { duration_ms: Some(4_000), mode, ..Overrides::default() };
@@ -39,20 +39,20 @@ fn nothing_is_found_in_the_cluster_with_one_fault_at_a_time() {
 }
 
 #[test]
-fn no_client_waits_for_long_while_a_link_is_cut() {
-    let mut detours = 0;
+fn cut_link_does_not_stall_clients() {
+    let mut relays = 0;
     for seed in 0..6 {
         let mode = Some(Mode::OneAtATime);
         let overrides = Overrides { duration_ms: Some(12_000), mode, ..Overrides::default() };
         let report = run(&crate::cluster::ENTRIES[3], seed, &overrides, false);
         assert!(report.anomaly.is_none(), "seed {seed}: {:?}", report.anomaly);
-        detours += report.coverage.of("detour.taken");
+        relays += report.coverage.of("detour.taken");
     }
-    assert!(detours > 0, "some cut must last long enough to use a relay");
+    assert!(relays > 0, "some cut must last long enough to use a relay");
 }
 
 #[test]
-fn no_way_around_is_taken_because_nodes_are_slow() {
+fn slow_nodes_do_not_trigger_a_relay() {
     let slow = [FaultKind::Pause, FaultKind::PauseWithinStep, FaultKind::LateTicks];
     let kinds = FaultKind::ALL.into_iter().filter(|kind| !slow.contains(kind));
     let without = KindSet::of(&kinds.collect::<Vec<_>>());
@@ -73,7 +73,7 @@ fn no_way_around_is_taken_because_nodes_are_slow() {
 }
 
 #[test]
-fn a_trace_changes_nothing_and_tells_of_faults() {
+fn tracing_reports_faults_without_changing_the_run() {
     let plain = run(&ENTRIES[0], 3, &Overrides::default(), false);
     let traced = run(&ENTRIES[0], 3, &Overrides::default(), true);
     assert_eq!(plain.digest, traced.digest);
@@ -85,10 +85,10 @@ fn a_trace_changes_nothing_and_tells_of_faults() {
 fn mixes_differ_and_overrides_change_only_what_they_name() {
     let profile = (ENTRIES[0].make)().profile();
     let draw = |seed, overrides: &Overrides| Mix::draw(seed, &profile, overrides);
-    let (mut alone, mut kinds) = (0, [0; FaultKind::ALL.len()]);
+    let (mut one_at_a_time, mut kinds) = (0, [0; FaultKind::ALL.len()]);
     for seed in 0..400 {
         let mix = draw(seed, &Overrides::default());
-        alone += u32::from(mix.mode == Mode::OneAtATime);
+        one_at_a_time += u32::from(mix.mode == Mode::OneAtATime);
         mix.kinds.iter().for_each(|kind| kinds[kind as usize] += 1);
         assert!((3..=7).contains(&mix.nodes));
         let without = KindSet::of(&[FaultKind::Kill]);
@@ -98,7 +98,7 @@ fn mixes_differ_and_overrides_change_only_what_they_name() {
         assert_eq!((other.clients, other.nodes, other.keys), (1, mix.nodes, mix.keys));
         assert_eq!(other.fault_gap, mix.fault_gap);
     }
-    assert!((150..250).contains(&alone), "{alone} of 400 with one fault at a time");
+    assert!((150..250).contains(&one_at_a_time), "{one_at_a_time} of 400 with one fault at a time");
     for kind in KindSet::COMMON.iter() {
         let seeds = kinds[kind as usize];
         assert!((100..350).contains(&seeds), "{} in {seeds} of 400", kind.name());
@@ -107,26 +107,27 @@ fn mixes_differ_and_overrides_change_only_what_they_name() {
 }
 
 #[test]
-fn a_failing_seed_becomes_smaller_and_still_fails() {
+fn minimized_seed_still_fails() {
     let entry = ENTRIES.iter().find(|entry| entry.name == "register-acks-early").unwrap();
     let fails = |seed: &u64| run(entry, *seed, &Overrides::default(), false).anomaly.is_some();
     let seed = (0..100).find(fails).unwrap();
-    let small = minimize(entry, seed, &Overrides::default());
-    assert_ne!(small, Overrides::default());
-    let report = run(entry, seed, &small, false);
+    let minimized = minimize(entry, seed, &Overrides::default());
+    assert_ne!(minimized, Overrides::default());
+    let report = run(entry, seed, &minimized, false);
     assert!(report.anomaly.is_some());
-    assert_eq!(minimize(entry, seed, &small), small, "minimization must be idempotent");
-    let line = format!("{} {seed}{}", entry.name, flags(&small));
+    assert_eq!(minimize(entry, seed, &minimized), minimized, "minimization must be idempotent");
+    let line = format!("{} {seed}{}", entry.name, flags(&minimized));
     let kept = parse(&line).unwrap();
-    assert_eq!(kept[0].overrides, small, "the flags must round-trip: {line}");
+    assert_eq!(kept[0].overrides, minimized, "the flags must round-trip: {line}");
 }
 
 #[test]
-fn kept_seeds_are_read_with_their_flags_and_comments() {
+fn regression_seeds_parse_with_flags_and_comments() {
     let text = "# all of it\n\nregister 17 # a reason\nregister 3 --without kill,disk-full --clients 2\nregister 4 --duration-ms 500 --mode chaos\n";
     let kept = parse(text).unwrap();
     assert_eq!(kept.len(), 3);
-    let plain = Kept { system: "register".to_owned(), seed: 17, overrides: Overrides::default() };
+    let plain =
+        RegressionSeed { system: "register".to_owned(), seed: 17, overrides: Overrides::default() };
     assert_eq!(kept[0], plain);
     assert_eq!(kept[1].overrides.without, KindSet::of(&[FaultKind::Kill, FaultKind::DiskFull]));
     assert_eq!(kept[1].overrides.clients, Some(2));
@@ -140,17 +141,17 @@ fn kept_seeds_are_read_with_their_flags_and_comments() {
 }
 
 #[test]
-fn every_kind_of_fault_is_found_by_its_name() {
+fn fault_kind_names_round_trip() {
     for kind in FaultKind::ALL {
-        assert_eq!(FaultKind::named(kind.name()), Some(kind));
+        assert_eq!(FaultKind::from_name(kind.name()), Some(kind));
     }
-    assert_eq!(FaultKind::named("nothing"), None);
+    assert_eq!(FaultKind::from_name("nothing"), None);
     assert!(!KindSet::COMMON.has(FaultKind::Own));
     assert_eq!(KindSet::COMMON.iter().count(), FaultKind::ALL.len() - 1);
 }
 
 #[test]
-fn a_seed_counts_only_if_it_meets_every_requirement() {
+fn seed_counts_only_if_it_meets_every_requirement() {
     let least =
         Scale { nodes: 3, rate: 500, keys: 200, slots: 16, duration: Duration::from_secs(36) };
     assert_eq!(least.shortfall(), None);
@@ -168,7 +169,7 @@ fn a_seed_counts_only_if_it_meets_every_requirement() {
 
 #[test]
 fn coverage_is_the_share_of_seeds() {
-    let mut shares = Shares::default();
+    let mut shares = CoverageSummary::default();
     for seed in 0..4 {
         let mut coverage = Coverage::default();
         coverage.count("always");
@@ -182,14 +183,14 @@ fn coverage_is_the_share_of_seeds() {
     assert_eq!(shares.percent("once"), 25);
     assert_eq!(shares.percent("never"), 0);
     let minimums = ["always", "once", "never"].map(|event| minimum(event, 26));
-    let missed: Vec<&str> = shares.missed(&minimums).iter().map(|one| one.event).collect();
+    let missed: Vec<&str> = shares.unmet(&minimums).iter().map(|one| one.event).collect();
     assert_eq!(missed, ["once", "never"]);
-    assert!(shares.missed(&[rare("once", 4), rare("never", 5)]).is_empty());
-    assert_eq!(shares.missed(&[rare("never", 4)]).len(), 1);
+    assert!(shares.unmet(&[rare("once", 4), rare("never", 5)]).is_empty());
+    assert_eq!(shares.unmet(&[rare("never", 4)]).len(), 1);
 }
 
 #[test]
-fn a_workload_has_unique_values_and_what_its_weights_say() {
+fn workload_has_unique_values_and_every_weighted_operation() {
     let weights = Weights {
         get: 3,
         get_many: 1,
@@ -198,7 +199,7 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
         delete: 1,
         cas: 2,
         set_many: 1,
-        apart_percent: 0,
+        cross_group_percent: 0,
         has_watches: false,
         has_leases: false,
         hot_percent: 0,
@@ -206,7 +207,7 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
     let mut values = std::collections::BTreeSet::new();
     let mut counts = [0; 8];
     for client in 0..3 {
-        let mut source = Source::new(9, client, 40, weights);
+        let mut source = Workload::new(9, client, 40, weights);
         for _ in 0..2000 {
             let (operation, version) = source.next_operation();
             let mut written = Vec::new();
@@ -214,7 +215,7 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
                 Operation::Get(key) => {
                     let value = Value(u64::from(key.0) + 1);
                     let reply = Reply { value, is_applied: true, version: 5, generation: 1 };
-                    source.answered(&operation, &reply);
+                    source.record_reply(&operation, &reply);
                     0
                 }
                 Operation::Set(_, value) => {
@@ -255,7 +256,7 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
 }
 
 #[test]
-fn a_digest_notices_every_byte_and_every_length() {
+fn digest_depends_on_every_byte_and_the_length() {
     let of = |bytes: &[u8]| {
         let mut digest = Digest::new();
         digest.add_bytes(bytes);

@@ -2,10 +2,10 @@
 
 use ringhold_types::time::Duration;
 
-use crate::digest::mixed;
+use crate::digest::mix_bits;
 use crate::disk::Disk;
 use crate::host::{Delivery, Pause, PauseKind};
-use crate::machine::{Birth, Factory, HostId};
+use crate::machine::{Factory, HostId, StartContext};
 use crate::network::{Item, Phase, Side};
 use crate::time::{MILLISECOND, Moment};
 use crate::world::{Event, World};
@@ -17,27 +17,27 @@ impl World {
     /// Starts a host's process with empty memory and the current disk contents. Does nothing if the
     /// host has a process.
     pub fn start(&mut self, host: HostId) {
-        let one = &mut self.hosts[host.idx()];
-        if one.machine.is_some() {
+        let state = &mut self.hosts[host.idx()];
+        if state.machine.is_some() {
             return;
         }
-        let was_down = !one.is_up;
-        let seed = one.prng.next_u64();
-        let birth = Birth { host, incarnation: one.started, disk: &one.disk, seed };
-        let machine = (one.factory)(&birth);
-        one.machine = Some(machine);
-        one.started += 1;
-        one.life += 1;
-        one.is_up = true;
-        one.disk_free = self.now;
-        one.clock.process_started();
+        let was_down = !state.is_up;
+        let seed = state.prng.next_u64();
+        let birth = StartContext { host, incarnation: state.started, disk: &state.disk, seed };
+        let machine = (state.factory)(&birth);
+        state.machine = Some(machine);
+        state.started += 1;
+        state.process_epoch += 1;
+        state.is_up = true;
+        state.disk_free = self.now;
+        state.clock.process_started();
         // A random phase keeps the ticks of different hosts from coinciding.
-        let phase = Duration::from_nanos(one.prng.below(crate::time::nanos(self.profile.tick)));
-        one.tick_next = one.clock.local(self.now).after(phase);
+        let phase = Duration::from_nanos(state.prng.below(crate::time::nanos(self.profile.tick)));
+        state.tick_next = state.clock.local(self.now).after(phase);
         self.note(|| format!("{host} starts"));
         if was_down {
-            for line in self.network.of(host) {
-                self.send_again(line);
+            for handle in self.network.of(host) {
+                self.schedule_retransmit(handle);
             }
         }
         self.schedule_tick(host);
@@ -51,17 +51,17 @@ impl World {
             return;
         }
         self.note(|| format!("{host} is killed"));
-        let one = &mut self.hosts[host.idx()];
-        one.disk.process_died(&mut one.prng);
-        let conns = core::mem::take(&mut one.conns);
+        let state = &mut self.hosts[host.idx()];
+        state.disk.process_died(&mut state.prng);
+        let conns = core::mem::take(&mut state.conns);
         self.process_ended(host);
-        for (_, (line, side)) in conns {
+        for (_, (handle, side)) in conns {
             if self.network.prng.chance(1, 2) {
-                self.enqueue(line, side, Item::End);
+                self.enqueue(handle, side, Item::End);
             } else {
-                self.reset_end(line, side.other());
+                self.reset_end(handle, side.other());
             }
-            self.close_unanswered(line, side);
+            self.close_silently(handle, side);
         }
     }
 
@@ -69,13 +69,13 @@ impl World {
     /// it back.
     pub fn vanish(&mut self, host: HostId) {
         self.note(|| format!("{host} loses power"));
-        let one = &mut self.hosts[host.idx()];
-        one.is_up = false;
-        one.disk.host_died(&mut one.prng);
-        let conns = core::mem::take(&mut one.conns);
+        let state = &mut self.hosts[host.idx()];
+        state.is_up = false;
+        state.disk.host_died(&mut state.prng);
+        let conns = core::mem::take(&mut state.conns);
         self.process_ended(host);
-        for (_, (line, side)) in conns {
-            self.close_unanswered(line, side);
+        for (_, (handle, side)) in conns {
+            self.close_silently(handle, side);
         }
     }
 
@@ -83,52 +83,52 @@ impl World {
     /// process.
     pub fn replace_host(&mut self, host: HostId, factory: Factory) {
         self.vanish(host);
-        let one = &mut self.hosts[host.idx()];
-        (one.disk, one.factory) = (Disk::default(), factory);
+        let state = &mut self.hosts[host.idx()];
+        (state.disk, state.factory) = (Disk::default(), factory);
         self.start(host);
     }
 
     /// Closes one end without notifying the peer. Removes the connection entirely if it was never
     /// accepted.
-    fn close_unanswered(&mut self, line: crate::network::Line, side: Side) {
-        let Some(connection) = self.network.get(line) else { return };
+    fn close_silently(&mut self, handle: crate::network::ConnHandle, side: Side) {
+        let Some(connection) = self.network.get(handle) else { return };
         let other = side.other();
-        let is_unanswered =
-            other == Side::Acceptor && connection.end(other).phase == Phase::Dialling;
-        if is_unanswered {
-            self.network.close(line, other);
+        let is_unaccepted =
+            other == Side::Acceptor && connection.end(other).phase == Phase::Dialing;
+        if is_unaccepted {
+            self.network.close(handle, other);
         }
-        self.network.close(line, side);
+        self.network.close(handle, side);
     }
 
     fn process_ended(&mut self, host: HostId) {
         self.history.tenures.end(host, self.now);
-        let one = &mut self.hosts[host.idx()];
-        one.machine = None;
-        one.life += 1;
-        one.pause = None;
-        one.backlog.clear();
-        one.wake_at = None;
-        one.ports.clear();
+        let state = &mut self.hosts[host.idx()];
+        state.machine = None;
+        state.process_epoch += 1;
+        state.pause = None;
+        state.queued_inputs.clear();
+        state.wake_at = None;
+        state.ports.clear();
     }
 
     /// Handles a process exit: kills the process and schedules its restart.
     pub(super) fn exit(&mut self, host: HostId) {
         self.kill(host);
-        let one = &mut self.hosts[host.idx()];
-        let life = one.life;
-        let wait = one.prng.below(SUPERVISOR_NANOS_MAX);
-        self.queue.push(Moment(self.now.0 + wait), Event::Start { host, life });
+        let state = &mut self.hosts[host.idx()];
+        let process_epoch = state.process_epoch;
+        let wait = state.prng.below(SUPERVISOR_NANOS_MAX);
+        self.queue.push(Moment(self.now.0 + wait), Event::Start { host, process_epoch });
     }
 
     /// Pauses a process, as `SIGSTOP` does. Its kernel keeps accepting connections and receiving
     /// data. Does nothing if no process is running.
     pub fn pause(&mut self, host: HostId, kind: PauseKind) {
-        let one = &mut self.hosts[host.idx()];
-        if one.machine.is_none() || one.pause.is_some() {
+        let state = &mut self.hosts[host.idx()];
+        if state.machine.is_none() || state.pause.is_some() {
             return;
         }
-        one.pause = Some(Pause {
+        state.pause = Some(Pause {
             is_step_due: kind == PauseKind::WithinStep,
             held: Vec::new(),
             has_missed_tick: false,
@@ -141,29 +141,29 @@ impl World {
     /// The process finishes its interrupted step and then receives the queued inputs, one
     /// connection at a time in random order. A missed tick comes before or after them.
     pub fn resume(&mut self, host: HostId) {
-        let one = &mut self.hosts[host.idx()];
-        let Some(pause) = one.pause.take() else { return };
+        let state = &mut self.hosts[host.idx()];
+        let Some(pause) = state.pause.take() else { return };
         // Sockets become readable in any order. Order is preserved only within a connection.
-        let rank = one.prng.next_u64();
+        let rank = state.prng.next_u64();
         let ranked = |delivery: &Delivery| {
-            mixed(rank ^ delivery.conn().map_or(0, |conn| u64::from(conn.0) + 1))
+            mix_bits(rank ^ delivery.conn().map_or(0, |conn| u64::from(conn.0) + 1))
         };
-        one.backlog.make_contiguous().sort_by_key(ranked);
+        state.queued_inputs.make_contiguous().sort_by_key(ranked);
         if pause.has_missed_tick {
-            if one.prng.chance(1, 2) {
-                one.backlog.push_front(Delivery::Tick);
+            if state.prng.chance(1, 2) {
+                state.queued_inputs.push_front(Delivery::Tick);
             } else {
-                one.backlog.push_back(Delivery::Tick);
+                state.queued_inputs.push_back(Delivery::Tick);
             }
         }
-        let life = one.life;
+        let process_epoch = state.process_epoch;
         self.note(|| format!("{host} is resumed"));
         for output in pause.held {
-            if self.host(host).life == life {
-                self.carry_out(host, output);
+            if self.host(host).process_epoch == process_epoch {
+                self.execute(host, output);
             }
         }
-        while let Some(delivery) = self.hosts[host.idx()].backlog.pop_front() {
+        while let Some(delivery) = self.hosts[host.idx()].queued_inputs.pop_front() {
             self.deliver(host, delivery);
         }
     }

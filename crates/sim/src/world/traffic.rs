@@ -4,7 +4,7 @@ use ringhold_types::time::Duration;
 
 use crate::host::Delivery;
 use crate::machine::{Address, ConnId, Framing, HostId};
-use crate::network::{Item, Line, Phase, RETRANSMIT_MAX, Side};
+use crate::network::{ConnHandle, Item, Phase, RETRANSMIT_MAX, Side};
 use crate::time::{Moment, nanos};
 use crate::world::{Event, World};
 
@@ -17,11 +17,11 @@ impl World {
     }
 
     /// Removes one cut from a link. Once none is left, waiting data is retransmitted.
-    pub fn mend(&mut self, from: HostId, to: HostId) {
+    pub fn heal(&mut self, from: HostId, to: HostId) {
         self.note(|| format!("heal {from} to {to}"));
-        self.network.mend(from, to);
-        for line in self.network.between(from, to) {
-            self.send_again(line);
+        self.network.heal(from, to);
+        for handle in self.network.between(from, to) {
+            self.schedule_retransmit(handle);
         }
     }
 
@@ -37,27 +37,27 @@ impl World {
     /// notified, as can happen with a middlebox.
     pub fn reset_between(&mut self, one: HostId, other: HostId) {
         self.note(|| format!("reset {one} and {other}"));
-        for line in self.network.between(one, other) {
-            let (tells_dialler, tells_acceptor) = match self.network.prng.below(8) {
+        for handle in self.network.between(one, other) {
+            let (resets_dialer, resets_acceptor) = match self.network.prng.below(8) {
                 0 => (true, false),
                 1 => (false, true),
                 _ => (true, true),
             };
-            if tells_dialler {
-                self.reset_end(line, Side::Dialler);
+            if resets_dialer {
+                self.reset_end(handle, Side::Dialer);
             }
-            if tells_acceptor {
-                self.reset_end(line, Side::Acceptor);
+            if resets_acceptor {
+                self.reset_end(handle, Side::Acceptor);
             }
         }
     }
 
     /// Sets the loss, duplication and reordering rates of all datagram ports, per mille.
-    pub fn trouble_datagrams(&mut self, per_mille: [u64; 3]) {
+    pub fn set_datagram_faults(&mut self, per_mille: [u64; 3]) {
         let [loss, double, reorder] = per_mille;
         let profile = &mut self.network.profile;
         profile.loss_per_mille = loss;
-        profile.double_per_mille = double;
+        profile.duplicate_per_mille = double;
         profile.reorder_per_mille = reorder;
     }
 
@@ -78,193 +78,193 @@ impl World {
             "the connection ID is in the range reserved for accepted connections"
         );
         assert!(address.host.idx() < self.hosts.len(), "the address names an unknown host");
-        let line = self.network.dial(host, conn, address.host);
-        let before = self.hosts[host.idx()].conns.insert(conn, (line, Side::Dialler));
+        let handle = self.network.dial(host, conn, address.host);
+        let before = self.hosts[host.idx()].conns.insert(conn, (handle, Side::Dialer));
         assert!(before.is_none(), "the connection ID is already in use");
         let at = Moment(self.now.0 + self.network.delay(host, address.host));
-        self.queue.push(at, Event::Dialled { line, port: address.port });
+        self.queue.push(at, Event::DialArrives { handle, port: address.port });
         let timeout = self.network.profile.dial_timeout;
-        self.queue.push(self.now.after(timeout), Event::DialTimeout { line });
+        self.queue.push(self.now.after(timeout), Event::DialTimeout { handle });
     }
 
     /// Handles a connection attempt at the target host, where it is accepted, refused or dropped.
-    pub(super) fn dial_arrives(&mut self, line: Line, port: u16) {
-        let Some(connection) = self.network.get(line) else { return };
-        let (from, to) = connection.way_from(Side::Dialler);
+    pub(super) fn dial_arrives(&mut self, handle: ConnHandle, port: u16) {
+        let Some(connection) = self.network.get(handle) else { return };
+        let (from, to) = connection.hosts_from(Side::Dialer);
         if self.network.is_cut(from, to) || !self.host(to).is_up {
             return; // the dialer will time out
         }
         let host = &mut self.hosts[to.idx()];
         let framing = host.machine.as_ref().and_then(|_| host.framing_of(port));
         let Some(framing) = framing else {
-            self.enqueue(line, Side::Acceptor, Item::Refused);
-            self.network.close(line, Side::Acceptor);
+            self.enqueue(handle, Side::Acceptor, Item::Refused);
+            self.network.close(handle, Side::Acceptor);
             return;
         };
         let conn = ConnId(ConnId::ACCEPTED_FROM + host.accepted_next);
         host.accepted_next += 1;
-        host.conns.insert(conn, (line, Side::Acceptor));
-        let connection = self.network.get(line).expect("the connection was looked up above");
+        host.conns.insert(conn, (handle, Side::Acceptor));
+        let connection = self.network.get(handle).expect("the connection was looked up above");
         connection.framing = framing;
         connection.end(Side::Acceptor).conn = conn;
         connection.end(Side::Acceptor).phase = Phase::Open;
-        self.enqueue(line, Side::Acceptor, Item::Accepted);
+        self.enqueue(handle, Side::Acceptor, Item::Accepted);
         self.deliver(to, Delivery::Accepted { conn, port, from });
     }
 
-    pub(super) fn dial_timed_out(&mut self, line: Line) {
-        let Some(connection) = self.network.get(line) else { return };
-        if connection.end(Side::Dialler).phase == Phase::Dialling {
-            let is_answered = connection.end(Side::Acceptor).phase != Phase::Dialling;
-            self.end_closed(line, Side::Dialler);
-            if !is_answered {
-                self.network.close(line, Side::Acceptor);
+    pub(super) fn dial_timed_out(&mut self, handle: ConnHandle) {
+        let Some(connection) = self.network.get(handle) else { return };
+        if connection.end(Side::Dialer).phase == Phase::Dialing {
+            let is_handled = connection.end(Side::Acceptor).phase != Phase::Dialing;
+            self.end_closed(handle, Side::Dialer);
+            if !is_handled {
+                self.network.close(handle, Side::Acceptor);
             }
         }
     }
 
     pub(super) fn send(&mut self, host: HostId, conn: ConnId, bytes: Vec<u8>) {
-        let Some(&(line, side)) = self.hosts[host.idx()].conns.get(&conn) else { return };
-        let connection = self.network.get(line).expect("a connection held by a process exists");
+        let Some(&(handle, side)) = self.hosts[host.idx()].conns.get(&conn) else { return };
+        let connection = self.network.get(handle).expect("a connection held by a process exists");
         assert!(
             connection.end(side).phase == Phase::Open,
             "cannot send before the connection is open"
         );
         self.counts.frames += 1;
         match connection.framing {
-            Framing::Frames => self.enqueue(line, side, Item::Bytes(bytes)),
-            Framing::Stream => self.send_stream(line, side, bytes),
-            Framing::Datagrams => self.send_datagram(line, side, bytes),
+            Framing::Frames => self.enqueue(handle, side, Item::Bytes(bytes)),
+            Framing::Stream => self.send_stream(handle, side, bytes),
+            Framing::Datagrams => self.send_datagram(handle, side, bytes),
         }
     }
 
-    fn send_stream(&mut self, line: Line, side: Side, mut bytes: Vec<u8>) {
+    fn send_stream(&mut self, handle: ConnHandle, side: Side, mut bytes: Vec<u8>) {
         let profile = self.network.profile;
         if bytes.len() > 1 && self.network.prng.chance(profile.split_per_mille, 1000) {
             let at = 1 + self.network.prng.below(bytes.len() as u64 - 1);
             let rest = bytes.split_off(usize::try_from(at).unwrap_or(1));
-            self.enqueue(line, side, Item::Bytes(bytes));
+            self.enqueue(handle, side, Item::Bytes(bytes));
             bytes = rest;
         }
-        self.enqueue(line, side, Item::Bytes(bytes));
+        self.enqueue(handle, side, Item::Bytes(bytes));
     }
 
-    fn send_datagram(&mut self, line: Line, side: Side, bytes: Vec<u8>) {
+    fn send_datagram(&mut self, handle: ConnHandle, side: Side, bytes: Vec<u8>) {
         let profile = self.network.profile;
         let prng = &mut self.network.prng;
         if prng.chance(profile.loss_per_mille, 1000) {
-            self.outputs.give_back(bytes);
+            self.outputs.recycle(bytes);
             self.coverage.count("net.lost");
             return;
         }
-        if prng.chance(profile.double_per_mille, 1000) {
+        if prng.chance(profile.duplicate_per_mille, 1000) {
             self.coverage.count("net.doubled");
-            self.enqueue(line, side, Item::Bytes(bytes.clone()));
+            self.enqueue(handle, side, Item::Bytes(bytes.clone()));
         }
         if self.network.prng.chance(profile.reorder_per_mille, 1000) {
             self.coverage.count("net.reordered");
-            let Some(connection) = self.network.get(line) else { return };
-            let (from, to) = connection.way_from(side);
+            let Some(connection) = self.network.get(handle) else { return };
+            let (from, to) = connection.hosts_from(side);
             let late = self.network.delay(from, to) + self.network.delay(from, to);
-            let event = Event::Datagram { line, to: side.other(), bytes };
+            let event = Event::Datagram { handle, to: side.other(), bytes };
             self.queue.push(Moment(self.now.0 + late), event);
             return;
         }
-        self.enqueue(line, side, Item::Bytes(bytes));
+        self.enqueue(handle, side, Item::Bytes(bytes));
     }
 
     /// Sends an item on the lane that starts at `from`.
-    pub(super) fn enqueue(&mut self, line: Line, from: Side, item: Item) {
-        let Some(connection) = self.network.get(line) else { return };
-        let way = connection.way_from(from);
-        let delay = self.network.delay(way.0, way.1);
-        let Some(connection) = self.network.get(line) else { return };
+    pub(super) fn enqueue(&mut self, handle: ConnHandle, from: Side, item: Item) {
+        let Some(connection) = self.network.get(handle) else { return };
+        let hosts = connection.hosts_from(from);
+        let delay = self.network.delay(hosts.0, hosts.1);
+        let Some(connection) = self.network.get(handle) else { return };
         let lane = connection.lane_from(from);
         let at = lane.last_arrival.max(Moment(self.now.0 + delay));
         lane.last_arrival = at;
-        self.queue.push(at, Event::Arrives { line, to: from.other(), item });
+        self.queue.push(at, Event::Arrives { handle, to: from.other(), item });
     }
 
     /// Handles an item at the end of its lane: delivers it, or holds it if the path is blocked.
-    pub(super) fn arrive(&mut self, line: Line, to: Side, item: Item) {
-        let Some(connection) = self.network.get(line) else { return };
+    pub(super) fn arrive(&mut self, handle: ConnHandle, to: Side, item: Item) {
+        let Some(connection) = self.network.get(handle) else { return };
         let from = to.other();
-        let (sender, receiver) = connection.way_from(from);
+        let (sender, receiver) = connection.hosts_from(from);
         let lane = connection.lane_from(from);
-        if lane.has_hole {
+        if lane.has_gap {
             return;
         }
         let has_waiting = !lane.waiting.is_empty();
         let is_passable = !self.network.is_cut(sender, receiver) && self.host(receiver).is_up;
         if has_waiting || !is_passable {
-            self.fell_silent(line, from);
-            if let Some(connection) = self.network.get(line) {
+            self.start_ack_timeout(handle, from);
+            if let Some(connection) = self.network.get(handle) {
                 connection.lane_from(from).waiting.push_back(item);
             }
             return;
         }
         if self.network.is_cut(receiver, sender) {
-            self.fell_silent(line, from); // the item arrives, but its ack is lost
+            self.start_ack_timeout(handle, from); // the item arrives, but its ack is lost
         }
-        self.take_in(line, to, item);
+        self.receive(handle, to, item);
     }
 
-    pub(super) fn datagram_arrives(&mut self, line: Line, to: Side, bytes: Vec<u8>) {
-        let Some(connection) = self.network.get(line) else { return };
-        let (sender, receiver) = connection.way_from(to.other());
+    pub(super) fn datagram_arrives(&mut self, handle: ConnHandle, to: Side, bytes: Vec<u8>) {
+        let Some(connection) = self.network.get(handle) else { return };
+        let (sender, receiver) = connection.hosts_from(to.other());
         let is_open = connection.end(to).phase == Phase::Open;
         if is_open && !self.network.is_cut(sender, receiver) && self.host(receiver).is_up {
-            self.take_in(line, to, Item::Bytes(bytes));
+            self.receive(handle, to, Item::Bytes(bytes));
         }
     }
 
-    fn take_in(&mut self, line: Line, to: Side, item: Item) {
-        let Some(connection) = self.network.get(line) else { return };
+    fn receive(&mut self, handle: ConnHandle, to: Side, item: Item) {
+        let Some(connection) = self.network.get(handle) else { return };
         let end = *connection.end(to);
         match (item, end.phase) {
-            (Item::Accepted, Phase::Dialling) => {
+            (Item::Accepted, Phase::Dialing) => {
                 connection.end(to).phase = Phase::Open;
                 self.deliver(end.host, Delivery::Opened(end.conn));
             }
-            (Item::Refused, Phase::Dialling) => {
+            (Item::Refused, Phase::Dialing) => {
                 self.hosts[end.host.idx()].conns.remove(&end.conn);
-                self.network.close(line, to);
+                self.network.close(handle, to);
                 self.deliver(end.host, Delivery::Refused(end.conn));
             }
             (Item::Bytes(bytes), Phase::Open) => {
                 self.deliver(end.host, Delivery::Received { conn: end.conn, bytes });
             }
-            (Item::End, Phase::Open) => self.end_closed(line, to),
+            (Item::End, Phase::Open) => self.end_closed(handle, to),
             // This end is not open, so its kernel responds with a reset.
             (Item::Accepted | Item::Refused | Item::Bytes(_) | Item::End, _) => {
-                self.reset_end(line, to.other());
+                self.reset_end(handle, to.other());
             }
         }
     }
 
     /// Sends a reset to one end. It is lost if the link is cut or the host is down on arrival.
-    pub(super) fn reset_end(&mut self, line: Line, to: Side) {
-        let Some(connection) = self.network.get(line) else { return };
-        let (from, host) = connection.way_from(to.other());
+    pub(super) fn reset_end(&mut self, handle: ConnHandle, to: Side) {
+        let Some(connection) = self.network.get(handle) else { return };
+        let (from, host) = connection.hosts_from(to.other());
         let at = Moment(self.now.0 + self.network.delay(from, host));
-        self.queue.push(at, Event::Reset { line, to });
+        self.queue.push(at, Event::Reset { handle, to });
     }
 
-    pub(super) fn reset_arrives(&mut self, line: Line, to: Side) {
-        let Some(connection) = self.network.get(line) else { return };
-        let (from, host) = connection.way_from(to.other());
+    pub(super) fn reset_arrives(&mut self, handle: ConnHandle, to: Side) {
+        let Some(connection) = self.network.get(handle) else { return };
+        let (from, host) = connection.hosts_from(to.other());
         let is_open = connection.end(to).phase != Phase::Closed;
         if is_open && !self.network.is_cut(from, host) && self.host(host).is_up {
-            self.end_closed(line, to);
+            self.end_closed(handle, to);
         }
     }
 
     /// Closes one end in the kernel and notifies its process.
-    fn end_closed(&mut self, line: Line, side: Side) {
-        let Some(connection) = self.network.get(line) else { return };
+    fn end_closed(&mut self, handle: ConnHandle, side: Side) {
+        let Some(connection) = self.network.get(handle) else { return };
         let end = *connection.end(side);
-        self.network.close(line, side);
-        if (side, end.phase) == (Side::Acceptor, Phase::Dialling) {
+        self.network.close(handle, side);
+        if (side, end.phase) == (Side::Acceptor, Phase::Dialing) {
             // The connection was never accepted, so it has no ID and no process to notify.
             return;
         }
@@ -275,87 +275,87 @@ impl World {
     /// Closes a connection at the request of a machine.
     pub(super) fn close(&mut self, host: HostId, conn: ConnId) {
         let one = &mut self.hosts[host.idx()];
-        one.backlog.retain(|delivery| delivery.conn() != Some(conn));
-        if let Some((line, side)) = one.conns.remove(&conn) {
-            self.enqueue(line, side, Item::End);
-            self.network.close(line, side);
+        one.queued_inputs.retain(|delivery| delivery.conn() != Some(conn));
+        if let Some((handle, side)) = one.conns.remove(&conn) {
+            self.enqueue(handle, side, Item::End);
+            self.network.close(handle, side);
         }
     }
 
     /// Starts the sender's acknowledgment timeout, unless it is already running.
-    fn fell_silent(&mut self, line: Line, from: Side) {
+    fn start_ack_timeout(&mut self, handle: ConnHandle, from: Side) {
         let now = self.now;
         let stall_max = self.network.profile.stall_max;
-        let Some(connection) = self.network.get(line) else { return };
+        let Some(connection) = self.network.get(handle) else { return };
         let lane = connection.lane_from(from);
-        if lane.silent_since.is_none() {
-            lane.silent_since = Some(now);
-            self.queue.push(now.after(stall_max), Event::SilenceCheck { line, from });
+        if lane.unacked_since.is_none() {
+            lane.unacked_since = Some(now);
+            self.queue.push(now.after(stall_max), Event::AckTimeout { handle, from });
         }
     }
 
     /// Cancels the sender's acknowledgment timeout.
-    fn heard_again(&mut self, line: Line, from: Side) {
-        if let Some(connection) = self.network.get(line) {
-            connection.lane_from(from).silent_since = None;
+    fn cancel_ack_timeout(&mut self, handle: ConnHandle, from: Side) {
+        if let Some(connection) = self.network.get(handle) {
+            connection.lane_from(from).unacked_since = None;
         }
     }
 
-    pub(super) fn silence_check(&mut self, line: Line, from: Side) {
+    pub(super) fn check_ack_timeout(&mut self, handle: ConnHandle, from: Side) {
         let now = self.now;
         let stall_max = self.network.profile.stall_max;
-        let Some(connection) = self.network.get(line) else { return };
+        let Some(connection) = self.network.get(handle) else { return };
         let lane = connection.lane_from(from);
-        if lane.silent_since.is_none_or(|since| now.since(since) < stall_max) {
+        if lane.unacked_since.is_none_or(|since| now.since(since) < stall_max) {
             return;
         }
         lane.waiting.clear();
-        lane.has_hole = true;
+        lane.has_gap = true;
         if connection.end(from).phase != Phase::Closed {
             self.coverage.count("net.given-up");
-            self.end_closed(line, from);
+            self.end_closed(handle, from);
         }
     }
 
     /// Schedules the retransmission of waiting items after a link heals or a host comes back.
-    pub(super) fn send_again(&mut self, line: Line) {
-        for from in [Side::Dialler, Side::Acceptor] {
-            let Some(connection) = self.network.get(line) else { return };
-            let (sender, receiver) = connection.way_from(from);
-            let goes = !self.network.is_cut(sender, receiver) && self.host(receiver).is_up;
-            let returns = !self.network.is_cut(receiver, sender) && self.host(sender).is_up;
-            if !goes {
+    pub(super) fn schedule_retransmit(&mut self, handle: ConnHandle) {
+        for from in [Side::Dialer, Side::Acceptor] {
+            let Some(connection) = self.network.get(handle) else { return };
+            let (sender, receiver) = connection.hosts_from(from);
+            let can_send = !self.network.is_cut(sender, receiver) && self.host(receiver).is_up;
+            let can_ack = !self.network.is_cut(receiver, sender) && self.host(sender).is_up;
+            if !can_send {
                 continue;
             }
-            let Some(connection) = self.network.get(line) else { return };
+            let Some(connection) = self.network.get(handle) else { return };
             let lane = connection.lane_from(from);
-            if returns {
-                lane.silent_since = None;
+            if can_ack {
+                lane.unacked_since = None;
             }
             if !lane.waiting.is_empty() {
                 let wait = self.network.prng.below(1 + nanos(RETRANSMIT_MAX));
-                self.queue.push(Moment(self.now.0 + wait), Event::SentAgain { line, from });
+                self.queue.push(Moment(self.now.0 + wait), Event::Retransmit { handle, from });
             }
         }
     }
 
-    pub(super) fn sent_again(&mut self, line: Line, from: Side) {
+    pub(super) fn retransmit(&mut self, handle: ConnHandle, from: Side) {
         loop {
-            let Some(connection) = self.network.get(line) else { return };
-            let (sender, receiver) = connection.way_from(from);
+            let Some(connection) = self.network.get(handle) else { return };
+            let (sender, receiver) = connection.hosts_from(from);
             if connection.lane_from(from).waiting.is_empty() {
                 if !self.network.is_cut(receiver, sender) && self.host(sender).is_up {
-                    self.heard_again(line, from);
+                    self.cancel_ack_timeout(handle, from);
                 }
                 return;
             }
             if self.network.is_cut(sender, receiver) || !self.host(receiver).is_up {
-                self.fell_silent(line, from);
+                self.start_ack_timeout(handle, from);
                 return;
             }
-            let Some(connection) = self.network.get(line) else { return };
+            let Some(connection) = self.network.get(handle) else { return };
             let Some(item) = connection.lane_from(from).waiting.pop_front() else { return };
-            self.take_in(line, from.other(), item);
+            self.receive(handle, from.other(), item);
         }
     }
 }

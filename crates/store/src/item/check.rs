@@ -6,15 +6,15 @@ use alloc::vec::Vec;
 use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Version};
 use ringhold_types::time::UnixTime;
 
-use super::{ALIGN, Draft, EPOCH_MS, Item, NEVER, Payload, set_credit, set_deadlines};
+use super::{ALIGN, EPOCH_MS, Item, ItemDraft, NEVER, Payload, set_credit, set_deadlines};
 
 /// The byte that fills the buffer before encoding, to detect writes past the end of the item.
-const FILLING: u8 = 0xA5;
+const CANARY: u8 = 0xA5;
 
 /// A reader over the fuzz input. Yields zeros once the input is exhausted.
-struct Wishes<'a>(&'a [u8]);
+struct FuzzInput<'a>(&'a [u8]);
 
-impl Wishes<'_> {
+impl FuzzInput<'_> {
     fn number(&mut self, bytes: usize) -> u64 {
         let mut le = [0; 8];
         let (now, later) = self.0.split_at(bytes.min(self.0.len()));
@@ -27,9 +27,9 @@ impl Wishes<'_> {
         self.number(1).to_le_bytes()[0]
     }
 
-    /// Reads a length of at most `most`, biased toward the boundaries of the header's length
+    /// Reads a length of at most `max`, biased toward the boundaries of the header's length
     /// fields.
-    fn len(&mut self, edge: usize, most: usize) -> usize {
+    fn len(&mut self, edge: usize, max: usize) -> usize {
         let near = usize::from(self.byte() % 8);
         let len = match self.byte() % 4 {
             0 => near,
@@ -37,7 +37,7 @@ impl Wishes<'_> {
             2 => usize::from(self.byte()),
             _ => usize::try_from(self.number(3)).unwrap_or(0),
         };
-        len % (most + 1)
+        len % (max + 1)
     }
 
     fn deadlines(&mut self) -> Deadlines {
@@ -50,12 +50,12 @@ impl Wishes<'_> {
 }
 
 /// Clamps the deadlines to the range that an item can represent.
-fn within_range(deadlines: Deadlines) -> Deadlines {
+fn clamp_deadlines(deadlines: Deadlines) -> Deadlines {
     let clamp = |time: UnixTime| UnixTime(time.0.clamp(EPOCH_MS, EPOCH_MS + NEVER - 1));
     Deadlines { hard: deadlines.hard.map(clamp), soft: deadlines.soft.map(clamp) }
 }
 
-/// Encodes the item that `wishes` describes and returns its flags.
+/// Encodes the item that `input` describes and returns its flags.
 ///
 /// Asserts that every field decodes unchanged, that nothing is written past the item, and that
 /// in-place updates change only their own field.
@@ -63,23 +63,23 @@ fn within_range(deadlines: Deadlines) -> Deadlines {
 /// # Panics
 ///
 /// Panics if the codec violates one of these properties.
-pub fn check(wishes: &[u8]) -> u16 {
-    let mut wishes = Wishes(wishes);
-    let (kind, credit) = (wishes.byte() & 15, wishes.byte() & 7);
-    let is_large = wishes.byte() % 4 == 0;
-    let deadlines = wishes.deadlines();
-    let client_flags = if wishes.byte() % 2 == 0 { 0 } else { wishes.number(4) };
+pub fn check(input: &[u8]) -> u16 {
+    let mut input = FuzzInput(input);
+    let (kind, credit) = (input.byte() & 15, input.byte() & 7);
+    let is_large = input.byte() % 4 == 0;
+    let deadlines = input.deadlines();
+    let client_flags = if input.byte() % 2 == 0 { 0 } else { input.number(4) };
     let client_flags = u32::try_from(client_flags).unwrap_or(0);
     let text = [b't'; ContentType::TEXT_LEN_MAX];
-    let content_type = match wishes.byte() % 4 {
+    let content_type = match input.byte() % 4 {
         0 | 1 => ContentType::NONE,
-        2 => ContentType::Row(ContentTypeId(0xFFFE)),
-        _ => ContentType::Text(&text[..usize::from(wishes.byte())]),
+        2 => ContentType::Interned(ContentTypeId(0xFFFE)),
+        _ => ContentType::Text(&text[..usize::from(input.byte())]),
     };
-    let version = Version(wishes.number(7));
-    let handle = u32::try_from(wishes.number(4)).unwrap_or(0);
-    let (key_len, value_len) = (wishes.len(255, 65_535), wishes.len(65_536, 70_000));
-    let salt = wishes.byte();
+    let version = Version(input.number(7));
+    let handle = u32::try_from(input.number(4)).unwrap_or(0);
+    let (key_len, value_len) = (input.len(255, 65_535), input.len(65_536, 70_000));
+    let salt = input.byte();
     let bytes = |len: usize, salt: u8| -> Vec<u8> {
         (0u8..=250).cycle().map(|n| n.wrapping_mul(salt | 1)).take(len).collect()
     };
@@ -89,12 +89,12 @@ pub fn check(wishes: &[u8]) -> u16 {
     } else {
         Payload::Inline { key: &key, value: &value }
     };
-    let draft = Draft { payload, kind, deadlines, client_flags, content_type, credit };
+    let draft = ItemDraft { payload, kind, deadlines, client_flags, content_type, credit };
     let len = draft.len();
     assert!(len.is_multiple_of(ALIGN), "items are aligned");
-    let mut buf = vec![FILLING; len + 16];
+    let mut buf = vec![CANARY; len + 16];
     draft.encode(version, &mut buf);
-    assert!(buf[len..].iter().all(|&byte| byte == FILLING), "nothing is written past the item");
+    assert!(buf[len..].iter().all(|&byte| byte == CANARY), "nothing is written past the item");
 
     let read = |buf: &[u8], deadlines: Deadlines, credit: u8| {
         let item = Item::new(buf);
@@ -110,18 +110,22 @@ pub fn check(wishes: &[u8]) -> u16 {
         }
         item.flags
     };
-    let stored = within_range(deadlines);
+    let stored = clamp_deadlines(deadlines);
     let shape = read(&buf, stored, credit);
     assert_eq!(draft.fits_over(Item::new(&buf)), !is_large, "an inline item can overwrite itself");
 
-    let credit = wishes.byte() & 7;
+    let credit = input.byte() & 7;
     set_credit(&mut buf, credit);
     read(&buf, stored, credit);
-    let others = wishes.deadlines();
-    let has_room = (others.hard.is_none() || deadlines.hard.is_some())
+    let others = input.deadlines();
+    let has_fields = (others.hard.is_none() || deadlines.hard.is_some())
         && (others.soft.is_none() || deadlines.soft.is_some());
-    assert_eq!(set_deadlines(&mut buf, others), has_room, "updating a deadline requires its field");
-    read(&buf, if has_room { within_range(others) } else { stored }, credit);
-    assert!(buf[len..].iter().all(|&byte| byte == FILLING), "nothing is written past the item");
+    assert_eq!(
+        set_deadlines(&mut buf, others),
+        has_fields,
+        "updating a deadline requires its field"
+    );
+    read(&buf, if has_fields { clamp_deadlines(others) } else { stored }, credit);
+    assert!(buf[len..].iter().all(|&byte| byte == CANARY), "nothing is written past the item");
     shape
 }

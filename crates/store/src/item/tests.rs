@@ -11,12 +11,12 @@ use super::check::check;
 use super::{CREDIT_SHIFT, KIND_SHIFT, LARGE, LONGKEY, META, SHAPE, SOFT, TTL, TYPE, WIDE};
 
 #[test]
-fn items_of_every_shape_are_decoded_as_they_were_encoded() {
+fn random_items_of_every_layout_round_trip() {
     let mut prng = Prng::new(1);
     let (mut shapes, mut kinds, mut credits) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for _ in 0..20_000 {
-        let wishes: Vec<u8> = (0..8).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
-        let flags = check(&wishes);
+        let input: Vec<u8> = (0..8).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+        let flags = check(&input);
         shapes.insert(flags & SHAPE);
         kinds.insert(flags >> KIND_SHIFT & 15);
         credits.insert(flags >> CREDIT_SHIFT & 7);

@@ -13,32 +13,32 @@ use super::Shard;
 use crate::budget::BudgetClass;
 use crate::entry::{Change, Log, Role};
 use crate::hash::KeyHash;
-use crate::namespace::{Common, Space};
+use crate::namespace::{NamespaceStore, ShardContext};
 use crate::segment::Queue;
 use crate::table::{Location, TableEntry};
 
 /// Upper bound on an entry's size beyond its replicated bytes: the header, the table entry and the
 /// metadata of a large value.
-const COPY_OVERHEAD: u64 = 256;
+const REPLICATED_ENTRY_OVERHEAD: u64 = 256;
 /// Lower bound on the size of an entry including its table entry, in bytes.
 const ENTRY_LEN_MIN: u64 = 20;
 /// Access frequency at or above which an entry is not evicted at another member's request.
-const USED_MIN: u8 = 2;
+const PROTECTED_FREQ_MIN: u8 = 2;
 
 /// Memory usage by replication role, counted in whole segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Halves {
+pub struct UsageByRole {
     /// Bytes used by slots for which this node is the primary.
-    pub own: u64,
+    pub primary_bytes: u64,
     /// Bytes used by slots for which this node is a backup.
-    pub copies: u64,
+    pub backup_bytes: u64,
 }
 
-impl Space {
+impl NamespaceStore {
     /// Returns the bytes used by the Backup queue, including large values.
-    fn copies_bytes(&self, common: &Common) -> u64 {
+    fn backup_queue_bytes(&self, context: &ShardContext) -> u64 {
         let backup = Queue::Backup.idx();
-        self.seg_count[backup] * common.seg_bytes() + self.large_bytes[backup]
+        self.seg_count[backup] * context.seg_bytes() + self.large_bytes[backup]
     }
 }
 
@@ -46,14 +46,15 @@ impl Shard {
     /// Returns an upper bound on the memory needed to write `count` entries totaling `len` bytes to
     /// the backup slot `slot`, including table growth.
     #[must_use]
-    pub fn need_of_copies(&self, slot: Slot, count: usize, len: usize) -> u64 {
-        let table_idx = self.common.table_idx(slot);
-        let tables = self.spaces.iter().map(|space| space.tables[table_idx].charge());
-        let per_entry = u64::try_from(count).unwrap_or(u64::MAX).saturating_mul(COPY_OVERHEAD);
+    pub fn backup_bytes_needed(&self, slot: Slot, count: usize, len: usize) -> u64 {
+        let table_idx = self.normal.table_idx(slot);
+        let tables = self.stores.iter().map(|store| store.tables[table_idx].charge());
+        let per_entry =
+            u64::try_from(count).unwrap_or(u64::MAX).saturating_mul(REPLICATED_ENTRY_OVERHEAD);
         let entries = per_entry.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
         // The remainder of an open segment may be too short for any of the entries. A table is
         // rebuilt while the old one still exists, and grows by at most half.
-        let rest = 3 * tables.sum::<u64>() + 2 * self.common.seg_bytes();
+        let rest = 3 * tables.sum::<u64>() + 2 * self.normal.seg_bytes();
         entries.saturating_mul(2).saturating_add(rest)
     }
 
@@ -62,20 +63,20 @@ impl Shard {
     ///
     /// Call this every few entries when inserting in scan order. If the table grew on demand, all
     /// of those entries would hash to its start and inserting them would take quadratic time.
-    pub fn reserve(&mut self, ns: NamespaceId, at: KeyHash, entries: u64) {
-        let Some(space) = self.spaces.iter_mut().find(|space| space.ns == ns) else { return };
+    pub fn reserve(&mut self, ns: NamespaceId, key_hash: KeyHash, entries: u64) {
+        let Some(store) = self.stores.iter_mut().find(|store| store.ns == ns) else { return };
         // The count comes from another member, so cap it at the most that could fit in memory.
-        let entries = entries.min(self.common.budget.limit() / ENTRY_LEN_MIN);
-        space.reserve_table(&mut self.common, at, entries);
+        let entries = entries.min(self.normal.budget.limit() / ENTRY_LEN_MIN);
+        store.reserve_table(&mut self.normal, key_hash, entries);
     }
 
     /// Returns the extra memory that the first entry of a namespace needs: 0 if the namespace
     /// already has storage in this shard, or `u64::MAX` if it cannot be created.
     #[must_use]
-    pub fn need_of_space(&self, ns: NamespaceId) -> u64 {
-        match (self.space(ns), self.check_spaces(ns)) {
+    pub fn namespace_bytes_needed(&self, ns: NamespaceId) -> u64 {
+        match (self.store(ns), self.check_namespace_limits(ns)) {
             (Some(_), _) => 0,
-            (None, Ok(())) => Space::fixed_charge(&self.common.geometry),
+            (None, Ok(())) => NamespaceStore::fixed_charge(&self.normal.geometry),
             (None, Err(_)) => u64::MAX,
         }
     }
@@ -84,53 +85,53 @@ impl Shard {
     ///
     /// Only backup slots may use the reserve. A new primary that is catching up must do without it.
     #[must_use]
-    pub fn has_room_for_copies(&self, slot: Slot, need: u64) -> bool {
-        let purse = self.common.purse(slot);
-        self.common.budget.used().saturating_add(need) <= self.common.budget.ceiling(purse)
+    pub fn can_fit_replicated(&self, slot: Slot, need: u64) -> bool {
+        let budget_class = self.normal.budget_class(slot);
+        self.normal.budget.used().saturating_add(need) <= self.normal.budget.ceiling(budget_class)
     }
 
     /// Returns whether the writes fit and the backup reserve is unused. If not, the caller should
     /// free memory first.
     #[must_use]
-    pub fn is_ready_for_copies(&self, slot: Slot, need: u64) -> bool {
-        !self.is_over_limit() && self.has_room_for_copies(slot, need)
+    pub fn is_ready_for_replicated(&self, slot: Slot, need: u64) -> bool {
+        !self.is_over_limit() && self.can_fit_replicated(slot, need)
     }
 
     /// Returns whether less than half of the backup reserve is free.
     #[must_use]
-    pub fn is_short_for_copies(&self) -> bool {
-        let budget = &self.common.budget;
-        let [common, all] =
-            [BudgetClass::Common, BudgetClass::Backup].map(|purse| budget.ceiling(purse));
-        budget.used() > common + (all - common) / 2 && all > common
+    pub fn is_backup_reserve_low(&self) -> bool {
+        let budget = &self.normal.budget;
+        let [context, all] = [BudgetClass::Normal, BudgetClass::Backup]
+            .map(|budget_class| budget.ceiling(budget_class));
+        budget.used() > context + (all - context) / 2 && all > context
     }
 
     /// Returns whether eviction is enabled for a namespace.
     #[must_use]
     pub fn evicts(&self, ns: NamespaceId) -> bool {
-        self.space(ns).map_or_else(|| !self.unevicted.contains(&ns), |space| space.evicts)
+        self.store(ns).map_or_else(|| !self.eviction_disabled.contains(&ns), |store| store.evicts)
     }
 
     /// Returns the memory limit of the whole engine, in bytes.
     #[must_use]
     pub fn limit(&self) -> u64 {
-        self.common.budget.limit()
+        self.normal.budget.limit()
     }
 
     /// Returns the number of shards in the engine.
     #[must_use]
-    pub fn count(&self) -> u64 {
-        u64::try_from(self.common.geometry.shards).unwrap_or(u64::MAX)
+    pub fn shard_count(&self) -> u64 {
+        u64::try_from(self.normal.geometry.shards).unwrap_or(u64::MAX)
     }
 
     /// Changes the charge for the caller's own memory from `before` to `now` bytes.
     ///
     /// An increase succeeds even past the limit, because unreplicated operations must be kept.
     /// Later evictions make up for it.
-    pub fn recharge(&self, before: u64, now: u64) {
-        let budget = &self.common.budget;
+    pub fn update_charge(&self, before: u64, now: u64) {
+        let budget = &self.normal.budget;
         match now.checked_sub(before) {
-            Some(more) => budget.hold(more),
+            Some(more) => budget.charge_unchecked(more),
             None => budget.release(before - now),
         }
     }
@@ -138,89 +139,103 @@ impl Shard {
     /// Returns the shard's memory usage by role. Entries of a slot that changed its role may count
     /// under the old role until they are moved.
     #[must_use]
-    pub fn halves(&self) -> Halves {
-        let mut halves = Halves::default();
-        for space in &self.spaces {
-            let backup = space.copies_bytes(&self.common);
-            let copies = backup.saturating_sub(space.promoted);
-            let primary = space.primary_bytes(&self.common).iter().sum::<u64>();
-            halves.copies += copies;
-            halves.own += primary + (backup - copies);
+    pub fn usage_by_role(&self) -> UsageByRole {
+        let mut usage = UsageByRole::default();
+        for store in &self.stores {
+            let backup = store.backup_queue_bytes(&self.normal);
+            let backup_bytes = backup.saturating_sub(store.promoted);
+            let primary = store.primary_bytes(&self.normal).iter().sum::<u64>();
+            usage.backup_bytes += backup_bytes;
+            usage.primary_bytes += primary + (backup - backup_bytes);
         }
-        halves
+        usage
     }
 
-    /// Passes the oldest backup entries that have not been offered for eviction yet to `name`.
+    /// Passes the oldest backup entries that have not been offered for eviction yet to `offer`.
     ///
     /// Stops after `len_max` bytes or at the end of their segment. Returns the bytes offered.
-    pub fn name_oldest_copies(
+    pub fn offer_oldest_backup_entries(
         &mut self,
         len_max: u64,
-        mut name: impl FnMut(NamespaceId, KeyHash, Version),
+        mut offer: impl FnMut(NamespaceId, KeyHash, Version),
     ) -> u64 {
-        let common = &self.common;
-        let spaces = self.spaces.iter_mut().filter(|space| space.evicts);
-        let Some(space) = spaces.max_by_key(|space| space.copies_bytes(common)) else { return 0 };
+        let context = &self.normal;
+        let stores = self.stores.iter_mut().filter(|store| store.evicts);
+        let Some(store) = stores.max_by_key(|store| store.backup_queue_bytes(context)) else {
+            return 0;
+        };
         let backup = Queue::Backup.idx();
         // Include open segments. Large values take little log space, so their segment may never
         // fill up.
-        let open = space.open[backup].iter().filter(|id| **id != 0);
-        let segments = space.queues[backup].iter().chain(open).copied();
-        let seg = |id: u32| &space.segs[id as usize];
-        let (born, named_to) = space.named;
-        let is_same = |id: u32| seg(id).born == born && seg(id).len as usize > named_to;
+        let open = store.open[backup].iter().filter(|id| **id != 0);
+        let segments = store.queues[backup].iter().chain(open).copied();
+        let seg = |id: u32| &store.segs[id as usize];
+        let (cursor_seq, offered_to) = store.offer_cursor;
+        let is_same =
+            |id: u32| seg(id).creation_seq == cursor_seq && seg(id).len as usize > offered_to;
         // Order by creation, not by queue position: some segments stay open for a long time and are
         // sealed late.
-        let next = segments.clone().filter(|&id| seg(id).born > born || is_same(id));
-        let next = next.min_by_key(|&id| seg(id).born);
-        let Some(id) = next.or_else(|| segments.min_by_key(|&id| seg(id).born)) else { return 0 };
-        let mut offset = if is_same(id) { named_to } else { 0 };
-        let mut named_len = 0;
-        while offset < seg(id).len as usize && named_len < len_max {
+        let next = segments.clone().filter(|&id| seg(id).creation_seq > cursor_seq || is_same(id));
+        let next = next.min_by_key(|&id| seg(id).creation_seq);
+        let Some(id) = next.or_else(|| segments.min_by_key(|&id| seg(id).creation_seq)) else {
+            return 0;
+        };
+        let mut offset = if is_same(id) { offered_to } else { 0 };
+        let mut offered_len = 0;
+        while offset < seg(id).len as usize && offered_len < len_max {
             let location = Location::new(id, offset);
-            let item = space.item(location);
+            let item = store.item(location);
             offset += item.len();
-            let Some(at) = space.key_of(common, location) else { continue };
-            let table = &space.tables[common.table_idx(at.slot)];
-            let is_there = table.find(at.fragment(), |word| word.location() == location).is_some();
-            if is_there && common.role(at.slot) == Role::Backup {
-                let apart = if item.is_large() { item.value_len() } else { 0 };
-                named_len += u64::try_from(item.len() + apart).unwrap_or(u64::MAX);
-                name(space.ns, at, item.version());
+            let Some(key_hash) = store.key_hash_of(context, location) else { continue };
+            let table = &store.tables[context.table_idx(key_hash.slot)];
+            let is_live = table
+                .find(key_hash.fragment(), |table_entry| table_entry.location() == location)
+                .is_some();
+            if is_live && context.role(key_hash.slot) == Role::Backup {
+                let large_len = if item.is_large() { item.value_len() } else { 0 };
+                offered_len += u64::try_from(item.len() + large_len).unwrap_or(u64::MAX);
+                offer(store.ns, key_hash, item.version());
             }
         }
-        space.named = (seg(id).born, offset);
-        named_len
+        store.offer_cursor = (seg(id).creation_seq, offset);
+        offered_len
     }
 
     /// Evicts an entry that a backup has offered for eviction, and returns whether it was removed.
     ///
     /// The entry stays if it has changed since, is frequently accessed or may not be evicted. If it
     /// stays because of its frequency, the frequency is lowered by one.
-    pub fn evict_named(
+    pub fn evict_offered(
         &mut self,
-        (ns, at): (NamespaceId, KeyHash),
+        (ns, key_hash): (NamespaceId, KeyHash),
         version: Version,
         log: &mut impl Log,
     ) -> bool {
-        let table_idx = self.common.table_idx(at.slot);
-        let Some(space) = self.spaces.iter_mut().find(|space| space.ns == ns && space.evicts)
+        let table_idx = self.normal.table_idx(key_hash.slot);
+        let Some(store) = self.stores.iter_mut().find(|store| store.ns == ns && store.evicts)
         else {
             return false;
         };
-        let is_named = |word: TableEntry| space.item(word.location()).version() == version;
-        let found = space.tables[table_idx].find(at.fragment(), is_named);
-        let Some((idx, word)) = found.filter(|_| log.may_evict(at.slot)) else { return false };
-        if word.freq() >= USED_MIN {
-            let colder = TableEntry::new(at.fragment(), word.freq() - 1, word.location());
-            space.tables[table_idx].set(idx, colder);
+        let is_offered =
+            |table_entry: TableEntry| store.item(table_entry.location()).version() == version;
+        let found = store.tables[table_idx].find(key_hash.fragment(), is_offered);
+        let Some((idx, table_entry)) = found.filter(|_| log.may_evict(key_hash.slot)) else {
+            return false;
+        };
+        if table_entry.freq() >= PROTECTED_FREQ_MIN {
+            let colder = TableEntry::new(
+                key_hash.fragment(),
+                table_entry.freq() - 1,
+                table_entry.location(),
+            );
+            store.tables[table_idx].set(idx, colder);
             return false;
         }
-        let common = &mut self.common;
-        space.remove_entry(common, log, (table_idx, at.slot), (idx, word), |key| Change::Evict {
-            key,
+        let context = &mut self.normal;
+        store.remove_entry(context, log, (table_idx, key_hash.slot), (idx, table_entry), |key| {
+            Change::Evict { key }
         });
-        space.shrink_table(common, table_idx, at.fragment());
+        store.shrink_table(context, table_idx, key_hash.fragment());
         true
     }
 }

@@ -8,29 +8,29 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::time::UnixTime;
 
-use super::{EVACUATIONS_MAX, FORCED, Probe, Shard, Want};
+use super::{EVACUATIONS_MAX, FORCED_EVACUATIONS, Probe, Shard, Shortage};
 use crate::budget::BudgetClass;
 use crate::entry::{
     Change, ChangeValue, Decision, EntryRef, KIND_BYTES, Log, Outcome, Put, Role, UpdateError,
     Value,
 };
-use crate::handles::{Handles, Held};
+use crate::handles::{Handles, LargeEntry};
 use crate::hash::KeyHash;
-use crate::item::{self, Draft, Item, Payload};
-use crate::large::{self, Coming, LargeWriter};
-use crate::namespace::{Common, Space};
-use crate::segment::{Queue, class_of};
+use crate::item::{self, Item, ItemDraft, Payload};
+use crate::large::{self, Arrival, LargeWriter};
+use crate::namespace::{NamespaceStore, ShardContext};
+use crate::segment::{Queue, ttl_class};
 use crate::table::TableEntry;
 
 /// Number of a call's evacuations that page allocation leaves for placing the item itself.
-const KEPT_FOR_ITEM: u64 = EVACUATIONS_MAX / 2;
+const ITEM_EVACUATIONS: u64 = EVACUATIONS_MAX / 2;
 
 /// The key that a call operates on, and the time of the call.
 #[derive(Clone, Copy)]
 struct Target<'k> {
     ns: NamespaceId,
     key: &'k [u8],
-    at: KeyHash,
+    key_hash: KeyHash,
     now: UnixTime,
 }
 
@@ -49,7 +49,7 @@ impl Shard {
         &mut self,
         ns: NamespaceId,
         key: &[u8],
-        at: KeyHash,
+        key_hash: KeyHash,
         now: UnixTime,
         log: &mut L,
         decide: impl FnOnce(Option<EntryRef<'_>>) -> Decision<'v>,
@@ -57,15 +57,16 @@ impl Shard {
         if key.len() > KEY_LEN_MAX {
             return Err(UpdateError::KeyTooLong { len: key.len(), max: KEY_LEN_MAX });
         }
-        self.common.begin_call();
-        let target = Target { ns, key, at, now };
+        self.normal.begin_call();
+        let target = Target { ns, key, key_hash, now };
         let found = self.find(target);
-        let entry = found.map(|(space_idx, _, word)| self.spaces[space_idx].entry(word));
+        let entry =
+            found.map(|(store_idx, _, table_entry)| self.stores[store_idx].entry(table_entry));
         let is_expired = entry.is_some_and(|entry| entry.item.is_expired(now));
         let decision = decide(entry.filter(|_| !is_expired));
         let mut current = found;
-        if is_expired && !matches!(decision, Decision::Delete) && log.may_remove(at.slot) {
-            self.common.work.expired += 1;
+        if is_expired && !matches!(decision, Decision::Delete) && log.may_remove(key_hash.slot) {
+            self.normal.work.expired += 1;
             self.remove(target, log, |key| Change::Expire { key });
             current = None;
         }
@@ -78,7 +79,9 @@ impl Shard {
             Decision::Delete => Ok(Outcome::Kept),
             // The caller saw no entry, so a primary ignores the touch. A backup must still apply
             // it, to match its primary.
-            Decision::Touch(_) if is_expired && self.common.role(at.slot) == Role::Primary => {
+            Decision::Touch(_)
+                if is_expired && self.normal.role(key_hash.slot) == Role::Primary =>
+            {
                 Ok(Outcome::Kept)
             }
             Decision::Touch(deadlines) => self.touch(target, deadlines, log),
@@ -100,13 +103,13 @@ impl Shard {
     pub fn begin_large(
         &mut self,
         ns: NamespaceId,
-        (value_len, coming): (usize, Coming),
+        (value_len, arrival): (usize, Arrival),
         now: UnixTime,
         log: &mut impl Log,
     ) -> Result<LargeWriter, UpdateError> {
-        self.common.begin_call();
-        self.common.brought = large::charge_of(value_len);
-        self.writer((ns, value_len, coming), now, log)
+        self.normal.begin_call();
+        self.normal.incoming_charge = large::charge_of(value_len);
+        self.writer((ns, value_len, arrival), now, log)
     }
 
     /// Extends `writer`, which must belong to this shard, to at least `len` bytes.
@@ -123,102 +126,104 @@ impl Shard {
         &mut self,
         ns: NamespaceId,
         writer: &mut LargeWriter,
-        (len, coming): (usize, Coming),
+        (len, arrival): (usize, Arrival),
         now: UnixTime,
         log: &mut impl Log,
     ) -> Result<(), UpdateError> {
-        if len <= writer.len() && coming == Coming::InParts {
+        if len <= writer.len() && arrival == Arrival::Streamed {
             return Ok(());
         }
-        self.common.begin_call();
-        let space_idx = self.spaces.iter().position(|space| space.ns == ns);
-        let roomy = len.next_multiple_of(large::PAGE_LEN).min(self.value_len_max(space_idx));
-        let len = len.max(roomy);
+        self.normal.begin_call();
+        let store_idx = self.stores.iter().position(|store| store.ns == ns);
+        let rounded_len = len.next_multiple_of(large::PAGE_LEN).min(self.value_len_max(store_idx));
+        let len = len.max(rounded_len);
         let charge = large::charge_of(len) - writer.charge();
-        self.common.brought = coming.room(len, charge);
-        self.take_pages((ns, len, coming), charge, now, log)?;
+        self.normal.incoming_charge = arrival.quota_needed(len, charge);
+        self.reserve_pages((ns, len, arrival), charge, now, log)?;
         writer.grow(len);
         Ok(())
     }
 
-    /// Returns the maximum value length for the namespace at `space_idx`.
+    /// Returns the maximum value length for the namespace at `store_idx`.
     ///
     /// A value must fit in the quota that remains after the directory and a few segments, and
     /// within the limit on incoming values.
-    fn value_len_max(&self, space_idx: Option<usize>) -> usize {
-        let common = &self.common;
-        let own = Space::fixed_charge(&common.geometry) + EVACUATIONS_MAX * common.seg_bytes();
-        let quota = space_idx.and_then(|idx| self.spaces[idx].quota);
-        let room = quota.map_or(u64::MAX, |quota| quota.saturating_sub(own));
-        let len = large::len_within(room.min(common.budget.writing_max()));
-        len.min(common.geometry.value_len_max)
+    fn value_len_max(&self, store_idx: Option<usize>) -> usize {
+        let context = &self.normal;
+        let own =
+            NamespaceStore::fixed_charge(&context.geometry) + EVACUATIONS_MAX * context.seg_bytes();
+        let quota = store_idx.and_then(|idx| self.stores[idx].quota);
+        let quota_bytes = quota.map_or(u64::MAX, |quota| quota.saturating_sub(own));
+        let len = large::len_max_for_charge(quota_bytes.min(context.budget.writing_max()));
+        len.min(context.geometry.value_len_max)
     }
 
     fn writer(
         &mut self,
-        (ns, len, coming): (NamespaceId, usize, Coming),
+        (ns, len, arrival): (NamespaceId, usize, Arrival),
         now: UnixTime,
         log: &mut dyn Log,
     ) -> Result<LargeWriter, UpdateError> {
-        self.take_pages((ns, len, coming), large::charge_of(len), now, log)?;
-        Ok(LargeWriter::new(Arc::clone(&self.common.budget), self.common.idx, len))
+        self.reserve_pages((ns, len, arrival), large::charge_of(len), now, log)?;
+        Ok(LargeWriter::new(Arc::clone(&self.normal.budget), self.normal.idx, len))
     }
 
     /// Creates a writer for a replicated value. The primary has already accepted the value, so this
     /// node's own length and in-flight limits do not apply. The caller has freed memory in advance.
-    fn copy_writer(&mut self, len: usize) -> Result<LargeWriter, UpdateError> {
+    fn replicated_writer(&mut self, len: usize) -> Result<LargeWriter, UpdateError> {
         let charge = large::charge_of(len);
-        if !self.common.take_pages(charge, BudgetClass::Backup) {
+        if !self.normal.charge_pages(charge, BudgetClass::Backup) {
             return Err(UpdateError::Full { retry: true });
         }
-        self.common.budget.copy_writing(charge);
-        Ok(LargeWriter::new(Arc::clone(&self.common.budget), self.common.idx, len))
+        self.normal.budget.begin_writing_unchecked(charge);
+        Ok(LargeWriter::new(Arc::clone(&self.normal.budget), self.normal.idx, len))
     }
 
     /// Charges `charge` bytes of pages for a value with a total length of `len`, and registers them
     /// as being written.
-    fn take_pages(
+    fn reserve_pages(
         &mut self,
-        (ns, len, coming): (NamespaceId, usize, Coming),
+        (ns, len, arrival): (NamespaceId, usize, Arrival),
         charge: u64,
         now: UnixTime,
         log: &mut dyn Log,
     ) -> Result<(), UpdateError> {
-        let space_idx = self.spaces.iter().position(|space| space.ns == ns);
-        let max = self.value_len_max(space_idx);
+        let store_idx = self.stores.iter().position(|store| store.ns == ns);
+        let max = self.value_len_max(store_idx);
         if len > max {
             return Err(UpdateError::TooLarge { len, max });
         }
-        let most = match coming {
-            Coming::InParts => self.common.budget.writing_max(),
-            Coming::Whole => u64::MAX,
+        let writing_max = match arrival {
+            Arrival::Streamed => self.normal.budget.writing_max(),
+            Arrival::Whole => u64::MAX,
         };
-        if !self.common.budget.begin_writing(charge, most) {
+        if !self.normal.budget.begin_writing(charge, writing_max) {
             return Err(UpdateError::Full { retry: true });
         }
         // The last `forced` evacuations drop everything, which frees enough for the value. Earlier
         // ones apply the normal policy.
-        let room = coming.room(len, charge);
-        let forced = room.div_ceil(self.common.seg_bytes());
-        let taken = self.with_room(now, log, (KEPT_FOR_ITEM, forced), |shard| {
-            let space = space_idx.map(|idx| &shard.spaces[idx]);
-            if space.is_some_and(|space| !space.is_within_quota(&shard.common, room)) {
-                return Err((space_idx, Want::Quota));
+        let quota_bytes = arrival.quota_needed(len, charge);
+        let forced = quota_bytes.div_ceil(self.normal.seg_bytes());
+        let taken = self.with_eviction(now, log, (ITEM_EVACUATIONS, forced), |shard| {
+            let store = store_idx.map(|idx| &shard.stores[idx]);
+            if store.is_some_and(|store| !store.is_within_quota(&shard.normal, quota_bytes)) {
+                return Err((store_idx, Shortage::Quota));
             }
-            let taken = shard.common.take_pages(charge, BudgetClass::Common);
-            if taken { Ok(()) } else { Err((None, Want::Engine)) }
+            let taken = shard.normal.charge_pages(charge, BudgetClass::Normal);
+            if taken { Ok(()) } else { Err((None, Shortage::Engine)) }
         });
         if taken.is_err() {
-            self.common.budget.end_writing(charge);
+            self.normal.budget.end_writing(charge);
         }
         taken
     }
 
     fn find(&self, target: Target<'_>) -> Option<(usize, usize, TableEntry)> {
-        let space_idx = self.spaces.iter().position(|space| space.ns == target.ns)?;
-        let table_idx = self.common.table_idx(target.at.slot);
-        let (idx, word) = self.spaces[space_idx].find(table_idx, target.at, target.key)?;
-        Some((space_idx, idx, word))
+        let store_idx = self.stores.iter().position(|store| store.ns == target.ns)?;
+        let table_idx = self.normal.table_idx(target.key_hash.slot);
+        let (idx, table_entry) =
+            self.stores[store_idx].find(table_idx, target.key_hash, target.key)?;
+        Some((store_idx, idx, table_entry))
     }
 
     fn remove(
@@ -227,12 +232,12 @@ impl Shard {
         log: &mut dyn Log,
         change: impl FnOnce(&[u8]) -> Change<'_>,
     ) {
-        let Some((space_idx, idx, word)) = self.find(target) else { return };
-        let table_idx = self.common.table_idx(target.at.slot);
-        let space = &mut self.spaces[space_idx];
-        let place = (table_idx, target.at.slot);
-        space.remove_entry(&mut self.common, log, place, (idx, word), change);
-        space.shrink_table(&mut self.common, table_idx, target.at.fragment());
+        let Some((store_idx, idx, table_entry)) = self.find(target) else { return };
+        let table_idx = self.normal.table_idx(target.key_hash.slot);
+        let store = &mut self.stores[store_idx];
+        let place = (table_idx, target.key_hash.slot);
+        store.remove_entry(&mut self.normal, log, place, (idx, table_entry), change);
+        store.shrink_table(&mut self.normal, table_idx, target.key_hash.fragment());
     }
 
     /// Reserves capacity for an item in the table, the handle table and the log, evicting if
@@ -246,39 +251,42 @@ impl Shard {
         log: &mut dyn Log,
     ) -> Result<usize, UpdateError> {
         let is_backup = queue == Queue::Backup;
-        let purse = if is_backup { BudgetClass::Backup } else { BudgetClass::Common };
-        self.check_spaces(target.ns)?;
+        let budget_class = if is_backup { BudgetClass::Backup } else { BudgetClass::Normal };
+        self.check_namespace_limits(target.ns)?;
         if !is_backup {
             self.evict_ahead(target.ns, (queue, class), target.now, log);
         }
-        self.with_room(target.now, log, (0, FORCED), |shard| {
-            let Some(idx) = shard.space_idx(target.ns, purse) else {
-                return Err((None, Want::Engine));
+        self.with_eviction(target.now, log, (0, FORCED_EVACUATIONS), |shard| {
+            let Some(idx) = shard.store_idx(target.ns, budget_class) else {
+                return Err((None, Shortage::Engine));
             };
             // The existing entry may itself have been evicted by an earlier attempt.
             let is_new = is_new || shard.find(target).is_none();
-            let common = &mut shard.common;
-            let space = &mut shard.spaces[idx];
-            if !is_backup && !space.is_within_quota(common, large.unwrap_or(0)) {
-                return Err((Some(idx), Want::Quota));
+            let context = &mut shard.normal;
+            let store = &mut shard.stores[idx];
+            if !is_backup && !store.is_within_quota(context, large.unwrap_or(0)) {
+                return Err((Some(idx), Shortage::Quota));
             }
-            if large.is_some() && !space.handles.has_room() {
-                if !common.take(Handles::BLOCK_CHARGE, purse) {
-                    return Err((Some(idx), Want::Engine));
+            if large.is_some() && !store.handles.has_free() {
+                if !context.charge(Handles::BLOCK_CHARGE, budget_class) {
+                    return Err((Some(idx), Shortage::Engine));
                 }
-                space.held += Handles::BLOCK_CHARGE;
-                space.handles.grow();
+                store.charged_bytes += Handles::BLOCK_CHARGE;
+                store.handles.grow();
             }
-            if is_new && !space.table_room(common, target.at) {
-                return Err((Some(idx), Want::Engine));
+            if is_new && !store.ensure_table_capacity(context, target.key_hash) {
+                return Err((Some(idx), Shortage::Engine));
             }
-            if !space.item_room(common, (queue, class), len, target.now) {
-                let is_within = is_backup || space.is_within_quota(common, common.seg_bytes());
-                return Err((Some(idx), if is_within { Want::Engine } else { Want::Quota }));
+            if !store.ensure_item_capacity(context, (queue, class), len, target.now) {
+                let is_within = is_backup || store.is_within_quota(context, context.seg_bytes());
+                return Err((
+                    Some(idx),
+                    if is_within { Shortage::Engine } else { Shortage::Quota },
+                ));
             }
-            let key_charge = Held::key_charge(target.key.len());
-            if large.is_some() && !common.take(key_charge, purse) {
-                return Err((Some(idx), Want::Engine));
+            let key_charge = LargeEntry::key_charge(target.key.len());
+            if large.is_some() && !context.charge(key_charge, budget_class) {
+                return Err((Some(idx), Shortage::Engine));
             }
             Ok(idx)
         })
@@ -286,34 +294,34 @@ impl Shard {
 
     /// Returns the queue and credit for a write, and whether its key is new. Changes no state,
     /// because the write may have to be retried.
-    fn queue_of(
+    fn choose_queue(
         &mut self,
         target: Target<'_>,
         found: Option<TableEntry>,
         len: u64,
     ) -> (Queue, u8, bool) {
-        if self.common.role(target.at.slot) == Role::Backup {
+        if self.normal.role(target.key_hash.slot) == Role::Backup {
             return (Queue::Backup, 0, found.is_none());
         }
-        let Some(space) = self.spaces.iter_mut().find(|space| space.ns == target.ns) else {
+        let Some(store) = self.stores.iter_mut().find(|store| store.ns == target.ns) else {
             return (Queue::Small, 0, true);
         };
         let size = len.saturating_add(crate::evict::ENTRY_OVERHEAD);
-        let credit = crate::evict::credit(space.avg, size);
-        let credit_new = crate::evict::credit_new(space.avg, size);
+        let credit = crate::evict::credit(store.size_mean, size);
+        let credit_new = crate::evict::credit_new(store.size_mean, size);
         match found {
-            Some(word) if word.freq() >= 2 => (Queue::Main, credit, false),
+            Some(table_entry) if table_entry.freq() >= 2 => (Queue::Main, credit, false),
             Some(_) => (Queue::Small, credit_new, false),
-            None if space.ghosts.has(target.at.hash) => (Queue::Main, credit, true),
+            None if store.ghosts.contains(target.key_hash.hash) => (Queue::Main, credit, true),
             None => (Queue::Small, credit_new, true),
         }
     }
 
     /// Updates the mean entry size and removes the key's ghost, once an insert has its memory.
-    fn note_new(&mut self, space_idx: usize, target: Target<'_>, len: u64) {
-        let space = &mut self.spaces[space_idx];
-        space.note_size(len);
-        space.ghosts.take(target.at.hash);
+    fn record_insert(&mut self, store_idx: usize, target: Target<'_>, len: u64) {
+        let store = &mut self.stores[store_idx];
+        store.record_size(len);
+        store.ghosts.take(target.key_hash.hash);
     }
 
     fn put(
@@ -323,11 +331,11 @@ impl Shard {
         put: Put<'_>,
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
-        if let Some(space) = self.space(target.ns) {
-            let table = &space.tables[self.common.table_idx(target.at.slot)];
-            self.common.growth = table.growth(target.at.fragment());
+        if let Some(store) = self.store(target.ns) {
+            let table = &store.tables[self.normal.table_idx(target.key_hash.slot)];
+            self.normal.growth_moves = table.growth_moves(target.key_hash.fragment());
         }
-        let mut draft = Draft {
+        let mut draft = ItemDraft {
             payload: Payload::Inline { key: target.key, value: &[] },
             kind: put.kind,
             deadlines: put.deadlines,
@@ -338,13 +346,13 @@ impl Shard {
         let mut own;
         let writer = match put.value {
             Value::Bytes(value) => {
-                let max = self.common.geometry.value_len_max;
-                let is_copy = self.common.role(target.at.slot) == Role::Backup;
-                if value.len() > max && !is_copy {
+                let max = self.normal.geometry.value_len_max;
+                let is_backup = self.normal.role(target.key_hash.slot) == Role::Backup;
+                if value.len() > max && !is_backup {
                     return Err(UpdateError::TooLarge { len: value.len(), max });
                 }
                 draft.payload = Payload::Inline { key: target.key, value };
-                if draft.len() <= self.common.geometry.large_len_min {
+                if draft.len() <= self.normal.geometry.large_len_min {
                     let written =
                         found.and_then(|found| self.overwrite(target, found, draft, value, log));
                     return match written {
@@ -352,12 +360,12 @@ impl Shard {
                         None => self.put_inline(target, found.is_some(), draft, value, log),
                     };
                 }
-                let key_charge = Held::key_charge(target.key.len());
-                self.common.brought = large::charge_of(value.len()) + key_charge;
-                let mut writer = match is_copy {
-                    true => self.copy_writer(value.len())?,
+                let key_charge = LargeEntry::key_charge(target.key.len());
+                self.normal.incoming_charge = large::charge_of(value.len()) + key_charge;
+                let mut writer = match is_backup {
+                    true => self.replicated_writer(value.len())?,
                     false => {
-                        self.writer((target.ns, value.len(), Coming::Whole), target.now, log)?
+                        self.writer((target.ns, value.len(), Arrival::Whole), target.now, log)?
                     }
                 };
                 writer.write(value);
@@ -383,15 +391,15 @@ impl Shard {
         log: &mut L,
     ) -> Option<Version> {
         let (idx, _) = probe.found?;
-        let is_primary = self.common.role(probe.at.slot) == Role::Primary;
-        let space = self.spaces.get_mut(probe.space_idx).filter(|space| space.ns == ns)?;
-        let table = &mut space.tables[probe.table_idx];
+        let is_primary = self.normal.role(probe.key_hash.slot) == Role::Primary;
+        let store = self.stores.get_mut(probe.store_idx).filter(|store| store.ns == ns)?;
+        let table = &mut store.tables[probe.table_idx];
         // The lock was released since the probe, so read the table entry again.
-        let word = table.word(idx, probe.at.fragment())?;
-        let location = word.location();
-        let is_at_home = is_primary || space.segs[location.seg()].queue == Queue::Backup;
-        let item = &mut space.bufs[location.seg()][location.offset()..];
-        let at = item::plain_value_at(item, key, value.len()).filter(|_| is_at_home)?;
+        let table_entry = table.entry(idx, probe.key_hash.fragment())?;
+        let location = table_entry.location();
+        let is_in_valid_queue = is_primary || store.segs[location.seg()].queue == Queue::Backup;
+        let item = &mut store.bufs[location.seg()][location.offset()..];
+        let at = item::plain_value_offset(item, key, value.len()).filter(|_| is_in_valid_queue)?;
         let change = Change::Put {
             key,
             value: ChangeValue::Bytes(value),
@@ -400,10 +408,10 @@ impl Shard {
             client_flags: 0,
             content_type: ContentType::NONE,
         };
-        let version = log.append(ns, probe.at.slot, change);
+        let version = log.append(ns, probe.key_hash.slot, change);
         item::set_plain_version(item, version);
         item[at..at + value.len()].copy_from_slice(value);
-        table.set(idx, word.hit());
+        table.set(idx, table_entry.with_hit());
         Some(version)
     }
 
@@ -413,9 +421,9 @@ impl Shard {
     /// The table and the open segment must have spare capacity. Otherwise this returns `None` and
     /// changes nothing, and the caller falls back to [`Shard::update`].
     #[inline]
-    pub fn add_copy<L: Log>(
+    pub fn insert_backup_entry<L: Log>(
         &mut self,
-        (ns, key, at): (NamespaceId, &[u8], KeyHash),
+        (ns, key, key_hash): (NamespaceId, &[u8], KeyHash),
         put: &Put<'_>,
         now: UnixTime,
         log: &mut L,
@@ -425,23 +433,24 @@ impl Shard {
             return None;
         };
         let payload = Payload::Inline { key, value };
-        let draft = Draft { payload, kind, deadlines, client_flags, content_type, credit: 0 };
-        let common = &mut self.common;
-        let space = self.spaces.iter_mut().find(|space| space.ns == ns)?;
-        let place = (Queue::Backup, class_in(common, now, deadlines));
-        let (len, table_idx) = (draft.len(), common.table_idx(at.slot));
-        let fits = common.role(at.slot) == Role::Backup
+        let draft = ItemDraft { payload, kind, deadlines, client_flags, content_type, credit: 0 };
+        let context = &mut self.normal;
+        let store = self.stores.iter_mut().find(|store| store.ns == ns)?;
+        let place = (Queue::Backup, ttl_class_in(context, now, deadlines));
+        let (len, table_idx) = (draft.len(), context.table_idx(key_hash.slot));
+        let fits = context.role(key_hash.slot) == Role::Backup
             && key.len() <= KEY_LEN_MAX
-            && len <= common.geometry.large_len_min
-            && space.is_open_for(common, place, len)
-            && space.tables[table_idx].has_room(at.fragment());
-        if !fits || space.find(table_idx, at, key).is_some() {
+            && len <= context.geometry.large_len_min
+            && store.fits_open_segment(context, place, len)
+            && store.tables[table_idx].has_capacity(key_hash.fragment());
+        if !fits || store.find(table_idx, key_hash, key).is_some() {
             return None;
         }
-        common.begin_call();
-        common.growth = space.tables[table_idx].growth(at.fragment());
-        let version = log.append(ns, at.slot, change_of(key, ChangeValue::Bytes(value), &draft));
-        space.store(common, at, place, &draft, version, None);
+        context.begin_call();
+        context.growth_moves = store.tables[table_idx].growth_moves(key_hash.fragment());
+        let version =
+            log.append(ns, key_hash.slot, put_change(key, ChangeValue::Bytes(value), &draft));
+        store.write_item(context, key_hash, place, &draft, version, None);
         Some(version)
     }
 
@@ -451,98 +460,99 @@ impl Shard {
     fn overwrite(
         &mut self,
         target: Target<'_>,
-        (space_idx, idx, word): (usize, usize, TableEntry),
-        mut draft: Draft<'_>,
+        (store_idx, idx, table_entry): (usize, usize, TableEntry),
+        mut draft: ItemDraft<'_>,
         value: &[u8],
         log: &mut dyn Log,
     ) -> Option<Version> {
-        let location = word.location();
-        let space = &mut self.spaces[space_idx];
+        let location = table_entry.location();
+        let store = &mut self.stores[store_idx];
         let (queue, class) = {
-            let seg = &space.segs[location.seg()];
+            let seg = &store.segs[location.seg()];
             (seg.queue, seg.class)
         };
-        let is_at_home =
-            queue == Queue::Backup || self.common.role(target.at.slot) == Role::Primary;
-        let item = space.item(location);
-        let fits = is_at_home && draft.fits_over(item);
-        if !fits || class_in(&self.common, target.now, draft.deadlines) != class {
+        let is_in_valid_queue =
+            queue == Queue::Backup || self.normal.role(target.key_hash.slot) == Role::Primary;
+        let item = store.item(location);
+        let fits = is_in_valid_queue && draft.fits_over(item);
+        if !fits || ttl_class_in(&self.normal, target.now, draft.deadlines) != class {
             return None;
         }
         draft.credit = item.credit();
         let before = item.hard();
-        let change = change_of(target.key, ChangeValue::Bytes(value), &draft);
-        let version = log.append(target.ns, target.at.slot, change);
-        let bytes = &mut space.bufs[location.seg()][location.offset()..];
+        let change = put_change(target.key, ChangeValue::Bytes(value), &draft);
+        let version = log.append(target.ns, target.key_hash.slot, change);
+        let bytes = &mut store.bufs[location.seg()][location.offset()..];
         draft.encode_over(version, bytes);
         if class != 0 {
             let after = Item::new(bytes).hard();
-            space.segs[location.seg()].move_deadline(before, after, draft.len());
-            space.expiring.change(before, after);
+            store.segs[location.seg()].move_deadline(before, after, draft.len());
+            store.expiring.record_change(before, after);
         }
-        space.tables[self.common.table_idx(target.at.slot)].set(idx, word.hit());
+        store.tables[self.normal.table_idx(target.key_hash.slot)].set(idx, table_entry.with_hit());
         Some(version)
     }
 
     fn put_inline(
         &mut self,
         target: Target<'_>,
-        is_there: bool,
-        mut draft: Draft<'_>,
+        exists: bool,
+        mut draft: ItemDraft<'_>,
         value: &[u8],
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
-        let class = class_in(&self.common, target.now, draft.deadlines);
-        let change = change_of(target.key, ChangeValue::Bytes(value), &draft);
+        let class = ttl_class_in(&self.normal, target.now, draft.deadlines);
+        let change = put_change(target.key, ChangeValue::Bytes(value), &draft);
         let len = draft.len();
         let size = u64::try_from(len).unwrap_or(u64::MAX);
-        let found = if is_there { self.find(target) } else { None };
-        let (queue, credit, is_new) = self.queue_of(target, found.map(|(_, _, word)| word), size);
+        let found = if exists { self.find(target) } else { None };
+        let (queue, credit, is_new) =
+            self.choose_queue(target, found.map(|(_, _, table_entry)| table_entry), size);
         draft.credit = credit;
-        let space_idx = self.prepare(target, (queue, class), len, (None, is_new), log)?;
+        let store_idx = self.prepare(target, (queue, class), len, (None, is_new), log)?;
         if is_new && queue != Queue::Backup {
-            self.note_new(space_idx, target, size);
+            self.record_insert(store_idx, target, size);
         }
-        let version = log.append(target.ns, target.at.slot, change);
+        let version = log.append(target.ns, target.key_hash.slot, change);
         let old = if is_new { None } else { self.find(target) };
-        let old = old.map(|(_, idx, word)| (idx, word));
-        let space = &mut self.spaces[space_idx];
-        space.store(&mut self.common, target.at, (queue, class), &draft, version, old);
+        let old = old.map(|(_, idx, table_entry)| (idx, table_entry));
+        let store = &mut self.stores[store_idx];
+        store.write_item(&mut self.normal, target.key_hash, (queue, class), &draft, version, old);
         Ok(version)
     }
 
     fn put_large(
         &mut self,
         target: Target<'_>,
-        mut draft: Draft<'_>,
+        mut draft: ItemDraft<'_>,
         writer: &mut Option<LargeWriter>,
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
         let value_len = writer.as_ref().map_or(0, LargeWriter::len);
-        let charge = large::charge_of(value_len) + Held::key_charge(target.key.len());
+        let charge = large::charge_of(value_len) + LargeEntry::key_charge(target.key.len());
         draft.payload = Payload::Handle { handle: 0, value_len };
-        let class = class_in(&self.common, target.now, draft.deadlines);
-        let found = self.find(target).map(|(_, _, word)| word);
-        let (queue, credit, is_new) = self.queue_of(target, found, charge);
+        let class = ttl_class_in(&self.normal, target.now, draft.deadlines);
+        let found = self.find(target).map(|(_, _, table_entry)| table_entry);
+        let (queue, credit, is_new) = self.choose_queue(target, found, charge);
         draft.credit = credit;
         let large = (Some(charge), is_new);
-        let space_idx = self.prepare(target, (queue, class), draft.len(), large, log)?;
+        let store_idx = self.prepare(target, (queue, class), draft.len(), large, log)?;
         if is_new && queue != Queue::Backup {
-            self.note_new(space_idx, target, charge);
+            self.record_insert(store_idx, target, charge);
         }
         let value = writer.take().expect("a large put has a writer").finish();
-        let change = change_of(target.key, ChangeValue::Large(&value), &draft);
-        let version = log.append(target.ns, target.at.slot, change);
-        let old = self.find(target).map(|(_, idx, word)| (idx, word));
-        let space = &mut self.spaces[space_idx];
+        let change = put_change(target.key, ChangeValue::Large(&value), &draft);
+        let version = log.append(target.ns, target.key_hash.slot, change);
+        let old = self.find(target).map(|(_, idx, table_entry)| (idx, table_entry));
+        let store = &mut self.stores[store_idx];
         let key = Box::from(target.key);
         let location = crate::table::Location::new(1, 0);
-        let handle = space.handles.add(Held { key, value, location });
+        let handle = store.handles.add(LargeEntry { key, value, location });
         draft.payload = Payload::Handle { handle, value_len };
-        space.held += charge;
-        space.large_bytes[queue.idx()] += charge;
+        store.charged_bytes += charge;
+        store.large_bytes[queue.idx()] += charge;
         let place = (queue, class);
-        space.store(&mut self.common, target.at, place, &draft, version, old);
+        store.write_item(&mut self.normal, target.key_hash, place, &draft, version, old);
         Ok(version)
     }
 
@@ -552,18 +562,18 @@ impl Shard {
         deadlines: Deadlines,
         log: &mut dyn Log,
     ) -> Result<Outcome, UpdateError> {
-        let Some((space_idx, _, word)) = self.find(target) else { return Ok(Outcome::Kept) };
+        let Some((store_idx, _, table_entry)) = self.find(target) else { return Ok(Outcome::Kept) };
         let change = Change::Touch { key: target.key, deadlines };
-        let space = &mut self.spaces[space_idx];
-        let location = word.location();
-        let bytes = &mut space.bufs[location.seg()][location.offset()..];
+        let store = &mut self.stores[store_idx];
+        let location = table_entry.location();
+        let bytes = &mut store.bufs[location.seg()][location.offset()..];
         let before = Item::new(bytes).hard();
         if item::set_deadlines(bytes, deadlines) {
             let item = Item::new(bytes);
             let (after, len) = (item.hard(), item.len());
-            space.segs[location.seg()].move_deadline(before, after, len);
-            space.expiring.change(before, after);
-            log.append(target.ns, target.at.slot, change);
+            store.segs[location.seg()].move_deadline(before, after, len);
+            store.expiring.record_change(before, after);
+            log.append(target.ns, target.key_hash.slot, change);
             return Ok(Outcome::Touched);
         }
         // The header has no field for the new deadlines, so rewrite the item and keep its version.
@@ -574,7 +584,7 @@ impl Shard {
             Some(handle) => Payload::Handle { handle, value_len: item.value_len() },
             None => Payload::Inline { key: target.key, value: item.value() },
         };
-        let draft = Draft {
+        let draft = ItemDraft {
             payload,
             kind: item.kind(),
             deadlines,
@@ -582,32 +592,36 @@ impl Shard {
             content_type: item.content_type(),
             credit: item.credit(),
         };
-        let class = class_in(&self.common, target.now, deadlines);
-        let queue = self.spaces[space_idx].segs[location.seg()].queue;
+        let class = ttl_class_in(&self.normal, target.now, deadlines);
+        let queue = self.stores[store_idx].segs[location.seg()].queue;
         let idx = self.prepare(target, (queue, class), draft.len(), (None, false), log)?;
-        let Some((_, at, word)) = self.find(target) else {
+        let Some((_, at, table_entry)) = self.find(target) else {
             return Err(UpdateError::Full { retry: true });
         };
-        log.append(target.ns, target.at.slot, change);
-        let space = &mut self.spaces[idx];
+        log.append(target.ns, target.key_hash.slot, change);
+        let store = &mut self.stores[idx];
         if let Some(handle) = handle {
-            space.move_large(handle, word.location(), queue);
+            store.move_large(handle, table_entry.location(), queue);
         }
-        let (place, old) = ((queue, class), Some((at, word)));
+        let (place, old) = ((queue, class), Some((at, table_entry)));
         let version = item.version();
-        space.store(&mut self.common, target.at, place, &draft, version, old);
+        store.write_item(&mut self.normal, target.key_hash, place, &draft, version, old);
         Ok(Outcome::Touched)
     }
 }
 
 /// Returns the TTL class that this shard uses for the given deadlines.
 #[inline]
-fn class_in(common: &Common, now: UnixTime, deadlines: Deadlines) -> u8 {
-    if deadlines.hard.is_none() { 0 } else { class_of(deadlines.hard, now, common.is_coarse) }
+fn ttl_class_in(context: &ShardContext, now: UnixTime, deadlines: Deadlines) -> u8 {
+    if deadlines.hard.is_none() {
+        0
+    } else {
+        ttl_class(deadlines.hard, now, context.has_coarse_ttl_classes)
+    }
 }
 
 #[inline]
-fn change_of<'a>(key: &'a [u8], value: ChangeValue<'a>, draft: &Draft<'a>) -> Change<'a> {
+fn put_change<'a>(key: &'a [u8], value: ChangeValue<'a>, draft: &ItemDraft<'a>) -> Change<'a> {
     Change::Put {
         key,
         value,

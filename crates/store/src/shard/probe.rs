@@ -4,17 +4,17 @@
 //! Prefetching", ICDE 2004). See "Batched lookups" in docs/design/engine.md.
 //!
 //! Each stage reads prefetched memory and computes the address that the next stage needs.
-//! [`Search::fetch`] and [`Probe::fetch`] prefetch that address. The caller holds the locks of all
+//! [`Search::prefetch`] and [`Probe::prefetch`] prefetch that address. The caller holds the locks of all
 //! shards involved and runs each stage for all of its keys before it starts the next.
 
 use ringhold_types::id::NamespaceId;
-use ringhold_types::prefetch::{Hint, prefetch};
+use ringhold_types::prefetch::{PrefetchHint, prefetch};
 use ringhold_types::time::UnixTime;
 
 use super::Shard;
 use crate::entry::{EntryRef, Lookup};
 use crate::hash::KeyHash;
-use crate::namespace::Space;
+use crate::namespace::NamespaceStore;
 use crate::table::{FREQ_MAX, Run, Table, TableEntry};
 
 /// The intermediate state of a staged lookup.
@@ -22,7 +22,7 @@ use crate::table::{FREQ_MAX, Run, Table, TableEntry};
 pub struct Search<'s> {
     fragment: u32,
     /// The namespace store that holds the items.
-    space: &'s Space,
+    store: &'s NamespaceStore,
     /// The table of the key's slot.
     table: &'s Table,
     /// The table entries starting at the key's home position.
@@ -32,7 +32,7 @@ pub struct Search<'s> {
 impl Search<'_> {
     /// Stage two: locates the key's home position in the table.
     #[inline(always)]
-    pub fn find_words(&mut self) {
+    pub fn locate_run(&mut self) {
         self.run = self.table.run(self.fragment);
     }
 
@@ -42,10 +42,10 @@ impl Search<'_> {
     /// hundred instructions past a stalled load, so cache misses overlap only if they are close
     /// together.
     #[inline]
-    pub fn fetch(&self) {
-        if let Some(words) = self.run.hint() {
-            words.fetch(0);
-            words.fetch(RUN_LEN * size_of::<TableEntry>());
+    pub fn prefetch(&self) {
+        if let Some(run_start) = self.run.hint() {
+            run_start.fetch(0);
+            run_start.fetch(RUN_LEN * size_of::<TableEntry>());
         }
     }
 
@@ -54,7 +54,8 @@ impl Search<'_> {
     #[inline(always)]
     pub fn find(&self, probe: &mut Probe) {
         probe.found = self.run.find(self.fragment, |_| true);
-        probe.item = probe.found.map(|(_, word)| self.space.item_hint(word.location()));
+        probe.item =
+            probe.found.map(|(_, table_entry)| self.store.item_hint(table_entry.location()));
     }
 }
 
@@ -62,32 +63,37 @@ impl Search<'_> {
 /// afterward.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe {
-    pub(super) at: KeyHash,
-    pub(super) space_idx: usize,
+    pub(super) key_hash: KeyHash,
+    pub(super) store_idx: usize,
     pub(super) table_idx: usize,
     /// The index and value of the first table entry with the key's fragment.
     pub(super) found: Option<(usize, TableEntry)>,
     /// Prefetch hint for the item that this table entry points to.
-    item: Option<Hint>,
+    item: Option<PrefetchHint>,
 }
 
 impl Probe {
     /// A placeholder probe that has found nothing.
-    pub const NONE: Self =
-        Self { at: KeyHash::NONE, space_idx: usize::MAX, table_idx: 0, found: None, item: None };
+    pub const NONE: Self = Self {
+        key_hash: KeyHash::NONE,
+        store_idx: usize::MAX,
+        table_idx: 0,
+        found: None,
+        item: None,
+    };
 
     /// Returns the slot and hash of the key being looked up.
     #[inline]
     #[must_use]
-    pub const fn at(&self) -> KeyHash {
-        self.at
+    pub const fn key_hash(&self) -> KeyHash {
+        self.key_hash
     }
 
-    /// Prefetches the item. Call this in a tight loop, like [`Search::fetch`].
+    /// Prefetches the item. Call this in a tight loop, like [`Search::prefetch`].
     #[inline]
-    pub fn fetch(&self) {
+    pub fn prefetch(&self) {
         if let Some(item) = self.item {
-            fetch_lines(item);
+            prefetch_item(item);
         }
     }
 }
@@ -97,7 +103,7 @@ const ITEM_LINES: [usize; 3] = [0, 64, 128];
 
 /// Prefetches the first cache lines of an item.
 #[inline]
-pub(super) fn fetch_lines(item: Hint) {
+pub(super) fn prefetch_item(item: PrefetchHint) {
     for line in ITEM_LINES {
         item.fetch(line);
     }
@@ -112,23 +118,23 @@ impl Shard {
     /// has no storage in this shard.
     #[inline(always)]
     #[must_use]
-    pub fn search(&self, ns: NamespaceId, at: KeyHash) -> (Probe, Option<Search<'_>>) {
-        let table_idx = self.common.table_idx(at.slot);
-        let Some(space_idx) = self.spaces.iter().position(|space| space.ns == ns) else {
-            return (Probe { at, ..Probe::NONE }, None);
+    pub fn search(&self, ns: NamespaceId, key_hash: KeyHash) -> (Probe, Option<Search<'_>>) {
+        let table_idx = self.normal.table_idx(key_hash.slot);
+        let Some(store_idx) = self.stores.iter().position(|store| store.ns == ns) else {
+            return (Probe { key_hash, ..Probe::NONE }, None);
         };
-        let space = &self.spaces[space_idx];
-        let table = &space.tables[table_idx];
+        let store = &self.stores[store_idx];
+        let table = &store.tables[table_idx];
         prefetch(table);
-        let search = Search { fragment: at.fragment(), space, table, run: Run::EMPTY };
-        (Probe { at, space_idx, table_idx, ..Probe::NONE }, Some(search))
+        let search = Search { fragment: key_hash.fragment(), store, table, run: Run::EMPTY };
+        (Probe { key_hash, store_idx, table_idx, ..Probe::NONE }, Some(search))
     }
 
     /// Returns the namespace of `probe`, or `None` if it has no storage in this shard.
     #[inline]
     #[must_use]
     pub fn namespace_of(&self, probe: &Probe) -> Option<NamespaceId> {
-        self.spaces.get(probe.space_idx).map(|space| space.ns)
+        self.stores.get(probe.store_idx).map(|store| store.ns)
     }
 
     /// Final stage, fast path: returns the plain value of `key` and counts a hit. On `None`, the
@@ -136,13 +142,13 @@ impl Shard {
     #[inline(always)]
     #[must_use]
     pub fn finish_plain(&self, probe: &Probe, key: &[u8], now: UnixTime) -> Option<&[u8]> {
-        let space = self.spaces.get(probe.space_idx)?;
-        let (idx, word) = probe.found?;
-        let item = space.item(word.location());
+        let store = self.stores.get(probe.store_idx)?;
+        let (idx, table_entry) = probe.found?;
+        let item = store.item(table_entry.location());
         let value = item.plain_value_of(key).filter(|_| !item.is_expired(now))?;
         // A hot key already has the maximum frequency, so its table need not be accessed again.
-        if word.freq() < FREQ_MAX {
-            space.tables[probe.table_idx].bump(idx);
+        if table_entry.freq() < FREQ_MAX {
+            store.tables[probe.table_idx].record_hit(idx);
         }
         Some(value)
     }
@@ -151,18 +157,23 @@ impl Shard {
     #[inline]
     #[must_use]
     pub fn finish(&self, probe: &Probe, key: &[u8], now: UnixTime) -> Lookup<'_> {
-        let Some(space) = self.spaces.get(probe.space_idx) else { return Lookup::Miss };
-        let Some((idx, word)) = probe.found else { return Lookup::Miss };
-        let item = space.item(word.location());
+        let Some(store) = self.stores.get(probe.store_idx) else { return Lookup::Miss };
+        let Some((idx, table_entry)) = probe.found else { return Lookup::Miss };
+        let item = store.item(table_entry.location());
         if item.is_large() || item.key() != key {
             // Either the item is large and does not contain its key, or another key has the same
             // fragment. Fall back to a full lookup.
-            return self.lookup(space.ns, key, probe.at, now);
+            return self.lookup(store.ns, key, probe.key_hash, now);
         }
         if item.is_expired(now) {
             return Lookup::Expired;
         }
-        space.tables[probe.table_idx].bump(idx);
-        Lookup::Hit(EntryRef { item, held: None, freq: word.freq(), fragment: word.fragment() })
+        store.tables[probe.table_idx].record_hit(idx);
+        Lookup::Hit(EntryRef {
+            item,
+            large_entry: None,
+            freq: table_entry.freq(),
+            fragment: table_entry.fragment(),
+        })
     }
 }

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use ringhold_types::prefetch::Hint;
+use ringhold_types::prefetch::PrefetchHint;
 
 use super::{FREQ_MAX, Location, TableEntry};
 use crate::hash::FRAGMENT_BITS;
@@ -23,19 +23,19 @@ const DEPTH_MAX: u32 = 20;
 /// The entries of a part, starting at a fragment's home position.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Run<'t> {
-    words: &'t [AtomicU64],
+    entries: &'t [AtomicU64],
     /// Table index of the first entry.
     idx: usize,
 }
 
 impl Run<'_> {
     /// A run with no entries.
-    pub(crate) const EMPTY: Self = Self { words: &[], idx: 0 };
+    pub(crate) const EMPTY: Self = Self { entries: &[], idx: 0 };
 
     /// Returns a prefetch hint for the first entry, if there is one.
     #[inline(always)]
-    pub(crate) fn hint(self) -> Option<Hint> {
-        self.words.first().map(Hint::of)
+    pub(crate) fn hint(self) -> Option<PrefetchHint> {
+        self.entries.first().map(PrefetchHint::of)
     }
 
     /// Returns the index and value of the first entry that has `fragment` and satisfies `matches`.
@@ -46,14 +46,14 @@ impl Run<'_> {
         fragment: u32,
         mut matches: impl FnMut(TableEntry) -> bool,
     ) -> Option<(usize, TableEntry)> {
-        let passed = self.words.first_chunk().map_or(0, |group| lesser(group, fragment));
-        for (place, word) in self.words.iter().enumerate().skip(passed) {
-            let word = TableEntry(word.load(Relaxed));
-            if word.0 == 0 || word.fragment() > fragment {
+        let skipped = self.entries.first_chunk().map_or(0, |group| count_lesser(group, fragment));
+        for (position, entry) in self.entries.iter().enumerate().skip(skipped) {
+            let entry = TableEntry(entry.load(Relaxed));
+            if entry.0 == 0 || entry.fragment() > fragment {
                 return None;
             }
-            if word.fragment() == fragment && matches(word) {
-                return Some((self.idx + place, word));
+            if entry.fragment() == fragment && matches(entry) {
+                return Some((self.idx + position, entry));
             }
         }
         None
@@ -64,7 +64,7 @@ impl Run<'_> {
 /// slot's whole table.
 #[derive(Debug, Default)]
 pub(super) struct Part {
-    words: Box<[AtomicU64]>,
+    entries: Box<[AtomicU64]>,
     cap: u32,
     /// The entry count in the low bits and the depth in the high bits.
     len_depth: u32,
@@ -80,7 +80,7 @@ const LEN_BITS: u32 = 24;
 impl Part {
     /// Creates an empty part of the given depth.
     pub(super) fn empty(depth: u32) -> Self {
-        Self { words: Box::default(), cap: 0, len_depth: depth << LEN_BITS }
+        Self { entries: Box::default(), cap: 0, len_depth: depth << LEN_BITS }
     }
 
     /// Returns the number of entries.
@@ -97,7 +97,7 @@ impl Part {
 
     /// Returns the bytes charged for the part.
     pub(super) fn charge(&self) -> u64 {
-        charge_of(self.words.len())
+        charge_of(self.entries.len())
     }
 
     #[inline]
@@ -110,60 +110,60 @@ impl Part {
     #[inline(always)]
     pub(super) fn run(&self, fragment: u32, base: usize) -> Run<'_> {
         let home = self.home(fragment);
-        Run { words: self.words.get(home..).unwrap_or_default(), idx: base | home }
+        Run { entries: self.entries.get(home..).unwrap_or_default(), idx: base | home }
     }
 
     /// Returns the entry at `idx`, which is 0 if the position is empty, or `None` if `idx` is out
     /// of bounds.
     #[inline]
-    pub(super) fn word(&self, idx: usize) -> Option<TableEntry> {
-        self.words.get(idx).map(|word| TableEntry(word.load(Relaxed)))
+    pub(super) fn entry(&self, idx: usize) -> Option<TableEntry> {
+        self.entries.get(idx).map(|entry| TableEntry(entry.load(Relaxed)))
     }
 
     /// Increments the frequency of the entry at `idx`. Skips the write if the frequency is at its
     /// maximum.
     #[inline]
-    pub(super) fn bump(&self, idx: usize) {
+    pub(super) fn record_hit(&self, idx: usize) {
         // Reload the entry, so that hits recorded by this or other threads since the lookup are
         // kept.
-        let word = TableEntry(self.words[idx].load(Relaxed));
-        if word.freq() < FREQ_MAX {
-            self.words[idx].store(word.hit().0, Relaxed);
+        let entry = TableEntry(self.entries[idx].load(Relaxed));
+        if entry.freq() < FREQ_MAX {
+            self.entries[idx].store(entry.with_hit().0, Relaxed);
         }
     }
 
     /// Replaces the entry at `idx` with one that has the same fragment.
     #[inline]
-    pub(super) fn set(&mut self, idx: usize, word: TableEntry) {
-        *self.words[idx].get_mut() = word.0;
+    pub(super) fn set(&mut self, idx: usize, entry: TableEntry) {
+        *self.entries[idx].get_mut() = entry.0;
     }
 
     /// Returns whether an entry with `fragment` can be inserted without growing the part.
-    pub(super) fn has_room(&self, fragment: u32) -> bool {
+    pub(super) fn has_capacity(&self, fragment: u32) -> bool {
         if self.cap <= DENSE_CAP {
             return self.len() < self.cap;
         }
         (self.len() + 1) * 8 <= self.cap * 7
-            && self.words[self.home(fragment)..].iter().any(|word| word.load(Relaxed) == 0)
+            && self.entries[self.home(fragment)..].iter().any(|entry| entry.load(Relaxed) == 0)
     }
 
     /// Inserts an entry after any others with the same fragment. Returns false if there is no
     /// capacity.
-    pub(super) fn insert(&mut self, word: TableEntry) -> bool {
-        let fragment = word.fragment();
+    pub(super) fn insert(&mut self, entry: TableEntry) -> bool {
+        let fragment = entry.fragment();
         let home = self.home(fragment);
-        let Some(run) = self.words.get_mut(home..) else { return false };
-        let mut carried = word.0;
-        for place in run {
-            let place = place.get_mut();
-            if *place == 0 {
-                *place = carried;
+        let Some(run) = self.entries.get_mut(home..) else { return false };
+        let mut carried = entry.0;
+        for position in run {
+            let position = position.get_mut();
+            if *position == 0 {
+                *position = carried;
                 self.len_depth += 1;
                 return true;
             }
             // Shift all entries from the first greater fragment onward one position to the right.
-            if carried != word.0 || TableEntry(*place).fragment() > fragment {
-                core::mem::swap(place, &mut carried);
+            if carried != entry.0 || TableEntry(*position).fragment() > fragment {
+                core::mem::swap(position, &mut carried);
             }
         }
         unreachable!("the caller checks capacity before inserting")
@@ -173,22 +173,22 @@ impl Part {
     pub(super) fn remove(&mut self, mut idx: usize) {
         loop {
             let next = self
-                .words
+                .entries
                 .get(idx + 1)
-                .map_or(TableEntry(0), |word| TableEntry(word.load(Relaxed)));
+                .map_or(TableEntry(0), |entry| TableEntry(entry.load(Relaxed)));
             if next.0 == 0 || self.home(next.fragment()) == idx + 1 {
                 break;
             }
-            *self.words[idx].get_mut() = next.0;
+            *self.entries[idx].get_mut() = next.0;
             idx += 1;
         }
-        *self.words[idx].get_mut() = 0;
+        *self.entries[idx].get_mut() = 0;
         self.len_depth -= 1;
     }
 
     /// Plans a larger part with capacity for one more entry with `fragment`. Returns `None` if the
     /// part must be split instead.
-    pub(super) fn plan_growth(&self, fragment: u32) -> Option<Plan> {
+    pub(super) fn plan_growth(&self, fragment: u32) -> Option<PartPlan> {
         let mut cap = if self.cap == 0 { 2 } else { cap_after(self.cap) };
         // Skip capacities that would be full immediately, such as the first one above the dense
         // range.
@@ -201,7 +201,7 @@ impl Part {
 
     /// Plans a part with capacity for `len` entries, where `len` is at most [`PART_LEN_MAX`].
     /// Returns `None` if this part is large enough.
-    pub(super) fn plan_reserve(&self, len: u32) -> Option<Plan> {
+    pub(super) fn plan_reserve(&self, len: u32) -> Option<PartPlan> {
         let mut cap = self.cap.max(2);
         while len > if cap <= DENSE_CAP { cap } else { cap * 7 / 8 } {
             cap = cap_after(cap);
@@ -210,38 +210,46 @@ impl Part {
     }
 
     /// Plans a part for the given sorted entries, with spare capacity.
-    pub(super) fn plan_of(words: &[TableEntry], depth: u32) -> Plan {
-        let len = u32::try_from(words.len()).expect("the part length fits in u32");
+    pub(super) fn plan_of(entries: &[TableEntry], depth: u32) -> PartPlan {
+        let len = u32::try_from(entries.len()).expect("the part length fits in u32");
         let mut cap = 2;
         while cap * 3 < len * 4 {
             cap = cap_after(cap);
         }
         if cap <= DENSE_CAP {
-            return Plan { cap, words: cap as usize };
+            return PartPlan { cap, positions: cap as usize };
         }
         let mut at = 0;
-        for word in words {
-            at = home(word.fragment(), depth, cap).max(at) + 1;
+        for entry in entries {
+            at = home(entry.fragment(), depth, cap).max(at) + 1;
         }
-        let tail = tail_of(cap);
+        let overflow = overflow_len(cap);
         // Keep a free position after the last entry, so that one more insert succeeds for any
         // fragment.
-        Plan { cap, words: ((cap + tail) as usize).max(at + 1) }
+        PartPlan { cap, positions: ((cap + overflow) as usize).max(at + 1) }
     }
 
     /// Builds a part from sorted entries according to `plan`.
-    pub(super) fn build(words: impl Iterator<Item = TableEntry>, depth: u32, plan: Plan) -> Self {
-        let mut places = Vec::with_capacity(plan.words);
-        places.resize_with(plan.words, || AtomicU64::new(0));
+    pub(super) fn build(
+        entries: impl Iterator<Item = TableEntry>,
+        depth: u32,
+        plan: PartPlan,
+    ) -> Self {
+        let mut positions = Vec::with_capacity(plan.positions);
+        positions.resize_with(plan.positions, || AtomicU64::new(0));
         let (mut at, mut len) = (0, 0);
-        for word in words {
+        for entry in entries {
             if plan.cap > DENSE_CAP {
-                at = home(word.fragment(), depth, plan.cap).max(at);
+                at = home(entry.fragment(), depth, plan.cap).max(at);
             }
-            *places[at].get_mut() = word.0;
+            *positions[at].get_mut() = entry.0;
             (at, len) = (at + 1, len + 1);
         }
-        Self { words: places.into_boxed_slice(), cap: plan.cap, len_depth: depth << LEN_BITS | len }
+        Self {
+            entries: positions.into_boxed_slice(),
+            cap: plan.cap,
+            len_depth: depth << LEN_BITS | len,
+        }
     }
 
     /// Returns a lower bound on the positions after shrinking, or `None` if the part is not
@@ -251,7 +259,7 @@ impl Part {
     }
 
     /// Plans a smaller part, if this one is oversized.
-    pub(super) fn plan_shrinking(&self) -> Option<Plan> {
+    pub(super) fn plan_shrinking(&self) -> Option<PartPlan> {
         self.shrunk_cap().map(|cap| self.plan(cap, None))
     }
 
@@ -265,56 +273,56 @@ impl Part {
         core::iter::successors(smaller(&self.cap), smaller).last()
     }
 
-    fn plan(&self, cap: u32, more: Option<u32>) -> Plan {
+    fn plan(&self, cap: u32, more: Option<u32>) -> PartPlan {
         if cap <= DENSE_CAP {
-            return Plan { cap, words: cap as usize };
+            return PartPlan { cap, positions: cap as usize };
         }
         let mut more = more;
         let depth = self.depth();
         let mut at = 0;
-        for word in self.iter(0) {
-            if more.is_some_and(|fragment| fragment < word.fragment()) {
+        for entry in self.iter(0) {
+            if more.is_some_and(|fragment| fragment < entry.fragment()) {
                 at = home(more.take().unwrap_or(0), depth, cap).max(at) + 1;
             }
-            at = home(word.fragment(), depth, cap).max(at) + 1;
+            at = home(entry.fragment(), depth, cap).max(at) + 1;
         }
         if let Some(fragment) = more {
             at = home(fragment, depth, cap).max(at) + 1;
         }
-        let tail = tail_of(cap);
-        Plan { cap, words: ((cap + tail) as usize).max(at) }
+        let overflow = overflow_len(cap);
+        PartPlan { cap, positions: ((cap + overflow) as usize).max(at) }
     }
 
     /// Moves the entries to a new array according to `plan`, without reading any item.
-    pub(super) fn rebuild(&mut self, plan: Plan) {
+    pub(super) fn rebuild(&mut self, plan: PartPlan) {
         *self = Self::build(self.iter(0), self.depth(), plan);
     }
 
     /// Iterates over the entries in order, starting at fragment `from`, which must be 0 or have
     /// this part's prefix.
     pub(super) fn iter(&self, from: u32) -> impl Iterator<Item = TableEntry> {
-        let words = self.words.get(self.home(from)..).unwrap_or(&[]);
-        words
+        let entries = self.entries.get(self.home(from)..).unwrap_or(&[]);
+        entries
             .iter()
-            .map(|word| TableEntry(word.load(Relaxed)))
-            .filter(move |word| word.0 != 0 && word.fragment() >= from)
+            .map(|entry| TableEntry(entry.load(Relaxed)))
+            .filter(move |entry| entry.0 != 0 && entry.fragment() >= from)
     }
 
     /// Asserts the invariants of this module.
     pub(super) fn check_invariants(&self) {
         let mut before = 0;
         let mut len = 0u32;
-        for (idx, word) in self.words.iter().enumerate() {
-            let word = TableEntry(word.load(Relaxed));
-            if word.0 == 0 {
+        for (idx, entry) in self.entries.iter().enumerate() {
+            let entry = TableEntry(entry.load(Relaxed));
+            if entry.0 == 0 {
                 continue;
             }
             len += 1;
-            assert!(word.fragment() >= before, "fragments never decrease");
-            before = word.fragment();
+            assert!(entry.fragment() >= before, "fragments never decrease");
+            before = entry.fragment();
             let home = self.home(before);
             assert!(home <= idx, "no entry is before its home position");
-            let gap = self.words[home..idx].iter().any(|word| word.load(Relaxed) == 0);
+            let gap = self.entries[home..idx].iter().any(|entry| entry.load(Relaxed) == 0);
             assert!(!gap, "no gap separates an entry from its home position");
         }
         assert!(len == self.len(), "the entry count is correct");
@@ -327,25 +335,25 @@ impl Part {
 
 /// The dimensions of a part to be built.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Plan {
+pub(super) struct PartPlan {
     cap: u32,
-    words: usize,
+    positions: usize,
 }
 
-impl Plan {
+impl PartPlan {
     /// Returns the number of positions, including overflow positions.
-    pub(super) fn words(self) -> usize {
-        self.words
+    pub(super) fn positions(self) -> usize {
+        self.positions
     }
 
     /// Returns the bytes that the new part will be charged.
     pub(super) fn charge(self) -> u64 {
-        charge_of(self.words)
+        charge_of(self.positions)
     }
 }
 
-fn charge_of(words: usize) -> u64 {
-    if words == 0 { 0 } else { u64::try_from(words * 8).unwrap_or(u64::MAX) + ALLOC_CHARGE }
+fn charge_of(entries: usize) -> u64 {
+    if entries == 0 { 0 } else { u64::try_from(entries * 8).unwrap_or(u64::MAX) + ALLOC_CHARGE }
 }
 
 /// Counts the entries with a fragment less than `fragment` in a group that starts at its home
@@ -354,10 +362,10 @@ fn charge_of(words: usize) -> u64 {
 /// The code is branchless. An entry's distance from its home is unpredictable, and a misprediction
 /// would keep the CPU from starting the next lookup while this one waits for memory.
 #[inline]
-fn lesser(group: &[AtomicU64; GROUP_LEN], fragment: u32) -> usize {
+fn count_lesser(group: &[AtomicU64; GROUP_LEN], fragment: u32) -> usize {
     // Subtracting 1 wraps an empty position to the maximum value, so that it is never counted.
     let end = TableEntry::new(fragment, 0, Location::NONE).0.saturating_sub(1);
-    group.iter().map(|word| usize::from(word.load(Relaxed).wrapping_sub(1) < end)).sum()
+    group.iter().map(|entry| usize::from(entry.load(Relaxed).wrapping_sub(1) < end)).sum()
 }
 
 /// Returns the home position of `fragment`, computed from the bits after the part's shared prefix.
@@ -369,7 +377,7 @@ fn home(fragment: u32, depth: u32, cap: u32) -> usize {
 
 /// Returns the number of overflow positions after the last home position. More are rarely needed at
 /// a load factor of 7/8, and the table grows if they run out.
-fn tail_of(cap: u32) -> u32 {
+fn overflow_len(cap: u32) -> u32 {
     (cap / 32 + 2).min(cap / 64 + 4).min(32)
 }
 

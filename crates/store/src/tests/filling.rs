@@ -3,93 +3,96 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::{Bench, NS, plain};
+use super::{Fixture, NS, plain};
 use crate::entry::Role;
 
 #[test]
-fn a_reserved_table_is_not_built_again_while_it_is_filled() {
+fn presized_table_is_not_rebuilt_during_sync() {
     for count in [3, 120, 6000, 70_000] {
-        let mut bench = Bench::of(64 << 20);
-        bench.put("other", b"v", None).expect("enough memory is available");
+        let mut fixture = Fixture::with_limit(64 << 20);
+        fixture.put("other", b"v", None).expect("enough memory is available");
         let mut keys: Vec<_> = (0..count).map(|number| format!("{{a}}{number}")).collect();
-        keys.sort_by_key(|key| bench.seed.key(key.as_bytes()).fragment());
+        keys.sort_by_key(|key| fixture.seed.key(key.as_bytes()).fragment());
         for part in keys.chunks(30) {
-            bench.shard.reserve(NS, bench.seed.key(part[0].as_bytes()), count);
-            part.iter().for_each(|key| assert!(bench.put(key, b"v", None).is_ok()));
+            fixture.shard.reserve(NS, fixture.seed.key(part[0].as_bytes()), count);
+            part.iter().for_each(|key| assert!(fixture.put(key, b"v", None).is_ok()));
         }
         // An entry moves at most once, if its part receives more than its expected share.
-        let moved = bench.shard.work().words_moved;
+        let moved = fixture.shard.work().table_entries_moved;
         assert!(moved <= count, "{moved} of {count} table entries were moved");
-        let stats = bench.shard.slot_stats(NS, bench.seed.key(b"a").slot);
+        let stats = fixture.shard.slot_stats(NS, fixture.seed.key(b"a").slot);
         assert!(
             stats.table_bytes <= 12 * count + 16,
             "{} table bytes for {count} entries",
             stats.table_bytes
         );
-        keys.iter().for_each(|key| bench.check(key));
-        bench.shard.check_invariants();
+        keys.iter().for_each(|key| fixture.check(key));
+        fixture.shard.check_invariants();
     }
 }
 
 #[test]
-fn a_reserve_beyond_reason_takes_one_part_and_goes_with_its_slot() {
-    let mut bench = Bench::new();
-    bench.put("other", b"v", None).expect("enough memory is available");
-    let (at, before) = (bench.seed.key(b"a"), bench.budget.used());
-    bench.shard.reserve(NS, at, u64::MAX);
-    assert!((1..300 << 10).contains(&(bench.budget.used() - before)));
-    bench.shard.check_invariants();
-    bench.shard.clear(NS, at.slot, &mut bench.twin);
-    assert_eq!(bench.budget.used(), before);
-    bench.shard.check_invariants();
+fn excessive_presize_allocates_one_part_and_is_freed_by_clear() {
+    let mut fixture = Fixture::new();
+    fixture.put("other", b"v", None).expect("enough memory is available");
+    let (at, before) = (fixture.seed.key(b"a"), fixture.budget.used());
+    fixture.shard.reserve(NS, at, u64::MAX);
+    assert!((1..300 << 10).contains(&(fixture.budget.used() - before)));
+    fixture.shard.check_invariants();
+    fixture.shard.clear(NS, at.slot, &mut fixture.model);
+    assert_eq!(fixture.budget.used(), before);
+    fixture.shard.check_invariants();
 }
 
 #[test]
-fn what_was_cleared_can_wait_unless_the_engine_or_the_namespace_is_nearly_full() {
+fn reclaiming_a_cleared_slot_is_urgent_only_when_nearly_full() {
     for (count, quota, is_needed) in
         [(9000, None, false), (9000, Some(3 << 19), true), (55_000, None, true)]
     {
-        let mut bench = Bench::new();
-        bench
+        let mut fixture = Fixture::new();
+        fixture
             .shard
-            .configure(NS, quota, true, bench.now, &mut bench.twin)
+            .configure(NS, quota, true, fixture.now, &mut fixture.model)
             .expect("enough memory is available");
         for number in 0..count {
-            bench
+            fixture
                 .put(&format!("{{a}}{number}"), &[0; 100], None)
                 .expect("enough memory is available");
         }
-        bench.shard.clear(NS, bench.seed.key(b"a").slot, &mut bench.twin);
-        let tick = bench.shard.tick(bench.now, &mut bench.twin, 64);
-        assert!(tick.more && tick.handled >= 64);
+        fixture.shard.clear(NS, fixture.seed.key(b"a").slot, &mut fixture.model);
+        let tick = fixture.shard.tick(fixture.now, &mut fixture.model, 64);
+        assert!(tick.has_more && tick.handled >= 64);
         assert_eq!(tick.is_urgent, is_needed, "{count} entries, quota {quota:?}");
-        assert_eq!(tick.unneeded, if is_needed { 0 } else { tick.handled });
-        bench.shard.check_invariants();
+        assert_eq!(tick.deferrable, if is_needed { 0 } else { tick.handled });
+        fixture.shard.check_invariants();
     }
 }
 
 #[test]
-fn most_new_entries_of_a_copy_are_added_the_short_way_and_no_others() {
-    let mut bench = Bench::new();
-    let add = |bench: &mut Bench, key: &str| {
+fn only_new_backup_entries_take_the_insert_fast_path() {
+    let mut fixture = Fixture::new();
+    let add = |fixture: &mut Fixture, key: &str| {
         let put = plain(b"v", None);
-        let entry = (NS, key.as_bytes(), bench.seed.key(key.as_bytes()));
-        let is_added = bench.shard.add_copy(entry, &put, bench.now, &mut bench.twin).is_some();
-        assert!(is_added || bench.put(key, b"v", None).is_ok());
-        bench.check(key);
+        let entry = (NS, key.as_bytes(), fixture.seed.key(key.as_bytes()));
+        let is_added = fixture
+            .shard
+            .insert_backup_entry(entry, &put, fixture.now, &mut fixture.model)
+            .is_some();
+        assert!(is_added || fixture.put(key, b"v", None).is_ok());
+        fixture.check(key);
         is_added
     };
-    bench.shard.set_role(bench.seed.key(b"a").slot, Role::Backup);
+    fixture.shard.set_role(fixture.seed.key(b"a").slot, Role::Backup);
     let keys: Vec<_> = (0..5000).map(|number| format!("{{a}}{number}")).collect();
-    let added = keys.iter().filter(|key| add(&mut bench, key)).count();
+    let added = keys.iter().filter(|key| add(&mut fixture, key)).count();
     assert!(
         (4900..5000).contains(&added),
         "{added} took the fast path: the rest should open a segment or grow the table"
     );
-    assert!(!keys.iter().any(|key| add(&mut bench, key)), "existing keys take the slow path");
+    assert!(!keys.iter().any(|key| add(&mut fixture, key)), "existing keys take the slow path");
     assert!(
-        !(0..9).any(|number| add(&mut bench, &format!("{{b}}{number}"))),
+        !(0..9).any(|number| add(&mut fixture, &format!("{{b}}{number}"))),
         "primary slots take the slow path"
     );
-    bench.shard.check_invariants();
+    fixture.shard.check_invariants();
 }

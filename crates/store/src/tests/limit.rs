@@ -11,15 +11,15 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use super::world::{KIB, SMALL, bytes_of};
-use super::{NS, START, Stamps};
+use super::{NS, START, VersionLog};
 use crate::budget::{Budget, BudgetClass};
 use crate::entry::{Decision, Put, Role, UpdateError, Value};
 use crate::hash::{HashSeed, KeyHash};
-use crate::large::{Coming, LargeWriter};
+use crate::large::{Arrival, LargeWriter};
 use crate::shard::Shard;
 
 /// Number of shards that receive keys. The others hold only their spare buffers.
-const USED: usize = 4;
+const SHARDS_USED: usize = 4;
 const STEPS: u64 = 1_000_000;
 
 /// An engine without a reference model, so that a million calls run quickly.
@@ -28,10 +28,10 @@ struct Engine {
     budget: Arc<Budget>,
     keys: Vec<(Vec<u8>, KeyHash)>,
     writers: Vec<LargeWriter>,
-    log: Stamps,
+    log: VersionLog,
     now: UnixTime,
     bytes: Vec<u8>,
-    full: u64,
+    failed_writes: u64,
 }
 
 impl Engine {
@@ -43,16 +43,17 @@ impl Engine {
             let at = seed.key(&key);
             (key, at)
         });
-        let keys = keys.filter(|(_, at)| SMALL.shard_of(at.slot) < USED).take(4000).collect();
+        let keys =
+            keys.filter(|(_, at)| SMALL.shard_of(at.slot) < SHARDS_USED).take(4000).collect();
         Self {
             shards: (0..SMALL.shards).map(shard).collect(),
             budget,
             keys,
             writers: Vec::new(),
-            log: Stamps::default(),
+            log: VersionLog::default(),
             now: START,
             bytes: bytes_of(1, 12 * KIB),
-            full: 0,
+            failed_writes: 0,
         }
     }
 
@@ -62,16 +63,16 @@ impl Engine {
     }
 
     /// Retries `attempt`, evicting from other shards whenever it requests that.
-    fn with_room<T>(
+    fn with_eviction<T>(
         &mut self,
         idx: usize,
-        mut attempt: impl FnMut(&mut Shard, &mut Stamps, &[u8]) -> Result<T, UpdateError>,
+        mut attempt: impl FnMut(&mut Shard, &mut VersionLog, &[u8]) -> Result<T, UpdateError>,
     ) -> Option<T> {
         for _ in 0..8 {
-            let done = attempt(&mut self.shards[idx], &mut self.log, &self.bytes);
+            let result = attempt(&mut self.shards[idx], &mut self.log, &self.bytes);
             self.assert_limit();
-            match done {
-                Ok(done) => return Some(done),
+            match result {
+                Ok(result) => return Some(result),
                 Err(UpdateError::NeedRoom { shard }) => {
                     self.shards[shard].evict_one(self.now, &mut self.log);
                     self.assert_limit();
@@ -79,14 +80,14 @@ impl Engine {
                 Err(_) => break,
             }
         }
-        self.full += 1;
+        self.failed_writes += 1;
         None
     }
 
     fn put(&mut self, key_idx: usize, len: usize, hard: Option<UnixTime>) {
         let (key, at) = self.keys[key_idx].clone();
         let now = self.now;
-        self.with_room(SMALL.shard_of(at.slot), |shard, log, bytes| {
+        self.with_eviction(SMALL.shard_of(at.slot), |shard, log, bytes| {
             let put = Put {
                 value: Value::Bytes(&bytes[..len]),
                 kind: 0,
@@ -116,14 +117,14 @@ impl Engine {
             850..=899 => {
                 let (key, at) = &self.keys[key_idx];
                 let (shard, log) = (&mut self.shards[idx], &mut self.log);
-                let done = shard.update(NS, key, *at, self.now, log, |_| Decision::Delete);
-                done.expect("a deletion needs no memory");
+                let result = shard.update(NS, key, *at, self.now, log, |_| Decision::Delete);
+                result.expect("a deletion needs no memory");
             }
             900..=949 => {
                 let (key, at) = self.keys[key_idx].clone();
                 let (now, hard) = (self.now, UnixTime(self.now.0 + prng.below(60_000)));
                 let deadlines = Deadlines { hard: Some(hard), soft: None };
-                self.with_room(idx, |shard, log, _| {
+                self.with_eviction(idx, |shard, log, _| {
                     shard.update(NS, &key, at, now, log, |_| Decision::Touch(deadlines))
                 });
             }
@@ -138,8 +139,8 @@ impl Engine {
             }
             974..=979 => {
                 let (len, now) = (index(prng, 64 * KIB), self.now);
-                let writer = self.with_room(idx, |shard, log, _| {
-                    shard.begin_large(NS, (len, Coming::InParts), now, log)
+                let writer = self.with_eviction(idx, |shard, log, _| {
+                    shard.begin_large(NS, (len, Arrival::Streamed), now, log)
                 });
                 self.writers.extend(writer);
             }
@@ -153,7 +154,7 @@ impl Engine {
 }
 
 #[test]
-fn limit_holds_after_every_one_of_a_million_calls() {
+fn limit_holds_after_each_of_a_million_calls() {
     let mut engine = Engine::new();
     let spare = 900 * 1024;
     let ballast = engine.budget.limit() - engine.budget.used() - spare;
@@ -164,7 +165,7 @@ fn limit_holds_after_every_one_of_a_million_calls() {
         engine.step(&mut prng);
         fullest = fullest.max(engine.budget.used());
     }
-    engine.shards.iter().for_each(Shard::check_deeply);
+    engine.shards.iter().for_each(Shard::check_consistency);
     let (limit, seg_bytes) =
         (SMALL.limit, u64::try_from(SMALL.seg_len).expect("length is in range"));
     assert!(
@@ -173,14 +174,18 @@ fn limit_holds_after_every_one_of_a_million_calls() {
     );
     let evicted: u64 = engine.shards.iter().map(|shard| shard.work().evicted).sum();
     assert!(evicted > STEPS / 10, "memory stays full: {evicted} evictions");
-    assert!(engine.full < STEPS / 10, "most writes succeed: {} failed", engine.full);
+    assert!(
+        engine.failed_writes < STEPS / 10,
+        "most writes succeed: {} failed",
+        engine.failed_writes
+    );
     let Engine { shards, budget, writers, .. } = engine;
     drop((shards, writers));
     assert_eq!(budget.used(), ballast, "all memory is released");
 }
 
 #[test]
-fn reserve_is_for_entries_of_backup_slots() {
+fn only_backup_entries_use_the_reserve() {
     let mut engine = Engine::new();
     let backup = engine.keys[0].1.slot;
     let idx = SMALL.shard_of(backup);
@@ -192,13 +197,16 @@ fn reserve_is_for_entries_of_backup_slots() {
         engine.put(n, 400, None);
         assert!(engine.budget.used() <= ceiling, "primary entries do not use the reserve");
     }
-    assert_eq!(engine.full, 0, "primary entries are evicted");
-    let room = engine.budget.limit() - engine.budget.used();
+    assert_eq!(engine.failed_writes, 0, "primary entries are evicted");
+    let free_bytes = engine.budget.limit() - engine.budget.used();
     assert!(
-        room < 3 * engine.budget.limit() / 50,
-        "primary entries use all other memory: {room} bytes are free"
+        free_bytes < 3 * engine.budget.limit() / 50,
+        "primary entries use all other memory: {free_bytes} bytes are free"
     );
-    assert!(!engine.budget.has_room(room) && engine.budget.ceiling(BudgetClass::Backup) > ceiling);
+    assert!(
+        !engine.budget.has_capacity(free_bytes)
+            && engine.budget.ceiling(BudgetClass::Backup) > ceiling
+    );
     // Backup entries are never evicted, so every applied entry must still exist.
     let seed = HashSeed::new(7);
     let tag = alloc::string::String::from_utf8(engine.keys[0].0.clone()).expect("keys are UTF-8");
@@ -210,13 +218,13 @@ fn reserve_is_for_entries_of_backup_slots() {
         engine.put(n, 400, None);
     }
     assert!(engine.budget.used() > ceiling, "backup entries use the reserve");
-    let applied = 400 - engine.full;
+    let applied = 400 - engine.failed_writes;
     assert_eq!(engine.shards[idx].slot_stats(NS, backup).entries, applied);
     assert!(applied > 200, "{applied} backup entries were applied");
     engine.shards[idx].set_role(backup, Role::Primary);
-    engine.shards.iter().for_each(Shard::check_deeply);
+    engine.shards.iter().for_each(Shard::check_consistency);
     assert_eq!(
-        engine.budget.ceiling(BudgetClass::Common),
+        engine.budget.ceiling(BudgetClass::Normal),
         engine.budget.limit(),
         "there is no reserve without backup slots"
     );

@@ -13,7 +13,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use super::twin::Content;
-use super::world::{Call, Key, SMALL, World, bytes_of};
+use super::world::{CallKind, Harness, Key, SMALL, bytes_of};
 use crate::budget::{EngineConfig, Geometry};
 use crate::entry::{Decision, Outcome, Role, UpdateError};
 
@@ -39,16 +39,16 @@ enum Op {
     Clear,
     Scan,
     Role,
-    Gate,
+    BlockRemoval,
     Quota,
-    Unevicted,
+    SetEviction,
     Limit,
     Begin,
     Receive,
     Read,
-    LetGo,
+    DropReader,
     Evict,
-    DropSpace,
+    DropNamespace,
     Charge,
 }
 
@@ -63,23 +63,23 @@ const WEIGHTS: [(Op, u64); 21] = [
     (Op::Clear, 1),
     (Op::Scan, 5),
     (Op::Role, 2),
-    (Op::Gate, 2),
+    (Op::BlockRemoval, 2),
     (Op::Quota, 2),
-    (Op::Unevicted, 1),
+    (Op::SetEviction, 1),
     (Op::Limit, 1),
     (Op::Begin, 3),
     (Op::Receive, 8),
     (Op::Read, 4),
-    (Op::LetGo, 4),
+    (Op::DropReader, 4),
     (Op::Evict, 1),
-    (Op::DropSpace, 1),
+    (Op::DropNamespace, 1),
     (Op::Charge, 1),
 ];
 
 /// One test run: the engine, the enabled operations and the hash tags, whose slots fall into a few
 /// shards.
 struct Run {
-    world: World,
+    harness: Harness,
     prng: Prng,
     weights: Vec<(Op, u64)>,
     tags: Vec<u64>,
@@ -88,9 +88,9 @@ struct Run {
 impl Run {
     fn new(seed: u64, geometry: Geometry) -> Self {
         let mut prng = Prng::new(seed);
-        let world = World::new(geometry);
-        let dealt = |prng: &mut Prng, op| op == Op::Put || op == Op::Hit || prng.chance(2, 3);
-        let weights = WEIGHTS.into_iter().filter(|(op, _)| dealt(&mut prng, *op)).collect();
+        let harness = Harness::new(geometry);
+        let enabled = |prng: &mut Prng, op| op == Op::Put || op == Op::Hit || prng.chance(2, 3);
+        let weights = WEIGHTS.into_iter().filter(|(op, _)| enabled(&mut prng, *op)).collect();
         // Use four of sixteen shards, so that each receives enough data to evict.
         let is_used = |tag: &u64| {
             let slot = Slot::of_key(format!("{tag}").as_bytes());
@@ -98,11 +98,11 @@ impl Run {
         };
         let tags =
             (0..).filter(is_used).take(usize::try_from(TAGS).expect("count is in range")).collect();
-        Self { world, prng, weights, tags }
+        Self { harness, prng, weights, tags }
     }
 
-    fn has(&self, op: Op) -> bool {
-        self.weights.iter().any(|(dealt, _)| *dealt == op)
+    fn is_enabled(&self, op: Op) -> bool {
+        self.weights.iter().any(|(enabled, _)| *enabled == op)
     }
 
     fn draw(&mut self) -> Op {
@@ -141,14 +141,14 @@ impl Run {
         let mut bytes = format!("{{{}}}{name}", self.tags[tag]).into_bytes();
         match name {
             7 => bytes.resize(300, b'k'),
-            8 => bytes.resize(self.world.geometry.large_len_min + 1, b'k'),
+            8 => bytes.resize(self.harness.geometry.large_len_min + 1, b'k'),
             _ => {}
         }
-        self.world.key(ns, bytes)
+        self.harness.key(ns, bytes)
     }
 
     fn deadlines(&mut self) -> Deadlines {
-        let now = self.world.twin.now.0;
+        let now = self.harness.model.now.0;
         let bits = 1 + self.prng.below(32);
         let ttl = self.prng.below(1 << bits);
         let hard = self.prng.chance(1, 2).then_some(UnixTime(now + ttl));
@@ -157,7 +157,7 @@ impl Run {
     }
 
     fn content(&mut self) -> Content {
-        let seg_len = self.world.geometry.seg_len;
+        let seg_len = self.harness.geometry.seg_len;
         let len = match self.prng.below(40) {
             0 => self.len(3 * seg_len),
             1..=15 => self.len(seg_len / 4),
@@ -181,24 +181,29 @@ impl Run {
     /// Sets the version that the next change carries if it is applied to a backup slot.
     fn receive_version(&mut self) {
         let step = self.prng.below(3);
-        self.world.twin.received = Some(self.world.twin.version_after(step));
+        self.harness.model.replicated_version = Some(self.harness.model.version_after(step));
     }
 
     /// Returns whether this run enables an operation that can make a small write fail (guarantee G2
     /// in docs/design/engine.md).
     fn may_fail(&self) -> bool {
-        [Op::Role, Op::Gate, Op::Quota, Op::Unevicted, Op::Limit].iter().any(|&op| self.has(op))
+        [Op::Role, Op::BlockRemoval, Op::Quota, Op::SetEviction, Op::Limit]
+            .iter()
+            .any(|&op| self.is_enabled(op))
     }
 
     /// Asserts that `error` is legitimate for this run.
     fn check_error(&self, error: UpdateError, is_large: bool) {
         match error {
             UpdateError::TooLarge { len, max } => {
-                let is_bounded = max < self.world.geometry.value_len_max;
-                assert!(len > max && is_large && is_bounded && self.has(Op::Quota), "{error}");
+                let is_bounded = max < self.harness.geometry.value_len_max;
+                assert!(
+                    len > max && is_large && is_bounded && self.is_enabled(Op::Quota),
+                    "{error}"
+                );
             }
             UpdateError::Full { retry } => {
-                let in_flight = self.world.budget.in_flight() > 0;
+                let in_flight = self.harness.budget.in_flight() > 0;
                 assert!(self.may_fail() || (is_large && in_flight), "{error}");
                 assert!(retry || self.may_fail(), "{error}");
             }
@@ -210,8 +215,8 @@ impl Run {
 
     fn put(&mut self, key: &Key) {
         let content = self.content();
-        let is_large = self.world.call_for(key, content.value.len()) != Call::Update;
-        if let Err(error) = self.world.put(key, &content) {
+        let is_large = self.harness.call_for(key, content.value.len()) != CallKind::Update;
+        if let Err(error) = self.harness.put(key, &content) {
             self.check_error(error, is_large);
         }
     }
@@ -219,13 +224,13 @@ impl Run {
     fn touch(&mut self, key: &Key) {
         let deadlines = self.deadlines();
         // A backup applies a replicated touch even to an entry that it considers expired.
-        let is_backup = self.world.twin.role(key.at.slot) == Role::Backup;
-        let done = self.world.update(key, Call::Update, |old| {
+        let is_backup = self.harness.model.role(key.at.slot) == Role::Backup;
+        let result = self.harness.update(key, CallKind::Update, |old| {
             if old.is_some() || is_backup { Decision::Touch(deadlines) } else { Decision::Keep }
         });
-        match done {
+        match result {
             Ok(Outcome::Touched) => {
-                let entry = self.world.twin.entry(key.ns, key.at.slot, &key.bytes);
+                let entry = self.harness.model.entry(key.ns, key.at.slot, &key.bytes);
                 assert_eq!(entry.map(|entry| entry.deadlines), Some(deadlines));
             }
             Ok(Outcome::Kept) => {}
@@ -236,22 +241,22 @@ impl Run {
 
     /// Starts receiving a value of known length, or receives one of unknown length.
     fn begin(&mut self, key: &Key) {
-        let len = self.len(self.world.geometry.seg_len * 6);
+        let len = self.len(self.harness.geometry.seg_len * 6);
         let value = bytes_of(self.prng.next_u64(), len);
         if self.prng.chance(1, 2) {
-            self.world.begin(key.ns, key.at.slot, value);
+            self.harness.begin(key.ns, key.at.slot, value);
         } else {
-            let part_len = 1 + self.len(self.world.geometry.seg_len * 2);
-            self.world.begin_growing(key.ns, key.at.slot, value, part_len);
+            let part_len = 1 + self.len(self.harness.geometry.seg_len * 2);
+            self.harness.begin_growing(key.ns, key.at.slot, value, part_len);
         }
     }
 
     fn receive(&mut self) {
-        if self.world.incoming.is_empty() {
+        if self.harness.incoming.is_empty() {
             return;
         }
-        let at = self.len(self.world.incoming.len());
-        let incoming = &mut self.world.incoming[at];
+        let at = self.len(self.harness.incoming.len());
+        let incoming = &mut self.harness.incoming[at];
         let writer = incoming.writer.as_mut().expect("an incoming value has a writer");
         if writer.remaining() > 0 && !self.prng.chance(1, 8) {
             let start = incoming.value.len() - writer.remaining();
@@ -259,7 +264,7 @@ impl Run {
             writer.write(&incoming.value[start..][..some.min(writer.remaining())]);
             return;
         }
-        let mut incoming = self.world.incoming.swap_remove(at);
+        let mut incoming = self.harness.incoming.swap_remove(at);
         let writer = incoming.writer.take().expect("an incoming value has a writer");
         if writer.remaining() > 0 {
             return; // simulates a sender that disconnected
@@ -270,12 +275,12 @@ impl Run {
             self.tags.iter().find(|tag| Slot::of_key(format!("{tag}").as_bytes()) == incoming.slot);
         key.bytes =
             format!("{{{}}}large", tag.expect("the slot belongs to one of the tags")).into_bytes();
-        let key = self.world.key(key.ns, key.bytes);
+        let key = self.harness.key(key.ns, key.bytes);
         let content = Content { value: incoming.value, ..self.content() };
-        if let Err(error) = self.world.commit(&key, writer, &content) {
+        if let Err(error) = self.harness.commit(&key, writer, &content) {
             self.check_error(error, true);
         }
-        self.world.check_key(&key, false);
+        self.harness.check_key(&key, false);
     }
 
     fn clock(&mut self) {
@@ -284,35 +289,35 @@ impl Run {
             1..=8 => 60_000,
             _ => 100,
         };
-        self.world.twin.now.0 += self.prng.below(most);
+        self.harness.model.now.0 += self.prng.below(most);
     }
 
-    fn terms(&mut self, evicts: bool) {
+    fn configure(&mut self, evicts: bool) {
         let (ns, slot) = (self.namespace(), self.slot());
-        let least = self.world.geometry.quota_min() / 16;
+        let least = self.harness.geometry.quota_min() / 16;
         let quota = self.prng.chance(2, 3).then(|| least + self.prng.below(least * 2));
-        let quota = quota.filter(|_| self.has(Op::Quota));
-        let (idx, now) = (self.world.shard_of(slot), self.world.twin.now);
-        let done = self.world.call(idx, Call::Configure, |shard, twin| {
-            shard.configure(ns, quota, evicts, now, twin)
+        let quota = quota.filter(|_| self.is_enabled(Op::Quota));
+        let (idx, now) = (self.harness.shard_of(slot), self.harness.model.now);
+        let result = self.harness.call(idx, CallKind::Configure, |shard, model| {
+            shard.configure(ns, quota, evicts, now, model)
         });
-        if let Err(error) = done {
+        if let Err(error) = result {
             assert!(matches!(error, UpdateError::Full { .. } | UpdateError::NeedRoom { .. }));
         }
     }
 
     fn limit(&mut self) {
-        let whole = self.world.geometry.limit;
+        let whole = self.harness.geometry.limit;
         let limit = whole - whole / 12 + self.prng.below(whole / 6);
-        self.world.budget.set_limit(limit).expect("the limit is within the engine's range");
+        self.harness.budget.set_limit(limit).expect("the limit is within the engine's range");
     }
 
-    fn gate(&mut self) {
+    fn block_removal(&mut self) {
         let slot = self.slot();
         if self.prng.chance(1, 2) {
-            self.world.twin.gates.clear();
+            self.harness.model.blocked_slots.clear();
         } else {
-            self.world.twin.gates.insert(slot);
+            self.harness.model.blocked_slots.insert(slot);
         }
     }
 
@@ -322,108 +327,108 @@ impl Run {
         match self.draw() {
             Op::Put => self.put(&key),
             Op::Delete => {
-                let done = self.world.update(&key, Call::Update, |_| Decision::Delete);
-                assert!(matches!(done, Ok(Outcome::Deleted | Outcome::Kept)), "{done:?}");
+                let result = self.harness.update(&key, CallKind::Update, |_| Decision::Delete);
+                assert!(matches!(result, Ok(Outcome::Deleted | Outcome::Kept)), "{result:?}");
             }
             Op::Touch => self.touch(&key),
             Op::Keep => {
-                let done = self.world.update(&key, Call::Update, |_| Decision::Keep);
-                assert_eq!(done, Ok(Outcome::Kept));
+                let result = self.harness.update(&key, CallKind::Update, |_| Decision::Keep);
+                assert_eq!(result, Ok(Outcome::Kept));
             }
-            Op::Hit => self.world.check_key(&key, true),
+            Op::Hit => self.harness.check_key(&key, true),
             Op::Tick => {
-                let (idx, most) = (self.world.shard_of(key.at.slot), self.prng.below(100));
-                let now = self.world.twin.now;
-                self.world.call(idx, Call::Tick, |shard, twin| shard.tick(now, twin, most));
+                let (idx, most) = (self.harness.shard_of(key.at.slot), self.prng.below(100));
+                let now = self.harness.model.now;
+                self.harness.call(idx, CallKind::Tick, |shard, model| shard.tick(now, model, most));
             }
             Op::Clock => self.clock(),
-            Op::Clear => self.world.clear(key.ns, key.at.slot),
+            Op::Clear => self.harness.clear(key.ns, key.at.slot),
             Op::Scan => {
                 let max_bytes = self.len(3000);
-                self.world.scan(key.ns, key.at.slot, max_bytes);
+                self.harness.scan(key.ns, key.at.slot, max_bytes);
             }
             Op::Role => {
                 let role = if self.prng.chance(1, 2) { Role::Primary } else { Role::Backup };
-                self.world.set_role(key.at.slot, role);
+                self.harness.set_role(key.at.slot, role);
             }
-            Op::Gate => self.gate(),
-            Op::Quota => self.terms(true),
-            Op::Unevicted => {
+            Op::BlockRemoval => self.block_removal(),
+            Op::Quota => self.configure(true),
+            Op::SetEviction => {
                 let evicts = self.prng.chance(2, 3);
-                self.terms(evicts);
+                self.configure(evicts);
             }
             Op::Limit => self.limit(),
             Op::Begin => self.begin(&key),
             Op::Receive => self.receive(),
-            Op::Read => self.world.read(&key),
-            Op::LetGo if self.world.readers.is_empty() => {}
-            Op::LetGo => {
-                let at = self.len(self.world.readers.len());
-                self.world.let_go(at);
+            Op::Read => self.harness.read(&key),
+            Op::DropReader if self.harness.readers.is_empty() => {}
+            Op::DropReader => {
+                let at = self.len(self.harness.readers.len());
+                self.harness.drop_reader(at);
             }
             Op::Evict => {
-                let (idx, now) = (self.world.shard_of(key.at.slot), self.world.twin.now);
-                self.world.call(idx, Call::Evict, |shard, twin| shard.evict_one(now, twin));
+                let (idx, now) = (self.harness.shard_of(key.at.slot), self.harness.model.now);
+                self.harness.call(idx, CallKind::Evict, |shard, model| shard.evict_one(now, model));
             }
-            Op::DropSpace if self.prng.chance(1, 10) => {
-                self.world.drop_space(key.ns, self.world.shard_of(key.at.slot));
+            Op::DropNamespace if self.prng.chance(1, 10) => {
+                self.harness.drop_namespace(key.ns, self.harness.shard_of(key.at.slot));
             }
-            Op::DropSpace => {}
+            Op::DropNamespace => {}
             Op::Charge if self.prng.chance(1, 2) => {
-                let bytes = self.prng.below(self.world.charged + 1);
-                self.world.release(bytes);
+                let bytes = self.prng.below(self.harness.charged + 1);
+                self.harness.release(bytes);
             }
             Op::Charge => {
-                let bytes = self.prng.below(self.world.geometry.limit / 16);
-                self.world.charge(bytes);
+                let bytes = self.prng.below(self.harness.geometry.limit / 16);
+                self.harness.charge(bytes);
             }
         }
-        self.world.check_key(&key, false);
-        self.world.check_accounts();
+        self.harness.check_key(&key, false);
+        self.harness.check_accounts();
     }
 }
 
 /// Runs `steps` operations. Checks all structures after each of the first 50 and then every
 /// `check_every` steps.
-fn run(seed: u64, (geometry, charged): (Geometry, u64), steps: u64, check_every: u64) -> World {
+fn run(seed: u64, (geometry, charged): (Geometry, u64), steps: u64, check_every: u64) -> Harness {
     let mut run = Run::new(seed, geometry);
-    run.world.charge(charged);
+    run.harness.charge(charged);
     for step in 0..steps {
         run.step();
         if step < 50 || step % check_every == 0 {
-            run.world.check_all();
+            run.harness.check_all();
         }
     }
-    run.world
+    run.harness
 }
 
 #[test]
-fn small_engine_equals_its_twin_under_operations_of_all_kinds() {
+fn small_engine_matches_model_under_all_operations() {
     let mut evicted = 0;
     for seed in 0..60 {
-        let world = run(seed, (SMALL, CHARGED), 5000, 100);
-        evicted += world.twin.losses.evicted;
-        world.end();
+        let harness = run(seed, (SMALL, CHARGED), 5000, 100);
+        evicted += harness.model.removals.evicted;
+        harness.finish();
     }
     assert!(evicted > 20_000, "memory is full most of the time: {evicted} evictions");
 }
 
 #[test]
-fn engine_of_any_number_of_shards_equals_its_twin() {
+fn engine_with_default_geometry_matches_model() {
     for (seed, cores) in [(100, 1), (101, 1), (102, 4), (103, 4)] {
         let config = EngineConfig { limit: 8 << 20, cores, value_len_max: None };
         let geometry = Geometry::new(&config).expect("the configuration is valid");
-        run(seed, (geometry, 5 << 20), 10_000, 2000).end();
+        run(seed, (geometry, 5 << 20), 10_000, 2000).finish();
     }
 }
 
 #[test]
-fn same_seed_same_calls_same_state() {
+fn same_seed_and_calls_produce_the_same_state() {
     let outcome = |seed| {
-        let world = run(seed, (SMALL, CHARGED), 2000, 2000);
+        let harness = run(seed, (SMALL, CHARGED), 2000, 2000);
         let stats: Vec<_> =
-            world.shards.iter().map(|shard| (shard.stats(), shard.work())).collect();
-        (world.twin.tables, stats, world.budget.used())
+            harness.shards.iter().map(|shard| (shard.stats(), shard.work())).collect();
+        (harness.model.tables, stats, harness.budget.used())
     };
     assert!(outcome(3) == outcome(3), "the seed and the calls determine the state");
     assert!(outcome(3) != outcome(4), "different seeds give different states");

@@ -10,7 +10,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::time::UnixTime;
 
 use super::twin::Content;
-use super::world::{Call, KIB, Key, World, bytes_of};
+use super::world::{CallKind, Harness, KIB, Key, bytes_of};
 use crate::budget::Geometry;
 use crate::entry::Decision;
 
@@ -27,28 +27,28 @@ fn geometry(segments: usize) -> Geometry {
     Geometry { limit, seg_len, shards: 1, value_len_max: 128 * KIB, large_len_min: seg_len / 4 }
 }
 
-struct Mixed {
-    world: World,
+struct TtlWorkload {
+    harness: Harness,
     prng: Prng,
     written: u64,
     /// Largest expired share of a sealed segment observed after a tick, in 256ths.
-    most: u64,
+    expired_share_max: u64,
     /// Number of sealed TTL segments observed, summed over all ticks.
     seen: u64,
 }
 
-impl Mixed {
+impl TtlWorkload {
     fn new(segments: usize) -> Self {
-        let world = World::new(geometry(segments));
-        Self { world, prng: Prng::new(3), written: 0, most: 0, seen: 0 }
+        let harness = Harness::new(geometry(segments));
+        Self { harness, prng: Prng::new(3), written: 0, expired_share_max: 0, seen: 0 }
     }
 
     fn key(&self, n: u64) -> Key {
-        self.world.key(NamespaceId(0), format!("key:{n}").into_bytes())
+        self.harness.key(NamespaceId(0), format!("key:{n}").into_bytes())
     }
 
     fn write(&mut self, len: usize, ttl: u64) {
-        let now = self.world.twin.now.0;
+        let now = self.harness.model.now.0;
         let key = self.key(self.written);
         self.written += 1;
         let content = Content {
@@ -59,20 +59,25 @@ impl Mixed {
             content_type: ContentTypeId::NONE,
             version: Version(0),
         };
-        self.world.put(&key, &content).expect("enough memory is available");
+        self.harness.put(&key, &content).expect("enough memory is available");
     }
 
     /// Advances the clock and ticks as a worker does, repeating immediately while work remains.
     fn tick(&mut self) {
-        self.world.twin.now.0 += TICK_MS;
-        let now = self.world.twin.now;
-        while self.world.call(0, Call::Tick, |shard, twin| shard.tick(now, twin, 512)).more {}
-        for (expired, rest_ms) in self.world.shards[0].expired_parts(now) {
+        self.harness.model.now.0 += TICK_MS;
+        let now = self.harness.model.now;
+        while self
+            .harness
+            .call(0, CallKind::Tick, |shard, model| shard.tick(now, model, 512))
+            .has_more
+        {}
+        for (expired, rest_ms) in self.harness.shards[0].expired_shares(now) {
             assert!(
                 expired <= 256 / 3 || rest_ms <= WAIT_MS,
                 "{expired}/256 of a segment has expired, and the rest expires in {rest_ms} ms"
             );
-            self.most = self.most.max(if rest_ms > WAIT_MS { expired } else { 0 });
+            self.expired_share_max =
+                self.expired_share_max.max(if rest_ms > WAIT_MS { expired } else { 0 });
             self.seen += 1;
         }
     }
@@ -81,29 +86,29 @@ impl Mixed {
 /// Writes entries with lengths and TTLs from `draw` for `for_ms` milliseconds, and asserts after
 /// every tick that expired entries are being reclaimed.
 fn check(segments: usize, for_ms: u64, mut draw: impl FnMut(&mut Prng) -> (usize, u64)) {
-    let mut mixed = Mixed::new(segments);
+    let mut workload = TtlWorkload::new(segments);
     for step in 0..for_ms / TICK_MS {
         for _ in 0..3 {
-            let (len, ttl) = draw(&mut mixed.prng);
-            mixed.write(len, ttl);
+            let (len, ttl) = draw(&mut workload.prng);
+            workload.write(len, ttl);
         }
-        mixed.tick();
+        workload.tick();
         // Occasionally lengthen or shorten the TTL of an existing entry.
         if step % 3 == 0 {
-            let n = mixed.prng.below(mixed.written);
-            let (key, (_, ttl)) = (mixed.key(n), draw(&mut mixed.prng));
-            let hard = Some(UnixTime(mixed.world.twin.now.0 + ttl));
+            let n = workload.prng.below(workload.written);
+            let (key, (_, ttl)) = (workload.key(n), draw(&mut workload.prng));
+            let hard = Some(UnixTime(workload.harness.model.now.0 + ttl));
             let touch = Deadlines { hard, soft: None };
-            let done = mixed.world.update(&key, Call::Update, |old| match old {
+            let done = workload.harness.update(&key, CallKind::Update, |old| match old {
                 Some(_) => Decision::Touch(touch),
                 None => Decision::Keep,
             });
             done.expect("an existing deadline is updated in place");
         }
     }
-    assert!(mixed.seen > 100, "{} segments were observed", mixed.seen);
-    assert!(mixed.most > 0, "some segments were partly expired");
-    mixed.world.end();
+    assert!(workload.seen > 100, "{} segments were observed", workload.seen);
+    assert!(workload.expired_share_max > 0, "some segments were partly expired");
+    workload.harness.finish();
 }
 
 fn len(prng: &mut Prng) -> usize {
@@ -111,7 +116,7 @@ fn len(prng: &mut Prng) -> usize {
 }
 
 #[test]
-fn a_third_of_a_sealed_segment_is_expired_at_most_where_times_to_live_are_mixed() {
+fn at_most_a_third_of_a_segment_is_expired_with_mixed_ttls() {
     for segments in [100, 600] {
         check(segments, 80_000, |prng| (len(prng), 500 + prng.below(50_000)));
         check(segments, 20_000, |prng| (len(prng), 1 + prng.below(3000)));
@@ -124,13 +129,13 @@ fn a_third_of_a_sealed_segment_is_expired_at_most_where_times_to_live_are_mixed(
 }
 
 #[test]
-fn a_third_is_expired_at_most_where_one_class_has_ten_minutes_and_ten_hours() {
+fn at_most_a_third_is_expired_in_a_coarse_ttl_class() {
     let long = 36_000_000;
     check(100, 550_000, |prng| (len(prng), if prng.chance(1, 10) { long } else { 520_000 }));
 }
 
 #[test]
-fn values_in_pages_count_with_their_pages() {
+fn expired_share_includes_pages_of_large_values() {
     // A large value takes almost no space in the segment itself.
     check(600, 60_000, |prng| {
         if prng.chance(1, 30) { (20_000, 5000 + prng.below(2000)) } else { (len(prng), 60_000) }
@@ -138,88 +143,88 @@ fn values_in_pages_count_with_their_pages() {
 }
 
 #[test]
-fn what_expires_together_is_given_back_at_once_and_nothing_is_copied_for_it() {
-    let mut mixed = Mixed::new(600);
+fn entries_that_expire_together_are_reclaimed_without_copying() {
+    let mut workload = TtlWorkload::new(600);
     for _ in 0..10 {
         for _ in 0..3000 {
-            mixed.write(300, 20_000);
+            workload.write(300, 20_000);
         }
-        mixed.tick();
+        workload.tick();
     }
-    let entries = |mixed: &Mixed| mixed.world.shards[0].stats().entries;
-    assert!(entries(&mixed) > 10_000);
-    mixed.world.twin.now.0 += 20_000 - TICK_MS;
-    mixed.tick();
-    assert_eq!(entries(&mixed), 0, "all entries are reclaimed at the last deadline");
-    assert_eq!(mixed.world.shards[0].work().items_moved, 0);
-    mixed.world.end();
+    let entries = |workload: &TtlWorkload| workload.harness.shards[0].stats().entries;
+    assert!(entries(&workload) > 10_000);
+    workload.harness.model.now.0 += 20_000 - TICK_MS;
+    workload.tick();
+    assert_eq!(entries(&workload), 0, "all entries are reclaimed at the last deadline");
+    assert_eq!(workload.harness.shards[0].work().items_moved, 0);
+    workload.harness.finish();
 }
 
 #[test]
-fn deadlines_that_are_drawn_nearer_count_in_a_sealed_segment() {
-    let mut mixed = Mixed::new(600);
+fn shortened_deadlines_trigger_a_sweep_of_a_sealed_segment() {
+    let mut workload = TtlWorkload::new(600);
     for _ in 0..300 {
-        mixed.write(300, 30_000);
+        workload.write(300, 30_000);
     }
-    let keys: Vec<Key> = (0..300).filter(|n| n % 2 == 0).map(|n| mixed.key(n)).collect();
+    let keys: Vec<Key> = (0..300).filter(|n| n % 2 == 0).map(|n| workload.key(n)).collect();
     for key in keys {
-        let hard = Some(UnixTime(mixed.world.twin.now.0 + 5000));
+        let hard = Some(UnixTime(workload.harness.model.now.0 + 5000));
         let touch = Decision::Touch(Deadlines { hard, soft: None });
         let mut touch = Some(touch);
-        mixed
-            .world
-            .update(&key, Call::Update, |_| touch.take().expect("once"))
+        workload
+            .harness
+            .update(&key, CallKind::Update, |_| touch.take().expect("once"))
             .expect("the deadline is updated in place");
     }
     for _ in 0..51 {
-        mixed.tick();
+        workload.tick();
     }
-    assert!(mixed.seen > 100, "sealed segments were observed");
-    let left = mixed.world.shards[0].stats().entries;
+    assert!(workload.seen > 100, "sealed segments were observed");
+    let left = workload.harness.shards[0].stats().entries;
     assert!((150..200).contains(&left), "{left} of 300 entries remain, and 150 are unexpired");
-    mixed.world.end();
+    workload.harness.finish();
 }
 
 /// Writes a long-lived large value, a short-lived large value and some small values to the same
 /// segment.
-fn values_beside_one_another() -> Mixed {
-    let mut mixed = Mixed::new(600);
-    mixed.write(100_000, 60_000);
-    mixed.write(20_000, 10_000);
+fn large_values_in_one_segment() -> TtlWorkload {
+    let mut workload = TtlWorkload::new(600);
+    workload.write(100_000, 60_000);
+    workload.write(20_000, 10_000);
     for _ in 0..45 {
-        mixed.write(400, 60_000);
+        workload.write(400, 60_000);
     }
-    mixed
+    workload
 }
 
-fn delete(mixed: &mut Mixed, n: u64) {
-    let key = mixed.key(n);
-    mixed
-        .world
-        .update(&key, Call::Update, |_| Decision::Delete)
+fn delete(workload: &mut TtlWorkload, n: u64) {
+    let key = workload.key(n);
+    workload
+        .harness
+        .update(&key, CallKind::Update, |_| Decision::Delete)
         .expect("the operation allocates nothing");
 }
 
 #[test]
-fn what_is_expired_counts_for_more_when_a_living_value_goes() {
-    let mut mixed = values_beside_one_another();
+fn deleting_a_large_value_recomputes_the_expired_share() {
+    let mut workload = large_values_in_one_segment();
     for _ in 0..102 {
-        mixed.tick();
+        workload.tick();
     }
-    delete(&mut mixed, 0);
+    delete(&mut workload, 0);
     for _ in 0..5 {
-        mixed.tick();
+        workload.tick();
     }
-    mixed.world.end();
+    workload.harness.finish();
 }
 
 #[test]
-fn a_value_that_is_gone_does_not_count_with_what_its_handle_has_become() {
-    let mut mixed = values_beside_one_another();
-    delete(&mut mixed, 0);
-    mixed.write(100_000, 400_000);
+fn reused_handle_does_not_count_toward_a_dead_item() {
+    let mut workload = large_values_in_one_segment();
+    delete(&mut workload, 0);
+    workload.write(100_000, 400_000);
     for _ in 0..110 {
-        mixed.tick();
+        workload.tick();
     }
-    mixed.world.end();
+    workload.harness.finish();
 }

@@ -35,7 +35,7 @@ impl Content {
             kind: entry.kind(),
             deadlines: entry.deadlines(),
             client_flags: entry.client_flags(),
-            content_type: row_of(entry.content_type()),
+            content_type: content_type_id(entry.content_type()),
             version: entry.version(),
         }
     }
@@ -48,13 +48,13 @@ pub(super) struct Scan {
     pub(super) slot: Slot,
     pub(super) from: u32,
     /// Keys that have existed since the scan began and have not been returned yet.
-    pub(super) owed: BTreeSet<Vec<u8>>,
+    pub(super) pending: BTreeSet<Vec<u8>>,
     pub(super) seen: BTreeSet<Vec<u8>>,
 }
 
 /// Number of logged removals of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Losses {
+pub(super) struct RemovalCounts {
     pub(super) evicted: u64,
     pub(super) expired: u64,
     pub(super) deleted: u64,
@@ -66,21 +66,21 @@ type Table = BTreeMap<Vec<u8>, Content>;
 
 /// The reference model of an engine with any number of shards.
 #[derive(Debug, Default)]
-pub(super) struct Twin {
+pub(super) struct Model {
     pub(super) tables: BTreeMap<(NamespaceId, Slot), Table>,
     pub(super) now: UnixTime,
     pub(super) scan: Option<Scan>,
-    pub(super) losses: Losses,
+    pub(super) removals: RemovalCounts,
     /// Slots that have the backup role.
     pub(super) backups: BTreeSet<Slot>,
     /// Slots whose entries may not be removed at the moment.
-    pub(super) gates: BTreeSet<Slot>,
+    pub(super) blocked_slots: BTreeSet<Slot>,
     /// The version that accompanies the next change applied to a backup slot.
-    pub(super) received: Option<Version>,
+    pub(super) replicated_version: Option<Version>,
     version: u64,
 }
 
-impl Twin {
+impl Model {
     pub(super) fn entry(&self, ns: NamespaceId, slot: Slot, key: &[u8]) -> Option<&Content> {
         self.tables.get(&(ns, slot))?.get(key)
     }
@@ -105,17 +105,17 @@ impl Twin {
 
     /// Exempts a missing or expired key from the current scan, because it has not existed
     /// continuously.
-    fn revive(&mut self, ns: NamespaceId, slot: Slot, key: &[u8]) {
+    fn exempt_from_scan(&mut self, ns: NamespaceId, slot: Slot, key: &[u8]) {
         if self.visible(ns, slot, key).is_none()
             && let Some(scan) = self.scan.as_mut().filter(|scan| (scan.ns, scan.slot) == (ns, slot))
         {
-            scan.owed.remove(key);
+            scan.pending.remove(key);
         }
     }
 
     fn remove(&mut self, ns: NamespaceId, slot: Slot, key: &[u8]) -> Content {
         if let Some(scan) = self.scan.as_mut().filter(|scan| (scan.ns, scan.slot) == (ns, slot)) {
-            scan.owed.remove(key);
+            scan.pending.remove(key);
         }
         let table = self.tables.get_mut(&(ns, slot)).expect("a removed entry existed");
         table.remove(key).expect("a removed entry existed")
@@ -126,11 +126,12 @@ impl Twin {
     }
 }
 
-impl Log for Twin {
+impl Log for Model {
     fn append(&mut self, ns: NamespaceId, slot: Slot, change: Change<'_>) -> Version {
-        let received = self.received.filter(|_| self.backups.contains(&slot));
-        self.version = received.map_or(self.version + 1, |version| self.version.max(version.0));
-        let version = received.unwrap_or(Version(self.version));
+        let replicated_version = self.replicated_version.filter(|_| self.backups.contains(&slot));
+        self.version =
+            replicated_version.map_or(self.version + 1, |version| self.version.max(version.0));
+        let version = replicated_version.unwrap_or(Version(self.version));
         let is_allowed = self.may_remove(slot);
         match change {
             Change::Put { key, value, kind, deadlines, client_flags, content_type } => {
@@ -143,39 +144,39 @@ impl Log for Twin {
                     kind,
                     deadlines,
                     client_flags,
-                    content_type: row_of(content_type),
+                    content_type: content_type_id(content_type),
                     version,
                 };
-                self.revive(ns, slot, key);
+                self.exempt_from_scan(ns, slot, key);
                 self.put(ns, slot, key, content);
             }
             Change::Touch { key, deadlines } => {
-                self.revive(ns, slot, key);
+                self.exempt_from_scan(ns, slot, key);
                 let table = self.tables.get_mut(&(ns, slot)).expect("a touched entry exists");
                 table.get_mut(key).expect("a touched entry exists").deadlines = deadlines;
             }
             Change::Delete { key } => {
                 self.remove(ns, slot, key);
-                self.losses.deleted += 1;
+                self.removals.deleted += 1;
             }
             Change::Expire { key } => {
                 assert!(is_allowed, "an unremovable entry is not expired");
                 let content = self.remove(ns, slot, key);
                 assert!(content.deadlines.is_expired(self.now), "the entry is past its deadline");
-                self.losses.expired += 1;
+                self.removals.expired += 1;
             }
             Change::Evict { key } => {
                 assert!(is_allowed, "an unremovable entry is not evicted");
                 self.remove(ns, slot, key);
-                self.losses.evicted += 1;
+                self.removals.evicted += 1;
             }
             Change::Clear => {
                 let cleared = self.tables.remove(&(ns, slot)).unwrap_or_default();
-                self.losses.cleared += u64::try_from(cleared.len()).expect("count is in range");
+                self.removals.cleared += u64::try_from(cleared.len()).expect("count is in range");
                 if let Some(scan) = self.scan.as_mut()
                     && (scan.ns, scan.slot) == (ns, slot)
                 {
-                    scan.owed.clear();
+                    scan.pending.clear();
                 }
             }
         }
@@ -183,14 +184,14 @@ impl Log for Twin {
     }
 
     fn may_remove(&self, slot: Slot) -> bool {
-        !self.backups.contains(&slot) && !self.gates.contains(&slot)
+        !self.backups.contains(&slot) && !self.blocked_slots.contains(&slot)
     }
 }
 
 /// Returns the id of a content type. The model never stores inline text.
-fn row_of(content_type: ContentType<'_>) -> ContentTypeId {
+fn content_type_id(content_type: ContentType<'_>) -> ContentTypeId {
     match content_type {
-        ContentType::Row(row) => row,
+        ContentType::Interned(id) => id,
         ContentType::Text(text) => panic!("unexpected inline content type {text:?}"),
     }
 }

@@ -10,15 +10,15 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
 use super::bounds;
-use super::twin::{Content, Scan, Twin};
+use super::twin::{Content, Model, Scan};
 use crate::budget::{Budget, Geometry};
 use crate::entry::{
     Decision, EntryRef, Log, Lookup, Outcome, Put, Role, UpdateError, Value, ValueRef,
 };
-use crate::handles::Held;
+use crate::handles::LargeEntry;
 use crate::hash::{HashSeed, KeyHash};
-use crate::large::{Coming, Large, LargeWriter, PAGE_LEN, charge_of};
-use crate::shard::{Shard, Work};
+use crate::large::{Arrival, Large, LargeWriter, PAGE_LEN, charge_of};
+use crate::shard::{Shard, WorkCounters};
 
 pub(super) const KIB: usize = 1024;
 
@@ -33,7 +33,7 @@ pub(super) const SMALL: Geometry = Geometry {
 
 /// The kind of a call, which determines its work limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Call {
+pub(super) enum CallKind {
     /// An update that writes a small value or none.
     Update,
     /// A call that writes or allocates a large value, whose pages are charged `charge` bytes.
@@ -47,7 +47,7 @@ pub(super) enum Call {
     Other,
 }
 
-impl Call {
+impl CallKind {
     fn name(self) -> &'static str {
         match self {
             Self::Update => "update",
@@ -78,39 +78,39 @@ pub(super) struct Incoming {
 }
 
 /// The engine under test and its reference model.
-pub(super) struct World {
+pub(super) struct Harness {
     pub(super) geometry: Geometry,
     pub(super) budget: Arc<Budget>,
     pub(super) shards: Vec<Shard>,
-    pub(super) twin: Twin,
+    pub(super) model: Model,
     pub(super) seed: HashSeed,
     pub(super) incoming: Vec<Incoming>,
     pub(super) readers: Vec<(Arc<Large>, Vec<u8>)>,
     /// Bytes charged as the caller's own memory.
     pub(super) charged: u64,
     /// Maximum work observed in a single call, for each kind of call.
-    pub(super) most: BTreeMap<&'static str, Work>,
+    pub(super) work_max: BTreeMap<&'static str, WorkCounters>,
 }
 
 /// Returns the field-wise maximum of two sets of counters.
-fn maximum(one: Work, other: Work) -> Work {
-    Work {
+fn maximum(one: WorkCounters, other: WorkCounters) -> WorkCounters {
+    WorkCounters {
         evacuations: one.evacuations.max(other.evacuations),
         items_moved: one.items_moved.max(other.items_moved),
         bytes_moved: one.bytes_moved.max(other.bytes_moved),
-        words_moved: one.words_moved.max(other.words_moved),
+        table_entries_moved: one.table_entries_moved.max(other.table_entries_moved),
         evicted: one.evicted.max(other.evicted),
         expired: one.expired.max(other.expired),
     }
 }
 
 /// Returns the field-wise difference `after - before`.
-fn difference(after: Work, before: Work) -> Work {
-    Work {
+fn difference(after: WorkCounters, before: WorkCounters) -> WorkCounters {
+    WorkCounters {
         evacuations: after.evacuations - before.evacuations,
         items_moved: after.items_moved - before.items_moved,
         bytes_moved: after.bytes_moved - before.bytes_moved,
-        words_moved: after.words_moved - before.words_moved,
+        table_entries_moved: after.table_entries_moved - before.table_entries_moved,
         evicted: after.evicted - before.evicted,
         expired: after.expired - before.expired,
     }
@@ -122,23 +122,23 @@ pub(super) fn bytes_of(salt: u64, len: usize) -> Vec<u8> {
     words.flatten().take(len).collect()
 }
 
-impl World {
+impl Harness {
     pub(super) fn new(geometry: Geometry) -> Self {
         let budget = Budget::new(&geometry);
         let seed = HashSeed::new(7);
         let shard = |idx| Shard::new(idx, geometry, seed, Arc::clone(&budget));
-        let mut twin = Twin::default();
-        twin.now = super::START;
+        let mut model = Model::default();
+        model.now = super::START;
         Self {
             geometry,
             shards: (0..geometry.shards).map(shard).collect(),
             budget,
-            twin,
+            model,
             seed,
             incoming: Vec::new(),
             readers: Vec::new(),
             charged: 0,
-            most: BTreeMap::new(),
+            work_max: BTreeMap::new(),
         }
     }
 
@@ -171,48 +171,49 @@ impl World {
     pub(super) fn call<T>(
         &mut self,
         idx: usize,
-        what: Call,
-        call: impl FnOnce(&mut Shard, &mut Twin) -> T,
+        kind: CallKind,
+        call: impl FnOnce(&mut Shard, &mut Model) -> T,
     ) -> T {
         let (used, work) = (self.budget.used(), self.shards[idx].work());
-        let done = call(&mut self.shards[idx], &mut self.twin);
+        let result = call(&mut self.shards[idx], &mut self.model);
         let most = self.budget.limit().max(used);
         assert!(
             self.budget.used() <= most,
-            "{what:?}: {} of {most} bytes are used",
+            "{kind:?}: {} of {most} bytes are used",
             self.budget.used()
         );
         let work = difference(self.shards[idx].work(), work);
-        let is_kept = !(self.twin.backups.is_empty() && self.twin.gates.is_empty());
-        bounds::check(&self.geometry, what, is_kept, work);
-        let most = self.most.entry(what.name()).or_default();
+        let has_unremovable =
+            !(self.model.backups.is_empty() && self.model.blocked_slots.is_empty());
+        bounds::check(&self.geometry, kind, has_unremovable, work);
+        let most = self.work_max.entry(kind.name()).or_default();
         *most = maximum(work, *most);
-        done
+        result
     }
 
     /// Retries `attempt` as a node does, evicting from other shards whenever it requests that.
-    pub(super) fn with_room<T>(
+    pub(super) fn with_eviction<T>(
         &mut self,
         idx: usize,
-        what: Call,
-        mut attempt: impl FnMut(&mut Shard, &mut Twin) -> Result<T, UpdateError>,
+        kind: CallKind,
+        mut attempt: impl FnMut(&mut Shard, &mut Model) -> Result<T, UpdateError>,
     ) -> Result<T, UpdateError> {
         let mut misses = 0;
         for round in 0..100 {
-            let done = self.call(idx, what, &mut attempt);
-            let Err(UpdateError::NeedRoom { shard }) = done else { return done };
+            let result = self.call(idx, kind, &mut attempt);
+            let Err(UpdateError::NeedRoom { shard }) = result else { return result };
             assert_ne!(shard, idx, "a shard never requests eviction from itself");
-            let now = self.twin.now;
+            let now = self.model.now;
             // In every fourth round, simulate contention on the other shard's lock and evict
             // locally.
-            let is_made = if round % 4 == 3 {
-                self.call(idx, Call::Evict, |shard, twin| shard.make_room(now, twin))
+            let is_freed = if round % 4 == 3 {
+                self.call(idx, CallKind::Evict, |shard, model| shard.free_memory(now, model))
             } else {
-                self.call(shard, Call::Evict, |shard, twin| shard.evict_one(now, twin))
+                self.call(shard, CallKind::Evict, |shard, model| shard.evict_one(now, model))
             };
-            misses = if is_made { 0 } else { misses + 1 };
+            misses = if is_freed { 0 } else { misses + 1 };
             if misses > 8 {
-                return Err(self.shards[idx].full());
+                return Err(self.shards[idx].full_error());
             }
         }
         Err(UpdateError::Full { retry: true })
@@ -223,15 +224,15 @@ impl World {
     pub(super) fn update<'v>(
         &mut self,
         key: &Key,
-        what: Call,
+        kind: CallKind,
         mut decide: impl FnMut(Option<&Content>) -> Decision<'v>,
     ) -> Result<Outcome, UpdateError> {
-        let (ns, slot, now) = (key.ns, key.at.slot, self.twin.now);
+        let (ns, slot, now) = (key.ns, key.at.slot, self.model.now);
         let mut before = (None, false, false);
-        let done = self.with_room(self.shard_of(slot), what, |shard, twin| {
-            let expected = twin.visible(ns, slot, &key.bytes).cloned();
-            before.1 = twin.entry(ns, slot, &key.bytes).is_some();
-            let is_removable = before.1 && (expected.is_some() || !twin.may_remove(slot));
+        let result = self.with_eviction(self.shard_of(slot), kind, |shard, model| {
+            let expected = model.visible(ns, slot, &key.bytes).cloned();
+            before.1 = model.entry(ns, slot, &key.bytes).is_some();
+            let is_removable = before.1 && (expected.is_some() || !model.may_remove(slot));
             before.2 = is_removable;
             let decide = |old: Option<EntryRef<'_>>| {
                 assert!(
@@ -240,68 +241,73 @@ impl World {
                 );
                 decide(expected.as_ref())
             };
-            let done = shard.update(ns, &key.bytes, key.at, now, twin, decide);
+            let result = shard.update(ns, &key.bytes, key.at, now, model, decide);
             before.0 = expected;
-            done
+            result
         });
-        let after = self.twin.entry(ns, slot, &key.bytes);
-        let (shown, was_there, was_kept) = before;
-        match done {
+        let after = self.model.entry(ns, slot, &key.bytes);
+        let (visible, existed, was_kept) = before;
+        match result {
             Ok(Outcome::Put { version, created }) => {
                 assert_eq!(
                     created,
-                    shown.is_none(),
+                    visible.is_none(),
                     "`created` is set only if no entry was visible"
                 );
                 assert_eq!(after.map(|content| content.version), Some(version));
             }
             Ok(Outcome::Deleted) => {
-                assert!(was_there && after.is_none(), "the deleted entry existed and is gone")
+                assert!(existed && after.is_none(), "the deleted entry existed and is gone")
             }
             Ok(Outcome::Touched) => {
                 let after = after.expect("a touched entry exists");
                 assert!(was_kept, "a removable expired entry is not touched");
-                let same = shown.is_none_or(|shown| shown.version == after.version);
+                let same = visible.is_none_or(|visible| visible.version == after.version);
                 assert!(same, "a touch keeps the version");
             }
             Ok(Outcome::Kept) | Err(_) => {}
         }
-        done
+        result
     }
 
     /// Stores a value given as contiguous bytes. The shard copies a long value into pages.
     pub(super) fn put(&mut self, key: &Key, content: &Content) -> Result<Outcome, UpdateError> {
-        let (what, put) =
+        let (kind, put) =
             (self.call_for(key, content.value.len()), || put_of(content, &content.value));
-        let (slot, now) = (key.at.slot, self.twin.now);
-        let is_new_copy = self.twin.role(slot) == Role::Backup
-            && self.twin.entry(key.ns, slot, &key.bytes).is_none();
-        let added = self.call(self.shard_of(slot), Call::Update, |shard, twin| {
-            shard.add_copy((key.ns, &key.bytes, key.at), &put(), now, twin)
+        let (slot, now) = (key.at.slot, self.model.now);
+        let is_new_backup_entry = self.model.role(slot) == Role::Backup
+            && self.model.entry(key.ns, slot, &key.bytes).is_none();
+        let added = self.call(self.shard_of(slot), CallKind::Update, |shard, model| {
+            shard.insert_backup_entry((key.ns, &key.bytes, key.at), &put(), now, model)
         });
-        assert!(added.is_none() || is_new_copy, "only new backup entries take the fast path");
-        let done = match added {
+        assert!(
+            added.is_none() || is_new_backup_entry,
+            "only new backup entries take the fast path"
+        );
+        let result = match added {
             Some(version) => Ok(Outcome::Put { version, created: true }),
-            None => self.update(key, what, |_| Decision::Put(put())),
+            None => self.update(key, kind, |_| Decision::Put(put())),
         };
-        if done.is_ok() {
+        if result.is_ok() {
             self.assert_stored(key, content);
         }
-        done
+        result
     }
 
     /// Returns the kind of call that writes a value of `value_len` bytes to `key`.
-    pub(super) fn call_for(&self, key: &Key, value_len: usize) -> Call {
+    pub(super) fn call_for(&self, key: &Key, value_len: usize) -> CallKind {
         if value_len + key.bytes.len() + 64 > self.geometry.large_len_min {
-            Call::Large { charge: charge_of(value_len) + Held::key_charge(key.bytes.len()) }
+            CallKind::Large {
+                charge: charge_of(value_len) + LargeEntry::key_charge(key.bytes.len()),
+            }
         } else {
-            Call::Update
+            CallKind::Update
         }
     }
 
     fn assert_stored(&self, key: &Key, content: &Content) {
         let stored =
-            self.twin.entry(key.ns, key.at.slot, &key.bytes).expect("the entry was stored");
+            self.model.entry(key.ns, key.at.slot, &key.bytes).expect("the entry was stored");
         let expected = Content { version: stored.version, ..content.clone() };
         assert!(*stored == expected, "the logged change matches the request");
     }
@@ -314,23 +320,23 @@ impl World {
         content: &Content,
     ) -> Result<Outcome, UpdateError> {
         let mut writer = Some(writer);
-        let (ns, slot, now) = (key.ns, key.at.slot, self.twin.now);
-        let done = self.with_room(self.shard_of(slot), Call::Update, |shard, twin| {
+        let (ns, slot, now) = (key.ns, key.at.slot, self.model.now);
+        let result = self.with_eviction(self.shard_of(slot), CallKind::Update, |shard, model| {
             let put = Put { value: Value::Large(&mut writer), ..put_of(content, &[]) };
-            shard.update(ns, &key.bytes, key.at, now, twin, |_| Decision::Put(put))
+            shard.update(ns, &key.bytes, key.at, now, model, |_| Decision::Put(put))
         });
-        assert_eq!(writer.is_none(), done.is_ok(), "only a successful put takes the writer");
-        if done.is_ok() {
+        assert_eq!(writer.is_none(), result.is_ok(), "only a successful put takes the writer");
+        if result.is_ok() {
             self.assert_stored(key, content);
         }
-        done
+        result
     }
 
     pub(super) fn begin(&mut self, ns: NamespaceId, slot: Slot, value: Vec<u8>) -> bool {
-        let (idx, now, len) = (self.shard_of(slot), self.twin.now, value.len());
-        let what = Call::Large { charge: charge_of(len) };
-        let begun = self.with_room(idx, what, |shard, twin| {
-            shard.begin_large(ns, (len, Coming::InParts), now, twin)
+        let (idx, now, len) = (self.shard_of(slot), self.model.now, value.len());
+        let kind = CallKind::Large { charge: charge_of(len) };
+        let begun = self.with_eviction(idx, kind, |shard, model| {
+            shard.begin_large(ns, (len, Arrival::Streamed), now, model)
         });
         match begun {
             Ok(writer) => {
@@ -352,14 +358,14 @@ impl World {
         value: Vec<u8>,
         part_len: usize,
     ) -> bool {
-        let (idx, now) = (self.shard_of(slot), self.twin.now);
-        let what = Call::Large { charge: charge_of(value.len().next_multiple_of(PAGE_LEN)) };
-        let received = self.with_room(idx, what, |shard, twin| {
-            let mut writer = shard.begin_large(ns, (0, Coming::InParts), now, twin)?;
+        let (idx, now) = (self.shard_of(slot), self.model.now);
+        let kind = CallKind::Large { charge: charge_of(value.len().next_multiple_of(PAGE_LEN)) };
+        let received = self.with_eviction(idx, kind, |shard, model| {
+            let mut writer = shard.begin_large(ns, (0, Arrival::Streamed), now, model)?;
             let mut filled = 0;
             for part in value.chunks(part_len) {
                 filled += part.len();
-                shard.grow_large(ns, &mut writer, (filled, Coming::InParts), now, twin)?;
+                shard.grow_large(ns, &mut writer, (filled, Arrival::Streamed), now, model)?;
                 writer.write(part);
             }
             writer.truncate();
@@ -380,31 +386,33 @@ impl World {
 
     pub(super) fn set_role(&mut self, slot: Slot, role: Role) {
         let idx = self.shard_of(slot);
-        self.call(idx, Call::Other, |shard, _| shard.set_role(slot, role));
+        self.call(idx, CallKind::Other, |shard, _| shard.set_role(slot, role));
         match role {
-            Role::Primary => self.twin.backups.remove(&slot),
-            Role::Backup => self.twin.backups.insert(slot),
+            Role::Primary => self.model.backups.remove(&slot),
+            Role::Backup => self.model.backups.insert(slot),
         };
         assert_eq!(self.shards[idx].role(slot), role);
     }
 
     pub(super) fn clear(&mut self, ns: NamespaceId, slot: Slot) {
-        self.call(self.shard_of(slot), Call::Other, |shard, twin| shard.clear(ns, slot, twin));
+        self.call(self.shard_of(slot), CallKind::Other, |shard, model| {
+            shard.clear(ns, slot, model)
+        });
     }
 
     /// Drops a namespace in one shard. This is not logged, so the model is updated directly.
-    pub(super) fn drop_space(&mut self, ns: NamespaceId, idx: usize) {
+    pub(super) fn drop_namespace(&mut self, ns: NamespaceId, idx: usize) {
         let geometry = self.geometry;
         let is_of = |of: NamespaceId, slot: Slot| of == ns && geometry.shard_of(slot) == idx;
-        self.call(idx, Call::Other, |shard, _| shard.drop_space(ns));
-        self.twin.tables.retain(|&(of, slot), _| !is_of(of, slot));
-        self.twin.scan.take_if(|scan| is_of(scan.ns, scan.slot));
+        self.call(idx, CallKind::Other, |shard, _| shard.drop_namespace(ns));
+        self.model.tables.retain(|&(of, slot), _| !is_of(of, slot));
+        self.model.scan.take_if(|scan| is_of(scan.ns, scan.slot));
     }
 
     /// Holds a reference to the key's value as a reader would, if the value is large.
     pub(super) fn read(&mut self, key: &Key) {
         let shard = &self.shards[self.shard_of(key.at.slot)];
-        if let Lookup::Hit(entry) = shard.peek(key.ns, &key.bytes, key.at, self.twin.now)
+        if let Lookup::Hit(entry) = shard.peek(key.ns, &key.bytes, key.at, self.model.now)
             && let ValueRef::Large(large) = entry.value()
         {
             let content = Content::of(&entry);
@@ -413,7 +421,7 @@ impl World {
     }
 
     /// Drops a reader and asserts that its value has not changed.
-    pub(super) fn let_go(&mut self, at: usize) {
+    pub(super) fn drop_reader(&mut self, at: usize) {
         let (large, value) = self.readers.swap_remove(at);
         assert!(large.chunks().flatten().eq(&value), "a value never changes under its readers");
     }
@@ -421,11 +429,11 @@ impl World {
     /// Looks up a key and asserts that the result matches the model.
     pub(super) fn check_key(&self, key: &Key, is_counted: bool) {
         let shard = &self.shards[self.shard_of(key.at.slot)];
-        let expected = self.twin.entry(key.ns, key.at.slot, &key.bytes);
+        let expected = self.model.entry(key.ns, key.at.slot, &key.bytes);
         let found = if is_counted {
-            shard.lookup(key.ns, &key.bytes, key.at, self.twin.now)
+            shard.lookup(key.ns, &key.bytes, key.at, self.model.now)
         } else {
-            shard.peek(key.ns, &key.bytes, key.at, self.twin.now)
+            shard.peek(key.ns, &key.bytes, key.at, self.model.now)
         };
         match found {
             Lookup::Hit(entry) => {
@@ -433,12 +441,12 @@ impl World {
                 assert!(Content::of(&entry) == *expected, "a hit matches the model");
                 assert_eq!(entry.key(), key.bytes);
                 assert_eq!(entry.fragment(), key.at.fragment());
-                assert!(!expected.deadlines.is_expired(self.twin.now), "a hit has not expired");
+                assert!(!expected.deadlines.is_expired(self.model.now), "a hit has not expired");
             }
             Lookup::Expired => {
                 let expected = expected.expect("an expired entry exists in the model");
                 assert!(
-                    expected.deadlines.is_expired(self.twin.now),
+                    expected.deadlines.is_expired(self.model.now),
                     "the entry is past its deadline"
                 );
             }
@@ -448,13 +456,13 @@ impl World {
 
     /// Runs one step of the current scan, or starts a new scan of `slot`.
     pub(super) fn scan(&mut self, ns: NamespaceId, slot: Slot, max_bytes: usize) {
-        let mut scan = self.twin.scan.take().unwrap_or_else(|| {
-            let table = self.twin.tables.get(&(ns, slot));
-            let owed = table.into_iter().flatten().map(|(key, _)| key.clone()).collect();
-            Scan { ns, slot, from: 0, owed, seen: Default::default() }
+        let mut scan = self.model.scan.take().unwrap_or_else(|| {
+            let table = self.model.tables.get(&(ns, slot));
+            let pending = table.into_iter().flatten().map(|(key, _)| key.clone()).collect();
+            Scan { ns, slot, from: 0, pending, seen: Default::default() }
         });
-        let (shard, twin, now) =
-            (&self.shards[self.shard_of(scan.slot)], &self.twin, self.twin.now);
+        let (shard, model, now) =
+            (&self.shards[self.shard_of(scan.slot)], &self.model, self.model.now);
         let (mut bytes, mut last) = (0, None);
         let next = shard.scan(scan.ns, scan.slot, scan.from, max_bytes, now, |entry| {
             let is_group = last.is_none_or(|last| last == entry.fragment());
@@ -468,10 +476,10 @@ impl World {
             );
             (bytes, last) =
                 (bytes + entry.key().len() + entry.value().len(), Some(entry.fragment()));
-            let expected = twin.visible(scan.ns, scan.slot, entry.key());
+            let expected = model.visible(scan.ns, scan.slot, entry.key());
             assert!(expected == Some(&Content::of(&entry)), "a visited entry matches the model");
             assert!(scan.seen.insert(entry.key().to_vec()), "no entry is visited twice");
-            scan.owed.remove(entry.key());
+            scan.pending.remove(entry.key());
         });
         if let Some(from) = next {
             assert!(
@@ -479,12 +487,12 @@ impl World {
                 "the next batch starts at a later fragment"
             );
             scan.from = from;
-            self.twin.scan = Some(scan);
+            self.model.scan = Some(scan);
             return;
         }
-        let is_alive = |key: &Vec<u8>| self.twin.visible(scan.ns, scan.slot, key).is_some();
+        let is_alive = |key: &Vec<u8>| self.model.visible(scan.ns, scan.slot, key).is_some();
         assert!(
-            !scan.owed.iter().any(is_alive),
+            !scan.pending.iter().any(is_alive),
             "every entry that existed throughout the scan is visited"
         );
     }
@@ -492,13 +500,13 @@ impl World {
     /// Asserts that total usage equals the sum of shard usage, incoming values, pinned values and
     /// external charges.
     pub(super) fn check_accounts(&self) {
-        let held: u64 = (0..self.shards.len()).map(|idx| self.budget.held(idx)).sum();
+        let held: u64 = (0..self.shards.len()).map(|idx| self.budget.shard_bytes(idx)).sum();
         let writers = self.incoming.iter().filter(|incoming| incoming.writer.is_some());
         let written: u64 = writers.map(|incoming| charge_of(incoming.value.len())).sum();
         let mut orphans = BTreeMap::new();
         for (large, _) in &self.readers {
-            let row = orphans.entry(Arc::as_ptr(large)).or_insert((0, large));
-            row.0 += 1;
+            let reader_count = orphans.entry(Arc::as_ptr(large)).or_insert((0, large));
+            reader_count.0 += 1;
         }
         let orphans = orphans.values().filter(|(count, large)| Arc::strong_count(large) == *count);
         let pinned: u64 = orphans.map(|(_, large)| large.charge()).sum();
@@ -513,8 +521,8 @@ impl World {
     /// Asserts that the engine and the model hold the same entries and that all invariants hold.
     pub(super) fn check_all(&self) {
         self.check_accounts();
-        self.shards.iter().for_each(Shard::check_deeply);
-        for (&(ns, _), table) in &self.twin.tables {
+        self.shards.iter().for_each(Shard::check_consistency);
+        for (&(ns, _), table) in &self.model.tables {
             for key in table.keys() {
                 self.check_key(&self.key(ns, key.clone()), false);
             }
@@ -522,13 +530,13 @@ impl World {
         let entries: u64 = self.shards.iter().map(|shard| shard.stats().entries).sum();
         assert_eq!(
             entries,
-            u64::try_from(self.twin.entries()).expect("count is in range"),
+            u64::try_from(self.model.entries()).expect("count is in range"),
             "the engine has no extra entries"
         );
     }
 
     /// Drops the engine and asserts that all memory is released.
-    pub(super) fn end(self) {
+    pub(super) fn finish(self) {
         self.check_all();
         let Self { shards, budget, incoming, mut readers, charged, .. } = self;
         budget.release(charged);
@@ -549,6 +557,6 @@ pub(super) fn put_of<'v>(content: &Content, value: &'v [u8]) -> Put<'v> {
         kind: content.kind,
         deadlines: content.deadlines,
         client_flags: content.client_flags,
-        content_type: ContentType::Row(content.content_type),
+        content_type: ContentType::Interned(content.content_type),
     }
 }

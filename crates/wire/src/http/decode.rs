@@ -14,7 +14,7 @@ use core::time::Duration;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 
-use super::target::{FILL_WITHIN_DEFAULT, target_of};
+use super::target::{FILL_WITHIN_DEFAULT, parse_target};
 pub use super::target::{TTL_MAX, database, duration};
 
 /// Maximum length of a request line in bytes: the longest key with every byte percent-encoded, plus
@@ -51,7 +51,7 @@ pub enum Method {
 impl Method {
     /// Returns whether the request body is a value or part of one.
     #[must_use]
-    pub const fn brings_value(self) -> bool {
+    pub const fn has_value(self) -> bool {
         matches!(self, Self::Put | Self::Append | Self::Prepend)
     }
 }
@@ -109,7 +109,7 @@ pub struct Request<'a> {
     pub is_keep_alive: bool,
     /// Whether the response must confirm keep-alive. An HTTP/1.0 client otherwise assumes that the
     /// connection closes.
-    pub is_keep_alive_told: bool,
+    pub must_confirm_keep_alive: bool,
     /// Length of the head in bytes. The body follows it.
     pub head_len: usize,
     /// Length of the body in bytes.
@@ -118,7 +118,7 @@ pub struct Request<'a> {
 
 /// Compact form of a request that uses no uncommon options, which covers most requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plain {
+pub struct PlainRequest {
     /// The operation to perform.
     pub method: Method,
     /// The key's namespace.
@@ -132,7 +132,7 @@ pub struct Plain {
     /// Whether the connection stays open after the response.
     pub is_keep_alive: bool,
     /// Whether the response must confirm keep-alive (HTTP/1.0).
-    pub is_keep_alive_told: bool,
+    pub must_confirm_keep_alive: bool,
 }
 
 impl<'a> Request<'a> {
@@ -161,7 +161,7 @@ impl<'a> Request<'a> {
             origin: None,
             is_continue_expected: false,
             is_keep_alive: false,
-            is_keep_alive_told: false,
+            must_confirm_keep_alive: false,
             head_len: 0,
             body_len: 0,
         }
@@ -173,9 +173,9 @@ impl<'a> Request<'a> {
     /// `head` is the input that the request was decoded from, and `namespace` is its resolved
     /// namespace id. The caller must check that the client is authorized.
     #[must_use]
-    pub fn plain(&self, head: &'a [u8], namespace: NamespaceId) -> Option<Plain> {
+    pub fn plain(&self, head: &'a [u8], namespace: NamespaceId) -> Option<PlainRequest> {
         let Cow::Borrowed(key) = &self.key else { return None };
-        let has_more = self.if_match.is_some()
+        let has_uncommon_options = self.if_match.is_some()
             || self.if_none_match.is_some()
             || self.is_strict
             || self.lease.is_some()
@@ -184,22 +184,22 @@ impl<'a> Request<'a> {
             || matches!(self.method, Method::Incr | Method::FillLease);
         let start = key.as_ptr().addr().checked_sub(head.as_ptr().addr())?;
         let range = start..start.checked_add(key.len())?;
-        (!has_more && head.get(range.clone()) == Some(*key)).then_some(Plain {
+        (!has_uncommon_options && head.get(range.clone()) == Some(*key)).then_some(PlainRequest {
             method: self.method,
             namespace,
             key: range,
             ttl: self.ttl,
             stale_for: self.stale_for,
             is_keep_alive: self.is_keep_alive,
-            is_keep_alive_told: self.is_keep_alive_told,
+            must_confirm_keep_alive: self.must_confirm_keep_alive,
         })
     }
 }
 
-impl Plain {
+impl PlainRequest {
     /// Creates a keep-alive `GET` in the default namespace for the key at the given range.
     #[must_use]
-    pub const fn read_of(key: Range<usize>) -> Self {
+    pub const fn get(key: Range<usize>) -> Self {
         Self {
             method: Method::Get,
             namespace: NamespaceId::DEFAULT,
@@ -207,7 +207,7 @@ impl Plain {
             ttl: None,
             stale_for: None,
             is_keep_alive: true,
-            is_keep_alive_told: false,
+            must_confirm_keep_alive: false,
         }
     }
 
@@ -222,7 +222,7 @@ impl Plain {
             ttl: self.ttl,
             stale_for: self.stale_for,
             is_keep_alive: self.is_keep_alive,
-            is_keep_alive_told: self.is_keep_alive_told,
+            must_confirm_keep_alive: self.must_confirm_keep_alive,
             ..Request::empty()
         }
     }
@@ -408,18 +408,18 @@ fn request<'a>(head: &httparse::Request<'_, 'a>, head_len: usize) -> Result<Requ
     let target = head.path.unwrap_or_default();
     let mut request =
         Request { is_keep_alive: head.version == Some(1), head_len, ..Request::empty() };
-    let late = fields(head, &mut request)?;
-    request.is_keep_alive_told = request.is_keep_alive && head.version == Some(0);
+    let deferred = fields(head, &mut request)?;
+    request.must_confirm_keep_alive = request.is_keep_alive && head.version == Some(0);
     // From here on the request's length is known, so the connection can stay open after an error.
     let used = head_len.saturating_add(request.body_len);
-    target_of(head, target, late, &mut request)
+    parse_target(head, target, deferred, &mut request)
         .map_err(|refusal| Refusal { used: Some(used), ..refusal })?;
     Ok(request)
 }
 
 /// Headers that are validated only after the request target is parsed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Late<'a> {
+pub(super) struct DeferredHeaders<'a> {
     /// `Ringhold-TTL`.
     pub(super) ttl: Option<&'a [u8]>,
     /// `Ringhold-Fill-Lease`.
@@ -430,9 +430,9 @@ pub(super) struct Late<'a> {
 fn fields<'a>(
     head: &httparse::Request<'_, 'a>,
     request: &mut Request<'a>,
-) -> Result<Late<'a>, Refusal> {
-    let mut late = Late::default();
-    let mut is_last = false;
+) -> Result<DeferredHeaders<'a>, Refusal> {
+    let mut deferred = DeferredHeaders::default();
+    let mut has_close = false;
     let mut body_len = None;
     let mut coding = None;
     for field in head.headers.iter() {
@@ -456,15 +456,15 @@ fn fields<'a>(
                 request.is_continue_expected = true;
             }
             8 if is("if-match") => add_to_list(&mut request.if_match, field.value),
-            10 if is("connection") => is_last |= keep_alive(field.value, request),
-            12 if is("ringhold-ttl") => late.ttl = Some(field.value),
+            10 if is("connection") => has_close |= parse_connection(field.value, request),
+            12 if is("ringhold-ttl") => deferred.ttl = Some(field.value),
             12 if is("content-type") => {
                 request.content_type = Some(field.value).filter(|value| !is_form(value));
             }
             13 if is("if-none-match") => add_to_list(&mut request.if_none_match, field.value),
             13 if is("authorization") => request.authorization = Some(field.value),
             14 if is("content-length") => {
-                let len = length_of(field.value)?;
+                let len = parse_content_length(field.value)?;
                 if body_len.replace(len).is_some_and(|before| before != len) {
                     return Err(refusal(
                         400,
@@ -475,12 +475,12 @@ fn fields<'a>(
             }
             16 if is("content-encoding") => request.content_encoding = Some(field.value),
             17 if is("transfer-encoding") => add_to_list(&mut coding, field.value),
-            19 if is("ringhold-fill-lease") => late.lease = Some(field.value),
+            19 if is("ringhold-fill-lease") => deferred.lease = Some(field.value),
             _ => {}
         }
     }
     // `close` overrides any other connection option (RFC 9112, 9.3).
-    request.is_keep_alive &= !is_last;
+    request.is_keep_alive &= !has_close;
     if request.host.is_none() && head.version == Some(1) {
         return Err(refusal(400, "missing-host", "HTTP/1.1 requests require a Host header"));
     }
@@ -490,10 +490,10 @@ fn fields<'a>(
             "two-lengths",
             "send either a Content-Length or a Transfer-Encoding, not both",
         )),
-        (Some(coding), None) => Err(refusal_of_coding(&coding, head.version)),
+        (Some(coding), None) => Err(transfer_encoding_refusal(&coding, head.version)),
         (None, _) => {
             request.body_len = body_len.unwrap_or(0);
-            Ok(late)
+            Ok(deferred)
         }
     }
 }
@@ -501,7 +501,7 @@ fn fields<'a>(
 /// Classifies a request with a `Transfer-Encoding` (RFC 9112, 6.1 and 6.3). Plain `chunked` goes to
 /// the control plane. If the last coding is not `chunked`, the body's length cannot be determined.
 /// Further codings beneath `chunked` are not supported.
-fn refusal_of_coding(coding: &[u8], version: Option<u8>) -> Refusal {
+fn transfer_encoding_refusal(coding: &[u8], version: Option<u8>) -> Refusal {
     let mut codings = coding.rsplit(|&byte| byte == b',').map(<[u8]>::trim_ascii);
     let is_chunked = |coding: &[u8]| coding.eq_ignore_ascii_case(b"chunked");
     let is_framed = codings.next().is_some_and(is_chunked);
@@ -524,7 +524,7 @@ fn add_to_list<'a>(list: &mut Option<Cow<'a, [u8]>>, value: &'a [u8]) {
     });
 }
 
-fn length_of(value: &[u8]) -> Result<usize, Refusal> {
+fn parse_content_length(value: &[u8]) -> Result<usize, Refusal> {
     let len = decimal(value).and_then(|len| usize::try_from(len).ok());
     len.ok_or(refusal(400, "bad-content-length", "Content-Length must be a single decimal number"))
 }
@@ -548,7 +548,7 @@ pub fn prefers_wait(value: &[u8]) -> Option<u64> {
 }
 
 /// Applies the options of a `Connection` header and returns whether `close` is among them.
-fn keep_alive(value: &[u8], request: &mut Request<'_>) -> bool {
+fn parse_connection(value: &[u8], request: &mut Request<'_>) -> bool {
     let mut options = value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
     request.is_keep_alive |= options.clone().any(|it| it.eq_ignore_ascii_case(b"keep-alive"));
     options.any(|option| option.eq_ignore_ascii_case(b"close"))

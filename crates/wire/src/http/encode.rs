@@ -88,7 +88,7 @@ pub enum Comparison {
 /// Returns whether an entity tag list (`If-Match`, `If-None-Match`) matches `version`. `*` matches
 /// every version (RFC 9110, 13.1).
 #[must_use]
-pub fn names_version(list: &[u8], version: u64, comparison: Comparison) -> bool {
+pub fn matches_version(list: &[u8], version: u64, comparison: Comparison) -> bool {
     let mut buffer = itoa::Buffer::new();
     let version = buffer.format(version).as_bytes();
     list.split(|&byte| byte == b',').any(|tag| {

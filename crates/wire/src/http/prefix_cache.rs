@@ -22,20 +22,20 @@ const TAIL_LEN_MAX: usize = 512;
 
 /// Caches the bytes after the key in a connection's last plain `GET`.
 #[derive(Clone, Debug, Default)]
-pub struct Repeat {
+pub struct RequestCache {
     tail: Vec<u8>,
 }
 
 /// A `GET` that matched the cached head.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Repeated {
+pub struct CachedRequest {
     /// The key, as a byte range of the input.
     pub key: Range<usize>,
     /// Length of the head in bytes.
     pub head_len: usize,
 }
 
-impl Repeat {
+impl RequestCache {
     /// Creates an empty cache.
     #[must_use]
     pub const fn new() -> Self {
@@ -58,7 +58,7 @@ impl Repeat {
     /// Decodes the request at the start of `input` if it is complete and matches the cached head.
     #[inline]
     #[must_use]
-    pub fn decode(&self, input: &[u8]) -> Option<Repeated> {
+    pub fn decode(&self, input: &[u8]) -> Option<CachedRequest> {
         if self.tail.is_empty() || input.first_chunk() != Some(PREFIX) {
             return None;
         }
@@ -68,25 +68,26 @@ impl Repeat {
             (1..=KEY_LEN_MAX).contains(&key_len) && rest.get(key_len..)?.starts_with(&self.tail);
         let end = PREFIX.len().saturating_add(key_len);
         let head_len = end.saturating_add(self.tail.len());
-        is_repeated.then_some(Repeated { key: PREFIX.len()..end, head_len })
+        is_repeated.then_some(CachedRequest { key: PREFIX.len()..end, head_len })
     }
 }
 
 /// The bytes that precede the varying numbers of a `GET` response, in order: the body length, the
 /// version, and the remaining time to live (twice). Only the first affects framing.
-const MARKS: [&[u8]; 4] = [b"\r\ncontent-length: ", b"\r\netag: \"", b"max-age=", b"ttl="];
+const NUMBER_PREFIXES: [&[u8]; 4] =
+    [b"\r\ncontent-length: ", b"\r\netag: \"", b"max-age=", b"ttl="];
 /// Maximum length of a cached response head, in bytes.
-const KEPT_LEN_MAX: usize = 1024;
+const RESPONSE_HEAD_LEN_MAX: usize = 1024;
 
 /// Caches the head of a connection's last plain `GET` response.
 #[derive(Clone, Debug, Default)]
-pub struct RepeatAnswer {
+pub struct ResponseCache {
     head: Vec<u8>,
     /// Byte ranges of the varying numbers in `head`. The first is the body length.
     numbers: Vec<Range<usize>>,
 }
 
-impl RepeatAnswer {
+impl ResponseCache {
     /// Creates an empty cache.
     #[must_use]
     pub const fn new() -> Self {
@@ -96,16 +97,16 @@ impl RepeatAnswer {
     /// Caches `head` if it belongs to a keep-alive response with a value.
     pub fn remember(&mut self, head: &Head<'_>) {
         let is_value = head.status == 200 && matches!(head.framing, Framing::Length(1..));
-        if !is_value || !head.is_plain || head.bytes.len() > KEPT_LEN_MAX {
+        if !is_value || !head.is_plain || head.bytes.len() > RESPONSE_HEAD_LEN_MAX {
             return;
         }
         self.numbers.clear();
         let mut end = 0;
-        for mark in MARKS {
+        for prefix in NUMBER_PREFIXES {
             let rest = head.bytes.get(end..).unwrap_or_default();
-            match memchr::memmem::find(rest, mark) {
+            match memchr::memmem::find(rest, prefix) {
                 Some(found) => {
-                    let start = end.saturating_add(found).saturating_add(mark.len());
+                    let start = end.saturating_add(found).saturating_add(prefix.len());
                     let digits = count_digits(head.bytes.get(start..).unwrap_or_default());
                     end = start.saturating_add(digits);
                     self.numbers.push(start..end);
@@ -127,11 +128,11 @@ impl RepeatAnswer {
         let (mut rest, mut end, mut body_len) = (input, 0, 0);
         for number in &self.numbers {
             rest = rest.strip_prefix(self.head.get(end..number.start)?)?;
-            let (digits, behind) = rest.split_at(count_digits(rest));
+            let (digits, after) = rest.split_at(count_digits(rest));
             if end == 0 {
                 body_len = length(digits)?;
             }
-            (rest, end) = (behind, number.end);
+            (rest, end) = (after, number.end);
         }
         let body = rest.strip_prefix(self.head.get(end..)?)?;
         // An empty body may mean that there is no value, so leave it to the full decoder.

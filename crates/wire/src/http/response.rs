@@ -25,7 +25,7 @@ const START: &[u8] = b"HTTP/1.";
 
 /// The request's method, as far as it affects response framing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum RequestMethod {
     /// `HEAD`: the response has no body, regardless of its headers.
     Head,
     /// Any other method.
@@ -159,24 +159,24 @@ impl Decoder {
     pub fn decode<'a>(
         &mut self,
         input: &'a [u8],
-        asked: Asked,
+        method: RequestMethod,
     ) -> Result<Option<Head<'a>>, ResponseError> {
         let window = input.get(..HEAD_LEN_MAX).unwrap_or(input);
         if self.seen > 0 && !has_end(window, self.seen) {
             return self.wait(window);
         }
-        if let Some(head) = usual(window, asked) {
+        if let Some(head) = decode_fast(window, method) {
             self.seen = 0;
             return Ok(Some(head));
         }
-        self.judged(window, asked)
+        self.decode_slow(window, method)
     }
 
     /// Slow path: parses an incomplete or uncommon head with `httparse`.
-    fn judged<'a>(
+    fn decode_slow<'a>(
         &mut self,
         window: &'a [u8],
-        asked: Asked,
+        method: RequestMethod,
     ) -> Result<Option<Head<'a>>, ResponseError> {
         let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
         let mut head = httparse::Response::new(&mut []);
@@ -187,7 +187,7 @@ impl Decoder {
                 if !bytes.starts_with(START) {
                     return Err(ResponseError::NotHttp);
                 }
-                of(&head, bytes, asked).map(Some)
+                interpret(&head, bytes, method).map(Some)
             }
             Ok(httparse::Status::Partial) => self.wait(window),
             Err(_) if !has_end(window, 0) => self.wait(window),
@@ -235,7 +235,7 @@ fn has_end(window: &[u8], seen: usize) -> bool {
 /// `Transfer-Encoding`. Other fields are skipped without validation, which takes a third of the
 /// time of a full parse. Returns `None` for an incomplete head or any other kind.
 #[inline]
-fn usual(window: &[u8], asked: Asked) -> Option<Head<'_>> {
+fn decode_fast(window: &[u8], method: RequestMethod) -> Option<Head<'_>> {
     let [b'H', b'T', b'T', b'P', b'/', b'1', b'.', b'1', b' ', digits @ ..] = window else {
         return None;
     };
@@ -258,8 +258,9 @@ fn usual(window: &[u8], asked: Asked) -> Option<Head<'_>> {
         };
         match line.first() {
             None => {
-                let has_none = asked == Asked::Head || matches!(status, 100..200 | 204 | 304);
-                let len = if has_none { 0 } else { body_len? };
+                let is_bodiless =
+                    method == RequestMethod::Head || matches!(status, 100..200 | 204 | 304);
+                let len = if is_bodiless { 0 } else { body_len? };
                 let bytes = window.get(..at)?;
                 return Some(Head {
                     status,
@@ -301,14 +302,14 @@ pub(super) fn length(digits: &[u8]) -> Option<usize> {
 }
 
 /// Determines framing and keep-alive from a parsed head.
-fn of<'a>(
+fn interpret<'a>(
     head: &httparse::Response<'_, 'a>,
     bytes: &'a [u8],
-    asked: Asked,
+    method: RequestMethod,
 ) -> Result<Head<'a>, ResponseError> {
     let status = head.code.unwrap_or_default();
-    let is_new = head.version == Some(1);
-    let (mut is_keep_alive, mut is_chunked) = (is_new, false);
+    let is_http11 = head.version == Some(1);
+    let (mut is_keep_alive, mut is_chunked) = (is_http11, false);
     let mut body_len: Option<usize> = None;
     for field in head.headers.iter() {
         let is = |name: &str| field.name.eq_ignore_ascii_case(name);
@@ -331,7 +332,8 @@ fn of<'a>(
                 }
             }
             17 if is("transfer-encoding") => {
-                let is_known = is_new && field.value.trim_ascii().eq_ignore_ascii_case(b"chunked");
+                let is_known =
+                    is_http11 && field.value.trim_ascii().eq_ignore_ascii_case(b"chunked");
                 if !is_known || is_chunked {
                     return Err(ResponseError::UnknownEncoding);
                 }
@@ -342,7 +344,9 @@ fn of<'a>(
     }
     let framing = match (is_chunked, body_len) {
         (true, Some(_)) => return Err(ResponseError::TwoLengths),
-        _ if asked == Asked::Head || matches!(status, 100..200 | 204 | 304) => Framing::Length(0),
+        _ if method == RequestMethod::Head || matches!(status, 100..200 | 204 | 304) => {
+            Framing::Length(0)
+        }
         (true, None) => Framing::Chunked,
         (false, Some(len)) => Framing::Length(len),
         (false, None) => Framing::UntilClose,

@@ -57,7 +57,7 @@ pub enum Resource<'p> {
     /// This node.
     Node,
     /// Recent invalidations, for near caches.
-    Changes,
+    Invalidations,
     /// The liveness check.
     Live,
     /// The readiness check.
@@ -67,7 +67,7 @@ pub enum Resource<'p> {
     /// The `OpenAPI` document.
     OpenApi,
     /// The HTML landing page.
-    Front,
+    LandingPage,
 }
 
 /// Maps `path` to a resource, or returns `None` if no route matches. A `/` in a key must be encoded
@@ -113,12 +113,12 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
         "/v1/hotkeys" => Some(Resource::Load { is_by_key: true }),
         "/v1/cluster/operations" => Some(Resource::Operations),
         "/v1/node" => Some(Resource::Node),
-        "/v1/changes" => Some(Resource::Changes),
+        "/v1/changes" => Some(Resource::Invalidations),
         "/livez" => Some(Resource::Live),
         "/readyz" => Some(Resource::Ready),
         "/metrics" => Some(Resource::Metrics),
         "/openapi.json" => Some(Resource::OpenApi),
-        "/" => Some(Resource::Front),
+        "/" => Some(Resource::LandingPage),
         _ => None,
     }
 }
@@ -126,7 +126,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
 /// Percent-decodes a name in a path. Returns the segment unchanged if it does not decode to UTF-8;
 /// it then matches no existing name.
 #[must_use]
-pub fn name_of(segment: &str) -> Cow<'_, str> {
+pub fn decode_name(segment: &str) -> Cow<'_, str> {
     match super::target::percent_decoded(segment.as_bytes()) {
         None | Some(Cow::Borrowed(_)) => Cow::Borrowed(segment),
         Some(Cow::Owned(bytes)) => {
@@ -145,20 +145,20 @@ pub enum Kind {
     /// `true` or `false`.
     Boolean,
     /// One of the given values.
-    Word(&'static [&'static str]),
+    Enum(&'static [&'static str]),
     /// Any string.
     Text,
 }
 
 /// The location of a parameter in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// A path segment.
     Path,
     /// The query string.
     Query,
     /// A header.
-    Field,
+    Header,
 }
 
 /// A parameter of a route.
@@ -167,11 +167,11 @@ pub struct Parameter {
     /// The parameter's name.
     pub name: &'static str,
     /// The parameter's location in the request.
-    pub place: Place,
+    pub location: Location,
     /// The type of the value.
     pub kind: Kind,
     /// A one-sentence description.
-    pub about: &'static str,
+    pub description: &'static str,
 }
 
 /// The type of a request or response body.
@@ -205,27 +205,27 @@ pub struct Route {
     /// The operation id, used by generated clients.
     pub id: &'static str,
     /// A one-sentence summary.
-    pub about: &'static str,
+    pub description: &'static str,
     /// The accepted parameters.
     pub parameters: &'static [Parameter],
     /// The request body.
-    pub takes: Body,
+    pub request_body: Body,
     /// The successful responses: status, description and body.
-    pub answers: &'static [(u16, &'static str, Body)],
+    pub responses: &'static [(u16, &'static str, Body)],
     /// Error statuses in addition to 400, 401, 403 and 408, which apply to every route.
     pub problems: &'static [u16],
 }
 
-const fn path(name: &'static str, about: &'static str) -> Parameter {
-    Parameter { name, place: Place::Path, kind: Kind::Text, about }
+const fn path(name: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, location: Location::Path, kind: Kind::Text, description }
 }
 
-const fn query(name: &'static str, kind: Kind, about: &'static str) -> Parameter {
-    Parameter { name, place: Place::Query, kind, about }
+const fn query(name: &'static str, kind: Kind, description: &'static str) -> Parameter {
+    Parameter { name, location: Location::Query, kind, description }
 }
 
-const fn field(name: &'static str, about: &'static str) -> Parameter {
-    Parameter { name, place: Place::Field, kind: Kind::Text, about }
+const fn field(name: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, location: Location::Header, kind: Kind::Text, description }
 }
 
 const KEY: Parameter = path("key", "the percent-encoded key, 1 to 65535 bytes after decoding");
@@ -233,7 +233,7 @@ const NAMESPACE: Parameter = path("ns", "the namespace name");
 const TTL: Parameter = query("ttl", Kind::Duration, "the time to live");
 const CONSISTENCY: Parameter = query(
     "consistency",
-    Kind::Word(CONSISTENCIES),
+    Kind::Enum(CONSISTENCIES),
     "linearizable (default), or eventual: any node with an up-to-date replica may respond; both \
      are the same on a standalone node",
 );
@@ -254,27 +254,27 @@ macro_rules! key_routes {
                 path: $path,
                 method: "get",
                 id: concat!("getKey", $suffix),
-                about: "Reads the value of a key.",
+                description: "Reads the value of a key.",
                 parameters: &[$($ns,)? KEY, CONSISTENCY, IF_MATCH, IF_NONE_MATCH],
-                takes: Body::None,
-                answers: &[(200, "the value", Body::Value), (304, "not modified: the version matches If-None-Match", Body::None)],
+                request_body: Body::None,
+                responses: &[(200, "the value", Body::Value), (304, "not modified: the version matches If-None-Match", Body::None)],
                 problems: &[404, 412],
             },
             Route {
                 path: $path,
                 method: "head",
                 id: concat!("headKey", $suffix),
-                about: "Reads the metadata of a key without its value.",
+                description: "Reads the metadata of a key without its value.",
                 parameters: &[$($ns,)? KEY, CONSISTENCY, IF_MATCH, IF_NONE_MATCH],
-                takes: Body::None,
-                answers: &[(200, "the entry exists", Body::None), (304, "not modified: the version matches If-None-Match", Body::None)],
+                request_body: Body::None,
+                responses: &[(200, "the entry exists", Body::None), (304, "not modified: the version matches If-None-Match", Body::None)],
                 problems: &[404, 412],
             },
             Route {
                 path: $path,
                 method: "put",
                 id: concat!("putKey", $suffix),
-                about: "Sets a key, replacing its value, content type and time to live.",
+                description: "Sets a key, replacing its value, content type and time to live.",
                 parameters: &[
                     $($ns,)? KEY, TTL,
                     query("stale_for", Kind::Duration, "how long the entry remains readable as stale after its ttl"),
@@ -282,29 +282,29 @@ macro_rules! key_routes {
                     field("Ringhold-Fill-Lease", "the fill lease under which this value was computed"),
                     IF_MATCH, IF_NONE_MATCH,
                 ],
-                takes: Body::Value,
-                answers: &[(201, "created", Body::None), (204, "replaced", Body::None)],
+                request_body: Body::Value,
+                responses: &[(201, "created", Body::None), (204, "replaced", Body::None)],
                 problems: &[404, 412, 413, 503, 507],
             },
             Route {
                 path: $path,
                 method: "delete",
                 id: concat!("deleteKey", $suffix),
-                about: "Deletes a key. By default, succeeds even if the key does not exist.",
+                description: "Deletes a key. By default, succeeds even if the key does not exist.",
                 parameters: &[
                     $($ns,)? KEY,
                     query("strict", Kind::Boolean, "respond with 404 if the key does not exist"),
                     IF_MATCH, IF_NONE_MATCH,
                 ],
-                takes: Body::None,
-                answers: &[(204, "the key was deleted or did not exist", Body::None)],
+                request_body: Body::None,
+                responses: &[(204, "the key was deleted or did not exist", Body::None)],
                 problems: &[404, 412],
             },
             Route {
                 path: concat!($path, ":incr"),
                 method: "post",
                 id: concat!("incrKey", $suffix),
-                about: "Adds to a signed 64-bit counter.",
+                description: "Adds to a signed 64-bit counter.",
                 parameters: &[
                     $($ns,)? KEY,
                     query("by", Kind::Integer, "amount to add (default 1)"),
@@ -312,45 +312,45 @@ macro_rules! key_routes {
                     query("ttl", Kind::Duration, "the time to live, if this request creates the counter"),
                     IF_MATCH, IF_NONE_MATCH,
                 ],
-                takes: Body::None,
-                answers: &[(200, "the new value", Body::Text)],
+                request_body: Body::None,
+                responses: &[(200, "the new value", Body::Text)],
                 problems: &[404, 409, 412, 503, 507],
             },
             Route {
                 path: concat!($path, ":touch"),
                 method: "post",
                 id: concat!("touchKey", $suffix),
-                about: "Sets a new time to live without changing the value or version.",
+                description: "Sets a new time to live without changing the value or version.",
                 parameters: &[$($ns,)? KEY, TTL, IF_MATCH, IF_NONE_MATCH],
-                takes: Body::None,
-                answers: &[(204, "done", Body::None)],
+                request_body: Body::None,
+                responses: &[(204, "done", Body::None)],
                 problems: &[404, 412, 503, 507],
             },
             Route {
                 path: concat!($path, ":append"),
                 method: "post",
                 id: concat!("appendKey", $suffix),
-                about: "Appends the body to the value. A missing key is treated as empty.",
+                description: "Appends the body to the value. A missing key is treated as empty.",
                 parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH],
-                takes: Body::Value,
-                answers: &[(204, "done", Body::None)],
+                request_body: Body::Value,
+                responses: &[(204, "done", Body::None)],
                 problems: &[404, 412, 413, 503, 507],
             },
             Route {
                 path: concat!($path, ":prepend"),
                 method: "post",
                 id: concat!("prependKey", $suffix),
-                about: "Prepends the body to the value. A missing key is treated as empty.",
+                description: "Prepends the body to the value. A missing key is treated as empty.",
                 parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH],
-                takes: Body::Value,
-                answers: &[(204, "done", Body::None)],
+                request_body: Body::Value,
+                responses: &[(204, "done", Body::None)],
                 problems: &[404, 412, 413, 503, 507],
             },
             Route {
                 path: concat!($path, ":fill-lease"),
                 method: "post",
                 id: concat!("leaseKey", $suffix),
-                about: "Reads the value of a key, or grants one caller at a time the lease to fill \
+                description: "Reads the value of a key, or grants one caller at a time the lease to fill \
                      it.",
                 parameters: &[
                     $($ns,)? KEY,
@@ -362,8 +362,8 @@ macro_rules! key_routes {
                     field("Ringhold-Fill-Lease", "releases the lease with this number, so that another caller can fill \
                          immediately"),
                 ],
-                takes: Body::None,
-                answers: &[
+                request_body: Body::None,
+                responses: &[
                     (200, "the value, fresh or stale", Body::Value),
                     (201, "lease granted: PUT the value with the Ringhold-Fill-Lease header of this \
                          response", Body::None),
@@ -383,28 +383,28 @@ macro_rules! keys_routes {
                 path: $path,
                 method: "get",
                 id: concat!("listKeys", $suffix),
-                about: "Lists keys one page at a time. A key that exists throughout is listed at \
+                description: "Lists keys one page at a time. A key that exists throughout is listed at \
                      least once.",
                 parameters: &[
                     $($ns,)? PREFIX,
                     query("cursor", Kind::Integer, "the next field of the previous page"),
                     query("limit", Kind::Integer, "maximum number of keys per page, 1 to 1000"),
                 ],
-                takes: Body::None,
-                answers: &[(200, "a page of keys", Body::Json("KeyPage"))],
+                request_body: Body::None,
+                responses: &[(200, "a page of keys", Body::Json("KeyPage"))],
                 problems: &[404],
             },
             Route {
                 path: $path,
                 method: "delete",
                 id: concat!("clearKeys", $suffix),
-                about: "Deletes all keys, or those with a prefix.",
+                description: "Deletes all keys, or those with a prefix.",
                 parameters: &[
                     $($ns,)? PREFIX,
                     query("all", Kind::Boolean, "set to true to delete all keys"),
                 ],
-                takes: Body::None,
-                answers: &[
+                request_body: Body::None,
+                responses: &[
                     (200, "done", Body::Json("Operation")),
                     (202, "in progress: Location points to the operation", Body::Json("Operation")),
                 ],
@@ -417,30 +417,30 @@ macro_rules! keys_routes {
 const fn read(
     path: &'static str,
     id: &'static str,
-    about: &'static str,
-    answers: &'static [(u16, &'static str, Body)],
+    description: &'static str,
+    responses: &'static [(u16, &'static str, Body)],
 ) -> Route {
     Route {
         path,
         method: "get",
         id,
-        about,
+        description,
         parameters: &[],
-        takes: Body::None,
-        answers,
+        request_body: Body::None,
+        responses,
         problems: &[],
     }
 }
 
-const OTHERS: [Route; 11] = [
+const OTHER_ROUTES: [Route; 11] = [
     Route {
         path: "/v1/batch",
         method: "post",
         id: "batch",
-        about: "Executes up to 1000 operations, preserving their order per key.",
+        description: "Executes up to 1000 operations, preserving their order per key.",
         parameters: &[],
-        takes: Body::Json("Batch"),
-        answers: &[(200, "the result of each operation", Body::Json("BatchResults"))],
+        request_body: Body::Json("Batch"),
+        responses: &[(200, "the result of each operation", Body::Json("BatchResults"))],
         problems: &[413, 415],
     },
     read(
@@ -463,10 +463,10 @@ const OTHERS: [Route; 11] = [
         path: "/v1/ns/{ns}",
         method: "put",
         id: "putNamespace",
-        about: "Creates a namespace or replaces its settings.",
+        description: "Creates a namespace or replaces its settings.",
         parameters: &[NAMESPACE],
-        takes: Body::Json("NamespaceSettings"),
-        answers: &[
+        request_body: Body::Json("NamespaceSettings"),
+        responses: &[
             (201, "created", Body::Json("Namespace")),
             (200, "updated", Body::Json("Namespace")),
         ],
@@ -476,10 +476,10 @@ const OTHERS: [Route; 11] = [
         path: "/v1/ns/{ns}",
         method: "delete",
         id: "deleteNamespace",
-        about: "Deletes a namespace and all its keys.",
+        description: "Deletes a namespace and all its keys.",
         parameters: &[NAMESPACE],
-        takes: Body::None,
-        answers: &[(204, "deleted", Body::None)],
+        request_body: Body::None,
+        responses: &[(204, "deleted", Body::None)],
         problems: &[404, 409],
     },
     read(
@@ -535,15 +535,15 @@ const NAMESPACE_KEYS_ROUTES: [Route; 2] = keys_routes!("/v1/ns/{ns}/keys", "Of",
 
 /// Returns the routes that match `path`, one per method. For a key, only routes without a verb are
 /// returned.
-pub fn of(path: &str) -> impl Iterator<Item = &'static Route> {
-    let is_of = |template: &str| {
+pub fn matching(path: &str) -> impl Iterator<Item = &'static Route> {
+    let is_match = |template: &str| {
         let (mut named, mut given) = (template.split('/'), path.split('/'));
         let all_match = named.by_ref().zip(given.by_ref()).all(|(named, given)| {
             (named.starts_with('{') && named.ends_with('}')) || named == given
         });
         all_match && template.matches('/').count() == path.matches('/').count()
     };
-    all().filter(move |route| is_of(route.path))
+    all().filter(move |route| is_match(route.path))
 }
 
 /// Returns all routes except `/openapi.json`.
@@ -554,5 +554,5 @@ pub fn all() -> impl Iterator<Item = &'static Route> {
         .chain(&NAMESPACE_KEY_ROUTES)
         .chain(&NAMESPACE_KEYS_ROUTES)
         .chain(&cluster::ROUTES)
-        .chain(&OTHERS)
+        .chain(&OTHER_ROUTES)
 }

@@ -7,7 +7,7 @@ use core::time::Duration;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
 
-use super::decode::{Late, Method, Refusal, Request, decimal, for_control, refusal};
+use super::decode::{DeferredHeaders, Method, Refusal, Request, decimal, for_control, refusal};
 use super::routes::{Resource, resource};
 
 /// Maximum time to live, ten years. An entry that should live longer is stored without one.
@@ -22,10 +22,10 @@ pub(super) const CONSISTENCIES: &[&str] = &["linearizable", "eventual"];
 const ALLOWED: &str = "GET, HEAD, PUT, DELETE, POST";
 
 /// Parses the method, path and query into `request`.
-pub(super) fn target_of<'a>(
+pub(super) fn parse_target<'a>(
     head: &httparse::Request<'_, 'a>,
     target: &'a str,
-    late: Late<'_>,
+    deferred: DeferredHeaders<'_>,
     request: &mut Request<'a>,
 ) -> Result<(), Refusal> {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -41,7 +41,7 @@ pub(super) fn target_of<'a>(
             // follows the last colon, so colons in the key need no escaping.
             let (before, verb) = key.rsplit_once(':').unwrap_or((key, ""));
             key = before;
-            verb_of(verb)?
+            parse_verb(verb)?
         }
         _ => {
             let detail = "keys support GET, HEAD, PUT, DELETE, and POST with a verb after a colon";
@@ -60,12 +60,12 @@ pub(super) fn target_of<'a>(
         _ => return Err(refusal(413, "key-too-long", "a key may be at most 65535 bytes")),
     }
     parameters(query, request)?;
-    if let Some(text) = late.lease {
+    if let Some(text) = deferred.lease {
         let detail = "Ringhold-Fill-Lease must be the number returned when the lease was granted";
         request.lease = Some(decimal(text).ok_or_else(|| refusal(400, "bad-lease", detail))?);
     }
-    if let (None, Some(text)) = (request.ttl, late.ttl) {
-        request.ttl = Some(ttl_of(text)?);
+    if let (None, Some(text)) = (request.ttl, deferred.ttl) {
+        request.ttl = Some(parse_ttl(text)?);
     }
     if request.method == Method::FillLease && request.is_wait_preferred {
         let detail = "waiting for a fill is not supported on this connection: retry";
@@ -108,7 +108,7 @@ pub fn database(name: &str) -> Option<NamespaceId> {
     (1..DATABASES).contains(&number).then_some(NamespaceId(number))
 }
 
-fn verb_of(verb: &str) -> Result<Method, Refusal> {
+fn parse_verb(verb: &str) -> Result<Method, Refusal> {
     match verb {
         "incr" => Ok(Method::Incr),
         "touch" => Ok(Method::Touch),
@@ -127,17 +127,18 @@ fn verb_of(verb: &str) -> Result<Method, Refusal> {
 fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
     let method = request.method;
     let is_read = matches!(method, Method::Get | Method::Head);
-    let is_new = matches!(method, Method::Put | Method::Incr | Method::Touch | Method::FillLease);
+    let accepts_ttl =
+        matches!(method, Method::Put | Method::Incr | Method::Touch | Method::FillLease);
     let mut seen = 0u8;
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let bit = match name {
-            "ttl" if is_new => {
-                request.ttl = Some(ttl_of(value.as_bytes())?);
+            "ttl" if accepts_ttl => {
+                request.ttl = Some(parse_ttl(value.as_bytes())?);
                 1
             }
             "stale_for" if method == Method::Put => {
-                request.stale_for = Some(ttl_of(value.as_bytes())?);
+                request.stale_for = Some(parse_ttl(value.as_bytes())?);
                 2
             }
             "fill_within" if method == Method::FillLease => {
@@ -172,7 +173,7 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
             }
             // Validated but ignored: a linearizable read satisfies either level.
             "consistency" if is_read && CONSISTENCIES.contains(&value) => 64,
-            _ => return Err(refusal(400, "unknown-parameter", known_parameters(method))),
+            _ => return Err(refusal(400, "unknown-parameter", parameters_hint(method))),
         };
         if seen & bit != 0 {
             return Err(refusal(400, "duplicate-parameter", "each parameter may appear only once"));
@@ -182,7 +183,7 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-const fn known_parameters(method: Method) -> &'static str {
+const fn parameters_hint(method: Method) -> &'static str {
     match method {
         Method::Put => "PUT accepts ttl=30s and stale_for=30s",
         Method::Delete => "DELETE accepts strict=true",
@@ -201,7 +202,7 @@ fn integer(text: &str) -> Result<i64, Refusal> {
         .map_err(|_| refusal(400, "bad-integer", "by and initial must be signed 64-bit integers"))
 }
 
-fn ttl_of(text: &[u8]) -> Result<Duration, Refusal> {
+fn parse_ttl(text: &[u8]) -> Result<Duration, Refusal> {
     duration(text).filter(|ttl| !ttl.is_zero() && *ttl <= TTL_MAX).ok_or(refusal(
         400,
         "bad-ttl",

@@ -13,19 +13,19 @@ use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::prng::Prng;
 
 use super::decode::{
-    Decoder, FIELDS_LEN_MAX, Method, Plain, REQUEST_LINE_LEN_MAX, Refusal, duration,
+    Decoder, FIELDS_LEN_MAX, Method, PlainRequest, REQUEST_LINE_LEN_MAX, Refusal, duration,
 };
-use super::encode::{Comparison, Head, names_version, problem};
-use super::prefix_cache::{Repeat, Repeated};
+use super::encode::{Comparison, Head, matches_version, problem};
+use super::prefix_cache::{CachedRequest, RequestCache};
 
 /// Decodes `head` at once and byte by byte, and checks that the results agree.
 fn check<R: PartialEq + core::fmt::Debug>(
     head: &str,
-    look: impl Fn(super::decode::Request<'_>) -> R,
+    inspect: impl Fn(super::decode::Request<'_>) -> R,
 ) -> Result<R, Refusal> {
     let bytes = head.as_bytes();
     let whole =
-        Decoder::new().decode(bytes).map(|request| look(request.expect("the head is complete")));
+        Decoder::new().decode(bytes).map(|request| inspect(request.expect("the head is complete")));
     let mut decoder = Decoder::new();
     for len in 0..bytes.len() {
         match decoder.decode(&bytes[..len]) {
@@ -38,7 +38,7 @@ fn check<R: PartialEq + core::fmt::Debug>(
         }
     }
     assert_eq!(
-        decoder.decode(bytes).map(|request| look(request.expect("the head is complete"))),
+        decoder.decode(bytes).map(|request| inspect(request.expect("the head is complete"))),
         whole
     );
     whole
@@ -49,7 +49,7 @@ fn status(request: &str) -> u16 {
 }
 
 #[test]
-fn a_request_is_read_with_all_that_matters() {
+fn request_fields_are_decoded() {
     let head = "PUT /v1/keys/a%2Fb%00c?ttl=250ms HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\nIf-None-Match: *\r\nConnection: close\r\n\r\n";
     let read = check(head, |request| {
         assert_eq!(request.method, Method::Put);
@@ -71,7 +71,7 @@ fn a_request_is_read_with_all_that_matters() {
 }
 
 #[test]
-fn what_leaves_the_end_of_a_request_in_doubt_closes_the_connection() {
+fn ambiguous_framing_closes_the_connection() {
     for fields in [
         "Content-Length: 5\r\nContent-Length: 6\r\n",
         "Content-Length: +5\r\n",
@@ -93,7 +93,7 @@ fn what_leaves_the_end_of_a_request_in_doubt_closes_the_connection() {
 }
 
 #[test]
-fn a_body_in_an_unknown_coding_is_refused_with_its_problem() {
+fn unsupported_transfer_encoding_is_rejected() {
     for (version, coding, status) in [
         (1, "Transfer-Encoding: gzip\r\n", 400),
         (1, "Transfer-Encoding: identity\r\n", 400),
@@ -115,7 +115,7 @@ fn a_body_in_an_unknown_coding_is_refused_with_its_problem() {
 }
 
 #[test]
-fn what_is_not_read_here_is_for_the_control_plane() {
+fn other_requests_go_to_the_control_plane() {
     for head in [
         "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n",
         "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n",
@@ -130,7 +130,7 @@ fn what_is_not_read_here_is_for_the_control_plane() {
 }
 
 #[test]
-fn a_refusal_of_a_clear_request_keeps_the_connection() {
+fn rejecting_a_well_framed_request_keeps_the_connection() {
     for (line, wanted) in [
         ("GET / HTTP/1.1", 404),
         ("GET /v1/keys/a/b HTTP/1.1", 404),
@@ -149,7 +149,7 @@ fn a_refusal_of_a_clear_request_keeps_the_connection() {
 }
 
 #[test]
-fn what_is_too_long_is_refused_before_it_is_whole() {
+fn oversized_head_is_rejected_before_it_is_complete() {
     let long_key = format!("GET /v1/keys/{} HTTP/1.1\r\nHost: x\r\n\r\n", "k".repeat(65_536));
     assert_eq!(
         Decoder::new().decode(long_key.as_bytes()).map(|_| ()).map_err(|refusal| refusal.status),
@@ -173,7 +173,7 @@ fn what_is_too_long_is_refused_before_it_is_whole() {
 }
 
 #[test]
-fn empty_lines_before_a_request_are_none_of_it() {
+fn leading_empty_lines_are_ignored() {
     let key = "k".repeat(FIELDS_LEN_MAX + 4_000);
     let head = format!("\r\n\r\nGET /v1/keys/{key} HTTP/1.1\r\nHost: x\r\n\r\n");
     assert_eq!(check(&head, |request| request.key.len()), Ok(key.len()));
@@ -211,14 +211,14 @@ fn entity_tags_match_strongly_or_weakly() {
         ("\"77\"", false, false),
         ("", false, false),
     ] {
-        let names = |comparison| names_version(list.as_bytes(), 7, comparison);
+        let names = |comparison| matches_version(list.as_bytes(), 7, comparison);
         assert_eq!(names(Comparison::Strong), is_strong, "{list}");
         assert_eq!(names(Comparison::Weak), is_weak, "{list}");
     }
 }
 
 #[test]
-fn a_head_and_its_refusal_are_the_same_however_it_is_split() {
+fn head_decodes_the_same_for_any_split() {
     let long = "k".repeat(REQUEST_LINE_LEN_MAX / 2);
     let parts = [
         "GET /v1/keys/k HTTP/1.1\r\n",
@@ -241,7 +241,7 @@ fn a_head_and_its_refusal_are_the_same_however_it_is_split() {
         "\u{16}\u{3}",
         &long,
     ];
-    let meaning = |bytes: &[u8], piece: usize| {
+    let outcome = |bytes: &[u8], piece: usize| {
         let mut decoder = Decoder::new();
         let mut ends = (1..=bytes.len().div_ceil(piece)).map(|at| bytes.len().min(at * piece));
         ends.find_map(|end| match decoder.decode(&bytes[..end]) {
@@ -259,10 +259,10 @@ fn a_head_and_its_refusal_are_the_same_however_it_is_split() {
         let rest =
             (0..count).map(|_| parts[usize::try_from(prng.below(parts.len() as u64)).unwrap()]);
         let text: std::string::String = core::iter::once(first).chain(rest).collect();
-        let whole = meaning(text.as_bytes(), text.len().max(1));
+        let whole = outcome(text.as_bytes(), text.len().max(1));
         let short = usize::try_from(1 + prng.below(9)).unwrap() * (1 + text.len() / 2_000);
         for piece in [short, 1 + text.len() / 2] {
-            assert_eq!(meaning(text.as_bytes(), piece), whole, "{piece} {text:.200?}");
+            assert_eq!(outcome(text.as_bytes(), piece), whole, "{piece} {text:.200?}");
         }
         match whole {
             Some(Ok(_)) => served += 1,
@@ -274,7 +274,7 @@ fn a_head_and_its_refusal_are_the_same_however_it_is_split() {
 }
 
 #[test]
-fn a_head_ends_with_any_empty_line_however_it_is_split() {
+fn head_ends_at_an_empty_line_with_any_line_ending() {
     for end in ["\r\n\r\n", "\n\n", "\n\r\n", "\r\n\n"] {
         let head = format!("GET /v1/keys/k HTTP/1.1\r\nHost: x{end}");
         assert_eq!(check(&head, |request| request.head_len), Ok(head.len()), "{end:?}");
@@ -282,7 +282,7 @@ fn a_head_ends_with_any_empty_line_however_it_is_split() {
 }
 
 #[test]
-fn an_answer_is_a_status_line_and_fields() {
+fn response_head_and_problem_are_encoded() {
     let mut out = Vec::new();
     Head::new(&mut out, 204).etag(7).number("content-length", 0).end();
     assert_eq!(out, b"HTTP/1.1 204 No Content\r\netag: \"7\"\r\ncontent-length: 0\r\n\r\n");
@@ -291,20 +291,20 @@ fn an_answer_is_a_status_line_and_fields() {
 }
 
 #[test]
-fn a_read_is_repeated_only_when_all_but_its_key_is_the_same() {
+fn request_cache_matches_only_if_just_the_key_differs() {
     let head = |key: &str| format!("GET /v1/keys/{key} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    let mut repeat = Repeat::new();
+    let mut cache = RequestCache::new();
     let first = head("first");
-    assert_eq!(repeat.decode(first.as_bytes()), None, "the cache is empty");
-    repeat.remember(first.as_bytes(), &(13..18));
+    assert_eq!(cache.decode(first.as_bytes()), None, "the cache is empty");
+    cache.remember(first.as_bytes(), &(13..18));
     let next = head("a:b-c.d~e@f");
-    let found = repeat.decode(format!("{next}{first}").as_bytes());
-    assert_eq!(found, Some(Repeated { key: 13..24, head_len: next.len() }));
+    let found = cache.decode(format!("{next}{first}").as_bytes());
+    assert_eq!(found, Some(CachedRequest { key: 13..24, head_len: next.len() }));
     for end in 0..next.len() {
-        assert_eq!(repeat.decode(&next.as_bytes()[..end]), None, "the head is incomplete");
+        assert_eq!(cache.decode(&next.as_bytes()[..end]), None, "the head is incomplete");
     }
     for key in ["", "a%20b", "a?ttl=1", "a/b", "a b", "a#b", "\u{e9}", "a\u{0}"] {
-        assert_eq!(repeat.decode(head(key).as_bytes()), None, "{key}");
+        assert_eq!(cache.decode(head(key).as_bytes()), None, "{key}");
     }
     let others = [
         "HEAD /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n",
@@ -313,32 +313,32 @@ fn a_read_is_repeated_only_when_all_but_its_key_is_the_same() {
         "GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nX: y\r\n\r\n",
     ];
     for other in others {
-        assert_eq!(repeat.decode(other.as_bytes()), None, "{other}");
+        assert_eq!(cache.decode(other.as_bytes()), None, "{other}");
     }
     let long = "k".repeat(KEY_LEN_MAX + 1);
-    assert_eq!(repeat.decode(head(&long).as_bytes()), None);
-    assert!(repeat.decode(head(&long[1..]).as_bytes()).is_some());
+    assert_eq!(cache.decode(head(&long).as_bytes()), None);
+    assert!(cache.decode(head(&long[1..]).as_bytes()).is_some());
 }
 
 #[test]
-fn a_repeated_read_is_what_decoding_makes_of_it() {
+fn cached_request_matches_the_full_decoder() {
     let mut prng = Prng::new(8);
     let tail = " HTTP/1.1\r\nHost: 127.0.0.1:7380\r\nAccept: */*\r\n\r\n";
-    let mut repeat = Repeat::new();
-    repeat.remember(format!("GET /v1/keys/k{tail}").as_bytes(), &(13..14));
+    let mut cache = RequestCache::new();
+    cache.remember(format!("GET /v1/keys/k{tail}").as_bytes(), &(13..14));
     let mut repeated = 0;
     for _ in 0..20_000 {
         let len = 1 + prng.below(12);
         let key = (0..len).map(|_| 0x20 + prng.below(0x60).to_le_bytes()[0]);
         let input = [b"GET /v1/keys/".to_vec(), key.collect(), tail.into()].concat();
-        if let Some(Repeated { key, head_len }) = repeat.decode(&input) {
+        if let Some(CachedRequest { key, head_len }) = cache.decode(&input) {
             repeated += 1;
             let request = Decoder::new()
                 .decode(&input)
                 .expect("the head is valid")
                 .expect("the head is complete");
             assert_eq!(request.head_len, head_len);
-            assert_eq!(request.plain(&input, NamespaceId::DEFAULT), Some(Plain::read_of(key)));
+            assert_eq!(request.plain(&input, NamespaceId::DEFAULT), Some(PlainRequest::get(key)));
         }
     }
     assert!(repeated > 100, "{repeated}");

@@ -40,7 +40,7 @@ pub enum Decoded {
         /// Number of bytes consumed.
         used: usize,
     },
-    /// An inline command. Split its line with [`inline::words`](super::inline::words).
+    /// An inline command. Split its line with [`inline::split_args`](super::inline::words).
     Inline {
         /// The line without its line feed, as a range of the input.
         line: Range<usize>,
@@ -103,7 +103,7 @@ impl core::error::Error for DecodeError {}
 
 /// The argument that an incomplete command is waiting for.
 #[derive(Clone, Copy, Debug)]
-pub struct Awaited<'a> {
+pub struct PendingArg<'a> {
     /// The preceding arguments, as ranges of the input.
     pub args: &'a [Range<usize>],
     /// Offset of the argument's length line.
@@ -142,14 +142,14 @@ impl Decoder {
     /// Returns the argument that an incomplete command is waiting for, or `None` if no valid length
     /// line has arrived for it yet. `input` must be the input of the last `decode` call.
     #[must_use]
-    pub fn awaited(&self, input: &[u8], limits: Limits) -> Option<Awaited<'_>> {
+    pub fn pending_arg(&self, input: &[u8], limits: Limits) -> Option<PendingArg<'_>> {
         if self.missing == 0 || input.get(self.done) != Some(&b'$') {
             return None;
         }
         let number = line(input, self.done.saturating_add(1), DecodeError::LengthTooLong);
         let (len, start) = number.ok().flatten()?;
         let len = len.and_then(|len| usize::try_from(len).ok())?;
-        (len <= limits.arg_len_max).then_some(Awaited {
+        (len <= limits.arg_len_max).then_some(PendingArg {
             args: &self.args,
             line: self.done,
             start,
@@ -159,7 +159,7 @@ impl Decoder {
 
     /// Returns the bytes allocated for the state of an incomplete command.
     #[must_use]
-    pub const fn held_len(&self) -> usize {
+    pub const fn allocated_len(&self) -> usize {
         self.args.capacity().saturating_mul(size_of::<Range<usize>>())
     }
 
@@ -170,9 +170,9 @@ impl Decoder {
     pub fn missing_len(&self, input: &[u8], limits: Limits) -> usize {
         // The encoded length of an empty argument.
         const ARG_LEN_MIN: usize = b"$0\r\n\r\n".len();
-        let (end, later) = match self.awaited(input, limits) {
-            Some(awaited) => {
-                let end = awaited.start.saturating_add(awaited.len).saturating_add(2);
+        let (end, later) = match self.pending_arg(input, limits) {
+            Some(pending_arg) => {
+                let end = pending_arg.start.saturating_add(pending_arg.len).saturating_add(2);
                 (end, self.missing.saturating_sub(1))
             }
             None => (self.done, self.missing),
@@ -310,7 +310,7 @@ pub(super) fn bulk(
 ) -> Result<Option<(Range<usize>, usize)>, DecodeError> {
     match short_bulk(input, at, limits) {
         Some(found) => Ok(Some(found)),
-        None => any_bulk(input, at, limits),
+        None => bulk_slow(input, at, limits),
     }
 }
 
@@ -330,7 +330,7 @@ fn short_bulk(input: &[u8], at: usize, limits: Limits) -> Option<(Range<usize>, 
 
 /// Slow path of [`bulk`], for any input.
 #[inline(never)]
-fn any_bulk(
+fn bulk_slow(
     input: &[u8],
     at: usize,
     limits: Limits,
@@ -368,7 +368,7 @@ fn line(
     let first = input.get(at..).and_then(|rest| rest.first_chunk());
     match first.and_then(short_number) {
         Some((number, len)) => Ok(Some((Some(i64::from(number)), at.saturating_add(len)))),
-        None => any_line(input, at, too_long),
+        None => line_slow(input, at, too_long),
     }
 }
 
@@ -395,7 +395,7 @@ fn short_number(&[a, b, c, d, _]: &[u8; 5]) -> Option<(u16, usize)> {
 }
 
 /// Slow path of [`line()`], for any input.
-fn any_line(
+fn line_slow(
     input: &[u8],
     at: usize,
     too_long: DecodeError,
@@ -411,13 +411,13 @@ fn any_line(
         return Ok(None);
     }
     let digits = rest.get(..end).and_then(|digits| core::str::from_utf8(digits).ok());
-    let number = digits.filter(|text| is_plain(text)).and_then(|text| text.parse().ok());
+    let number = digits.filter(|text| is_canonical(text)).and_then(|text| text.parse().ok());
     Ok(Some((number, at.saturating_add(end).saturating_add(2))))
 }
 
 /// Returns whether an integer has the form that Redis accepts (`string2ll`): no `+`, no leading
 /// zeros, no `-0`.
-fn is_plain(text: &str) -> bool {
+fn is_canonical(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     text == "0" || !digits.starts_with(['0', '+'])
 }

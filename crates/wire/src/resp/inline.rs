@@ -15,7 +15,7 @@ use super::decode::DecodeError;
 /// # Errors
 ///
 /// [`DecodeError::UnbalancedQuotes`]. `text` and `args` may then contain part of the line.
-pub fn words(
+pub fn split_args(
     line: &[u8],
     text: &mut Vec<u8>,
     args: &mut Vec<Range<usize>>,
@@ -25,20 +25,20 @@ pub fn words(
     let mut rest = line.trim_ascii_start();
     while !rest.is_empty() {
         let start = text.len();
-        rest = word(rest, text)?.trim_ascii_start();
+        rest = parse_arg(rest, text)?.trim_ascii_start();
         args.push(start..text.len());
     }
     Ok(())
 }
 
 /// Appends the first argument of `rest` to `text` and returns the remaining input.
-fn word<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Result<&'a [u8], DecodeError> {
+fn parse_arg<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Result<&'a [u8], DecodeError> {
     loop {
         match rest {
             [] => return Ok(rest),
             [byte, ..] if byte.is_ascii_whitespace() => return Ok(rest),
-            [b'"', quoted @ ..] => return closed(double_quoted(quoted, text)?),
-            [b'\'', quoted @ ..] => return closed(single_quoted(quoted, text)?),
+            [b'"', quoted @ ..] => return after_quote(double_quoted(quoted, text)?),
+            [b'\'', quoted @ ..] => return after_quote(single_quoted(quoted, text)?),
             [byte, after @ ..] => {
                 text.push(*byte);
                 rest = after;
@@ -48,7 +48,7 @@ fn word<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Result<&'a [u8], DecodeEr
 }
 
 /// Checks that the input after a closing quote is empty or starts with whitespace.
-fn closed(rest: &[u8]) -> Result<&[u8], DecodeError> {
+fn after_quote(rest: &[u8]) -> Result<&[u8], DecodeError> {
     match rest.first() {
         Some(byte) if !byte.is_ascii_whitespace() => Err(DecodeError::UnbalancedQuotes),
         Some(_) | None => Ok(rest),

@@ -11,20 +11,20 @@ use super::decode::{Limits, bulk};
 use super::table::CommandId;
 
 /// Maximum length of a cached prefix in bytes. This is enough for `EXPIRE`.
-const HEAD_LEN_MAX: usize = 16;
+const PREFIX_LEN_MAX: usize = 16;
 /// Number of cached prefixes. Cache clients typically use two commands: a read, and a write after a
 /// miss.
-const KEPT: usize = 2;
+const PREFIX_COUNT: usize = 2;
 
 /// The prefixes of a connection's most recent commands.
 #[derive(Clone, Debug, Default)]
-pub struct Repeat {
-    heads: [Option<Head>; KEPT],
+pub struct PrefixCache {
+    prefixes: [Option<Prefix>; PREFIX_COUNT],
 }
 
 /// A command's prefix: the array header and the name.
 #[derive(Clone, Copy, Debug)]
-struct Head {
+struct Prefix {
     /// The prefix bytes, padded with zeros.
     bytes: u128,
     /// Mask that selects the prefix bytes.
@@ -37,11 +37,11 @@ struct Head {
     args: u32,
 }
 
-impl Repeat {
+impl PrefixCache {
     /// Creates an empty cache.
     #[must_use]
     pub const fn new() -> Self {
-        Self { heads: [None; KEPT] }
+        Self { prefixes: [None; PREFIX_COUNT] }
     }
 
     /// Caches the prefix of `command`, which starts at `input[at]` and whose `args` are ranges of
@@ -49,20 +49,20 @@ impl Repeat {
     /// long.
     pub fn remember(&mut self, input: &[u8], at: usize, args: &[Range<usize>], command: CommandId) {
         let [name, _, ..] = args else { return };
-        let Some(head) = input.get(at..name.end.saturating_add(2)) else { return };
-        let mut bytes = [0; HEAD_LEN_MAX];
-        let Some(kept) = bytes.get_mut(..head.len()) else { return };
-        kept.copy_from_slice(head);
+        let Some(prefix) = input.get(at..name.end.saturating_add(2)) else { return };
+        let mut bytes = [0; PREFIX_LEN_MAX];
+        let Some(kept) = bytes.get_mut(..prefix.len()) else { return };
+        kept.copy_from_slice(prefix);
         let (Ok(len), Ok(name_at)) =
-            (u8::try_from(head.len()), u8::try_from(name.start.saturating_sub(at)))
+            (u8::try_from(prefix.len()), u8::try_from(name.start.saturating_sub(at)))
         else {
             return;
         };
         let Ok(args) = u32::try_from(args.len()) else { return };
         let beyond = u128::BITS.saturating_sub(u32::from(len).saturating_mul(8));
         let (bytes, mask) = (u128::from_le_bytes(bytes), u128::MAX.wrapping_shr(beyond));
-        let head = Head { bytes, mask, len, name_at, command, args };
-        self.heads = [Some(head), self.heads[0]];
+        let prefix = Prefix { bytes, mask, len, name_at, command, args };
+        self.prefixes = [Some(prefix), self.prefixes[0]];
     }
 
     /// Decodes the command at `input[at]` if it is complete and has a cached prefix. Appends its
@@ -77,12 +77,12 @@ impl Repeat {
         args: &mut Vec<Range<usize>>,
     ) -> Option<(CommandId, usize)> {
         let bytes = u128::from_le_bytes(*input.get(at..)?.first_chunk()?);
-        let mut heads = self.heads.iter().flatten();
-        let head = heads.find(|head| (bytes ^ head.bytes) & head.mask == 0)?;
-        let count = usize::try_from(head.args).ok().filter(|count| *count <= limits.args_max)?;
+        let mut prefixes = self.prefixes.iter().flatten();
+        let prefix = prefixes.find(|prefix| (bytes ^ prefix.bytes) & prefix.mask == 0)?;
+        let count = usize::try_from(prefix.args).ok().filter(|count| *count <= limits.args_max)?;
         // The whole prefix is within the input, so these offsets cannot wrap.
-        let start = at.wrapping_add(usize::from(head.len));
-        let name = at.wrapping_add(usize::from(head.name_at))..start.wrapping_sub(2);
+        let start = at.wrapping_add(usize::from(prefix.len));
+        let name = at.wrapping_add(usize::from(prefix.name_at))..start.wrapping_sub(2);
         let (first, mut next) = bulk(input, start, limits).ok()??;
         let before = args.len();
         args.extend([name, first]);
@@ -94,6 +94,6 @@ impl Repeat {
             args.push(range);
             next = end;
         }
-        Some((head.command, next))
+        Some((prefix.command, next))
     }
 }

@@ -96,7 +96,7 @@ pub enum ReplyError {
     /// The type byte is unknown.
     UnknownKind(u8),
     /// A line or string is not terminated by CRLF.
-    BadEnd,
+    MissingCrlf,
     /// A number or boolean is malformed.
     BadNumber,
     /// A length is negative or not a number.
@@ -128,7 +128,7 @@ impl fmt::Display for ReplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::UnknownKind(byte) => write!(f, "unknown reply type byte {byte:#04x}"),
-            Self::BadEnd => f.write_str("missing CRLF"),
+            Self::MissingCrlf => f.write_str("missing CRLF"),
             Self::BadNumber => f.write_str("invalid number"),
             Self::BadLength => f.write_str("invalid length"),
             Self::LineTooLong { max } => write!(f, "a line exceeds {max} bytes"),
@@ -245,7 +245,7 @@ impl Decoder {
             match found.elements() {
                 Some(0) if is_attribute => {}
                 None | Some(0) => {
-                    if self.is_whole() {
+                    if self.complete_element() {
                         break;
                     }
                 }
@@ -264,7 +264,7 @@ impl Decoder {
 
     /// Counts one complete element and closes the aggregates that it finishes. Returns whether the
     /// reply is complete.
-    fn is_whole(&mut self) -> bool {
+    fn complete_element(&mut self) -> bool {
         while let Some(inner) = self.depth.checked_sub(1)
             && let Some(level) = self.levels.get_mut(inner)
         {
@@ -388,7 +388,7 @@ fn content(
     let (Some(bytes), Some(tail)) = (input.get(start..end), input.get(end..next)) else {
         return Ok(None);
     };
-    if tail == b"\r\n" { Ok(Some((bytes, next))) } else { Err(ReplyError::BadEnd) }
+    if tail == b"\r\n" { Ok(Some((bytes, next))) } else { Err(ReplyError::MissingCrlf) }
 }
 
 /// Parses the line at `at` with `read`.
@@ -422,7 +422,7 @@ fn line(input: &[u8], at: usize, len_max: usize) -> Result<Option<(&[u8], usize)
     };
     match rest.get(..end) {
         Some([line @ .., b'\r']) => Ok(Some((line, at.saturating_add(end).saturating_add(1)))),
-        _ => Err(ReplyError::BadEnd),
+        _ => Err(ReplyError::MissingCrlf),
     }
 }
 

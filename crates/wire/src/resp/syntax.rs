@@ -15,7 +15,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 /// Marks a group that repeats the preceding arguments.
-const AGAIN: &str = "...";
+const ELLIPSIS: &str = "...";
 
 /// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,8 +110,8 @@ impl Argument {
     /// If this is a repetition marker, returns how many preceding arguments it repeats.
     fn repeated(&self) -> Option<usize> {
         match self.parts.as_slice() {
-            [] if self.name == AGAIN && self.is_optional => Some(1),
-            [before @ .., last] if last.name == AGAIN => Some(before.len()),
+            [] if self.name == ELLIPSIS && self.is_optional => Some(1),
+            [before @ .., last] if last.name == ELLIPSIS => Some(before.len()),
             _ => None,
         }
     }
@@ -200,10 +200,10 @@ mod tests {
 
     /// Renders an argument as its name and type or the parts of its group, with `?` if optional and
     /// `+` if repeatable.
-    fn shown(argument: &Argument) -> String {
-        let parts: Vec<String> = argument.parts.iter().map(shown).collect();
+    fn render(argument: &Argument) -> String {
+        let parts: Vec<String> = argument.parts.iter().map(render).collect();
         let token = argument.token.map(|token| format!("{token}=")).unwrap_or_default();
-        let what = match argument.kind {
+        let text = match argument.kind {
             Kind::OneOf => format!("<{}>", parts.join("|")),
             Kind::Block => format!("({})", parts.join(" ")),
             Kind::PureToken => String::new(),
@@ -216,11 +216,11 @@ mod tests {
         };
         let optional = if argument.is_optional { "?" } else { "" };
         let multiple = if argument.is_multiple { "+" } else { "" };
-        format!("{token}{what}{optional}{multiple}")
+        format!("{token}{text}{optional}{multiple}")
     }
 
     #[test]
-    fn a_syntax_is_read_as_redis_describes_it() {
+    fn syntax_parses_to_the_redis_argument_structure() {
         for (name, arguments) in [
             ("get", "key:key"),
             (
@@ -249,15 +249,15 @@ mod tests {
             let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
             let id = table::find(command.as_bytes()).expect("a known command");
             let parsed = parse(id.resolve(subcommand.as_bytes()).syntax);
-            let text: Vec<String> = parsed.iter().map(shown).collect();
+            let text: Vec<String> = parsed.iter().map(render).collect();
             assert_eq!(text.join(" "), arguments, "{name}");
         }
     }
 
     /// Returns the minimum number of words in an argument. For a choice, counts the first
     /// alternative.
-    fn words(argument: &Argument) -> usize {
-        let mut parts = argument.parts.iter().map(words);
+    fn min_arity(argument: &Argument) -> usize {
+        let mut parts = argument.parts.iter().map(min_arity);
         let value = match argument.kind {
             Kind::PureToken => 0,
             Kind::Block => parts.sum(),
@@ -273,12 +273,12 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_a_syntax_with_as_many_words_as_it_takes() {
+    fn every_command_has_a_syntax_matching_its_arity() {
         let all = table::COMMANDS
             .iter()
             .flat_map(|command| core::iter::once(command).chain(command.subcommands));
         for command in all {
-            let arguments: usize = parse(command.syntax).iter().map(words).sum();
+            let arguments: usize = parse(command.syntax).iter().map(min_arity).sum();
             let least = command.name.split('|').count() + arguments;
             let is_exact = usize::from(command.arity.unsigned_abs()) == least;
             assert!(is_exact || !command.subcommands.is_empty(), "{} takes {least}", command.name);

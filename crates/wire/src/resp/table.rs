@@ -130,7 +130,7 @@ impl Command {
 
     /// Returns whether the command accepts `count` arguments, including its name.
     #[must_use]
-    pub const fn takes(&self, count: usize) -> bool {
+    pub const fn accepts_arity(&self, count: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { count >= arity } else { count == arity }
     }
@@ -142,7 +142,7 @@ impl Command {
     }
 
     /// Returns the indices of the keys, in order, for a call with `count` arguments.
-    pub fn key_words(&self, count: usize) -> impl Iterator<Item = usize> {
+    pub fn key_idxs(&self, count: usize) -> impl Iterator<Item = usize> {
         self.keys.iter().flat_map(move |spec| {
             let last = usize::from(spec.last.unsigned_abs());
             let end = if spec.last < 0 {
@@ -175,20 +175,20 @@ impl Command {
     /// Looks up a subcommand by name, ignoring case.
     #[must_use]
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Self> {
-        self.subcommands.iter().find(|sub| sub.last_name().as_bytes().eq_ignore_ascii_case(name))
+        self.subcommands.iter().find(|sub| sub.short_name().as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// Returns the index of the named subcommand, or `u8::MAX` if there is none.
     #[must_use]
     pub fn subcommand_idx(&self, name: &[u8]) -> u8 {
-        let mut names = self.subcommands.iter().map(|sub| sub.last_name().as_bytes());
+        let mut names = self.subcommands.iter().map(|sub| sub.short_name().as_bytes());
         let idx = names.position(|known| known.eq_ignore_ascii_case(name));
         idx.and_then(|idx| u8::try_from(idx).ok()).unwrap_or(u8::MAX)
     }
 
     /// Returns the name without the `command|` prefix of a subcommand.
     #[must_use]
-    pub fn last_name(&self) -> &'static str {
+    pub fn short_name(&self) -> &'static str {
         self.name.rsplit_once('|').map_or(self.name, |(_, last)| last)
     }
 }

@@ -12,17 +12,17 @@ use ringhold_types::prng::Prng;
 use super::Protocol;
 use super::decode::{DecodeError, Decoded, Decoder, LIMITS_UNAUTHENTICATED, Limits, limits};
 use super::encode::Encoder;
-use super::inline::words;
-use super::prefix_cache::Repeat;
+use super::inline::split_args;
+use super::prefix_cache::PrefixCache;
 use super::table::{COMMANDS, Command, find};
 
 const LIMITS: Limits = limits(1 << 20);
 
 /// The decoded commands, and the error that stopped decoding, if any.
-type Meaning = (Vec<Vec<Vec<u8>>>, Option<DecodeError>);
+type Outcome = (Vec<Vec<Vec<u8>>>, Option<DecodeError>);
 
 /// Decodes `bytes`, delivered in pieces that end at `cuts`.
-fn decode_in_pieces(bytes: &[u8], cuts: &[usize], limits: Limits) -> Meaning {
+fn decode_in_pieces(bytes: &[u8], cuts: &[usize], limits: Limits) -> Outcome {
     let (mut decoder, mut at, mut commands, mut ranges) = (Decoder::new(), 0, vec![], vec![]);
     for &cut in cuts.iter().chain([&bytes.len()]) {
         loop {
@@ -52,7 +52,7 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize], limits: Limits) -> Meaning {
                         "the line is within the input"
                     );
                     let mut text = Vec::new();
-                    if let Err(error) = words(&input[line], &mut text, &mut ranges) {
+                    if let Err(error) = split_args(&input[line], &mut text, &mut ranges) {
                         return (commands, Some(error));
                     }
                     if !ranges.is_empty() {
@@ -94,7 +94,7 @@ fn check(bytes: &str, commands: &[&[&str]], error: Option<DecodeError>) {
 }
 
 #[test]
-fn commands_are_the_same_however_their_bytes_are_split() {
+fn commands_decode_the_same_for_any_split() {
     check("*1\r\n$4\r\nPING\r\n", &[&["PING"]], None);
     check(
         "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*2\r\n$3\r\nGET\r\n$0\r\n\r\n",
@@ -115,7 +115,7 @@ fn commands_are_the_same_however_their_bytes_are_split() {
 }
 
 #[test]
-fn inline_words_are_quoted_as_in_redis() {
+fn inline_quoting_matches_redis() {
     check(
         r#"set k "\x41\n\"q\" \y" 'it\'s \n' foo"bar baz"
 "#,
@@ -129,20 +129,20 @@ fn inline_words_are_quoted_as_in_redis() {
 }
 
 #[test]
-fn a_large_argument_is_announced_before_it_is_there() {
+fn large_argument_is_reported_before_it_arrives() {
     let bytes = b"*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$500000\r\nvvv";
     let (mut decoder, mut ranges) = (Decoder::new(), vec![]);
     assert_eq!(decoder.decode(bytes, LIMITS, &mut ranges), Ok(Decoded::Incomplete));
-    let awaited = decoder.awaited(bytes, LIMITS).expect("a value is pending");
-    assert_eq!((awaited.args.len(), awaited.len), (2, 500_000));
-    assert_eq!(&bytes[awaited.line..awaited.start], b"$500000\r\n");
+    let pending = decoder.pending_arg(bytes, LIMITS).expect("a value is pending");
+    assert_eq!((pending.args.len(), pending.len), (2, 500_000));
+    assert_eq!(&bytes[pending.line..pending.start], b"$500000\r\n");
     let mut decoder = Decoder::new();
     assert_eq!(decoder.decode(&bytes[..25], LIMITS, &mut ranges), Ok(Decoded::Incomplete));
-    assert!(decoder.awaited(&bytes[..25], LIMITS).is_none(), "the length line is incomplete");
+    assert!(decoder.pending_arg(&bytes[..25], LIMITS).is_none(), "the length line is incomplete");
 }
 
 #[test]
-fn commands_are_found_by_their_names_in_any_case() {
+fn command_lookup_is_case_insensitive() {
     for (idx, command) in COMMANDS.iter().enumerate() {
         assert_eq!(command.id as usize, idx);
         assert_eq!(find(command.name.as_bytes()), Some(command.id), "{}", command.name);
@@ -160,9 +160,9 @@ fn commands_are_found_by_their_names_in_any_case() {
 }
 
 #[test]
-fn keys_stand_where_the_table_says() {
+fn key_positions_and_arity_follow_the_table() {
     let keys = |name: &str, count| -> Vec<usize> {
-        find(name.as_bytes()).map_or(vec![], |id| id.command().key_words(count).collect())
+        find(name.as_bytes()).map_or(vec![], |id| id.command().key_idxs(count).collect())
     };
     assert_eq!(keys("get", 2), [1]);
     assert_eq!(keys("set", 5), [1]);
@@ -171,14 +171,14 @@ fn keys_stand_where_the_table_says() {
     assert_eq!(keys("rename", 3), [1, 2]);
     assert_eq!(keys("ping", 2), [0usize; 0]);
     let takes = |command: &Command, counts: &[usize]| -> Vec<bool> {
-        counts.iter().map(|count| command.takes(*count)).collect()
+        counts.iter().map(|count| command.accepts_arity(*count)).collect()
     };
     assert_eq!(takes(find(b"get").expect("known").command(), &[1, 2, 3]), [false, true, false]);
     assert_eq!(takes(find(b"set").expect("known").command(), &[2, 3, 9]), [false, true, true]);
 }
 
 #[test]
-fn protocol_errors_have_the_texts_of_redis() {
+fn protocol_error_texts_match_redis() {
     for (bytes, error, text) in [
         ("*x\r\n", DecodeError::BadArgCount, "invalid multibulk length"),
         ("*1048577\r\n", DecodeError::BadArgCount, "invalid multibulk length"),
@@ -200,14 +200,14 @@ fn protocol_errors_have_the_texts_of_redis() {
 }
 
 #[test]
-fn a_web_page_cannot_talk_to_the_resp_port() {
+fn http_on_the_resp_port_is_rejected() {
     for line in ["POST / HTTP/1.1\r\n", "post /x\n", "Host: localhost\r\n", "HOST: x\r\n"] {
         check(line, &[], Some(DecodeError::CrossProtocol));
     }
 }
 
 #[test]
-fn lines_without_an_end_are_refused() {
+fn unterminated_lines_are_rejected() {
     for (start, error) in [
         ("x", DecodeError::InlineTooLong),
         ("*", DecodeError::CountTooLong),
@@ -219,7 +219,7 @@ fn lines_without_an_end_are_refused() {
 }
 
 #[test]
-fn who_has_not_authenticated_may_send_little() {
+fn unauthenticated_clients_have_lower_limits() {
     let many = b"*11\r\n";
     assert_eq!(
         decode_in_pieces(many, &[], LIMITS_UNAUTHENTICATED).1,
@@ -233,7 +233,7 @@ fn who_has_not_authenticated_may_send_little() {
 }
 
 #[test]
-fn arbitrary_bytes_mean_the_same_however_they_are_split() {
+fn arbitrary_input_decodes_the_same_for_any_split() {
     let mut prng = Prng::new(5);
     let parts: [&[u8]; 12] = [
         b"*",
@@ -266,11 +266,11 @@ fn arbitrary_bytes_mean_the_same_however_they_are_split() {
 }
 
 #[test]
-fn a_command_that_begins_as_one_before_it_is_read_the_same() {
+fn prefix_cache_matches_the_full_decoder() {
     let mut prng = Prng::new(6);
     let mut below = |bound| usize::try_from(prng.below(bound)).expect("small");
     let names = ["GET", "get", "SET", "EXPIRE", "INCRBYFLOAT", "PING", "MGET"];
-    let (mut repeat, mut repeated) = (Repeat::new(), 0);
+    let (mut cache, mut repeated) = (PrefixCache::new(), 0);
     let (mut name, mut count) = ("GET", 1);
     for _ in 0..10_000 {
         if below(3) == 0 {
@@ -285,7 +285,7 @@ fn a_command_that_begins_as_one_before_it_is_read_the_same() {
         let bytes = &bytes.as_bytes()[..bytes.len() - below(3)];
         let (at, mut expected, mut args) = ("noise".len(), Vec::new(), vec![0..1, 1..2]);
         let decoded = Decoder::new().decode(&bytes[at..], LIMITS, &mut expected);
-        let found = repeat.decode(bytes, at, LIMITS, &mut args);
+        let found = cache.decode(bytes, at, LIMITS, &mut args);
         if let Some((command, next)) = found {
             repeated += 1;
             assert_eq!(decoded, Ok(Decoded::Command { used: next - at }));
@@ -295,20 +295,20 @@ fn a_command_that_begins_as_one_before_it_is_read_the_same() {
                 assert_eq!(bytes[arg.clone()], bytes[at..][expected.clone()]);
             }
             let few = Limits { args_max: count, ..LIMITS };
-            assert_eq!(repeat.decode(bytes, at, few, &mut args), None, "over the limit");
+            assert_eq!(cache.decode(bytes, at, few, &mut args), None, "over the limit");
         } else {
             assert_eq!(args, [0..1, 1..2], "nothing was appended");
         }
         if let (Ok(Decoded::Command { .. }), Some(command)) = (decoded, find(name.as_bytes())) {
             let args: Vec<_> = expected.iter().map(|arg| arg.start + at..arg.end + at).collect();
-            repeat.remember(bytes, at, &args, command);
+            cache.remember(bytes, at, &args, command);
         }
     }
     assert!(repeated > 500, "only {repeated} cache hits");
 }
 
 #[test]
-fn heads_say_every_length() {
+fn bulk_header_encodes_every_length() {
     for len in (0..1200).chain([65_535, 65_536, 10_000_000]) {
         let mut out = vec![b'x'];
         Encoder::new(&mut out, Protocol::Two).bulk_head(len);
@@ -317,7 +317,7 @@ fn heads_say_every_length() {
 }
 
 #[test]
-fn replies_are_worded_in_the_clients_version() {
+fn replies_are_encoded_in_the_negotiated_version() {
     for (protocol, expected) in [
         (
             Protocol::Two,

@@ -2,9 +2,9 @@
 //! body.
 
 use ringhold_wire::http::encode;
-use ringhold_wire::http::response::{Asked, Body, Framing, Head, ResponseError};
+use ringhold_wire::http::response::{Body, Framing, Head, RequestMethod, ResponseError};
 
-use super::{Broken, Operation, Sink, Template, Waiting};
+use super::{Operation, PendingRequest, ProtocolError, Sink, Template};
 use crate::bench::keys::KeyPattern;
 use crate::bench::settings::Framing as Fields;
 use crate::bench::tally::Outcome;
@@ -38,13 +38,15 @@ pub(super) fn templates(
 }
 
 /// Consumes one response and returns its length, or `None` if it is incomplete.
-pub(super) fn answer(
+pub(super) fn consume_response(
     bytes: &[u8],
     values: &Values,
     sink: &mut Sink<'_>,
-) -> Result<Option<usize>, Broken> {
+) -> Result<Option<usize>, ProtocolError> {
     let request = sink.first()?;
-    let Some(head) = sink.progress.head.decode(bytes, Asked::Other).map_err(broken)? else {
+    let Some(head) =
+        sink.progress.head.decode(bytes, RequestMethod::Other).map_err(protocol_error)?
+    else {
         return Ok(None);
     };
     let rest = &bytes[head.bytes.len()..];
@@ -59,29 +61,39 @@ pub(super) fn answer(
             check(head, &body, request, values, sink);
             len
         }
-        Framing::UntilClose => return Err(Broken::NotAnAnswer),
+        Framing::UntilClose => return Err(ProtocolError::Malformed),
     };
-    if head.is_keep_alive { Ok(Some(head.bytes.len() + body_len)) } else { Err(Broken::Closing) }
+    if head.is_keep_alive {
+        Ok(Some(head.bytes.len() + body_len))
+    } else {
+        Err(ProtocolError::Closing)
+    }
 }
 
-fn check(head: Head<'_>, body: &[u8], request: Waiting, values: &Values, sink: &mut Sink<'_>) {
+fn check(
+    head: Head<'_>,
+    body: &[u8],
+    request: PendingRequest,
+    values: &Values,
+    sink: &mut Sink<'_>,
+) {
     match (request.operation, head.status) {
-        (Operation::Get, 200) if values.of(request.number).is(body) => sink.answer(Outcome::Hit),
-        (Operation::Get, 404) => sink.answer(Outcome::Miss),
-        (Operation::Set, 200 | 201 | 204) => sink.answer(Outcome::Stored),
+        (Operation::Get, 200) if values.of(request.number).is(body) => sink.complete(Outcome::Hit),
+        (Operation::Get, 404) => sink.complete(Outcome::Miss),
+        (Operation::Set, 200 | 201 | 204) => sink.complete(Outcome::Stored),
         // An interim response: the final one is still to come.
         (_, 100..=199) => {}
-        (_, 200..=399) => sink.answer(Outcome::Wrong),
+        (_, 200..=399) => sink.complete(Outcome::Wrong),
         (_, status) => sink.refuse(&format!("status {status}")),
     }
 }
 
 /// Decodes a chunked body. Returns the content and the encoded length, or `None` if it is
 /// incomplete.
-fn chunks(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Broken> {
+fn chunks(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, ProtocolError> {
     let (mut body, mut content, mut used) = (Body::new(Framing::Chunked), Vec::new(), 0);
     loop {
-        let piece = body.decode(&bytes[used..]).map_err(broken)?;
+        let piece = body.decode(&bytes[used..]).map_err(protocol_error)?;
         content.extend_from_slice(piece.content);
         used += piece.used;
         if piece.is_last {
@@ -93,6 +105,10 @@ fn chunks(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Broken> {
     }
 }
 
-fn broken(error: ResponseError) -> Broken {
-    if error == ResponseError::HeadTooLong { Broken::HeadTooLong } else { Broken::NotAnAnswer }
+fn protocol_error(error: ResponseError) -> ProtocolError {
+    if error == ResponseError::HeadTooLong {
+        ProtocolError::HeadTooLong
+    } else {
+        ProtocolError::Malformed
+    }
 }

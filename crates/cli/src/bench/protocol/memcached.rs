@@ -3,7 +3,7 @@
 //! The reply to `get` lists the keys that were found, in request order, followed by `END`. Skipped
 //! keys are misses.
 
-use super::{Broken, Operation, Sink, Template, decimal, line};
+use super::{Operation, ProtocolError, Sink, Template, decimal, line};
 use crate::bench::keys::KeyPattern;
 use crate::bench::tally::Outcome;
 use crate::bench::values::Values;
@@ -21,12 +21,12 @@ pub(super) fn templates(pattern: &KeyPattern, ttl_s: u64) -> (Template, Template
 }
 
 /// Consumes one line or one value and returns its length, or `None` if it is incomplete.
-pub(super) fn answer(
+pub(super) fn consume_reply(
     bytes: &[u8],
     values: &Values,
     is_key: impl Fn(u64, &[u8]) -> bool,
     sink: &mut Sink<'_>,
-) -> Result<Option<usize>, Broken> {
+) -> Result<Option<usize>, ProtocolError> {
     let request = sink.first()?;
     let Some(head) = line(bytes)? else { return Ok(None) };
     let head_len = head.len() + 2;
@@ -34,17 +34,17 @@ pub(super) fn answer(
         let mut words = text.split(|byte| *byte == b' ');
         let (key, _flags, len) = (words.next(), words.next(), words.next());
         let (Some(key), Some(len)) = (key, len.and_then(decimal)) else {
-            return Err(Broken::NotAnAnswer);
+            return Err(ProtocolError::Malformed);
         };
         let Some(body) = bytes.get(head_len..head_len + len + 2) else { return Ok(None) };
-        let body = body.strip_suffix(b"\r\n").ok_or(Broken::NotAnAnswer)?;
-        found(key, body, values, is_key, sink);
+        let body = body.strip_suffix(b"\r\n").ok_or(ProtocolError::Malformed)?;
+        record_value(key, body, values, is_key, sink);
         return Ok(Some(head_len + len + 2));
     }
     match (head, request.operation) {
-        (b"END", Operation::Get) => finish(sink, |sink| sink.answer(Outcome::Miss)),
-        (b"STORED", Operation::Set) => sink.answer(Outcome::Stored),
-        (b"END" | b"STORED", _) => sink.answer(Outcome::Wrong),
+        (b"END", Operation::Get) => finish(sink, |sink| sink.complete(Outcome::Miss)),
+        (b"STORED", Operation::Set) => sink.complete(Outcome::Stored),
+        (b"END" | b"STORED", _) => sink.complete(Outcome::Wrong),
         (text, operation) if is_refusal(text) => {
             let word = text.split(|byte| *byte == b' ').next().unwrap_or(text);
             let kind = format!("answer {}", String::from_utf8_lossy(word));
@@ -53,7 +53,7 @@ pub(super) fn answer(
                 Operation::Set => sink.refuse(&kind),
             }
         }
-        _ => return Err(Broken::NotAnAnswer),
+        _ => return Err(ProtocolError::Malformed),
     }
     Ok(Some(head_len))
 }
@@ -67,14 +67,14 @@ fn is_refusal(text: &[u8]) -> bool {
 
 /// Handles a returned value, counting the keys requested before it as misses. If it is the
 /// command's last key, its request stays queued as a [`FOUND`] marker until `END` arrives.
-fn found(
+fn record_value(
     key: &[u8],
     body: &[u8],
     values: &Values,
     is_key: impl Fn(u64, &[u8]) -> bool,
     sink: &mut Sink<'_>,
 ) {
-    while let Some(request) = sink.waiting.front().copied() {
+    while let Some(request) = sink.pending.front().copied() {
         if request.number == FOUND || request.operation == Operation::Set {
             // A value after the last key, or in reply to a write, was never requested.
             sink.tally.record(Outcome::Wrong, 0);
@@ -88,12 +88,12 @@ fn found(
         if request.is_last {
             let outcome = if outcome == Outcome::Miss { Outcome::Wrong } else { outcome };
             sink.tally.record(outcome, sink.now_ns.saturating_sub(request.since_ns));
-            if let Some(marker) = sink.waiting.front_mut() {
+            if let Some(marker) = sink.pending.front_mut() {
                 marker.number = FOUND;
             }
             return;
         }
-        sink.answer(outcome);
+        sink.complete(outcome);
         if outcome != Outcome::Miss {
             return;
         }
@@ -105,9 +105,9 @@ const FOUND: u64 = u64::MAX;
 
 /// Completes the oldest command, calling `end` for each of its keys that has no result yet.
 fn finish(sink: &mut Sink<'_>, mut end: impl FnMut(&mut Sink<'_>)) {
-    while let Some(request) = sink.waiting.front().copied() {
+    while let Some(request) = sink.pending.front().copied() {
         if request.number == FOUND {
-            sink.waiting.pop_front();
+            sink.pending.pop_front();
         } else {
             end(sink);
         }

@@ -5,7 +5,7 @@ use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::{Item, ReplyError};
 
-use super::{Broken, Operation, Sink, Template};
+use super::{Operation, ProtocolError, Sink, Template};
 use crate::bench::keys::KeyPattern;
 use crate::bench::tally::Outcome;
 use crate::bench::values::Values;
@@ -44,34 +44,36 @@ pub(super) fn auth(password: &str) -> Vec<u8> {
 }
 
 /// Consumes one reply and returns its length, or `None` if it is incomplete.
-pub(super) fn answer(
+pub(super) fn consume_reply(
     bytes: &[u8],
     values: &Values,
     sink: &mut Sink<'_>,
-) -> Result<Option<usize>, Broken> {
+) -> Result<Option<usize>, ProtocolError> {
     let request = sink.first()?;
-    let Some(reply) = sink.progress.reply.decode(bytes).map_err(broken)? else { return Ok(None) };
+    let Some(reply) = sink.progress.reply.decode(bytes).map_err(protocol_error)? else {
+        return Ok(None);
+    };
     match (reply.head, request.operation) {
         (Item::Bulk(body), Operation::Get) if values.of(request.number).is(body) => {
-            sink.answer(Outcome::Hit);
+            sink.complete(Outcome::Hit);
         }
-        (Item::Null, Operation::Get) => sink.answer(Outcome::Miss),
-        (Item::Simple(b"OK"), Operation::Set) => sink.answer(Outcome::Stored),
+        (Item::Null, Operation::Get) => sink.complete(Outcome::Miss),
+        (Item::Simple(b"OK"), Operation::Set) => sink.complete(Outcome::Stored),
         (Item::Error(text), _) => {
             let word = text.split(|byte| *byte == b' ').next().unwrap_or(text);
             sink.refuse(&format!("answer {}", String::from_utf8_lossy(word)));
         }
         // A push message is not a reply to any request.
         (Item::Push(_), _) => {}
-        _ => sink.answer(Outcome::Wrong),
+        _ => sink.complete(Outcome::Wrong),
     }
     Ok(Some(reply.bytes.len()))
 }
 
-fn broken(error: ReplyError) -> Broken {
+fn protocol_error(error: ReplyError) -> ProtocolError {
     if matches!(error, ReplyError::LineTooLong { .. }) {
-        Broken::HeadTooLong
+        ProtocolError::HeadTooLong
     } else {
-        Broken::NotAnAnswer
+        ProtocolError::Malformed
     }
 }

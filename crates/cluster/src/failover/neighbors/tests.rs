@@ -6,10 +6,10 @@ use ringhold_types::id::{Incarnation, MapIdx, Member};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 
-use super::{NEIGHBOURS, peers};
+use super::{NEIGHBORS, peers};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName};
-use crate::map::{ClusterId, Founding, Map, Settings, SlotConfig};
+use crate::map::{BootstrapParams, ClusterId, Map, Settings, SlotConfig};
 
 const TERM: u64 = 3;
 
@@ -17,15 +17,16 @@ const TERM: u64 = 3;
 /// to `each`.
 fn random_maps(seed: u64, mut each: impl FnMut(&Map)) {
     let mut prng = Prng::new(seed);
-    let settings = Settings::STANDARD;
+    let settings = Settings::DEFAULT;
     let name = |node: u64| NodeName::new(&format!("n{node}")).expect("the name is valid");
     let announced = |nonce: u64| Announcement::of(nonce.into(), nonce, "peer");
-    let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-    let mut map = Map::founded(founding, name(1), announced(1));
+    let bootstrap = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
+    let mut map = Map::bootstrap(bootstrap, name(1), announced(1));
     for step in 0..400 {
         let node = 1 + prng.below(14);
         let commands = if step < 40 || prng.chance(1, 20) {
-            let after = map.named(&name(node)).map_or(Incarnation(0), |(_, it)| it.incarnation);
+            let after =
+                map.node_by_name(&name(node)).map_or(Incarnation(0), |(_, it)| it.incarnation);
             let announced = Box::new(announced(1000 + step));
             vec![Command::Register { name: name(node), after, announced }]
         } else {
@@ -50,13 +51,13 @@ fn random_command(map: &Map, prng: &mut Prng) -> Option<Command> {
         members.get(at).copied()
     };
     let (live, in_sync) = (one_of(map.members().collect())?, one_of(config.isr.to_vec())?);
-    let filling = one_of(config.filling.iter().map(|filling| filling.member).collect());
+    let filling = one_of(config.transfer_targets.iter().map(|filling| filling.member).collect());
     let by = config.primary?;
     Some(match prng.below(8) {
-        0 | 1 => Command::SetFilling { batch, members: vec![live], term: TERM },
+        0 | 1 => Command::SetTransferTargets { batch, members: vec![live], term: TERM },
         2 | 3 => {
             let who = filling?;
-            Command::AddReplica { batch, by, who, transfer_id: config.transfer_id_of(who)? }
+            Command::AddReplica { batch, by, target: who, transfer_id: config.transfer_id_of(who)? }
         }
         4 => Command::RemoveReplica { batch, by, victim: in_sync, is_planned: true },
         5 => Command::TakeOver { batch, by: in_sync },
@@ -70,13 +71,14 @@ fn naive(map: &Map, member: Member) -> BTreeSet<Member> {
     let members: Vec<Member> = map.members().collect();
     let mut peers = BTreeSet::new();
     if let Some(at) = members.iter().position(|other| *other == member) {
-        let apart = |other: usize| at.abs_diff(other).min(members.len() - at.abs_diff(other));
-        peers
-            .extend((0..members.len()).filter(|&it| apart(it) <= NEIGHBOURS).map(|it| members[it]));
+        let distance = |other: usize| at.abs_diff(other).min(members.len() - at.abs_diff(other));
+        peers.extend(
+            (0..members.len()).filter(|&it| distance(it) <= NEIGHBORS).map(|it| members[it]),
+        );
     }
     for slot in Slot::all() {
         let config = map.slot(slot);
-        let filling = config.filling.iter().map(|filling| filling.member);
+        let filling = config.transfer_targets.iter().map(|filling| filling.member);
         let holders: Vec<Member> = config.isr.iter().copied().chain(filling).collect();
         if holders.contains(&member) && map.is_alive(member) {
             peers.extend(holders.into_iter().filter(|other| map.is_alive(*other)));
@@ -87,7 +89,7 @@ fn naive(map: &Map, member: Member) -> BTreeSet<Member> {
 }
 
 #[test]
-fn peers_are_those_of_every_slot() {
+fn peers_match_a_naive_scan_of_all_slots() {
     for seed in 0..4 {
         let mut known = BTreeSet::new();
         random_maps(seed, |map| {

@@ -10,7 +10,9 @@ use super::{Batch, Command};
 use crate::codec::{Decode, Encode};
 use crate::map::node::{Addresses, Announcement, NodeName, NodeState};
 use crate::map::slot_set::SlotSet;
-use crate::map::{AckMode, ClusterId, FOUNDER, Founding, Map, NamespaceRecord, Settings};
+use crate::map::{
+    AckMode, BootstrapParams, ClusterId, FIRST_MEMBER, Map, NamespaceRecord, Settings,
+};
 
 const TERM: u64 = 7;
 
@@ -30,13 +32,13 @@ struct Log {
 impl Log {
     /// Creates a cluster of `nodes` nodes in which the first owns every slot.
     fn of(nodes: u128) -> Self {
-        let founding = Founding {
+        let params = BootstrapParams {
             cluster: ClusterId(9),
             hash_seed: 3,
-            settings: Settings::STANDARD,
+            settings: Settings::DEFAULT,
             slots: SLOTS,
         };
-        let mut log = Self { map: Map::founded(founding, name("n1"), announced(1)) };
+        let mut log = Self { map: Map::bootstrap(params, name("n1"), announced(1)) };
         for nonce in 2..=nodes {
             log.register(&format!("n{nonce}"), 0, nonce);
         }
@@ -75,14 +77,14 @@ impl Log {
         Batch { slots: SlotSet::from_iter([slot]), as_of: self.map.idx }
     }
 
-    /// Syncs `slot` to `who` and adds that member to the in-sync set.
-    fn add(&mut self, slot: Slot, who: Member) {
+    /// Syncs `slot` to `target` and adds that member to the in-sync set.
+    fn add(&mut self, slot: Slot, target: Member) {
         let (batch, term) = (self.batch(slot), TERM);
-        assert!(self.apply(Command::SetFilling { batch, members: vec![who], term }));
+        assert!(self.apply(Command::SetTransferTargets { batch, members: vec![target], term }));
         let by = self.map.slot(slot).primary.expect("slot has a primary");
-        let stint = self.map.slot(slot).transfer_id_of(who).expect("member is syncing");
+        let transfer_id = self.map.slot(slot).transfer_id_of(target).expect("member is syncing");
         let batch = self.batch(slot);
-        assert!(self.apply(Command::AddReplica { batch, by, who, transfer_id: stint }));
+        assert!(self.apply(Command::AddReplica { batch, by, target, transfer_id }));
     }
 }
 
@@ -93,12 +95,12 @@ fn member(node: u32) -> Member {
 const SLOT: Slot = Slot::MIN;
 
 #[test]
-fn a_process_registers_once_and_a_newer_one_proves_the_older_dead() {
+fn registration_is_idempotent_and_supersedes_the_old_process() {
     let mut log = Log::of(1);
     assert!(log.register("n2", 0, 20));
     assert!(!log.register("n2", 0, 20), "a repeated registration has no effect");
     assert!(!log.register("n2", 0, 21), "the process has not seen the previous incarnation");
-    assert_eq!(log.map.named(&name("n2")).map(|(id, _)| id), Some(NodeId(2)));
+    assert_eq!(log.map.node_by_name(&name("n2")).map(|(id, _)| id), Some(NodeId(2)));
     assert!(log.register("n2", 1, 22));
     let second = Member { node: NodeId(2), incarnation: Incarnation(2) };
     assert!(log.map.is_alive(second) && log.map.is_proven_dead(member(2)));
@@ -112,7 +114,7 @@ fn a_process_registers_once_and_a_newer_one_proves_the_older_dead() {
 }
 
 #[test]
-fn a_member_is_declared_dead_in_the_term_it_was_measured_in() {
+fn declare_dead_applies_only_in_its_own_term() {
     let mut log = Log::of(2);
     let dead = member(2);
     assert!(!log.apply(Command::DeclareDead { member: dead, term: Some(TERM - 1) }));
@@ -129,12 +131,12 @@ fn a_member_is_declared_dead_in_the_term_it_was_measured_in() {
 /// A member that was partitioned before auto-reset was enabled keeps serving, so its slots must not
 /// be reset elsewhere.
 #[test]
-fn silence_ends_only_who_knows_that_it_needs_a_metadata_lease() {
+fn timeout_kills_only_members_that_use_a_metadata_lease() {
     let mut log = Log::of(2);
     log.add(SLOT, member(2));
     let death = || Command::DeclareDead { member: member(2), term: Some(TERM) };
     let switch = |is_auto_reset| Command::SetCluster {
-        settings: Settings { is_auto_reset, ..Settings::STANDARD },
+        settings: Settings { is_auto_reset, ..Settings::DEFAULT },
     };
     log.apply(switch(false));
     assert!(!log.apply(death()), "the failure was observed before the setting changed");
@@ -153,7 +155,7 @@ fn silence_ends_only_who_knows_that_it_needs_a_metadata_lease() {
 }
 
 #[test]
-fn nodes_are_replaced_under_new_names_without_end() {
+fn old_dead_nodes_are_pruned_as_new_names_register() {
     let mut log = Log::of(1);
     let last = 100 + u32::try_from(NODES_MAX).expect("few");
     for node in 2..=last {
@@ -177,7 +179,7 @@ fn nodes_are_replaced_under_new_names_without_end() {
 }
 
 #[test]
-fn a_primary_removes_a_backup_of_the_configuration_it_knows() {
+fn remove_replica_requires_the_live_primary_and_current_config() {
     let mut log = Log::of(3);
     log.add(SLOT, member(2));
     let remove = |log: &mut Log, by, victim, as_of| {
@@ -185,29 +187,35 @@ fn a_primary_removes_a_backup_of_the_configuration_it_knows() {
         log.apply(Command::RemoveReplica { batch, by, victim, is_planned: false })
     };
     let now = log.map.idx;
-    assert!(!remove(&mut log, member(2), FOUNDER, now), "only the primary may remove a backup");
-    assert!(!remove(&mut log, FOUNDER, FOUNDER, now), "the primary cannot remove itself");
-    assert!(!remove(&mut log, FOUNDER, member(3), now), "the member is not in sync");
+    assert!(
+        !remove(&mut log, member(2), FIRST_MEMBER, now),
+        "only the primary may remove a backup"
+    );
+    assert!(!remove(&mut log, FIRST_MEMBER, FIRST_MEMBER, now), "the primary cannot remove itself");
+    assert!(!remove(&mut log, FIRST_MEMBER, member(3), now), "the member is not in sync");
     let old = MapIdx(log.map.slot(SLOT).ver.0 - 1);
     assert!(
-        !remove(&mut log, FOUNDER, member(2), old),
+        !remove(&mut log, FIRST_MEMBER, member(2), old),
         "the command predates the slot's last change"
     );
-    assert!(remove(&mut log, FOUNDER, member(2), now));
-    assert_eq!(log.map.slot(SLOT).isr[..], [FOUNDER]);
+    assert!(remove(&mut log, FIRST_MEMBER, member(2), now));
+    assert_eq!(log.map.slot(SLOT).isr[..], [FIRST_MEMBER]);
     log.add(SLOT, member(2));
     let now = log.map.idx;
-    assert!(log.apply(Command::DeclareDead { member: FOUNDER, term: None }));
-    assert!(!remove(&mut log, FOUNDER, member(2), now), "a dead primary cannot remove a backup");
+    assert!(log.apply(Command::DeclareDead { member: FIRST_MEMBER, term: None }));
+    assert!(
+        !remove(&mut log, FIRST_MEMBER, member(2), now),
+        "a dead primary cannot remove a backup"
+    );
 }
 
 #[test]
-fn an_in_sync_backup_takes_over_and_nobody_else() {
+fn only_an_in_sync_backup_can_take_over() {
     let mut log = Log::of(3);
     log.add(SLOT, member(2));
     let (epoch, batch) = (log.map.slot(SLOT).epoch, log.batch(SLOT));
     assert!(!log.apply(Command::TakeOver { batch: batch.clone(), by: member(3) }));
-    assert!(!log.apply(Command::TakeOver { batch: batch.clone(), by: FOUNDER }));
+    assert!(!log.apply(Command::TakeOver { batch: batch.clone(), by: FIRST_MEMBER }));
     assert!(log.apply(Command::TakeOver { batch: batch.clone(), by: member(2) }));
     let config = log.map.slot(SLOT).clone();
     assert_eq!((config.primary, config.epoch), (Some(member(2)), epoch.next()));
@@ -219,82 +227,110 @@ fn an_in_sync_backup_takes_over_and_nobody_else() {
 }
 
 #[test]
-fn who_was_filled_in_this_stint_is_added() {
+fn add_replica_requires_the_current_transfer_id() {
     let mut log = Log::of(3);
     let (batch, term) = (log.batch(SLOT), TERM);
-    let fill = |members| Command::SetFilling { batch: batch.clone(), members, term };
-    assert!(!log.apply(fill(vec![FOUNDER])), "an in-sync member cannot be a transfer target");
-    assert!(!log.apply(fill(vec![member(9)])), "an unknown member cannot be a transfer target");
-    assert!(!log.apply(fill(vec![member(2), member(2)])), "duplicate targets are rejected");
-    assert!(!log.apply(Command::SetFilling {
+    let set_targets = |members| Command::SetTransferTargets { batch: batch.clone(), members, term };
+    assert!(
+        !log.apply(set_targets(vec![FIRST_MEMBER])),
+        "an in-sync member cannot be a transfer target"
+    );
+    assert!(
+        !log.apply(set_targets(vec![member(9)])),
+        "an unknown member cannot be a transfer target"
+    );
+    assert!(!log.apply(set_targets(vec![member(2), member(2)])), "duplicate targets are rejected");
+    assert!(!log.apply(Command::SetTransferTargets {
         batch: batch.clone(),
         members: vec![member(2)],
         term: 1
     }));
-    assert!(log.apply(fill(vec![member(2)])));
-    let stint = log.map.idx;
-    assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(stint));
+    assert!(log.apply(set_targets(vec![member(2)])));
+    let transfer_id = log.map.idx;
+    assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(transfer_id));
     let batch = log.batch(SLOT);
-    assert!(log.apply(Command::SetFilling { batch, members: vec![member(3), member(2)], term }));
+    assert!(log.apply(Command::SetTransferTargets {
+        batch,
+        members: vec![member(3), member(2)],
+        term
+    }));
     assert_eq!(
         log.map.slot(SLOT).transfer_id_of(member(2)),
-        Some(stint),
+        Some(transfer_id),
         "the target keeps its transfer id"
     );
-    let add = |log: &mut Log, by, who, stint| {
+    let add = |log: &mut Log, by, target, transfer_id| {
         let batch = log.batch(SLOT);
-        log.apply(Command::AddReplica { batch, by, who, transfer_id: stint })
+        log.apply(Command::AddReplica { batch, by, target, transfer_id })
     };
-    assert!(!add(&mut log, member(3), member(2), stint), "only the primary may add a replica");
-    assert!(!add(&mut log, FOUNDER, member(3), stint), "wrong transfer id");
-    assert!(add(&mut log, FOUNDER, member(2), stint));
-    assert_eq!(log.map.slot(SLOT).isr[..], [FOUNDER, member(2)]);
+    assert!(
+        !add(&mut log, member(3), member(2), transfer_id),
+        "only the primary may add a replica"
+    );
+    assert!(!add(&mut log, FIRST_MEMBER, member(3), transfer_id), "wrong transfer id");
+    assert!(add(&mut log, FIRST_MEMBER, member(2), transfer_id));
+    assert_eq!(log.map.slot(SLOT).isr[..], [FIRST_MEMBER, member(2)]);
     assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), None);
-    let stint = log.map.slot(SLOT).transfer_id_of(member(3)).expect("member is still syncing");
+    let transfer_id =
+        log.map.slot(SLOT).transfer_id_of(member(3)).expect("member is still syncing");
     assert!(log.apply(Command::DeclareDead { member: member(3), term: None }));
-    assert!(!add(&mut log, FOUNDER, member(3), stint), "a dead member cannot be added");
+    assert!(!add(&mut log, FIRST_MEMBER, member(3), transfer_id), "a dead member cannot be added");
 }
 
 #[test]
-fn a_primary_hands_over_to_one_in_sync() {
+fn hand_over_requires_an_in_sync_successor() {
     let mut log = Log::of(3);
     log.add(SLOT, member(2));
     let batch = log.batch(SLOT);
-    assert!(!log.apply(Command::HandOver { batch: batch.clone(), by: FOUNDER, to: member(3) }));
-    assert!(!log.apply(Command::HandOver { batch: batch.clone(), by: member(2), to: FOUNDER }));
-    assert!(!log.apply(Command::HandOver { batch: batch.clone(), by: FOUNDER, to: FOUNDER }));
-    assert!(log.apply(Command::HandOver { batch, by: FOUNDER, to: member(2) }));
+    assert!(!log.apply(Command::HandOver {
+        batch: batch.clone(),
+        by: FIRST_MEMBER,
+        to: member(3)
+    }));
+    assert!(!log.apply(Command::HandOver {
+        batch: batch.clone(),
+        by: member(2),
+        to: FIRST_MEMBER
+    }));
+    assert!(!log.apply(Command::HandOver {
+        batch: batch.clone(),
+        by: FIRST_MEMBER,
+        to: FIRST_MEMBER
+    }));
+    assert!(log.apply(Command::HandOver { batch, by: FIRST_MEMBER, to: member(2) }));
     let config = log.map.slot(SLOT);
     assert!(config.is_clean && config.primary == Some(member(2)));
-    assert_eq!(config.isr[..], [FOUNDER, member(2)], "the old primary stays in sync");
+    assert_eq!(config.isr[..], [FIRST_MEMBER, member(2)], "the old primary stays in sync");
 }
 
 #[test]
-fn a_slot_is_reset_only_when_every_copy_is_dead() {
+fn reset_requires_every_replica_to_be_dead() {
     let mut log = Log::of(3);
     log.add(SLOT, member(2));
     let reset = |log: &mut Log, to, term| {
         let batch = log.batch(SLOT);
         log.apply(Command::Reset { batch, to, term })
     };
-    assert!(log.apply(Command::DeclareDead { member: FOUNDER, term: None }));
+    assert!(log.apply(Command::DeclareDead { member: FIRST_MEMBER, term: None }));
     assert!(!reset(&mut log, member(3), TERM), "one replica is alive");
     assert!(log.register("n2", 1, 22), "the restart proves that the replica is lost");
     assert!(!reset(&mut log, member(3), TERM + 1), "observed in another term");
-    assert!(!reset(&mut log, FOUNDER, TERM), "the new primary is dead");
+    assert!(!reset(&mut log, FIRST_MEMBER, TERM), "the new primary is dead");
     assert!(reset(&mut log, member(3), TERM));
     let config = log.map.slot(SLOT);
     assert_eq!((config.generation, config.primary), (Generation(2), Some(member(3))));
-    assert!(config.isr[..] == [member(3)] && config.filling.is_empty() && !config.is_clean);
+    assert!(
+        config.isr[..] == [member(3)] && config.transfer_targets.is_empty() && !config.is_clean
+    );
 }
 
 #[test]
-fn a_member_resigns_its_copy_and_a_live_one_follows() {
+fn resigning_primary_is_succeeded_by_a_live_backup() {
     let mut log = Log::of(3);
     log.add(SLOT, member(2));
     let batch = log.batch(SLOT);
     assert!(!log.apply(Command::Resign { batch: batch.clone(), by: member(3) }));
-    assert!(log.apply(Command::Resign { batch, by: FOUNDER }));
+    assert!(log.apply(Command::Resign { batch, by: FIRST_MEMBER }));
     let config = log.map.slot(SLOT);
     assert!(config.primary == Some(member(2)) && config.is_clean && config.isr[..] == [member(2)]);
     let epoch = config.epoch;
@@ -310,20 +346,20 @@ fn a_member_resigns_its_copy_and_a_live_one_follows() {
 }
 
 #[test]
-fn settings_are_kept_only_in_their_ranges() {
+fn out_of_range_settings_are_ignored() {
     let mut log = Log::of(2);
-    let settings = Settings { replicas: 3, ..Settings::STANDARD };
+    let settings = Settings { replicas: 3, ..Settings::DEFAULT };
     assert!(log.apply(Command::SetCluster { settings }));
     let settings = Settings { replicas: 9, ..settings };
     assert!(!log.apply(Command::SetCluster { settings }));
     let (state, weight) = (NodeState::Draining, Weight::MIN);
     let set = |node| Command::SetNode { node: NodeId(node), state, weight };
     assert!(log.apply(set(2)) && !log.apply(set(7)));
-    assert!(!log.map.node(NodeId(2)).is_some_and(crate::map::node::NodeRecord::takes_data));
+    assert!(!log.map.node(NodeId(2)).is_some_and(crate::map::node::NodeRecord::is_live_data_node));
 }
 
 #[test]
-fn a_zone_is_changed_within_its_length_until_the_next_process_says_another() {
+fn set_zone_checks_length_and_lasts_until_restart() {
     let mut log = Log::of(2);
     let set = |node, zone: &str| Command::SetZone { node: NodeId(node), zone: zone.into() };
     assert!(log.apply(set(2, "b")) && !log.apply(set(2, "b")));
@@ -335,14 +371,14 @@ fn a_zone_is_changed_within_its_length_until_the_next_process_says_another() {
 }
 
 #[test]
-fn databases_follow_the_clusters_ack_until_they_are_told() {
+fn unconfigured_databases_use_the_cluster_ack_mode() {
     let mut log = Log::of(1);
     let record = NamespaceRecord {
         name: "db3".into(),
         ack: AckMode::Strict,
         default_ttl_ms: None,
         quota: None,
-        is_evicted: true,
+        is_evictable: true,
     };
     assert!(log.apply(Command::PutNamespace { record }) && log.map.is_strict());
     let before = log.map.to_bytes();
@@ -359,7 +395,7 @@ fn databases_follow_the_clusters_ack_until_they_are_told() {
 }
 
 #[test]
-fn a_namespace_number_is_never_used_again() {
+fn namespace_ids_are_never_reused() {
     let mut log = Log::of(1);
     let put = |text: &str| Command::PutNamespace {
         record: NamespaceRecord {
@@ -367,7 +403,7 @@ fn a_namespace_number_is_never_used_again() {
             ack: AckMode::Strict,
             default_ttl_ms: None,
             quota: None,
-            is_evicted: true,
+            is_evictable: true,
         },
     };
     assert!(log.apply(put("a")) && !log.apply(put("")));
@@ -383,19 +419,20 @@ fn a_namespace_number_is_never_used_again() {
 }
 
 #[test]
-fn the_death_of_one_of_three_nodes_is_a_few_small_commands() {
+fn takeover_of_many_slots_encodes_compactly() {
     let slots: SlotSet = Slot::all().filter(|slot| slot.number() % 3 != 0).collect();
     assert!(slots.len() > 10_000);
     let batch = Batch { slots, as_of: MapIdx(1) };
-    assert!(Command::TakeOver { batch, by: FOUNDER }.to_bytes().len() < 2100);
+    assert!(Command::TakeOver { batch, by: FIRST_MEMBER }.to_bytes().len() < 2100);
 }
 
 #[test]
-fn any_bytes_are_a_command_or_an_error() {
+fn corrupted_bytes_round_trip_or_fail_to_decode() {
     let mut prng = Prng::new(5);
     let log = Log::of(3);
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
-    let command = Command::SetFilling { batch, members: vec![FOUNDER], term: 1 }.to_bytes();
+    let command =
+        Command::SetTransferTargets { batch, members: vec![FIRST_MEMBER], term: 1 }.to_bytes();
     for round in 0..10_000 {
         let mut bytes = if round % 50 == 0 { log.map.to_bytes() } else { command.clone() };
         for _ in 0..=prng.below(3) {

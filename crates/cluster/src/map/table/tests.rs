@@ -14,7 +14,7 @@ fn first(count: u16) -> (Table, List) {
     let config = SlotConfig { ver: MapIdx(1), generation: Generation(1), ..SlotConfig::default() };
     let mut list = vec![config.clone(); usize::from(count)];
     list.resize(usize::from(SLOTS), SlotConfig::default());
-    (Table::of_first(count, config), list)
+    (Table::with_first(count, config), list)
 }
 
 /// Returns the table and the list after a random change to some of the first `count` slots.
@@ -26,11 +26,11 @@ fn next((table, list): &(Table, List), idx: u64, count: u16, prng: &mut Prng) ->
         slots.filter_map(|slot| u16::try_from(slot).ok().and_then(Slot::new)).collect();
     let spared = prng.below(4);
     let change = |config: &mut SlotConfig| {
-        let is_meant = config.epoch.0 % 4 != spared;
-        if is_meant {
+        let is_selected = config.epoch.0 % 4 != spared;
+        if is_selected {
             (config.ver, config.epoch) = (MapIdx(idx), Epoch(config.epoch.0 + 1));
         }
-        is_meant
+        is_selected
     };
     table.change(&slots, change);
     for slot in slots.iter() {
@@ -40,7 +40,7 @@ fn next((table, list): &(Table, List), idx: u64, count: u16, prng: &mut Prng) ->
 }
 
 #[test]
-fn a_table_says_what_a_list_would() {
+fn table_matches_a_plain_list() {
     for (seed, count) in (0..).zip([SLOTS, 256, 200, 1, SLOTS - 1]) {
         let mut prng = Prng::new(seed);
         let mut versions = vec![first(count)];
@@ -61,8 +61,8 @@ fn a_table_says_what_a_list_would() {
             let shard = back % (1 << log2);
             let is_of_shard = |slot: &Slot| slot.index() % (1 << log2) == shard;
             let is_changed = |slot: &Slot| list[slot.index()] != before[slot.index()];
-            for is_one_log in [true, false] {
-                let changed = table.changed(older, (shard, log2), is_one_log);
+            for is_same_log in [true, false] {
+                let changed = table.changed(older, (shard, log2), is_same_log);
                 assert!(changed.eq(Slot::all().filter(is_of_shard).filter(is_changed)));
             }
             assert_eq!(table == *older, list == *before);

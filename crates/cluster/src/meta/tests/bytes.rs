@@ -20,7 +20,7 @@ fn random_bytes(prng: &mut Prng) -> Vec<u8> {
 }
 
 #[test]
-fn no_bytes_of_a_peer_make_a_node_panic() {
+fn random_peer_input_does_not_panic() {
     let mut prng = Prng::new(1);
     let mut stepped = 0;
     for _ in 0..2_000 {
@@ -30,7 +30,7 @@ fn no_bytes_of_a_peer_make_a_node_panic() {
 }
 
 #[test]
-fn no_bytes_of_a_file_make_a_node_panic() {
+fn random_file_content_does_not_panic() {
     let mut prng = Prng::new(2);
     let mut bytes = vec![2];
     // Three valid records: a commit, an entry, and an entry that replaces it. An inconsistent one

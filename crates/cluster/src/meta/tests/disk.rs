@@ -1,11 +1,11 @@
 //! Tests of log file recovery: a file left by a crash is accepted, and a corrupt file is rejected.
 
-use super::world::{CLUSTER, command, file_of, founded_map, header};
+use super::world::{CLUSTER, command, file_of, header, initial_map};
 use crate::codec::Encode;
 use crate::map::ClusterId;
 use crate::meta::disk::{
-    DiskError, Expected, Fault, Hard, Header, MAGIC, MARK, Recovered, Saved, VERSION, VERSION_MIN,
-    append, file, recover,
+    DiskError, DiskFault, Expected, Header, MAGIC, MARK, PersistentState, Recovered, Saved,
+    VERSION, VERSION_MIN, append, file, recover,
 };
 use crate::meta::entry::{LogEntry, Payload, SavedMap};
 use crate::meta::membership::{Membership, RaftId};
@@ -15,8 +15,8 @@ use crate::meta::{Durability, MetaLog};
 const ANY: Expected = Expected { raft_id: None, cluster: None };
 
 fn saved_map() -> SavedMap {
-    let map = founded_map().to_bytes().into();
-    SavedMap { idx: 1, term: 1, membership: Membership::of_one(RaftId(1)), map }
+    let map = initial_map().to_bytes().into();
+    SavedMap { idx: 1, term: 1, membership: Membership::single_voter(RaftId(1)), map }
 }
 
 fn entry(idx: u64, term: u64) -> LogEntry {
@@ -24,21 +24,21 @@ fn entry(idx: u64, term: u64) -> LogEntry {
     LogEntry { idx, term, payload: Payload::Commands { bytes } }
 }
 
-fn hard(term: u64, commit: u64) -> Hard {
-    Hard { term, vote: RaftId(1), commit }
+fn hard(term: u64, commit: u64) -> PersistentState {
+    PersistentState { term, vote: RaftId(1), commit }
 }
 
 fn first() -> Saved {
     Saved { map: Some(saved_map()), entries: vec![entry(2, 2)], hard: hard(2, 1) }
 }
 
-fn more(entries: &[(u64, u64)], hard: Hard) -> Saved {
+fn later_record(entries: &[(u64, u64)], hard: PersistentState) -> Saved {
     let entries = entries.iter().map(|&(idx, term)| entry(idx, term)).collect();
     Saved { map: None, entries, hard }
 }
 
 /// Returns a file with these records appended, and the offset at which each record ends.
-fn with(records: &[Saved]) -> (Vec<u8>, Vec<usize>) {
+fn file_with(records: &[Saved]) -> (Vec<u8>, Vec<usize>) {
     let mut bytes = file_of(&first());
     let mut ends = vec![bytes.len()];
     for record in records {
@@ -48,18 +48,19 @@ fn with(records: &[Saved]) -> (Vec<u8>, Vec<usize>) {
     (bytes, ends)
 }
 
-fn fault(bytes: &[u8]) -> Fault {
+fn fault(bytes: &[u8]) -> DiskFault {
     recover(bytes, ANY).expect_err("the file is rejected").fault
 }
 
 #[test]
-fn file_says_what_was_written() {
-    let records = [more(&[(3, 2), (4, 2)], hard(2, 2)), more(&[(4, 3), (5, 3)], hard(3, 3))];
-    let (bytes, _) = with(&records);
+fn recovery_returns_what_was_written() {
+    let records =
+        [later_record(&[(3, 2), (4, 2)], hard(2, 2)), later_record(&[(4, 3), (5, 3)], hard(3, 3))];
+    let (bytes, _) = file_with(&records);
     let recovered = recover(&bytes, ANY).expect("valid file");
     let entries = vec![entry(2, 2), entry(3, 2), entry(4, 3), entry(5, 3)];
     let saved = Saved { map: Some(saved_map()), entries, hard: hard(3, 3) };
-    let map = Some(std::sync::Arc::new(founded_map()));
+    let map = Some(std::sync::Arc::new(initial_map()));
     let expected = Recovered { header: header(RaftId(1)), saved, map, len: bytes.len() };
     assert_eq!(recovered, expected);
     assert_eq!(
@@ -69,8 +70,11 @@ fn file_says_what_was_written() {
 }
 
 #[test]
-fn torn_tail_is_cut_wherever_it_is_torn() {
-    let (bytes, ends) = with(&[more(&[(3, 2)], hard(2, 2)), more(&[(4, 2), (5, 2)], hard(2, 3))]);
+fn torn_tail_is_ignored_at_every_offset() {
+    let (bytes, ends) = file_with(&[
+        later_record(&[(3, 2)], hard(2, 2)),
+        later_record(&[(4, 2), (5, 2)], hard(2, 3)),
+    ]);
     for end in ends[0]..bytes.len() {
         let recovered = recover(&bytes[..end], ANY).expect("a torn tail is ignored");
         let whole =
@@ -84,21 +88,22 @@ fn torn_tail_is_cut_wherever_it_is_torn() {
 }
 
 #[test]
-fn damage_before_valid_records_is_refused() {
-    let (bytes, ends) = with(&[more(&[(3, 2)], hard(2, 2)), more(&[(4, 2)], hard(2, 3))]);
+fn corruption_before_valid_records_is_rejected() {
+    let (bytes, ends) =
+        file_with(&[later_record(&[(3, 2)], hard(2, 2)), later_record(&[(4, 2)], hard(2, 3))]);
     for at in ends[0]..ends[1] {
         for bit in 0..8 {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1 << bit;
             let error = recover(&damaged, ANY).expect_err("the file is rejected");
-            assert_eq!(error, DiskError { offset: ends[0], fault: Fault::Damaged });
+            assert_eq!(error, DiskError { offset: ends[0], fault: DiskFault::Corrupt });
         }
     }
 }
 
 #[test]
-fn every_flipped_bit_of_the_head_is_refused() {
-    let (bytes, ends) = with(&[]);
+fn bit_flip_in_the_header_is_rejected() {
+    let (bytes, ends) = file_with(&[]);
     let head = file(&header(RaftId(1)), &first()).len() - (ends[0] - MAGIC.len() - 2);
     assert_eq!(head, MAGIC.len() + 2);
     for at in 0..ends[0] {
@@ -109,23 +114,24 @@ fn every_flipped_bit_of_the_head_is_refused() {
 }
 
 #[test]
-fn cut_below_the_commit_is_refused() {
+fn truncation_below_the_commit_index_is_rejected() {
     // The commit index is beyond the last entry, which a crash alone cannot cause.
-    let records = [more(&[(3, 2)], hard(2, 3)), more(&[], hard(2, 4))];
-    assert_eq!(fault(&with(&records).0), Fault::CommitLost { last: 3, commit: 4 });
-    let message = recover(&with(&records).0, ANY).expect_err("the file is rejected").to_string();
+    let records = [later_record(&[(3, 2)], hard(2, 3)), later_record(&[], hard(2, 4))];
+    assert_eq!(fault(&file_with(&records).0), DiskFault::CommitLost { last: 3, commit: 4 });
+    let message =
+        recover(&file_with(&records).0, ANY).expect_err("the file is rejected").to_string();
     assert!(message.contains("move it away") && message.contains("at byte"), "{message}");
 }
 
 #[test]
-fn other_files_are_refused_by_name() {
-    let (bytes, _) = with(&[]);
+fn foreign_files_are_rejected_with_the_cause() {
+    let (bytes, _) = file_with(&[]);
     let expected = Expected { raft_id: Some(RaftId(2)), cluster: None };
     let found = recover(&bytes, expected).map_err(|error| error.fault);
-    assert_eq!(found, Err(Fault::RaftId { found: RaftId(1) }));
+    assert_eq!(found, Err(DiskFault::RaftId { found: RaftId(1) }));
     let expected = Expected { raft_id: Some(RaftId(1)), cluster: Some(ClusterId(2)) };
     let found = recover(&bytes, expected).map_err(|error| error.fault);
-    assert_eq!(found, Err(Fault::Cluster { found: CLUSTER }));
+    assert_eq!(found, Err(DiskFault::Cluster { found: CLUSTER }));
     let of_version = |version: u16| {
         let mut bytes = bytes.clone();
         bytes[MAGIC.len()..][..2].copy_from_slice(&version.to_le_bytes());
@@ -137,35 +143,38 @@ fn other_files_are_refused_by_name() {
         "the oldest version is still readable"
     );
     for found in [VERSION_MIN - 1, VERSION + 1] {
-        assert_eq!(fault(&of_version(found)), Fault::Version { found });
+        assert_eq!(fault(&of_version(found)), DiskFault::Version { found });
     }
     for bytes in [&b""[..], b"hello", &bytes[..12], &bytes[..MAGIC.len() + 2]] {
-        assert_eq!(fault(bytes), Fault::NotALog);
+        assert_eq!(fault(bytes), DiskFault::NotALog);
     }
     let other = Header { cluster: ClusterId(3), ..header(RaftId(1)) };
-    assert_eq!(fault(&file(&other, &first())), Fault::Cluster { found: CLUSTER });
+    assert_eq!(fault(&file(&other, &first())), DiskFault::Cluster { found: CLUSTER });
     let nobody = Header { raft_id: RaftId(0), ..header(RaftId(1)) };
-    assert_eq!(fault(&file(&nobody, &first())), Fault::Incoherent { what: "invalid voter id 0" });
+    assert_eq!(
+        fault(&file(&nobody, &first())),
+        DiskFault::Inconsistent { what: "invalid voter id 0" }
+    );
 }
 
 #[test]
-fn records_that_do_not_fit_are_refused() {
+fn inconsistent_records_are_rejected() {
     let cases = [
         (first(), "unexpected map after the first record"),
-        (more(&[(4, 2)], hard(2, 1)), "gap in the log"),
-        (more(&[(3, 1)], hard(2, 1)), "an entry has an invalid term"),
-        (more(&[(3, 3)], hard(2, 1)), "an entry has an invalid term"),
-        (more(&[(1, 2)], hard(2, 1)), "a committed entry is overwritten"),
-        (more(&[], hard(u64::MAX, 1)), "term is out of range"),
-        (more(&[], hard(1, 1)), "the term or commit index decreased, or the vote changed"),
-        (more(&[], hard(2, 0)), "the term or commit index decreased, or the vote changed"),
+        (later_record(&[(4, 2)], hard(2, 1)), "gap in the log"),
+        (later_record(&[(3, 1)], hard(2, 1)), "an entry has an invalid term"),
+        (later_record(&[(3, 3)], hard(2, 1)), "an entry has an invalid term"),
+        (later_record(&[(1, 2)], hard(2, 1)), "a committed entry is overwritten"),
+        (later_record(&[], hard(u64::MAX, 1)), "term is out of range"),
+        (later_record(&[], hard(1, 1)), "the term or commit index decreased, or the vote changed"),
+        (later_record(&[], hard(2, 0)), "the term or commit index decreased, or the vote changed"),
         (
-            more(&[], Hard { vote: RaftId(2), ..hard(2, 1) }),
+            later_record(&[], PersistentState { vote: RaftId(2), ..hard(2, 1) }),
             "the term or commit index decreased, or the vote changed",
         ),
     ];
     for (record, what) in cases {
-        assert_eq!(fault(&with(&[record]).0), Fault::Incoherent { what });
+        assert_eq!(fault(&file_with(&[record]).0), DiskFault::Inconsistent { what });
     }
     let bad = |change: fn(&mut Saved)| {
         let mut saved = first();
@@ -173,26 +182,27 @@ fn records_that_do_not_fit_are_refused() {
         fault(&file_of(&saved))
     };
     let what = "log entries without an initial map";
-    assert_eq!(bad(|saved| saved.map = None), Fault::Incoherent { what });
+    assert_eq!(bad(|saved| saved.map = None), DiskFault::Inconsistent { what });
     let what = "invalid initial map";
     let no_map = |saved: &mut Saved| saved.map = Some(SavedMap { idx: 2, ..saved_map() });
-    assert_eq!(bad(no_map), Fault::Incoherent { what });
+    assert_eq!(bad(no_map), DiskFault::Inconsistent { what });
     let what = "invalid membership or term in the initial map";
     let no_members = |saved: &mut Saved| {
         saved.map = Some(SavedMap { membership: Membership::default(), ..saved_map() });
     };
-    assert_eq!(bad(no_members), Fault::Incoherent { what });
+    assert_eq!(bad(no_members), DiskFault::Inconsistent { what });
     let what = "the initial map is beyond the commit index";
-    assert_eq!(bad(|saved| saved.hard.commit = 0), Fault::Incoherent { what });
+    assert_eq!(bad(|saved| saved.hard.commit = 0), DiskFault::Inconsistent { what });
     let garbage = |saved: &mut Saved| {
         saved.entries[0].payload = Payload::Commands { bytes: vec![9, 9].into() };
     };
-    assert!(matches!(bad(garbage), Fault::Malformed(_)));
+    assert!(matches!(bad(garbage), DiskFault::Malformed(_)));
 }
 
 #[test]
-fn promise_without_a_log_is_kept() {
-    let saved = Saved { hard: Hard { term: 7, vote: RaftId(3), commit: 0 }, ..Saved::default() };
+fn hard_state_without_a_log_is_recovered() {
+    let saved =
+        Saved { hard: PersistentState { term: 7, vote: RaftId(3), commit: 0 }, ..Saved::default() };
     let recovered = recover(&file_of(&saved), ANY).expect("a joining node's file is valid");
     let log = MetaLog::recover(1, &recovered);
     assert_eq!((log.term(), log.map().idx.0), (7, 0));
@@ -200,19 +210,19 @@ fn promise_without_a_log_is_kept() {
 }
 
 #[test]
-fn marks_inside_entries_are_no_records() {
+fn stray_frame_marker_is_not_a_record() {
     let name = format!("{}{}", "x", String::from_utf8_lossy(&MARK[1..]));
     assert!(name.len() > 3);
     let mut payload = MARK.to_vec();
     payload.extend_from_slice(&[0; 40]);
-    let (mut bytes, ends) = with(&[]);
+    let (mut bytes, ends) = file_with(&[]);
     bytes.extend_from_slice(&payload);
     assert_eq!(recover(&bytes, ANY).map(|recovered| recovered.len), Ok(ends[0]));
 }
 
 #[test]
 fn file_stays_bounded_under_many_entries() {
-    let mut log = MetaLog::found(RaftId(1), 1, Durability::Disk, founded_map());
+    let mut log = MetaLog::bootstrap(RaftId(1), 1, Durability::Disk, initial_map());
     let (mut out, mut bytes) = (MetaOut::default(), Vec::new());
     let (mut len_max, mut replaced) = (0, 0);
     log.ready(&mut out);
@@ -222,7 +232,7 @@ fn file_stays_bounded_under_many_entries() {
         ack: crate::map::AckMode::Strict,
         default_ttl_ms: None,
         quota: None,
-        is_evicted: true,
+        is_evictable: true,
     };
     let command = crate::map::command::Command::PutNamespace { record };
     for _ in 0..400 {

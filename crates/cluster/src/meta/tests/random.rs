@@ -2,8 +2,8 @@
 //! links, leadership transfers and membership changes. Checks safety throughout and recovery at the
 //! end.
 
-use super::scenarios::three;
-use super::world::{World, leave, long_commands};
+use super::scenarios::three_voters;
+use super::world::{World, connect_only, long_commands};
 use crate::meta::Durability;
 use crate::meta::check::Violation;
 use crate::meta::membership::{Change, RaftId};
@@ -18,7 +18,7 @@ fn ids(world: &World, is_up: bool) -> Vec<RaftId> {
 }
 
 /// Injects one random fault or administrative action.
-fn disturb(world: &mut World, down_max: usize) {
+fn inject_fault(world: &mut World, down_max: usize) {
     let (up, down) = (ids(world, true), ids(world, false));
     let Some(leader) = world.leader() else {
         // Without a leader, only waiting or restarting a node can help.
@@ -56,14 +56,14 @@ fn disturb(world: &mut World, down_max: usize) {
             let id = any(world, &up).expect("a node is up");
             world.with(id, |log, out| log.campaign(out));
         }
-        12 if down.len() < down_max => duel(world, leader),
+        12 if down.len() < down_max => contested_election(world, leader),
         _ => change_members(world, leader),
     }
 }
 
 /// Restarts the leader and makes all other voters campaign at once. The old leader votes for one of
 /// them and may crash again before the next request arrives.
-fn duel(world: &mut World, leader: RaftId) {
+fn contested_election(world: &mut World, leader: RaftId) {
     let voters = world.log(leader).membership().voters.clone();
     world.crash(leader);
     world.restart(leader);
@@ -93,7 +93,7 @@ fn change_members(world: &mut World, leader: RaftId) {
 fn run(seed: u64) -> World {
     let mut world = World::new(seed);
     let durability = Durability::Disk;
-    world.found(1, durability);
+    world.bootstrap(1, durability);
     world.add_voters(&[2, 3], durability);
     for id in [4, 5] {
         let id = world.join(id, durability);
@@ -107,7 +107,7 @@ fn run(seed: u64) -> World {
         let pause = 2_000 + world.prng.below(30_000);
         world.run(pause);
         if world.prng.chance(1, 3) {
-            disturb(&mut world, down_max);
+            inject_fault(&mut world, down_max);
         }
         for id in ids(&world, true) {
             // Also propose on followers and deposed leaders, which must be harmless.
@@ -134,19 +134,19 @@ fn run(seed: u64) -> World {
 
 /// Runs one seed in which only two of three voters are connected at a time, until shortly after one
 /// of them is elected. Proposals are large, so the next leader has only some of them.
-pub(super) fn leaders_change_in_the_middle(seed: u64) {
-    let mut world = three(seed, Durability::Memory);
+pub(super) fn leader_changes_mid_replication(seed: u64) {
+    let mut world = three_voters(seed, Durability::Memory);
     let all = [1, 2, 3].map(RaftId);
     let long = long_commands();
     for _ in 0..20 {
         let apart = any(&mut world, &all).expect("three");
         let pair = all.into_iter().filter(|&id| id != apart).collect::<Vec<_>>();
-        leave(&mut world, [pair[0], pair[1]]);
+        connect_only(&mut world, [pair[0], pair[1]]);
         world.until(1_000_000, |world| pair.iter().any(|&id| world.log(id).is_leader()));
         let pause = [2_000, 20_000, 200_000][usize::try_from(world.prng.below(3)).unwrap_or(0)];
         let pause = world.prng.below(pause);
         world.run(pause);
-        leave(&mut world, [apart, apart]);
+        connect_only(&mut world, [apart, apart]);
         for id in all {
             let waits = world.log(id).last_idx() - world.log(id).commit_idx();
             if waits < 4 && world.prng.chance(1, 2) {
@@ -158,8 +158,8 @@ pub(super) fn leaders_change_in_the_middle(seed: u64) {
 }
 
 #[test]
-fn what_is_committed_outlives_leaders_that_change_in_the_middle() {
-    (0..30).for_each(leaders_change_in_the_middle);
+fn committed_entries_survive_leader_changes_mid_replication() {
+    (0..30).for_each(leader_changes_mid_replication);
 }
 
 fn heal(world: &mut World, seed: u64) {
@@ -181,14 +181,17 @@ fn heal(world: &mut World, seed: u64) {
     );
     let leader = world.established().expect("a leader exists");
     let before = world.log(leader).map().idx;
-    let is_taken =
+    let is_accepted =
         |world: &mut World| world.established().is_some_and(|leader| world.propose(leader, 1));
-    world.until(3_000_000, is_taken).expect("the proposal is accepted");
+    world.until(3_000_000, is_accepted).expect("the proposal is accepted");
     let took = world.until(3_000_000, |world| world.log(leader).map().idx > before);
     assert!(took.is_some(), "seed {seed}: the log made no progress");
     world.check();
-    let refused = &world.refused;
-    assert!(refused.iter().all(|one| matches!(one, Violation::NotMember { .. })), "{refused:?}");
+    let violations = &world.violations;
+    assert!(
+        violations.iter().all(|one| matches!(one, Violation::NotMember { .. })),
+        "{violations:?}"
+    );
 }
 
 fn sweep(seeds: std::ops::Range<u64>) {
@@ -198,22 +201,22 @@ fn sweep(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn random_faults_break_no_rule_of_raft_1() {
+fn raft_is_safe_under_random_faults_1() {
     sweep(0..150);
 }
 
 #[test]
-fn random_faults_break_no_rule_of_raft_2() {
+fn raft_is_safe_under_random_faults_2() {
     sweep(150..300);
 }
 
 #[test]
-fn random_faults_break_no_rule_of_raft_3() {
+fn raft_is_safe_under_random_faults_3() {
     sweep(300..450);
 }
 
 #[test]
-fn random_faults_break_no_rule_of_raft_4() {
+fn raft_is_safe_under_random_faults_4() {
     sweep(450..600);
 }
 

@@ -9,7 +9,7 @@ use raft::eraftpb::{Message, MessageType};
 use super::world::{World, announcement, command};
 use crate::codec::{Decode, Encode, Malformed};
 use crate::map::{ClusterId, Map};
-use crate::meta::check::{TERM_LEAP_MAX, Violation};
+use crate::meta::check::{TERM_JUMP_MAX, Violation};
 use crate::meta::entry::{ENTRIES_MAX, Entries, LogEntry, Payload, SavedMap};
 use crate::meta::membership::{Change, MEMBERS_MAX, Membership, RaftId};
 use crate::meta::message::{Body, MetaMessage, ReadContext, Vote};
@@ -21,7 +21,7 @@ const FAR: u64 = 1 << 40;
 /// Creates three voters with some entries. Returns the world, the leader and one follower.
 fn cluster() -> (World, RaftId, RaftId) {
     let mut world = World::new(4);
-    world.found(1, Durability::Memory);
+    world.bootstrap(1, Durability::Memory);
     world.add_voters(&[2, 3], Durability::Memory);
     let leader = world.established().expect("a leader exists");
     (0..10).for_each(|number| assert!(world.propose(leader, number)));
@@ -50,11 +50,11 @@ fn append(log: &MetaLog, entries: Vec<LogEntry>) -> Body {
 }
 
 fn entry(idx: u64, term: u64) -> LogEntry {
-    LogEntry { idx, term, payload: Payload::Nothing }
+    LogEntry { idx, term, payload: Payload::NoOp }
 }
 
 /// Steps a message without validation and returns whether that causes a panic.
-fn unchecked(log: &mut MetaLog, message: Message) -> bool {
+fn panics_without_validation(log: &mut MetaLog, message: Message) -> bool {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut out = MetaOut::default();
         let snapshot = SavedMap::from_raft(message.get_snapshot().clone());
@@ -77,7 +77,7 @@ struct Case {
     to_leader: bool,
     term_ahead: u64,
     body: fn(&MetaLog) -> Body,
-    refused: fn(&MetaLog) -> Violation,
+    rejection: fn(&MetaLog) -> Violation,
     /// Whether `raft`, or the code that applies entries, panics without the rule.
     panics: bool,
 }
@@ -88,7 +88,7 @@ const CASES: &[Case] = &[
         to_leader: false,
         term_ahead: 0,
         body: |_| Body::Heartbeat { commit: FAR, read: None },
-        refused: |log| Violation::CommitBeyondLog { commit: FAR, last: log.last_idx() },
+        rejection: |log| Violation::CommitBeyondLog { commit: FAR, last: log.last_idx() },
         panics: true,
     },
     Case {
@@ -96,7 +96,7 @@ const CASES: &[Case] = &[
         to_leader: false,
         term_ahead: 0,
         body: |log| append(log, vec![entry(log.last_idx() + 5, log.term())]),
-        refused: |log| Violation::Hole { expected: log.last_idx() + 1, found: log.last_idx() + 5 },
+        rejection: |log| Violation::Gap { expected: log.last_idx() + 1, found: log.last_idx() + 5 },
         panics: true,
     },
     Case {
@@ -104,7 +104,7 @@ const CASES: &[Case] = &[
         to_leader: false,
         term_ahead: 100,
         body: |log| append(log, vec![entry(3, log.term() + 100)]),
-        refused: |log| Violation::Hole { expected: log.last_idx() + 1, found: 3 },
+        rejection: |log| Violation::Gap { expected: log.last_idx() + 1, found: 3 },
         panics: true,
     },
     Case {
@@ -117,7 +117,7 @@ const CASES: &[Case] = &[
             commit: FAR + 1,
             entries: Entries(vec![entry(FAR + 1, log.term())]),
         },
-        refused: |_| Violation::Start { idx: FAR },
+        rejection: |_| Violation::Start { idx: FAR },
         panics: true,
     },
     Case {
@@ -130,7 +130,7 @@ const CASES: &[Case] = &[
             commit: 1,
             entries: Entries(vec![entry(0, log.term())]),
         },
-        refused: |_| Violation::Hole { expected: u64::MAX, found: 0 },
+        rejection: |_| Violation::Gap { expected: u64::MAX, found: 0 },
         panics: false,
     },
     Case {
@@ -138,7 +138,7 @@ const CASES: &[Case] = &[
         to_leader: false,
         term_ahead: 0,
         body: |log| append(log, vec![entry(log.last_idx() + 1, 0)]),
-        refused: |log| Violation::EntryTerm { idx: log.last_idx() + 1, term: 0 },
+        rejection: |log| Violation::EntryTerm { idx: log.last_idx() + 1, term: 0 },
         panics: true,
     },
     Case {
@@ -146,7 +146,7 @@ const CASES: &[Case] = &[
         to_leader: false,
         term_ahead: 0,
         body: |log| append(log, vec![entry(log.last_idx() + 1, log.term() + 1)]),
-        refused: |log| Violation::EntryTerm { idx: log.last_idx() + 1, term: log.term() + 1 },
+        rejection: |log| Violation::EntryTerm { idx: log.last_idx() + 1, term: log.term() + 1 },
         panics: false,
     },
     Case {
@@ -157,7 +157,7 @@ const CASES: &[Case] = &[
             let payload = Payload::Commands { bytes: vec![1, 255, 255].into() };
             append(log, vec![LogEntry { payload, ..entry(log.last_idx() + 1, log.term()) }])
         },
-        refused: |log| Violation::Entry {
+        rejection: |log| Violation::Entry {
             idx: log.last_idx() + 1,
             cause: Malformed::Unknown { what: "command", tag: 255 },
         },
@@ -171,7 +171,7 @@ const CASES: &[Case] = &[
             let payload = Payload::Commands { bytes: vec![0; ENTRY_LEN_MAX + 1].into() };
             append(log, vec![LogEntry { payload, ..entry(log.last_idx() + 1, log.term()) }])
         },
-        refused: |log| Violation::Entry {
+        rejection: |log| Violation::Entry {
             idx: log.last_idx() + 1,
             cause: Malformed::OutOfRange { what: "entry length" },
         },
@@ -187,7 +187,7 @@ const CASES: &[Case] = &[
             let payload = Payload::Membership { changes };
             append(log, vec![LogEntry { payload, ..entry(log.last_idx() + 1, log.term()) }])
         },
-        refused: |log| Violation::Entry {
+        rejection: |log| Violation::Entry {
             idx: log.last_idx() + 1,
             cause: Malformed::OutOfRange { what: "entry length" },
         },
@@ -203,7 +203,7 @@ const CASES: &[Case] = &[
             commit: 1,
             entries: Entries::default(),
         },
-        refused: |log| Violation::Committed { idx: log.commit_idx() },
+        rejection: |log| Violation::Committed { idx: log.commit_idx() },
         panics: false,
     },
     Case {
@@ -217,7 +217,7 @@ const CASES: &[Case] = &[
                 snapshot.map = log.map().to_bytes().into();
             })
         },
-        refused: |log| Violation::Committed { idx: log.commit_idx() },
+        rejection: |log| Violation::Committed { idx: log.commit_idx() },
         panics: false,
     },
     Case {
@@ -225,7 +225,7 @@ const CASES: &[Case] = &[
         to_leader: false,
         term_ahead: 0,
         body: |log| snapshot(log, |snapshot| snapshot.term += 1),
-        refused: |log| Violation::EntryTerm { idx: log.map().idx.0 + 5, term: log.term() + 1 },
+        rejection: |log| Violation::EntryTerm { idx: log.map().idx.0 + 5, term: log.term() + 1 },
         panics: false,
     },
     Case {
@@ -238,7 +238,7 @@ const CASES: &[Case] = &[
                 snapshot.membership.learners = snapshot.membership.voters.clone();
             })
         },
-        refused: |_| Violation::Membership,
+        rejection: |_| Violation::Membership,
         panics: true,
     },
     Case {
@@ -246,7 +246,7 @@ const CASES: &[Case] = &[
         to_leader: false,
         term_ahead: 0,
         body: |log| snapshot(log, |snapshot| snapshot.map = vec![1, 2, 3].into()),
-        refused: |log| Violation::Map { idx: log.map().idx.0 + 5 },
+        rejection: |log| Violation::Map { idx: log.map().idx.0 + 5 },
         panics: true,
     },
     Case {
@@ -254,7 +254,7 @@ const CASES: &[Case] = &[
         to_leader: false,
         term_ahead: 0,
         body: |log| snapshot(log, |snapshot| snapshot.idx += 1),
-        refused: |log| Violation::Map { idx: log.map().idx.0 + 6 },
+        rejection: |log| Violation::Map { idx: log.map().idx.0 + 6 },
         panics: true,
     },
     Case {
@@ -268,7 +268,7 @@ const CASES: &[Case] = &[
                 (snapshot.idx, snapshot.map) = (u64::MAX, map.to_bytes().into());
             })
         },
-        refused: |_| Violation::Map { idx: u64::MAX },
+        rejection: |_| Violation::Map { idx: u64::MAX },
         panics: true,
     },
     Case {
@@ -283,7 +283,7 @@ const CASES: &[Case] = &[
                 snapshot.map = map.to_bytes().into();
             })
         },
-        refused: |log| Violation::Map { idx: log.map().idx.0 + 5 },
+        rejection: |log| Violation::Map { idx: log.map().idx.0 + 5 },
         panics: false,
     },
     Case {
@@ -291,31 +291,36 @@ const CASES: &[Case] = &[
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::Appended { idx: FAR, commit: 1 },
-        refused: |log| Violation::IndexBeyondLog { idx: FAR, last: log.last_idx() },
+        rejection: |log| Violation::IndexBeyondLog { idx: FAR, last: log.last_idx() },
         panics: false,
     },
     Case {
         what: "rejection with a hint beyond the log",
         to_leader: true,
         term_ahead: 0,
-        body: |log| Body::Refused { idx: log.last_idx(), hint: FAR, hint_term: 1, commit: 1 },
-        refused: |log| Violation::IndexBeyondLog { idx: FAR, last: log.last_idx() },
+        body: |log| Body::AppendRejected {
+            idx: log.last_idx(),
+            hint: FAR,
+            hint_term: 1,
+            commit: 1,
+        },
+        rejection: |log| Violation::IndexBeyondLog { idx: FAR, last: log.last_idx() },
         panics: false,
     },
     Case {
         what: "rejection beyond the log",
         to_leader: true,
         term_ahead: 0,
-        body: |_| Body::Refused { idx: FAR, hint: 1, hint_term: 1, commit: 1 },
-        refused: |log| Violation::IndexBeyondLog { idx: FAR, last: log.last_idx() },
+        body: |_| Body::AppendRejected { idx: FAR, hint: 1, hint_term: 1, commit: 1 },
+        rejection: |log| Violation::IndexBeyondLog { idx: FAR, last: log.last_idx() },
         panics: false,
     },
     Case {
         what: "heartbeat reply with a commit beyond the log",
         to_leader: true,
         term_ahead: 0,
-        body: |_| Body::HeartbeatAnswer { commit: FAR, read: None },
-        refused: |log| Violation::IndexBeyondLog { idx: FAR, last: log.last_idx() },
+        body: |_| Body::HeartbeatReply { commit: FAR, read: None },
+        rejection: |log| Violation::IndexBeyondLog { idx: FAR, last: log.last_idx() },
         panics: false,
     },
     Case {
@@ -329,15 +334,15 @@ const CASES: &[Case] = &[
             commit_term: 0,
             kind: Vote::Transfer,
         },
-        refused: |log| Violation::Term { term: u64::MAX, own: log.term() },
+        rejection: |log| Violation::Term { term: u64::MAX, own: log.term() },
         panics: true,
     },
     Case {
         what: "term that is too far ahead",
         to_leader: false,
-        term_ahead: TERM_LEAP_MAX + 1,
+        term_ahead: TERM_JUMP_MAX + 1,
         body: |_| Body::Heartbeat { commit: 0, read: None },
-        refused: |log| Violation::Term { term: log.term() + TERM_LEAP_MAX + 1, own: log.term() },
+        rejection: |log| Violation::Term { term: log.term() + TERM_JUMP_MAX + 1, own: log.term() },
         panics: false,
     },
     Case {
@@ -345,21 +350,21 @@ const CASES: &[Case] = &[
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::ReadRequest { read: ReadContext { reader: RaftId(2), context: 1 } },
-        refused: |log| Violation::Term { term: log.term(), own: log.term() },
+        rejection: |log| Violation::Term { term: log.term(), own: log.term() },
         panics: false,
     },
     Case {
         what: "reply to another node's read",
         to_leader: false,
         term_ahead: 0,
-        body: |_| Body::ReadAnswer { idx: 1, read: ReadContext { reader: RaftId(77), context: 1 } },
-        refused: |_| Violation::Reader { reader: RaftId(77) },
+        body: |_| Body::ReadReply { idx: 1, read: ReadContext { reader: RaftId(77), context: 1 } },
+        rejection: |_| Violation::Reader { reader: RaftId(77) },
         panics: false,
     },
 ];
 
 #[test]
-fn broken_messages_are_refused_and_the_node_goes_on() {
+fn invalid_messages_are_rejected_and_the_node_keeps_working() {
     for case in CASES {
         let build = || {
             let (world, leader, follower) = cluster();
@@ -367,18 +372,18 @@ fn broken_messages_are_refused_and_the_node_goes_on() {
             let log = world.log(to);
             let term = log.term().saturating_add(case.term_ahead);
             let message = MetaMessage { to, from, term, body: (case.body)(log) };
-            let refused = (case.refused)(log);
-            (world, message, refused)
+            let rejection = (case.rejection)(log);
+            (world, message, rejection)
         };
         let (mut world, message, _) = build();
         let log = world.hosts.get_mut(&message.to).and_then(|host| host.log.as_mut());
-        let panicked = unchecked(log.expect("the node is up"), message.into_raft());
+        let panicked = panics_without_validation(log.expect("the node is up"), message.into_raft());
         assert_eq!(panicked, case.panics, "{}", case.what);
 
         let (mut world, message, expected) = build();
         let (from, to) = (message.from, message.to);
-        let refused = world.with(to, |log, out| log.step(from, message, out));
-        assert_eq!(refused, Some(Err(expected)), "{}", case.what);
+        let rejection = world.with(to, |log, out| log.step(from, message, out));
+        assert_eq!(rejection, Some(Err(expected)), "{}", case.what);
         assert!(!expected.to_string().is_empty());
         let leader = world.established().expect("the cluster still has a leader");
         assert!(world.propose(leader, 500));
@@ -389,31 +394,31 @@ fn broken_messages_are_refused_and_the_node_goes_on() {
 }
 
 #[test]
-fn sender_and_target_are_who_they_must_be() {
+fn wrong_sender_or_recipient_is_rejected() {
     let (mut world, leader, follower) = cluster();
     let term = world.log(follower).term();
     let body = Body::Heartbeat { commit: 0, read: None };
-    let stranger = RaftId(77);
+    let outsider = RaftId(77);
     let cases = [
-        (leader, stranger, follower, Violation::WrongSender { from: stranger }),
+        (leader, outsider, follower, Violation::WrongSender { from: outsider }),
         (follower, follower, follower, Violation::WrongSender { from: follower }),
-        (leader, leader, stranger, Violation::WrongTarget { to: stranger }),
-        (stranger, stranger, follower, Violation::NotMember { from: stranger }),
+        (leader, leader, outsider, Violation::WrongTarget { to: outsider }),
+        (outsider, outsider, follower, Violation::NotMember { from: outsider }),
         (RaftId(0), RaftId(0), follower, Violation::NotMember { from: RaftId(0) }),
     ];
     for (peer, from, to, expected) in cases {
         let message = MetaMessage { to, from, term, body: body.clone() };
-        let refused = world.with(follower, |log, out| log.step(peer, message, out));
-        assert_eq!(refused, Some(Err(expected)));
+        let rejection = world.with(follower, |log, out| log.step(peer, message, out));
+        assert_eq!(rejection, Some(Err(expected)));
     }
     let message = MetaMessage { to: follower, from: leader, term: 0, body };
-    let refused = world.with(follower, |log, out| log.step(leader, message, out));
-    assert_eq!(refused, Some(Err(Violation::Term { term: 0, own: term })));
-    let read = ReadContext { reader: stranger, context: 1 };
+    let rejection = world.with(follower, |log, out| log.step(leader, message, out));
+    assert_eq!(rejection, Some(Err(Violation::Term { term: 0, own: term })));
+    let read = ReadContext { reader: outsider, context: 1 };
     let body = Body::ReadRequest { read };
     let message = MetaMessage { to: leader, from: follower, term: 0, body };
-    let refused = world.with(leader, |log, out| log.step(follower, message, out));
-    assert_eq!(refused, Some(Err(Violation::Reader { reader: stranger })));
+    let rejection = world.with(leader, |log, out| log.step(follower, message, out));
+    assert_eq!(rejection, Some(Err(Violation::Reader { reader: outsider })));
 }
 
 fn transfer_vote(from: RaftId, to: RaftId, term: u64) -> MetaMessage {
@@ -423,27 +428,27 @@ fn transfer_vote(from: RaftId, to: RaftId, term: u64) -> MetaMessage {
 }
 
 #[test]
-fn stranger_cannot_depose_a_leader() {
+fn non_member_cannot_depose_a_leader() {
     let (mut world, leader, follower) = cluster();
-    let stranger = RaftId(77);
-    let message = transfer_vote(stranger, follower, world.log(follower).term() + 1);
-    let refused = world.with(follower, |log, out| log.step(stranger, message.clone(), out));
-    assert_eq!(refused, Some(Err(Violation::NotMember { from: stranger })));
+    let outsider = RaftId(77);
+    let message = transfer_vote(outsider, follower, world.log(follower).term() + 1);
+    let rejection = world.with(follower, |log, out| log.step(outsider, message.clone(), out));
+    assert_eq!(rejection, Some(Err(Violation::NotMember { from: outsider })));
     // An admitted non-voter cannot depose the leader either: its request is dropped.
-    world.with(follower, |log, _| log.admit(&[stranger]));
+    world.with(follower, |log, _| log.admit(&[outsider]));
     let term = world.log(follower).term();
-    let dropped = world.with(follower, |log, out| log.step(stranger, message.clone(), out));
+    let dropped = world.with(follower, |log, out| log.step(outsider, message.clone(), out));
     assert_eq!(dropped, Some(Ok(())));
     assert_eq!(world.log(follower).term(), term);
     assert_eq!(world.log(leader).term(), term);
     // Without validation, the request does force a new term.
     let log = world.hosts.get_mut(&follower).and_then(|host| host.log.as_mut());
-    assert!(!unchecked(log.expect("the node is up"), message.into_raft()));
+    assert!(!panics_without_validation(log.expect("the node is up"), message.into_raft()));
     assert!(world.log(follower).term() > term);
 }
 
 #[test]
-fn vote_is_given_to_a_candidate_that_this_log_does_not_know_yet() {
+fn vote_is_granted_to_a_candidate_not_yet_known_as_a_voter() {
     let (mut world, leader, follower) = cluster();
     let candidate = RaftId(44);
     // The candidate has registered. Its promotion to voter was committed elsewhere and has not
@@ -472,19 +477,19 @@ fn vote_is_given_to_a_candidate_that_this_log_does_not_know_yet() {
     });
     let (stepped, sent) = granted.expect("the node is up");
     assert_eq!(stepped, Ok(()));
-    let is_granted = |body: &Body| matches!(body, Body::Voted { is_granted: true, .. });
+    let is_granted = |body: &Body| matches!(body, Body::VoteReply { is_granted: true, .. });
     assert!(sent.iter().any(|(to, message)| *to == candidate && is_granted(&message.body)));
 }
 
 #[test]
-fn joiner_takes_the_messages_of_whom_it_was_told_of() {
+fn joining_node_accepts_messages_from_admitted_ids() {
     let mut log = MetaLog::join(RaftId(5), 1, Durability::Memory);
     let leader = RaftId(1);
     let body = Body::Heartbeat { commit: 0, read: None };
     let message = MetaMessage { to: RaftId(5), from: leader, term: 3, body };
     let mut out = MetaOut::default();
-    let refused = log.step(leader, message.clone(), &mut out);
-    assert_eq!(refused, Err(Violation::NotMember { from: leader }));
+    let rejection = log.step(leader, message.clone(), &mut out);
+    assert_eq!(rejection, Err(Violation::NotMember { from: leader }));
     // The admitted list may be long, because it also includes nodes that are gone.
     log.admit(&(10..100).map(RaftId).chain([leader]).collect::<Vec<_>>());
     assert_eq!(log.step(leader, message, &mut out), Ok(()));
@@ -493,7 +498,7 @@ fn joiner_takes_the_messages_of_whom_it_was_told_of() {
 }
 
 #[test]
-fn joiner_elects_nobody() {
+fn joining_node_does_not_campaign() {
     let mut log = MetaLog::join(RaftId(5), 1, Durability::Memory);
     let mut out = MetaOut::default();
     log.campaign(&mut out);
@@ -502,7 +507,7 @@ fn joiner_elects_nobody() {
 }
 
 #[test]
-fn request_to_lead_is_only_the_leaders() {
+fn timeout_now_is_accepted_only_from_the_leader() {
     let (mut world, leader, follower) = cluster();
     let third = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader && id != follower);
     let (third, term) = (third.expect("a third voter"), world.log(follower).term());
@@ -515,7 +520,7 @@ fn request_to_lead_is_only_the_leaders() {
 }
 
 #[test]
-fn kinds_that_do_not_travel_have_no_bytes() {
+fn local_message_types_have_no_encoding() {
     let kinds = [
         MessageType::MsgHup,
         MessageType::MsgBeat,
@@ -545,12 +550,12 @@ fn kinds_that_do_not_travel_have_no_bytes() {
         message.set_msg_type(kind);
         (message.from, message.to) = (follower.0, leader.0);
         let log = world.hosts.get_mut(&leader).and_then(|host| host.log.as_mut());
-        assert!(unchecked(log.expect("the node is up"), message));
+        assert!(panics_without_validation(log.expect("the node is up"), message));
     }
 }
 
 #[test]
-fn message_with_too_many_entries_is_not_read() {
+fn message_with_too_many_entries_fails_to_decode() {
     let entries = |count: u64| Entries((1..=count).map(|idx| entry(idx, 1)).collect());
     let body = |count| Body::Append { idx: 1, log_term: 1, commit: 1, entries: entries(count) };
     let read = |count| Body::from_bytes(&body(count).to_bytes()).map(drop);
@@ -568,9 +573,9 @@ fn message_with_too_many_entries_is_not_read() {
 }
 
 #[test]
-fn coherent_members_are_those_that_the_crate_can_be_given() {
+fn raft_accepts_every_valid_membership() {
     // Enumerate all memberships over three ids: each id is in any subset of the four lists.
-    let mut coherent = 0;
+    let mut valid_count = 0;
     for places in 0..1u32 << 12 {
         let list = |which: u32| -> Vec<RaftId> {
             let is_in =
@@ -583,9 +588,9 @@ fn coherent_members_are_those_that_the_crate_can_be_given() {
             outgoing: list(2),
             learners_next: list(3),
         };
-        if membership.is_coherent() {
-            coherent += 1;
-            let map = super::world::founded_map();
+        if membership.is_valid() {
+            valid_count += 1;
+            let map = super::world::initial_map();
             let saved = crate::meta::disk::Saved {
                 map: Some(SavedMap {
                     idx: 1,
@@ -593,7 +598,7 @@ fn coherent_members_are_those_that_the_crate_can_be_given() {
                     membership: membership.clone(),
                     map: map.to_bytes().into(),
                 }),
-                hard: crate::meta::disk::Hard { term: 1, vote: RaftId(0), commit: 1 },
+                hard: crate::meta::disk::PersistentState { term: 1, vote: RaftId(0), commit: 1 },
                 ..Default::default()
             };
             let expected = crate::meta::disk::Expected::default();
@@ -603,5 +608,5 @@ fn coherent_members_are_those_that_the_crate_can_be_given() {
             assert_eq!(*log.membership(), membership);
         }
     }
-    assert!(coherent > 50, "{coherent}");
+    assert!(valid_count > 50, "{valid_count}");
 }

@@ -11,9 +11,9 @@ use crate::meta::message::{Body, MetaMessage, Vote};
 use crate::meta::output::MetaOut;
 use crate::meta::{Durability, ENTRY_LEN_MAX, MetaLog, disk, store};
 
-pub(super) fn three(seed: u64, durability: Durability) -> World {
+pub(super) fn three_voters(seed: u64, durability: Durability) -> World {
     let mut world = World::new(seed);
-    world.found(1, durability);
+    world.bootstrap(1, durability);
     world.add_voters(&[2, 3], durability);
     world.run(200_000);
     world
@@ -22,7 +22,7 @@ pub(super) fn three(seed: u64, durability: Durability) -> World {
 #[test]
 fn single_voter_leads_without_tick_or_message() {
     let mut world = World::new(1);
-    let id = world.found(1, Durability::Memory);
+    let id = world.bootstrap(1, Durability::Memory);
     assert!(world.log(id).is_established());
     assert_eq!(world.log(id).map().idx.0, 2, "the leader's first entry is applied");
     assert!(world.propose(id, 41));
@@ -32,9 +32,9 @@ fn single_voter_leads_without_tick_or_message() {
 }
 
 #[test]
-fn single_voter_with_a_disk_leads_when_the_disk_has_it() {
-    let map = super::world::founded_map();
-    let mut log = MetaLog::found(RaftId(1), 3, Durability::Disk, map);
+fn single_voter_is_established_after_its_first_write() {
+    let map = super::world::initial_map();
+    let mut log = MetaLog::bootstrap(RaftId(1), 3, Durability::Disk, map);
     let mut out = MetaOut::default();
     log.ready(&mut out);
     assert!(log.is_leader() && !log.is_established() && log.is_persisting());
@@ -51,9 +51,9 @@ fn single_voter_with_a_disk_leads_when_the_disk_has_it() {
 
 #[test]
 #[should_panic(expected = "the log must not be stepped while records are being written")]
-fn nothing_is_stepped_while_the_disk_writes() {
-    let map = super::world::founded_map();
-    let mut log = MetaLog::found(RaftId(1), 3, Durability::Disk, map);
+fn stepping_during_a_disk_write_panics() {
+    let map = super::world::initial_map();
+    let mut log = MetaLog::bootstrap(RaftId(1), 3, Durability::Disk, map);
     let mut out = MetaOut::default();
     log.ready(&mut out);
     log.tick(&mut out);
@@ -62,7 +62,7 @@ fn nothing_is_stepped_while_the_disk_writes() {
 #[test]
 fn one_voter_becomes_three_through_learners_and_one_joint_change() {
     for durability in [Durability::Memory, Durability::Disk] {
-        let mut world = three(5, durability);
+        let mut world = three_voters(5, durability);
         let leader = world.established().expect("a leader exists");
         assert_eq!(world.log(leader).membership().voters, [1, 2, 3].map(RaftId));
         for number in 0..50 {
@@ -74,25 +74,25 @@ fn one_voter_becomes_three_through_learners_and_one_joint_change() {
         }
         assert_eq!(world.hosts[&RaftId(2)].maps_received, 1);
         world.check();
-        assert_eq!(world.refused, []);
+        assert_eq!(world.violations, []);
     }
 }
 
 #[test]
 fn voter_outside_the_quorum_cannot_lead() {
-    let mut world = three(6, Durability::Memory);
+    let mut world = three_voters(6, Durability::Memory);
     let leader = world.established().expect("a leader exists");
     let others: Vec<RaftId> = world.hosts.keys().copied().filter(|&id| id != leader).collect();
     others.iter().for_each(|&id| world.crash(id));
     world.run(1_000_000);
     assert_eq!(world.leader(), None, "a leader without a quorum steps down");
-    let refused = world.with(leader, |log, out| log.propose(&[command(1)], out));
-    assert_eq!(refused, Some(Err(ProposeError::NotLeader { leader: None })));
+    let rejected = world.with(leader, |log, out| log.propose(&[command(1)], out));
+    assert_eq!(rejected, Some(Err(ProposeError::NotLeader { leader: None })));
 }
 
 /// Returns the time from the leader's crash until a new leader is established, in milliseconds.
 fn failover(seed: u64, by_rank: bool) -> u64 {
-    let mut world = three(seed, Durability::Memory);
+    let mut world = three_voters(seed, Durability::Memory);
     let pause = world.prng.below(100_000);
     world.run(1_000_000 + pause);
     let leader = world.established().expect("a leader exists");
@@ -110,7 +110,7 @@ fn failover(seed: u64, by_rank: bool) -> u64 {
 }
 
 #[test]
-fn refused_connections_make_a_leader_within_sixty_milliseconds() {
+fn refused_connections_trigger_failover_within_60_ms() {
     let mut took: Vec<u64> = (0..100).map(|seed| failover(seed, true)).collect();
     took.sort_unstable();
     assert!(took[99] < 60, "{took:?}");
@@ -126,7 +126,7 @@ fn vanished_leader_is_replaced_after_election_timeouts() {
 
 #[test]
 fn dead_voter_is_swapped_for_a_learner_in_one_joint_change() {
-    let mut world = three(8, Durability::Disk);
+    let mut world = three_voters(8, Durability::Disk);
     let leader = world.established().expect("a leader exists");
     let dead = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader).expect("another");
     world.crash(dead);
@@ -150,10 +150,10 @@ fn dead_voter_is_swapped_for_a_learner_in_one_joint_change() {
 }
 
 #[test]
-fn voter_comes_back_from_a_file_with_a_torn_tail() {
+fn voter_recovers_from_a_file_with_a_torn_tail() {
     let mut torn = 0;
     for seed in 0..20 {
-        let mut world = three(seed, Durability::Disk);
+        let mut world = three_voters(seed, Durability::Disk);
         let leader = world.established().expect("a leader exists");
         let voter = RaftId(if leader.0 == 2 { 3 } else { 2 });
         world.until(1_000_000, |world| world.propose(leader, 5)).expect("accepted");
@@ -176,7 +176,7 @@ fn voter_comes_back_from_a_file_with_a_torn_tail() {
 
 #[test]
 fn vote_is_kept_across_a_restart() {
-    let mut world = three(21, Durability::Disk);
+    let mut world = three_voters(21, Durability::Disk);
     let voter = RaftId(3);
     for id in [1, 2].map(RaftId) {
         world.crash(id);
@@ -186,14 +186,14 @@ fn vote_is_kept_across_a_restart() {
         .expect("the voter loses its leader");
     world.until(1_000_000, |world| !world.log(voter).is_persisting()).expect("the write finishes");
     let (term, idx) = (world.log(voter).term() + 3, world.log(voter).last_idx() + 1);
-    let ask = |world: &mut World, from: RaftId| {
+    let request_vote = |world: &mut World, from: RaftId| {
         let kind = Vote::Real;
         let body = Body::VoteRequest { idx, log_term: term - 1, commit: 0, commit_term: 0, kind };
         let message = MetaMessage { to: voter, from, term, body };
         let stepped = world.with(voter, |log, out| log.step(from, message, out));
         assert_eq!(stepped, Some(Ok(())));
     };
-    ask(&mut world, RaftId(1));
+    request_vote(&mut world, RaftId(1));
     let is_written = |world: &mut World| !world.log(voter).is_persisting();
     world.until(1_000_000, is_written).expect("the vote is durable");
     world.crash(voter);
@@ -204,32 +204,32 @@ fn vote_is_kept_across_a_restart() {
     };
     let hard = saved(&mut world);
     assert_eq!((hard.term, hard.vote), (term, RaftId(1)));
-    ask(&mut world, RaftId(2));
+    request_vote(&mut world, RaftId(2));
     assert_eq!(saved(&mut world).vote, RaftId(1), "a voter votes once per term");
-    ask(&mut world, RaftId(1));
+    request_vote(&mut world, RaftId(1));
     assert_eq!(saved(&mut world).vote, RaftId(1));
 }
 
 #[test]
 fn leadership_is_transferred_within_milliseconds() {
-    let mut world = three(9, Durability::Disk);
+    let mut world = three_voters(9, Durability::Disk);
     let leader = world.established().expect("a leader exists");
     let to = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader).expect("another");
-    let refused = world.with(leader, |log, out| log.transfer(RaftId(9), out));
-    assert_eq!(refused, Some(Err(TransferError::NotVoter { id: RaftId(9) })));
+    let rejected = world.with(leader, |log, out| log.transfer(RaftId(9), out));
+    assert_eq!(rejected, Some(Err(TransferError::NotVoter { id: RaftId(9) })));
     assert_eq!(world.with(leader, |log, out| log.transfer(to, out)), Some(Ok(())));
     let busy = world.with(leader, |log, out| log.propose(&[command(1)], out));
     assert_eq!(busy, Some(Err(ProposeError::Busy)));
     let took = world.until(1_000_000, |world| world.established() == Some(to));
     assert!(took.is_some_and(|took| took < 20_000), "{took:?}");
-    let refused = world.with(leader, |log, out| log.transfer(to, out));
-    assert_eq!(refused, Some(Err(TransferError::NotLeader { leader: Some(to) })));
-    assert_eq!(world.refused, []);
+    let rejected = world.with(leader, |log, out| log.transfer(to, out));
+    assert_eq!(rejected, Some(Err(TransferError::NotLeader { leader: Some(to) })));
+    assert_eq!(world.violations, []);
 }
 
 #[test]
 fn reads_are_confirmed_at_leader_follower_and_learner() {
-    let mut world = three(10, Durability::Memory);
+    let mut world = three_voters(10, Durability::Memory);
     let learner = world.join(4, Durability::Memory);
     world.change_members(&[Change::AddLearner { id: learner }]);
     world
@@ -247,12 +247,12 @@ fn reads_are_confirmed_at_leader_follower_and_learner() {
     for id in [1, 2, 3, 4].map(RaftId) {
         assert_eq!(world.hosts[&id].reads, [(1, committed)], "{id}");
     }
-    assert_eq!(world.refused, []);
+    assert_eq!(world.violations, []);
 }
 
 #[test]
-fn read_without_a_majority_is_not_answered() {
-    let mut world = three(11, Durability::Memory);
+fn read_without_a_quorum_is_not_confirmed() {
+    let mut world = three_voters(11, Durability::Memory);
     let leader = world.established().expect("a leader exists");
     let others: Vec<RaftId> = world.hosts.keys().copied().filter(|&id| id != leader).collect();
     others.iter().for_each(|&id| world.crash(id));
@@ -262,33 +262,33 @@ fn read_without_a_majority_is_not_answered() {
 }
 
 #[test]
-fn entry_that_is_too_long_is_refused() {
+fn oversized_proposal_is_rejected() {
     let mut world = World::new(12);
-    let id = world.found(1, Durability::Memory);
+    let id = world.bootstrap(1, Durability::Memory);
     let batch = crate::map::command::Batch {
         slots: ringhold_types::slot::Slot::all().filter(|slot| slot.number() % 2 == 0).collect(),
         as_of: ringhold_types::id::MapIdx(1),
     };
-    let by = crate::map::FOUNDER;
+    let by = crate::map::FIRST_MEMBER;
     let long = vec![Command::TakeOver { batch, by }; ENTRY_LEN_MAX / 2048 + 1];
-    let refused = world.with(id, |log, out| log.propose(&long, out)).expect("the node is up");
-    let is_refused = matches!(refused, Err(ProposeError::TooLong { len, max: ENTRY_LEN_MAX }) if len > ENTRY_LEN_MAX);
-    assert!(is_refused, "{refused:?}");
+    let rejected = world.with(id, |log, out| log.propose(&long, out)).expect("the node is up");
+    let is_refused = matches!(rejected, Err(ProposeError::TooLong { len, max: ENTRY_LEN_MAX }) if len > ENTRY_LEN_MAX);
+    assert!(is_refused, "{rejected:?}");
     let fits = &long[..long.len() - 10];
     assert!(world.with(id, |log, out| log.propose(fits, out)).expect("the node is up").is_ok());
 }
 
 #[test]
-fn membership_changes_that_cannot_be_are_refused() {
-    let mut world = three(13, Durability::Memory);
+fn invalid_membership_changes_are_rejected() {
+    let mut world = three_voters(13, Durability::Memory);
     let leader = world.established().expect("a leader exists");
     let (other, unknown) = (RaftId(if leader.0 == 2 { 3 } else { 2 }), RaftId(9));
     let cases = [
-        (vec![], MembershipError::Implausible),
-        (vec![Change::AddLearner { id: RaftId(0) }], MembershipError::Implausible),
+        (vec![], MembershipError::InvalidChanges),
+        (vec![Change::AddLearner { id: RaftId(0) }], MembershipError::InvalidChanges),
         (
             vec![Change::Remove { id: other }, Change::AddLearner { id: other }],
-            MembershipError::Implausible,
+            MembershipError::InvalidChanges,
         ),
         (vec![Change::AddVoter { id: unknown }], MembershipError::NotLearner { id: unknown }),
         (vec![Change::Remove { id: unknown }], MembershipError::NotMember { id: unknown }),
@@ -296,12 +296,12 @@ fn membership_changes_that_cannot_be_are_refused() {
         (vec![Change::AddLearner { id: leader }], MembershipError::Leader),
     ];
     for (changes, expected) in cases {
-        let refused = world.with(leader, |log, out| log.propose_members(&changes, out));
-        assert_eq!(refused, Some(Err(expected)), "{changes:?}");
+        let rejected = world.with(leader, |log, out| log.propose_members(&changes, out));
+        assert_eq!(rejected, Some(Err(expected)), "{changes:?}");
     }
     let many: Vec<_> = (10..24).map(|id| Change::AddLearner { id: RaftId(id) }).collect();
-    let refused = world.with(leader, |log, out| log.propose_members(&many, out));
-    assert_eq!(refused, Some(Err(MembershipError::TooMany { max: 16 })));
+    let rejected = world.with(leader, |log, out| log.propose_members(&many, out));
+    assert_eq!(rejected, Some(Err(MembershipError::TooMany { max: 16 })));
     let id = RaftId(9);
     let learner = [Change::AddLearner { id }];
     assert!(
@@ -309,11 +309,11 @@ fn membership_changes_that_cannot_be_are_refused() {
             .with(leader, |log, out| log.propose_members(&learner, out))
             .is_some_and(|x| x.is_ok())
     );
-    let refused = world.with(leader, |log, out| log.propose_members(&learner, out));
-    assert_eq!(refused, Some(Err(MembershipError::Busy)));
+    let rejected = world.with(leader, |log, out| log.propose_members(&learner, out));
+    assert_eq!(rejected, Some(Err(MembershipError::Busy)));
     world.run(100_000);
-    let refused = world.with(leader, |log, out| log.propose_members(&learner, out));
-    assert_eq!(refused, Some(Err(MembershipError::AlreadyMember { id })));
+    let rejected = world.with(leader, |log, out| log.propose_members(&learner, out));
+    assert_eq!(rejected, Some(Err(MembershipError::AlreadyMember { id })));
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn leader_that_an_earlier_leader_removed_steps_down() {
     // proposed it has crashed.
     let mut elected = 0;
     for seed in 0..20 {
-        let mut world = three(seed, Durability::Disk);
+        let mut world = three_voters(seed, Durability::Disk);
         let leader = world.established().expect("a leader exists");
         let next = RaftId(if leader.0 == 2 { 3 } else { 2 });
         let third = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader && id != next);
@@ -366,9 +366,9 @@ fn leader_that_an_earlier_leader_removed_steps_down() {
 }
 
 #[test]
-fn slow_follower_is_sent_the_map_when_its_entries_are_gone() {
+fn slow_follower_gets_a_snapshot_after_compaction() {
     for durability in [Durability::Memory, Durability::Disk] {
-        let mut world = three(15, durability);
+        let mut world = three_voters(15, durability);
         world.disk_max = 1;
         let leader = world.established().expect("a leader exists");
         let slow = RaftId(if leader.0 == 2 { 3 } else { 2 });
@@ -384,7 +384,7 @@ fn slow_follower_is_sent_the_map_when_its_entries_are_gone() {
         world.run(200_000);
         assert!(world.log(leader).term_at(3).is_none(), "applied entries were compacted");
         let last = world.log(leader).last_idx();
-        assert!(world.log(leader).term_at(last - store::TAIL_ENTRIES as u64 + 10).is_some());
+        assert!(world.log(leader).term_at(last - store::RETAINED_ENTRIES as u64 + 10).is_some());
         world.cut.clear();
         let is_equal = |world: &mut World| world.log(slow).map().idx == world.log(leader).map().idx;
         world.until(20_000_000, is_equal).expect("the follower catches up");
@@ -401,7 +401,7 @@ fn slow_follower_is_sent_the_map_when_its_entries_are_gone() {
 #[test]
 fn lost_snapshot_is_sent_again() {
     let mut world = World::new(16);
-    let leader = world.found(1, Durability::Memory);
+    let leader = world.bootstrap(1, Durability::Memory);
     let id = world.join(2, Durability::Memory);
     assert!(
         world
@@ -419,9 +419,9 @@ fn lost_snapshot_is_sent_again() {
 }
 
 #[test]
-fn observer_follows_by_entries_and_by_maps() {
+fn observer_catches_up_with_entries_or_a_snapshot() {
     let mut world = World::new(17);
-    let id = world.found(1, Durability::Memory);
+    let id = world.bootstrap(1, Durability::Memory);
     world.pull(id);
     for number in 0..100 {
         assert!(world.propose(id, number));
@@ -437,34 +437,34 @@ fn observer_follows_by_entries_and_by_maps() {
     }
     let behind = world.observer.as_ref().map(|map| map.idx).expect("the observer has a map");
     let since = world.log(id).since(behind);
-    assert!(matches!(since, crate::meta::observers::Since::Map(_)));
+    assert!(matches!(since, crate::meta::observers::CatchUp::Map(_)));
     world.pull(id);
     assert_eq!(world.observer.as_ref(), Some(world.log(id).map()));
 }
 
 #[test]
-fn gap_in_observed_entries_asks_for_what_is_missing() {
-    use crate::meta::observers::{Observed, Since, observe};
+fn observer_reports_a_gap_in_entries() {
+    use crate::meta::observers::{CatchUp, Observed, observe};
     let mut world = World::new(18);
-    let id = world.found(1, Durability::Memory);
+    let id = world.bootstrap(1, Durability::Memory);
     let mut map = std::sync::Arc::clone(world.log(id).map());
     (0..3).for_each(|number| assert!(world.propose(id, number)));
-    let Since::Entries(entries) = world.log(id).since(map.idx) else {
+    let CatchUp::Entries(entries) = world.log(id).since(map.idx) else {
         panic!("the history should have all entries")
     };
     let have = map.idx;
     assert_eq!(observe(&mut map, &entries[1]), Ok(Observed::Gap { have }));
     assert!(matches!(observe(&mut map, &entries[0]), Ok(Observed::Applied { .. })));
-    assert_eq!(observe(&mut map, &entries[0]), Ok(Observed::Known));
+    assert_eq!(observe(&mut map, &entries[0]), Ok(Observed::AlreadyApplied));
     let mut unknown = std::sync::Arc::new(Map::unknown());
     let have = unknown.idx;
     assert_eq!(observe(&mut unknown, &entries[0]), Ok(Observed::Gap { have }));
 }
 
 #[test]
-fn equal_seeds_give_equal_messages() {
+fn same_seed_produces_the_same_messages() {
     let run = |seed| {
-        let mut world = three(seed, Durability::Disk);
+        let mut world = three_voters(seed, Durability::Disk);
         world.loss = 20;
         let leader = world.established().expect("a leader exists");
         (0..20).for_each(|number| _ = world.propose(leader, number));
@@ -481,9 +481,9 @@ fn equal_seeds_give_equal_messages() {
 }
 
 #[test]
-fn commands_of_one_entry_are_applied_in_their_order() {
+fn commands_of_one_entry_are_applied_in_order() {
     let mut world = World::new(19);
-    let id = world.found(1, Durability::Memory);
+    let id = world.bootstrap(1, Durability::Memory);
     let commands = [command(1), command(2), command(3)];
     assert!(world.with(id, |log, out| log.propose(&commands, out)).is_some_and(|x| x.is_ok()));
     assert_eq!(world.log(id).map().settings.transfer_rate, 4);

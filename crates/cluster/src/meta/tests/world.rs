@@ -14,12 +14,12 @@ use ringhold_types::slot::SLOTS;
 use crate::codec::{Decode, Encode};
 use crate::map::command::Command;
 use crate::map::node::{Announcement, NodeName};
-use crate::map::{ClusterId, Founding, Map, Settings};
+use crate::map::{BootstrapParams, ClusterId, Map, Settings};
 use crate::meta::check::Violation;
 use crate::meta::disk::{self, Expected, Header, Saved};
 use crate::meta::membership::{Change, Membership, RaftId};
 use crate::meta::message::MetaMessage;
-use crate::meta::observers::{Since, observe};
+use crate::meta::observers::{CatchUp, observe};
 use crate::meta::output::{Applied, MetaOut, Persist};
 use crate::meta::{APPEND_LEN_MAX, Durability, MetaLog};
 
@@ -33,15 +33,19 @@ pub(super) fn announcement(raft_id: u64) -> Announcement {
     Announcement::of(7, raft_id, "a:1")
 }
 
-pub(super) fn founded_map() -> Map {
-    let founding =
-        Founding { cluster: CLUSTER, hash_seed: 5, settings: Settings::STANDARD, slots: SLOTS };
-    Map::founded(founding, NodeName::new("a").expect("valid name"), announcement(1))
+pub(super) fn initial_map() -> Map {
+    let params = BootstrapParams {
+        cluster: CLUSTER,
+        hash_seed: 5,
+        settings: Settings::DEFAULT,
+        slots: SLOTS,
+    };
+    Map::bootstrap(params, NodeName::new("a").expect("valid name"), announcement(1))
 }
 
 /// Returns a distinct command for each `number`.
 pub(super) fn command(number: u64) -> Command {
-    Command::SetCluster { settings: Settings { transfer_rate: number + 1, ..Settings::STANDARD } }
+    Command::SetCluster { settings: Settings { transfer_rate: number + 1, ..Settings::DEFAULT } }
 }
 
 /// Returns enough commands to fill three quarters of an append message.
@@ -58,15 +62,15 @@ pub(super) fn header(id: RaftId) -> Header {
 #[derive(Debug)]
 enum Event {
     Message { from: RaftId, to: RaftId, bytes: Vec<u8> },
-    Tick { id: RaftId, life: u64 },
-    Written { id: RaftId, life: u64 },
-    Campaign { id: RaftId, life: u64 },
+    Tick { id: RaftId, incarnation: u64 },
+    Written { id: RaftId, incarnation: u64 },
+    Campaign { id: RaftId, incarnation: u64 },
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Host {
     pub(super) log: Option<MetaLog>,
-    life: u64,
+    incarnation: u64,
     durability: Option<Durability>,
     /// The log file, which survives a crash.
     pub(super) file: Option<Vec<u8>>,
@@ -96,7 +100,7 @@ pub(super) struct World {
     pub(super) hash: u64,
     pub(super) committed: BTreeMap<u64, (u64, bytes::Bytes)>,
     leaders: BTreeMap<u64, RaftId>,
-    pub(super) refused: Vec<Violation>,
+    pub(super) violations: Vec<Violation>,
     /// The map of an observer, which is not a Raft member.
     pub(super) observer: Option<Arc<Map>>,
 }
@@ -117,7 +121,7 @@ impl World {
             hash: 0xCBF2_9CE4_8422_2325,
             committed: BTreeMap::new(),
             leaders: BTreeMap::new(),
-            refused: Vec::new(),
+            violations: Vec::new(),
             observer: None,
         }
     }
@@ -132,14 +136,14 @@ impl World {
         let host = self.hosts.entry(id).or_default();
         host.log = Some(log);
         host.durability = Some(durability);
-        let life = host.life;
-        self.push(self.now + jitter, Event::Tick { id, life });
+        let incarnation = host.incarnation;
+        self.push(self.now + jitter, Event::Tick { id, incarnation });
         self.with(id, |log, out| log.ready(out));
     }
 
-    pub(super) fn found(&mut self, id: u64, durability: Durability) -> RaftId {
+    pub(super) fn bootstrap(&mut self, id: u64, durability: Durability) -> RaftId {
         let id = RaftId(id);
-        self.begin(id, durability, MetaLog::found(id, self.seed, durability, founded_map()));
+        self.begin(id, durability, MetaLog::bootstrap(id, self.seed, durability, initial_map()));
         id
     }
 
@@ -166,11 +170,11 @@ impl World {
         let before = (log.commit_idx(), log.membership().clone());
         let result = act(log, &mut out);
         self.check_quorum(id, before.0, &before.1);
-        self.take(id, out);
+        self.handle_output(id, out);
         Some(result)
     }
 
-    fn take(&mut self, id: RaftId, out: MetaOut) {
+    fn handle_output(&mut self, id: RaftId, out: MetaOut) {
         for (to, message) in out.send {
             assert_eq!(message.from, id);
             let bytes = message.to_bytes();
@@ -199,8 +203,8 @@ impl World {
                 "an in-memory log never writes to disk"
             );
             host.writing = Some(persist);
-            let life = host.life;
-            self.push(self.now + disk_delay, Event::Written { id, life });
+            let incarnation = host.incarnation;
+            self.push(self.now + disk_delay, Event::Written { id, incarnation });
         }
         self.check_leader(id);
     }
@@ -311,15 +315,15 @@ impl World {
     }
 
     pub(super) fn campaign_at(&mut self, at: u64, id: RaftId) {
-        let life = self.hosts[&id].life;
-        self.push(at, Event::Campaign { id, life });
+        let incarnation = self.hosts[&id].incarnation;
+        self.push(at, Event::Campaign { id, incarnation });
     }
 
     pub(super) fn crash(&mut self, id: RaftId) {
         let torn = self.prng.next_u64();
         let host = self.hosts.get_mut(&id).expect("known host");
         host.log = None;
-        host.life += 1;
+        host.incarnation += 1;
         host.inbox.clear();
         match host.writing.take() {
             Some(Persist::Append(saved)) => {
@@ -369,7 +373,7 @@ impl World {
         assert_eq!(message.to_bytes(), bytes, "the encoding is canonical");
         let outcome = self.with(to, |log, out| log.step(from, message, out));
         if let Some(Err(violation)) = outcome {
-            self.refused.push(violation);
+            self.violations.push(violation);
         }
     }
 
@@ -383,7 +387,7 @@ impl World {
         }
         let mut out = MetaOut::default();
         host.log.as_mut().expect("the host is up").persisted(&mut out);
-        self.take(id, out);
+        self.handle_output(id, out);
         while let Some(host) = self.hosts.get_mut(&id)
             && host.log.as_ref().is_some_and(|log| !log.is_persisting())
             && let Some((from, bytes)) = host.inbox.pop_front()
@@ -395,8 +399,11 @@ impl World {
     pub(super) fn step(&mut self) {
         let ((at, _), event) = self.events.pop_first().expect("a tick is always scheduled");
         self.now = at;
-        let is_living = |world: &Self, id, life| {
-            world.hosts.get(&id).is_some_and(|host| host.life == life && host.log.is_some())
+        let is_running = |world: &Self, id, incarnation| {
+            world
+                .hosts
+                .get(&id)
+                .is_some_and(|host| host.incarnation == incarnation && host.log.is_some())
         };
         match event {
             Event::Message { from, to, bytes } => {
@@ -404,12 +411,14 @@ impl World {
                     self.deliver(from, to, bytes);
                 }
             }
-            Event::Tick { id, life } if is_living(self, id, life) => {
-                self.push(at + TICK, Event::Tick { id, life });
+            Event::Tick { id, incarnation } if is_running(self, id, incarnation) => {
+                self.push(at + TICK, Event::Tick { id, incarnation });
                 self.with(id, |log, out| log.tick(out));
             }
-            Event::Written { id, life } if is_living(self, id, life) => self.written(id),
-            Event::Campaign { id, life } if is_living(self, id, life) => {
+            Event::Written { id, incarnation } if is_running(self, id, incarnation) => {
+                self.written(id)
+            }
+            Event::Campaign { id, incarnation } if is_running(self, id, incarnation) => {
                 self.with(id, |log, out| log.campaign(out));
             }
             Event::Tick { .. } | Event::Written { .. } | Event::Campaign { .. } => {}
@@ -428,11 +437,11 @@ impl World {
     /// timeout.
     pub(super) fn until(
         &mut self,
-        patience: u64,
+        timeout: u64,
         mut holds: impl FnMut(&mut Self) -> bool,
     ) -> Option<u64> {
         let start = self.now;
-        while self.now < start + patience {
+        while self.now < start + timeout {
             if holds(self) {
                 return Some(self.now - start);
             }
@@ -448,7 +457,7 @@ impl World {
         };
         let mut map = self.observer.take().unwrap_or_else(|| Arc::new(Map::unknown()));
         match log.since(map.idx) {
-            Since::Entries(entries) => {
+            CatchUp::Entries(entries) => {
                 for entry in &entries {
                     let observed = observe(&mut map, entry).expect("entries can be decoded");
                     let is_applied =
@@ -456,7 +465,7 @@ impl World {
                     assert!(is_applied, "entries must be consecutive");
                 }
             }
-            Since::Map(newer) => map = newer,
+            CatchUp::Map(newer) => map = newer,
         }
         assert!(map.idx >= log.map().idx);
         if map.idx == log.map().idx {
@@ -511,7 +520,7 @@ pub(super) fn file_of(saved: &Saved) -> Vec<u8> {
 }
 
 /// Cuts every link except those between the two nodes in `pair`.
-pub(super) fn leave(world: &mut World, pair: [RaftId; 2]) {
+pub(super) fn connect_only(world: &mut World, pair: [RaftId; 2]) {
     let ids: Vec<RaftId> = world.hosts.keys().copied().collect();
     let links = ids.iter().flat_map(|&from| ids.iter().map(move |&to| (from, to)));
     world.cut = links.filter(|(from, to)| !pair.contains(from) || !pair.contains(to)).collect();

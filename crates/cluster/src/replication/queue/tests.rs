@@ -3,7 +3,7 @@
 use super::Queue;
 
 #[test]
-fn every_short_history_leaves_what_it_leaves_in_a_list() {
+fn queue_matches_a_vec_for_every_short_operation_sequence() {
     const KINDS: u32 = 8;
     const STEPS: u32 = 5;
     for history in 0..KINDS.pow(STEPS) {
@@ -12,7 +12,7 @@ fn every_short_history_leaves_what_it_leaves_in_a_list() {
             match history / KINDS.pow(step) % KINDS {
                 rank @ 0..3 => {
                     let is_before = |item: &(u32, u32)| item.0 <= rank;
-                    queue.insert_behind((rank, step), is_before);
+                    queue.insert_sorted((rank, step), is_before);
                     list.insert(list.partition_point(is_before), (rank, step));
                 }
                 3 => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ringhold_types::slot::Slot;
 
-use super::super::{Kept, Refused, SlotStore};
+use super::super::{ApplyError, SlotStore, StoreRole};
 use crate::replication::effect_buffer::EffectBytes;
 use crate::replication::message::Stamp;
 
@@ -15,7 +15,7 @@ pub(super) const KEYS: u64 = 3;
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) values: BTreeMap<(Slot, u64), u64>,
-    kept: BTreeMap<Slot, Kept>,
+    role: BTreeMap<Slot, StoreRole>,
 }
 
 pub(super) fn effect(key: u64, value: u64) -> EffectBytes {
@@ -23,9 +23,9 @@ pub(super) fn effect(key: u64, value: u64) -> EffectBytes {
 }
 
 impl SlotStore for Counters {
-    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), Refused> {
-        let (key, value) = effect.split_first_chunk::<8>().ok_or(Refused::Malformed)?;
-        let value = value.first_chunk().ok_or(Refused::Malformed)?;
+    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
+        let (key, value) = effect.split_first_chunk::<8>().ok_or(ApplyError::Malformed)?;
+        let value = value.first_chunk().ok_or(ApplyError::Malformed)?;
         self.values.insert((slot, u64::from_le_bytes(*key)), u64::from_le_bytes(*value));
         Ok(())
     }
@@ -34,8 +34,8 @@ impl SlotStore for Counters {
         self.values.retain(|(of, _), _| *of != slot);
     }
 
-    fn set_kept(&mut self, slot: Slot, kept: Kept) {
-        self.kept.insert(slot, kept);
+    fn set_role(&mut self, slot: Slot, role: StoreRole) {
+        self.role.insert(slot, role);
     }
 
     fn scan(

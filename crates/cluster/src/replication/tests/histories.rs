@@ -6,28 +6,28 @@ use ringhold_types::slot::Slot;
 
 use super::super::{Proposal, Release, Ticket};
 use super::stage::{Stage, TERM};
-use crate::map::FOUNDER;
+use crate::map::FIRST_MEMBER;
 use crate::map::command::Command;
 use crate::replication::message::Body;
 
-const A: Member = FOUNDER;
+const A: Member = FIRST_MEMBER;
 
 fn member(node: u32) -> Member {
     Member { node: NodeId(node), ..A }
 }
 
-/// Kills the primary, promotes `heir`, and asserts that the write survived if it was acknowledged.
-fn outlives(stage: &mut Stage, (ticket, value): (Ticket, u64), heir: Member) {
-    let is_acknowledged = stage.answer(ticket) == Some(Release::Done);
+/// Kills the primary, promotes `successor`, and asserts that the write survived if it was acknowledged.
+fn assert_survives_failover(stage: &mut Stage, (ticket, value): (Ticket, u64), successor: Member) {
+    let is_acknowledged = stage.reply(ticket) == Some(Release::Done);
     stage.kill(A);
-    stage.take_over(heir);
-    stage.tell_all();
-    let found = stage.read(heir, 0).expect("the new primary serves");
+    stage.take_over(successor);
+    stage.deliver_map_to_all();
+    let found = stage.read(successor, 0).expect("the new primary serves");
     assert!(found == value || !is_acknowledged, "read {found}, but {value} was acknowledged");
 }
 
 /// Promotes member 2 while the old primary is alive and receives no new map.
-fn take_over_unawares(stage: &mut Stage) {
+fn take_over_unnoticed(stage: &mut Stage) {
     stage.take_over(member(2));
     for _ in 0..100 {
         stage.tick();
@@ -36,76 +36,76 @@ fn take_over_unawares(stage: &mut Stage) {
 }
 
 #[test]
-fn an_old_primary_that_is_cut_off_has_stopped_when_its_successor_begins() {
+fn partitioned_primary_stops_before_its_successor_serves() {
     let mut stage = Stage::of(2);
     // Models a firewall that refuses connections, so the takeover commits before the old primary's
     // leases expire.
     stage.cut.extend([(A, member(2)), (member(2), A)]);
-    take_over_unawares(&mut stage);
+    take_over_unnoticed(&mut stage);
 }
 
 #[test]
-fn an_old_primary_that_hears_its_successor_and_not_the_map_stops_too() {
-    take_over_unawares(&mut Stage::of(2));
+fn old_primary_with_heartbeats_but_a_stale_map_stops_serving() {
+    take_over_unnoticed(&mut Stage::of(2));
 }
 
-/// Ticks and delivers the messages that `goes` selects until the primary proposes adding a synced
+/// Ticks and delivers the messages that `is_delivered` selects until the primary proposes adding a synced
 /// member. Returns that command.
-fn addition(stage: &mut Stage, goes: impl Fn(Member, Member) -> bool) -> Command {
+fn addition(stage: &mut Stage, is_delivered: impl Fn(Member, Member) -> bool) -> Command {
     loop {
         stage.tick();
-        stage.deliver(|from, to, _| goes(from, to));
-        if let Some(addition) = stage.wanted(A).pop() {
+        stage.deliver(|from, to, _| is_delivered(from, to));
+        if let Some(addition) = stage.proposed_commands(A).pop() {
             return addition;
         }
     }
 }
 
 #[test]
-fn what_was_acknowledged_while_a_copy_was_added_is_on_it() {
+fn write_acknowledged_during_an_addition_is_on_the_new_replica() {
     let (mut stage, b) = (Stage::of(1), member(2));
     stage.start(2, 0);
-    stage.fill(b);
+    stage.add_transfer_target(b);
     let addition = addition(&mut stage, |_, _| true);
     // The primary has not yet learned that the addition is committed.
     stage.commit(addition);
     let ticket = stage.write(A, 0, 7);
-    outlives(&mut stage, (ticket, 7), b);
+    assert_survives_failover(&mut stage, (ticket, 7), b);
 }
 
 #[test]
-fn what_was_acknowledged_outlives_the_primary() {
+fn acknowledged_write_survives_the_primary() {
     let mut stage = Stage::of(2);
     let ticket = stage.write(A, 0, 7);
-    outlives(&mut stage, (ticket, 7), member(2));
+    assert_survives_failover(&mut stage, (ticket, 7), member(2));
 }
 
 #[test]
-fn a_silent_backup_that_takes_over_has_what_was_acknowledged_meanwhile() {
+fn unresponsive_backup_that_takes_over_has_all_acknowledged_writes() {
     let (mut stage, b) = (Stage::of(2), member(2));
     stage.cut.extend([(A, b), (b, A)]);
     let ticket = stage.write(A, 0, 7);
     (0..100).for_each(|_| stage.tick());
-    outlives(&mut stage, (ticket, 7), b);
+    assert_survives_failover(&mut stage, (ticket, 7), b);
 }
 
 #[test]
-fn a_write_that_its_successor_has_was_not_called_undone() {
+fn unacknowledged_write_of_a_deposed_primary_is_in_doubt() {
     let (mut stage, b) = (Stage::of(2), member(2));
     let ticket = stage.write(A, 0, 7);
     stage.deliver(|from, _, _| from == A);
     stage.take_over(b);
-    stage.tell_all();
+    stage.deliver_map_to_all();
     assert_eq!(stage.read(b, 0), Some(7));
-    assert_eq!(stage.answer(ticket), Some(Release::InDoubt));
+    assert_eq!(stage.reply(ticket), Some(Release::InDoubt));
 }
 
 #[test]
-fn what_only_one_backup_has_is_the_others_too_when_one_of_them_leads() {
+fn new_primary_adopts_the_longest_log() {
     let (mut stage, b, c) = (Stage::of(3), member(2), member(3));
     let ticket = stage.write(A, 0, 7);
     stage.deliver(|from, to, _| (from, to) == (A, c));
-    outlives(&mut stage, (ticket, 7), b);
+    assert_survives_failover(&mut stage, (ticket, 7), b);
     stage.write(b, 0, 8);
     stage.run(100);
     stage.kill(b);
@@ -114,12 +114,12 @@ fn what_only_one_backup_has_is_the_others_too_when_one_of_them_leads() {
 }
 
 #[test]
-fn a_late_write_of_an_old_primary_is_not_taken() {
+fn late_write_from_an_old_primary_is_rejected() {
     let (mut stage, b, c) = (Stage::of(3), member(2), member(3));
     stage.cut.extend([(A, b), (b, A), (A, c), (c, A)]);
     let late = stage.write(A, 0, 7);
     stage.take_over(b);
-    stage.tell(c);
+    stage.deliver_map(c);
     // The old primary receives no new map.
     for _ in 0..100 {
         stage.tick();
@@ -129,33 +129,33 @@ fn a_late_write_of_an_old_primary_is_not_taken() {
     stage.deliver(|from, to, _| (from, to) == (A, c));
     let ticket = stage.write(b, 0, 8);
     stage.deliver(|_, _, _| true);
-    assert_eq!(stage.answer(ticket), Some(Release::Done));
-    assert_eq!(stage.answer(late), Some(Release::InDoubt));
+    assert_eq!(stage.reply(ticket), Some(Release::Done));
+    assert_eq!(stage.reply(late), Some(Release::InDoubt));
 }
 
 #[test]
-fn a_new_copy_has_what_an_older_one_lacks_still() {
+fn new_replica_gets_the_uncommitted_log() {
     let (mut stage, b, c) = (Stage::of(2), member(2), member(3));
     stage.start(3, 0);
     let ticket = stage.write(A, 0, 7);
-    stage.fill(c);
+    stage.add_transfer_target(c);
     let addition = addition(&mut stage, |from, to| from == c || to == c);
     stage.commit(addition);
-    stage.tell(c);
-    outlives(&mut stage, (ticket, 7), b);
+    stage.deliver_map(c);
+    assert_survives_failover(&mut stage, (ticket, 7), b);
 }
 
 /// Returns a stage whose only replica has written 5 and 6, and the member that will join it.
 fn with_newcomer() -> (Stage, Member) {
     let mut stage = Stage::of(1);
     let ticket = stage.write(A, 0, 5);
-    assert_eq!(stage.answer(ticket), Some(Release::Done));
+    assert_eq!(stage.reply(ticket), Some(Release::Done));
     stage.write(A, 1, 6);
     (stage, member(2))
 }
 
 /// Asserts that the new member eventually has all data and can take over.
-fn assert_filled_in_the_end(mut stage: Stage, newcomer: Member) {
+fn assert_eventually_synced(mut stage: Stage, newcomer: Member) {
     stage.run(4000);
     stage.kill(A);
     stage.take_over(newcomer);
@@ -163,23 +163,23 @@ fn assert_filled_in_the_end(mut stage: Stage, newcomer: Member) {
 }
 
 #[test]
-fn a_copy_that_lacks_a_part_of_the_transfer_is_none() {
+fn transfer_with_a_missing_part_is_restarted() {
     let (mut stage, b) = with_newcomer();
     stage.start(2, 0);
-    stage.fill(b);
+    stage.add_transfer_target(b);
     stage.tick();
     stage.lose(|body| matches!(body, Body::TransferPart { number: 1, .. }));
-    assert_filled_in_the_end(stage, b);
+    assert_eventually_synced(stage, b);
 }
 
 #[test]
-fn who_falls_silent_while_it_is_filled_holds_up_no_write() {
+fn unresponsive_transfer_target_does_not_block_writes() {
     // The first run hits the slot's limit on operations, and the second the shard's limit on bytes.
     for len_max in [usize::MAX, 10_000] {
         let (mut stage, b) = with_newcomer();
-        stage.bound_tails(A, len_max);
+        stage.set_logs_len_max(A, len_max);
         stage.start(2, 0);
-        stage.fill(b);
+        stage.add_transfer_target(b);
         let pass = |stage: &mut Stage| {
             stage.tick();
             stage.lose(|_| true);
@@ -191,43 +191,43 @@ fn who_falls_silent_while_it_is_filled_holds_up_no_write() {
         }
         (0..30).for_each(|_| pass(&mut stage));
         let ticket = stage.write(A, 0, 5);
-        assert_eq!(stage.answer(ticket), Some(Release::Done));
-        assert_filled_in_the_end(stage, b);
+        assert_eq!(stage.reply(ticket), Some(Release::Done));
+        assert_eventually_synced(stage, b);
     }
 }
 
 #[test]
-fn the_addition_of_who_has_given_up_is_not_gathered() {
+fn addition_of_a_member_that_gave_up_is_not_deferred() {
     let (mut stage, b) = with_newcomer();
     stage.start(2, 0);
-    stage.fill(b);
+    stage.add_transfer_target(b);
     for _ in 0..20 {
         stage.tick();
         stage.deliver(|_, _, _| true);
-        assert_eq!(stage.gather(A), []);
+        assert_eq!(stage.propose_deferring_additions(A), []);
     }
     let ticket = stage.write(A, 0, 7);
     stage.deliver(|_, to, _| to == b);
     stage.give_up();
     stage.deliver(|_, _, _| true);
-    assert_eq!(stage.answer(ticket), None, "the write waits for the new member");
-    assert!(matches!(stage.gather(A)[..], [Proposal::Add { .. }]));
-    for command in stage.wanted(A) {
+    assert_eq!(stage.reply(ticket), None, "the write waits for the new member");
+    assert!(matches!(stage.propose_deferring_additions(A)[..], [Proposal::Add { .. }]));
+    for command in stage.proposed_commands(A) {
         stage.commit(command);
     }
-    stage.tell_all();
-    assert_eq!(stage.gather(A), [Proposal::Remove { victim: b }]);
+    stage.deliver_map_to_all();
+    assert_eq!(stage.propose_deferring_additions(A), [Proposal::Remove { victim: b }]);
 }
 
 #[test]
-fn who_lost_its_connection_while_it_was_filled_is_filled_anew_at_once() {
+fn transfer_restarts_immediately_after_a_reconnect() {
     for is_lost in [
         |body: &Body| matches!(body, Body::TransferStart { .. }),
         |body: &Body| matches!(body, Body::TransferDone { .. }),
     ] {
         let (mut stage, b) = with_newcomer();
         stage.start(2, 0);
-        stage.fill(b);
+        stage.add_transfer_target(b);
         stage.tick();
         stage.lose(is_lost);
         stage.reconnect(A, b);
@@ -237,32 +237,32 @@ fn who_lost_its_connection_while_it_was_filled_is_filled_anew_at_once() {
 }
 
 #[test]
-fn a_copy_that_failed_a_check_is_given_up_and_made_anew() {
+fn invalid_replica_resigns_and_is_synced_again() {
     // Use two backups: a sole backup keeps no log, so it could not detect the conflict.
     let (mut stage, b) = (Stage::of(3), member(2));
-    let is_copied =
+    let is_in_sync =
         |stage: &Stage| stage.map().slot(Slot::new(0).expect("slot 0 exists")).isr.contains(&b);
     stage.write(A, 1, 6);
     let ticket = stage.write(A, 0, 5);
-    stage.spoil(b);
+    stage.corrupt(b);
     stage.run(100);
-    assert!(!is_copied(&stage), "the invalid replica resigned");
+    assert!(!is_in_sync(&stage), "the invalid replica resigned");
     assert_eq!(
-        stage.answer(ticket),
+        stage.reply(ticket),
         Some(Release::Done),
         "the write does not wait for the invalid replica"
     );
-    stage.fill(b);
+    stage.add_transfer_target(b);
     stage.run(500);
-    assert!(is_copied(&stage));
-    assert_filled_in_the_end(stage, b);
+    assert!(is_in_sync(&stage));
+    assert_eventually_synced(stage, b);
 }
 
 #[test]
-fn the_end_of_an_earlier_transfer_is_not_that_of_the_next() {
+fn ack_of_an_earlier_transfer_does_not_complete_the_next() {
     let (mut stage, b) = with_newcomer();
     stage.start(2, 0);
-    stage.fill(b);
+    stage.add_transfer_target(b);
     for _ in 0..5 {
         stage.tick();
         stage.deliver(|from, _, _| from == A);
@@ -272,66 +272,66 @@ fn the_end_of_an_earlier_transfer_is_not_that_of_the_next() {
     stage.deliver(|_, _, body| matches!(body, Body::TransferStart { .. }));
     stage.lose(|body| matches!(body, Body::TransferPart { .. } | Body::TransferDone { .. }));
     stage.deliver(|from, _, _| from == b);
-    for addition in stage.wanted(A) {
+    for addition in stage.proposed_commands(A) {
         stage.commit(addition);
-        stage.tell(b);
+        stage.deliver_map(b);
     }
-    assert_filled_in_the_end(stage, b);
+    assert_eventually_synced(stage, b);
 }
 
 #[test]
-fn who_was_let_go_and_taken_again_is_filled_anew() {
+fn target_removed_and_added_again_gets_a_new_transfer() {
     let (mut stage, b) = with_newcomer();
     stage.start(2, 0);
-    stage.fill(b);
+    stage.add_transfer_target(b);
     for _ in 0..10 {
         stage.tick();
         stage.deliver(|_, _, _| true);
     }
-    stage.commit_filling(&[]);
+    stage.commit_transfer_targets(&[]);
     // No member sees the intermediate map.
-    stage.fill(b);
-    assert_filled_in_the_end(stage, b);
+    stage.add_transfer_target(b);
+    assert_eventually_synced(stage, b);
 }
 
 #[test]
-fn news_that_are_older_than_a_transfer_do_not_end_it() {
+fn map_older_than_a_transfer_does_not_abort_it() {
     let (mut stage, b) = with_newcomer();
     stage.start(2, 0);
     let c = stage.start(3, 0);
-    stage.commit_filling(&[c]);
-    stage.commit_filling(&[b]);
-    stage.tell(A);
+    stage.commit_transfer_targets(&[c]);
+    stage.commit_transfer_targets(&[b]);
+    stage.deliver_map(A);
     let addition = addition(&mut stage, |_, _| true);
     stage.commit(addition);
-    stage.tell_of(b, 2);
-    stage.tell_all();
-    assert_filled_in_the_end(stage, b);
+    stage.deliver_old_map(b, 2);
+    stage.deliver_map_to_all();
+    assert_eventually_synced(stage, b);
 }
 
 #[test]
-fn who_may_have_been_declared_dead_does_not_serve() {
+fn primary_without_a_metadata_lease_does_not_serve() {
     let (mut stage, b) = (Stage::of(1), member(2));
     stage.start(2, 0);
     // The primary can still reach its clients, but not the metadata leader.
     stage.cut.extend([(A, b), (b, A)]);
-    stage.unled.insert(A);
+    stage.without_leader.insert(A);
     (0..1500).for_each(|_| stage.tick());
     stage.commit(Command::DeclareDead { member: A, term: Some(TERM) });
     stage.commit(Command::Reset { batch: stage.batch(), to: b, term: TERM });
-    stage.tell(b);
+    stage.deliver_map(b);
     (0..100).for_each(|_| stage.tick());
     assert_eq!(stage.read(b, 0), Some(0), "the slot restarts empty");
 }
 
 #[test]
-fn a_primary_that_does_not_serve_yet_evicts_nothing() {
+fn primary_does_not_evict_before_it_serves() {
     let (mut stage, b, c) = (Stage::of(3), member(2), member(3));
     stage.write(A, 0, 7);
     stage.deliver(|from, to, _| (from, to) == (A, c));
     stage.kill(A);
     stage.take_over(b);
-    stage.tell(c);
+    stage.deliver_map(c);
     for _ in 0..100 {
         stage.evict(b, 1);
         stage.tick();
@@ -341,7 +341,7 @@ fn a_primary_that_does_not_serve_yet_evicts_nothing() {
 }
 
 #[test]
-fn a_process_that_came_back_empty_holds_nothing() {
+fn restarted_process_does_not_count_as_a_replica() {
     let mut stage = Stage::of(2);
     stage.write(A, 0, 7);
     stage.run(10);
@@ -353,7 +353,7 @@ fn a_process_that_came_back_empty_holds_nothing() {
 }
 
 #[test]
-fn a_late_wish_of_a_dead_primary_takes_no_copy_away() {
+fn late_removal_from_a_dead_primary_is_ignored() {
     let (mut stage, b) = (Stage::of(2), member(2));
     stage.write(A, 0, 7);
     stage.run(10);
@@ -366,21 +366,21 @@ fn a_late_wish_of_a_dead_primary_takes_no_copy_away() {
 }
 
 #[test]
-fn a_registration_that_comes_twice_ends_no_later_process() {
+fn duplicate_registration_does_not_replace_a_later_process() {
     let (mut stage, _) = with_newcomer();
     let first = stage.registration(2, 0);
     stage.commit(first.clone());
     let b = stage.start(2, 1);
-    stage.fill(b);
+    stage.add_transfer_target(b);
     stage.run(500);
     // Another leader also had the command in its log.
     stage.commit(first);
-    stage.tell_all();
-    assert_filled_in_the_end(stage, b);
+    stage.deliver_map_to_all();
+    assert_eventually_synced(stage, b);
 }
 
 #[test]
-fn what_an_earlier_leader_measured_ends_nobody() {
+fn declare_dead_from_an_earlier_term_is_ignored() {
     let (mut stage, b) = (Stage::of(2), member(2));
     stage.write(A, 0, 7);
     stage.run(10);
@@ -391,7 +391,7 @@ fn what_an_earlier_leader_measured_ends_nobody() {
 }
 
 #[test]
-fn who_answers_nobody_is_suspected_though_it_is_heard() {
+fn peer_that_sends_but_never_replies_is_suspected() {
     let (mut stage, b) = (Stage::of(2), member(2));
     stage.cut.insert((b, A));
     (0..80).for_each(|_| stage.tick());
@@ -404,40 +404,31 @@ fn who_answers_nobody_is_suspected_though_it_is_heard() {
 fn each_rule_has_its_history() {
     use crate::testing::mutants::{Rule, fails_without};
 
+    fails_without(Rule::Fence, partitioned_primary_stops_before_its_successor_serves);
+    fails_without(Rule::ReadLease, partitioned_primary_stops_before_its_successor_serves);
+    fails_without(Rule::LeaseIdx, old_primary_with_heartbeats_but_a_stale_map_stops_serving);
     fails_without(
-        Rule::Fence,
-        an_old_primary_that_is_cut_off_has_stopped_when_its_successor_begins,
+        Rule::PendingAdditions,
+        write_acknowledged_during_an_addition_is_on_the_new_replica,
     );
-    fails_without(
-        Rule::ReadLease,
-        an_old_primary_that_is_cut_off_has_stopped_when_its_successor_begins,
-    );
-    fails_without(
-        Rule::LeaseIdx,
-        an_old_primary_that_hears_its_successor_and_not_the_map_stops_too,
-    );
-    fails_without(Rule::PendingAdditions, what_was_acknowledged_while_a_copy_was_added_is_on_it);
-    fails_without(Rule::OutputGate, what_was_acknowledged_outlives_the_primary);
+    fails_without(Rule::OutputGate, acknowledged_write_survives_the_primary);
     fails_without(
         Rule::SuspectCounts,
-        a_silent_backup_that_takes_over_has_what_was_acknowledged_meanwhile,
+        unresponsive_backup_that_takes_over_has_all_acknowledged_writes,
     );
-    fails_without(Rule::InDoubt, a_write_that_its_successor_has_was_not_called_undone);
-    fails_without(
-        Rule::LongestLog,
-        what_only_one_backup_has_is_the_others_too_when_one_of_them_leads,
-    );
-    fails_without(Rule::Sealing, a_late_write_of_an_old_primary_is_not_taken);
-    fails_without(Rule::TransferTail, a_new_copy_has_what_an_older_one_lacks_still);
-    fails_without(Rule::TransferHole, a_copy_that_lacks_a_part_of_the_transfer_is_none);
-    fails_without(Rule::SessionIds, the_end_of_an_earlier_transfer_is_not_that_of_the_next);
-    fails_without(Rule::Stints, who_was_let_go_and_taken_again_is_filled_anew);
-    fails_without(Rule::AuthVer, news_that_are_older_than_a_transfer_do_not_end_it);
-    fails_without(Rule::MetaLease, who_may_have_been_declared_dead_does_not_serve);
-    fails_without(Rule::EvictionPhase, a_primary_that_does_not_serve_yet_evicts_nothing);
-    fails_without(Rule::NewIncarnation, a_process_that_came_back_empty_holds_nothing);
-    fails_without(Rule::ByAlive, a_late_wish_of_a_dead_primary_takes_no_copy_away);
-    fails_without(Rule::RegisterAfter, a_registration_that_comes_twice_ends_no_later_process);
-    fails_without(Rule::TermOnDeath, what_an_earlier_leader_measured_ends_nobody);
-    fails_without(Rule::RoundTrip, who_answers_nobody_is_suspected_though_it_is_heard);
+    fails_without(Rule::InDoubt, unacknowledged_write_of_a_deposed_primary_is_in_doubt);
+    fails_without(Rule::LongestLog, new_primary_adopts_the_longest_log);
+    fails_without(Rule::Sealing, late_write_from_an_old_primary_is_rejected);
+    fails_without(Rule::TransferTail, new_replica_gets_the_uncommitted_log);
+    fails_without(Rule::TransferHole, transfer_with_a_missing_part_is_restarted);
+    fails_without(Rule::SessionIds, ack_of_an_earlier_transfer_does_not_complete_the_next);
+    fails_without(Rule::Stints, target_removed_and_added_again_gets_a_new_transfer);
+    fails_without(Rule::AuthVer, map_older_than_a_transfer_does_not_abort_it);
+    fails_without(Rule::MetaLease, primary_without_a_metadata_lease_does_not_serve);
+    fails_without(Rule::EvictionPhase, primary_does_not_evict_before_it_serves);
+    fails_without(Rule::NewIncarnation, restarted_process_does_not_count_as_a_replica);
+    fails_without(Rule::ByAlive, late_removal_from_a_dead_primary_is_ignored);
+    fails_without(Rule::RegisterAfter, duplicate_registration_does_not_replace_a_later_process);
+    fails_without(Rule::TermOnDeath, declare_dead_from_an_earlier_term_is_ignored);
+    fails_without(Rule::RoundTrip, peer_that_sends_but_never_replies_is_suspected);
 }

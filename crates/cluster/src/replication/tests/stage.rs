@@ -11,17 +11,17 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::super::{
-    Additions, Event, Executed, Outbox, Proposal, Proposals, Release, Replicas, SlotStore, Ticket,
-    Want,
+    Additions, Event, Executed, MigrationStep, Outbox, Proposal, Proposals, Release, Replicas,
+    SlotStore, Ticket,
 };
 use super::counters::{Counters, effect};
 use super::world::announced;
-use crate::failover::detector::{Beat, Heartbeats, Reaction};
+use crate::failover::detector::{HeartbeatMessage, Heartbeats, Reaction};
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeName;
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
-use crate::map::{ClusterId, FOUNDER, Founding, Map, Settings};
+use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use crate::replication::message::{Body, Message, Stamp};
 use crate::timing::META_LEASE;
 
@@ -42,13 +42,13 @@ pub(super) struct Stage {
     /// Every version of the map.
     maps: Vec<Arc<Map>>,
     nodes: BTreeMap<Member, Node>,
-    mail: VecDeque<(Member, Member, Message)>,
+    in_flight: VecDeque<(Member, Member, Message)>,
     /// Directed links (from, to) on which nothing is delivered.
     pub(super) cut: BTreeSet<(Member, Member)>,
     /// Members that cannot reach the metadata leader and so get no metadata lease.
-    pub(super) unled: BTreeSet<Member>,
+    pub(super) without_leader: BTreeSet<Member>,
     /// Members whose replica is expected to fail an invariant check.
-    spoilt: BTreeSet<Member>,
+    corrupted: BTreeSet<Member>,
     released: BTreeMap<Ticket, Release>,
     tickets: u64,
 }
@@ -69,25 +69,25 @@ impl Stage {
     /// Creates a stage with `members` in-sync members. The first is the primary.
     pub(super) fn of(members: u32) -> Self {
         let name = NodeName::new("n1").expect("the name is valid");
-        let settings = Settings { replicas: 3, ..Settings::STANDARD };
-        let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: 1 };
-        let map = Map::founded(founding, name, *announced(1));
+        let settings = Settings { replicas: 3, ..Settings::DEFAULT };
+        let bootstrap = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: 1 };
+        let map = Map::bootstrap(bootstrap, name, *announced(1));
         let mut stage = Self {
             now: Instant(0).after(Duration::from_secs(100)),
             maps: vec![Arc::new(map)],
             nodes: BTreeMap::new(),
-            mail: VecDeque::new(),
+            in_flight: VecDeque::new(),
             cut: BTreeSet::new(),
-            unled: BTreeSet::new(),
-            spoilt: BTreeSet::new(),
+            without_leader: BTreeSet::new(),
+            corrupted: BTreeSet::new(),
             released: BTreeMap::new(),
             tickets: 0,
         };
-        stage.begin(FOUNDER);
+        stage.begin(FIRST_MEMBER);
         stage.run(10);
         for node in 2..=members {
             let member = stage.start(node, 0);
-            stage.fill(member);
+            stage.add_transfer_target(member);
             stage.run(500);
             assert!(stage.map().slot(slot()).isr.contains(&member), "the new member is in sync");
         }
@@ -124,7 +124,7 @@ impl Stage {
         let node = NodeId(node);
         let member = self.map().node(node).expect("the node is registered").member(node);
         self.begin(member);
-        self.tell_all();
+        self.deliver_map_to_all();
         member
     }
 
@@ -136,46 +136,51 @@ impl Stage {
             heartbeats: Heartbeats::new(self.now),
         };
         self.nodes.insert(me, node);
-        self.tell(me);
+        self.deliver_map(me);
     }
 
     /// Kills a process and drops its messages in flight.
     pub(super) fn kill(&mut self, member: Member) {
         self.nodes.remove(&member);
-        self.mail.retain(|(from, ..)| *from != member);
+        self.in_flight.retain(|(from, ..)| *from != member);
     }
 
     /// Makes `member` a transfer target and delivers the new map to all members.
-    pub(super) fn fill(&mut self, member: Member) {
-        self.commit_filling(&[member]);
-        self.tell_all();
+    pub(super) fn add_transfer_target(&mut self, member: Member) {
+        self.commit_transfer_targets(&[member]);
+        self.deliver_map_to_all();
     }
 
-    pub(super) fn commit_filling(&mut self, members: &[Member]) {
+    pub(super) fn commit_transfer_targets(&mut self, members: &[Member]) {
         let (batch, members) = (self.batch(), members.to_vec());
-        self.commit(Command::SetFilling { batch, members, term: TERM });
+        self.commit(Command::SetTransferTargets { batch, members, term: TERM });
     }
 
     /// Commits a takeover by the backup `by` and delivers the new map only to that member.
     pub(super) fn take_over(&mut self, by: Member) {
         self.commit(Command::TakeOver { batch: self.batch(), by });
-        self.tell(by);
+        self.deliver_map(by);
     }
 
-    pub(super) fn tell_all(&mut self) {
-        self.nodes.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.tell(it));
+    pub(super) fn deliver_map_to_all(&mut self) {
+        self.nodes
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|it| self.deliver_map(it));
     }
 
-    pub(super) fn tell(&mut self, member: Member) {
-        self.tell_of(member, 0);
+    pub(super) fn deliver_map(&mut self, member: Member) {
+        self.deliver_old_map(member, 0);
     }
 
     /// Makes `member` apply the map that is `versions_ago` versions older than the newest.
-    pub(super) fn tell_of(&mut self, member: Member, versions_ago: usize) {
+    pub(super) fn deliver_old_map(&mut self, member: Member, versions_ago: usize) {
         let map = Arc::clone(&self.maps[self.maps.len() - 1 - versions_ago]);
         let now = self.now;
-        self.with(member, |node, out| {
-            let leases: Arc<Leases> = Arc::new(node.replicas.view().leases.among(&map));
+        self.step_node(member, |node, out| {
+            let leases: Arc<Leases> = Arc::new(node.replicas.view().leases.for_map(&map));
             let peers = map.members().filter(|other| *other != member).collect();
             node.heartbeats.set_peers(now, &peers);
             let view = Arc::new(View { map, me: member, leases });
@@ -184,7 +189,7 @@ impl Stage {
         });
     }
 
-    fn with<R>(&mut self, who: Member, step: impl FnOnce(&mut Node, &mut Outbox) -> R) -> R {
+    fn step_node<R>(&mut self, who: Member, step: impl FnOnce(&mut Node, &mut Outbox) -> R) -> R {
         let node = self.nodes.get_mut(&who).expect("the member is running");
         let mut out = Outbox::default();
         let result = step(node, &mut out);
@@ -192,13 +197,16 @@ impl Stage {
         for event in out.events {
             match event {
                 Event::Release { ticket, release } => drop(self.released.insert(ticket, release)),
-                Event::Void { check, .. } => {
-                    assert!(self.spoilt.remove(&who), "the replica on {who} failed check {check}");
+                Event::Invalidated { check, .. } => {
+                    assert!(
+                        self.corrupted.remove(&who),
+                        "the replica on {who} failed check {check}"
+                    );
                 }
                 Event::Ready { .. } | Event::Deposed { .. } => {}
             }
         }
-        self.mail.extend(out.messages.into_iter().map(|(to, message)| (who, to, message)));
+        self.in_flight.extend(out.messages.into_iter().map(|(to, message)| (who, to, message)));
         result
     }
 
@@ -208,16 +216,18 @@ impl Stage {
         let now = self.now;
         let members: Vec<Member> = self.nodes.keys().copied().collect();
         for &member in &members {
-            if !self.unled.contains(&member) {
+            if !self.without_leader.contains(&member) {
                 self.nodes[&member].replicas.view().leases.hold_meta(now.after(META_LEASE));
             }
-            self.with(member, |node, out| {
+            self.step_node(member, |node, out| {
                 node.replicas.tick(now, &mut node.store, out);
                 node.replicas.transfer(now, &mut (1 << 20), &mut node.store, out);
             });
             let node = self.nodes.get_mut(&member).expect("the member is running");
-            if let Some(beat) = node.heartbeats.tick(now, (node.replicas.view().map.idx, false)) {
-                members.iter().for_each(|&other| self.beat(member, other, beat));
+            if let Some(heartbeat) =
+                node.heartbeats.tick(now, (node.replicas.view().map.idx, false))
+            {
+                members.iter().for_each(|&other| self.heartbeat(member, other, heartbeat));
             }
         }
         let serves = |node: &&Node| node.replicas.may_read(slot(), now).is_ok();
@@ -225,31 +235,31 @@ impl Stage {
     }
 
     /// Delivers a heartbeat and its reply.
-    fn beat(&mut self, from: Member, to: Member, beat: Beat) {
+    fn heartbeat(&mut self, from: Member, to: Member, heartbeat: HeartbeatMessage) {
         let Some(node) = self.nodes.get_mut(&to) else { return };
         if from == to || self.cut.contains(&(from, to)) {
             return;
         }
         let view = Arc::clone(node.replicas.view());
         let reaction =
-            node.heartbeats.receive(self.now, (from, beat), &view.leases, || view.map.idx);
-        if let Reaction::Answer(answer) = reaction {
-            self.beat(to, from, answer);
+            node.heartbeats.receive(self.now, (from, heartbeat), &view.leases, || view.map.idx);
+        if let Reaction::Reply(reply) = reaction {
+            self.heartbeat(to, from, reply);
         }
     }
 
-    /// Delivers the messages that `goes` selects, including those sent in response, until none is
+    /// Delivers the messages that `is_delivered` selects, including those sent in response, until none is
     /// left.
-    pub(super) fn deliver(&mut self, goes: impl Fn(Member, Member, &Body) -> bool) {
+    pub(super) fn deliver(&mut self, is_delivered: impl Fn(Member, Member, &Body) -> bool) {
         loop {
             let is_next = |(from, to, message): &(Member, Member, Message)| {
-                !self.cut.contains(&(*from, *to)) && goes(*from, *to, &message.body)
+                !self.cut.contains(&(*from, *to)) && is_delivered(*from, *to, &message.body)
             };
-            let Some(at) = self.mail.iter().position(is_next) else { return };
-            let (from, to, message) = self.mail.remove(at).expect("the position is in range");
+            let Some(at) = self.in_flight.iter().position(is_next) else { return };
+            let (from, to, message) = self.in_flight.remove(at).expect("the position is in range");
             let now = self.now;
             if self.nodes.contains_key(&to) {
-                self.with(to, |node, out| {
+                self.step_node(to, |node, out| {
                     node.replicas.receive(now, (from, &message), &mut node.store, out);
                 });
             }
@@ -258,34 +268,34 @@ impl Stage {
 
     /// Drops the messages in flight that `is_lost` selects.
     pub(super) fn lose(&mut self, is_lost: impl Fn(&Body) -> bool) {
-        self.mail.retain(|(.., message)| !is_lost(&message.body));
+        self.in_flight.retain(|(.., message)| !is_lost(&message.body));
     }
 
     /// Delivers the operations in flight to `member` twice, with different contents the second
     /// time, which invalidates its replica.
-    pub(super) fn spoil(&mut self, member: Member) {
+    pub(super) fn corrupt(&mut self, member: Member) {
         let mut again: Vec<(Member, Member, Message)> =
-            self.mail.iter().filter(|(_, to, _)| *to == member).cloned().collect();
+            self.in_flight.iter().filter(|(_, to, _)| *to == member).cloned().collect();
         for (.., message) in &mut again {
             if let Body::Replicate { operations, .. } = &mut message.body {
                 operations.iter_mut().for_each(|operation| operation.effect = effect(0, 99));
             }
         }
-        self.mail.extend(again);
-        self.spoilt.insert(member);
+        self.in_flight.extend(again);
+        self.corrupted.insert(member);
         self.deliver(|_, to, _| to == member);
-        assert!(self.spoilt.is_empty(), "the replica failed an invariant check");
+        assert!(self.corrupted.is_empty(), "the replica failed an invariant check");
     }
 
     /// Notifies member `of` that its connection to `to` was lost and reestablished.
     pub(super) fn reconnect(&mut self, of: Member, to: Member) {
         let now = self.now;
-        self.with(of, |node, out| node.replicas.reconnected(now, to, out));
+        self.step_node(of, |node, out| node.replicas.reconnected(now, to, out));
     }
 
     /// Replaces every `Ack` in flight with `GaveUp`.
     pub(super) fn give_up(&mut self) {
-        for (.., message) in &mut self.mail {
+        for (.., message) in &mut self.in_flight {
             if let Body::Ack { sid, .. } = message.body {
                 message.body = Body::GaveUp { sid };
             }
@@ -293,20 +303,24 @@ impl Stage {
     }
 
     /// Returns the proposals of the primary `by` while additions are deferred.
-    pub(super) fn gather(&mut self, by: Member) -> Vec<Proposal> {
+    pub(super) fn propose_deferring_additions(&mut self, by: Member) -> Vec<Proposal> {
         let (now, mut proposals) = (self.now, Proposals::new());
-        self.with(by, |node, _| node.replicas.propose(now, Additions::Gathered, &mut proposals));
+        self.step_node(by, |node, _| {
+            node.replicas.propose(now, Additions::Deferred, &mut proposals)
+        });
         proposals.into_keys().collect()
     }
 
     /// Returns the commands that `by` proposes now.
-    pub(super) fn wanted(&mut self, by: Member) -> Vec<Command> {
+    pub(super) fn proposed_commands(&mut self, by: Member) -> Vec<Command> {
         let (now, batch) = (self.now, self.batch());
         let mut proposals = Proposals::new();
-        self.with(by, |node, _| node.replicas.propose(now, Additions::Proposed, &mut proposals));
+        self.step_node(by, |node, _| {
+            node.replicas.propose(now, Additions::Proposed, &mut proposals)
+        });
         let as_command = |proposal| match proposal {
-            Proposal::Add { who, transfer_id: stint } => {
-                Command::AddReplica { batch: batch.clone(), by, who, transfer_id: stint }
+            Proposal::Add { target: who, transfer_id } => {
+                Command::AddReplica { batch: batch.clone(), by, target: who, transfer_id }
             }
             Proposal::Resign => Command::Resign { batch: batch.clone(), by },
             Proposal::HandOver { to } => Command::HandOver { batch: batch.clone(), by, to },
@@ -321,9 +335,9 @@ impl Stage {
             self.tick();
             self.deliver(|_, _, _| true);
             for member in self.nodes.keys().copied().collect::<Vec<_>>() {
-                for command in self.wanted(member) {
+                for command in self.proposed_commands(member) {
                     self.commit(command);
-                    self.tell_all();
+                    self.deliver_map_to_all();
                 }
             }
         }
@@ -333,7 +347,7 @@ impl Stage {
     pub(super) fn write(&mut self, to: Member, key: u64, value: u64) -> Ticket {
         self.tickets += 1;
         let (now, ticket) = (self.now, Ticket(self.tickets));
-        self.with(to, |node, out| {
+        self.step_node(to, |node, out| {
             assert_eq!(node.replicas.may_write(slot(), now), Ok(()));
             let seq = append(node, (key, value), out);
             node.replicas.wait(slot(), seq, (ticket, true), out);
@@ -342,21 +356,23 @@ impl Stage {
     }
 
     /// Requests that the primary `of` hand the slot over to `to`.
-    pub(super) fn want_hand_over(&mut self, of: Member, to: Member) {
+    pub(super) fn request_hand_over(&mut self, of: Member, to: Member) {
         let ver = self.map().slot(slot()).ver;
-        self.with(of, |node, _| node.replicas.want(slot(), ver, Want::HandOver { to }));
+        self.step_node(of, |node, _| {
+            node.replicas.request_migration_step(slot(), ver, MigrationStep::HandOver { to })
+        });
     }
 
     /// Requests a hot-key lease from `by`.
-    pub(super) fn lend(&mut self, by: Member) -> Option<Duration> {
+    pub(super) fn grant_lease(&mut self, by: Member) -> Option<Duration> {
         let now = self.now;
-        self.with(by, |node, _| node.replicas.lend(slot(), now))
+        self.step_node(by, |node, _| node.replicas.grant_hot_key_lease(slot(), now))
     }
 
     /// Registers a write that waits for the hot-key leases of member `of`.
     pub(super) fn recall(&mut self, of: Member) {
         let now = self.now;
-        self.with(of, |node, _| node.replicas.recall(slot(), now, true));
+        self.step_node(of, |node, _| node.replicas.recall_hot_key_leases(slot(), now, true));
     }
 
     pub(super) fn may_write(&self, to: Member) -> bool {
@@ -364,14 +380,14 @@ impl Stage {
     }
 
     /// Limits the uncommitted writes of member `of` to `len_max` bytes.
-    pub(super) fn bound_tails(&mut self, of: Member, len_max: usize) {
-        self.with(of, |node, _| node.replicas.bound_tails(len_max));
+    pub(super) fn set_logs_len_max(&mut self, of: Member, len_max: usize) {
+        self.step_node(of, |node, _| node.replicas.set_logs_len_max(len_max));
     }
 
     /// Evicts a key on `by`, if that member may remove entries.
     pub(super) fn evict(&mut self, by: Member, key: u64) {
         let now = self.now;
-        self.with(by, |node, out| {
+        self.step_node(by, |node, out| {
             if node.replicas.may_remove(slot(), now) {
                 append(node, (key, 0), out);
             }
@@ -379,7 +395,7 @@ impl Stage {
     }
 
     /// Returns the outcome of a write, or `None` if its reply is still waiting.
-    pub(super) fn answer(&self, ticket: Ticket) -> Option<Release> {
+    pub(super) fn reply(&self, ticket: Ticket) -> Option<Release> {
         self.released.get(&ticket).copied()
     }
 

@@ -8,7 +8,7 @@ pub(super) enum Profile {
     OneFault,
     /// Faults overlap.
     Chaos,
-    /// Faults overlap, and each seed draws its own [`Weather`], so normally rare events can be
+    /// Faults overlap, and each seed draws its own [`FaultRates`], so normally rare events can be
     /// frequent.
     Storm,
     /// Like `Storm`, but primaries also evict, and members that are paused or cut off from the
@@ -34,7 +34,7 @@ pub(super) enum Fault {
     Cut,
     Reset,
     /// The node cannot reach the map service.
-    Unheard,
+    LeaderUnreachable,
     /// One connection to the node is refused although it is healthy.
     Refusal,
     /// All faults end.
@@ -44,11 +44,11 @@ pub(super) enum Fault {
 impl Profile {
     /// Returns the faults to choose from uniformly. Repeating an entry increases its weight.
     pub(super) fn faults(self) -> &'static [Fault] {
-        use Fault::{Cut, End, Kill, Pause, Refusal, Reset, Unheard};
+        use Fault::{Cut, End, Kill, LeaderUnreachable, Pause, Refusal, Reset};
         match self {
             Self::Resets => &[Reset],
-            Self::Refusals => &[Refusal, Refusal, Unheard, End],
-            Self::Outage => &[Kill, Kill, Pause, Cut, Reset, Unheard, End],
+            Self::Refusals => &[Refusal, Refusal, LeaderUnreachable, End],
+            Self::Outage => &[Kill, Kill, Pause, Cut, Reset, LeaderUnreachable, End],
             Self::OneFault | Self::Chaos | Self::Storm | Self::Lag | Self::Reorder => {
                 &[Kill, Kill, Pause, Cut, Reset, End]
             }
@@ -63,7 +63,7 @@ impl Profile {
 /// The rates of rare events. A frequency N means a probability of 1 in N, and a pair is (frequency,
 /// maximum delay in ms) unless stated otherwise.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Weather {
+pub(super) struct FaultRates {
     /// Delay of a message, which also holds up later messages on its connection.
     pub(super) late: (u64, u64),
     /// Delay of a replication message that later messages overtake. Frequency 0 means never.
@@ -94,8 +94,8 @@ pub(super) struct Weather {
     pub(super) writes: u64,
 }
 
-impl Weather {
-    pub(super) const CALM: Self = Self {
+impl FaultRates {
+    pub(super) const BASELINE: Self = Self {
         late: (50, 40),
         overtaken: (0, 0),
         map_late: (10, 200),
@@ -116,14 +116,14 @@ impl Weather {
     pub(super) fn of(profile: Profile, prng: &mut Prng) -> Self {
         let mut any = |of: [u64; 4]| of[usize::try_from(prng.below(4)).expect("few")];
         match profile {
-            Profile::OneFault | Profile::Chaos => return Self::CALM,
+            Profile::OneFault | Profile::Chaos => return Self::BASELINE,
             Profile::Lag => {
                 return Self {
                     command_late: (any([2, 2, 5, 20]), any([300, 1000, 3000, 3000])),
                     command_twice: any([2, 5, 20, 50]),
                     faults: (20, 200),
                     rest_ms: any([100, 300, 1000, 2000]),
-                    ..Self::CALM
+                    ..Self::BASELINE
                 };
             }
             Profile::Resets => {
@@ -135,10 +135,10 @@ impl Weather {
                     transfer_len: 16,
                     faults: (5, any([10, 20, 50, 100])),
                     clients: 3,
-                    ..Self::CALM
+                    ..Self::BASELINE
                 };
             }
-            Profile::Refusals => return Self { writes: any([20, 50, 100, 200]), ..Self::CALM },
+            Profile::Refusals => return Self { writes: any([20, 50, 100, 200]), ..Self::BASELINE },
             Profile::Storm | Profile::Reorder | Profile::Outage => {}
         }
         Self {
@@ -158,7 +158,7 @@ impl Weather {
                 (0, 0)
             },
             evictions: if profile == Profile::Outage { any([2, 10, 50, 200]) } else { 0 },
-            ..Self::CALM
+            ..Self::BASELINE
         }
     }
 }

@@ -17,18 +17,18 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
 
 use super::super::{
-    Additions, Event, Executed, Outbox, Phase, Proposal, Proposals, Release, Replicas, Role,
-    Ticket, Want,
+    Additions, Event, Executed, MigrationStep, Outbox, Phase, Proposal, Proposals, Release,
+    Replicas, Role, Ticket,
 };
-use super::answers::{Answer, Answers, check_generations, check_order};
+use super::answers::{Replies, Reply, check_generations, check_order};
 use super::counters::{Counters, KEYS, effect};
-use super::weather::{Profile, Weather};
-use crate::failover::detector::{Beat, Heartbeats, Reaction};
+use super::weather::{FaultRates, Profile};
+use crate::failover::detector::{HeartbeatMessage, Heartbeats, Reaction};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName};
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
-use crate::map::{ClusterId, Founding, Map, Settings};
+use crate::map::{BootstrapParams, ClusterId, Map, Settings};
 use crate::replication::message::{Message, Stamp};
 
 /// Each node runs a single shard, which holds four slots.
@@ -46,14 +46,14 @@ struct Node {
     store: Counters,
     heartbeats: Heartbeats,
     proposed_at: BTreeMap<Proposal, u64>,
-    accused_at: BTreeMap<Member, u64>,
-    tickets: BTreeMap<Ticket, Asked>,
+    reported_at: BTreeMap<Member, u64>,
+    tickets: BTreeMap<Ticket, Request>,
     is_paused: bool,
 }
 
 /// A client request in flight.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct Request {
     client: usize,
     slot: Slot,
     key: u64,
@@ -63,9 +63,9 @@ struct Asked {
     generation: Generation,
 }
 
-enum What {
+enum SimEvent {
     Data(Member, Member, u64, Message),
-    Beat(Member, Member, u64, Beat),
+    Heartbeat(Member, Member, u64, HeartbeatMessage),
     Tick(Member),
     Map(Member, Arc<Map>),
     Propose(Command),
@@ -79,10 +79,10 @@ pub(super) struct World {
     now: u64,
     number: u64,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
-    events: BTreeMap<u64, What>,
+    events: BTreeMap<u64, SimEvent>,
     prng: Prng,
     profile: Profile,
-    weather: Weather,
+    rates: FaultRates,
     map: Arc<Map>,
     /// The Raft term of the metadata leader.
     term: u64,
@@ -94,7 +94,7 @@ pub(super) struct World {
     /// The latest arrival time on each link, which keeps its messages in order.
     arrives: BTreeMap<(NodeId, NodeId), u64>,
     dead: BTreeSet<NodeId>,
-    answers: Answers,
+    replies: Replies,
     /// Number of increments that may have taken effect, which excludes those reported as not
     /// executed.
     executed: BTreeMap<(Slot, u64, Generation), u64>,
@@ -103,7 +103,7 @@ pub(super) struct World {
     /// When the metadata leader last heard from each node.
     heard_at: BTreeMap<NodeId, u64>,
     /// Nodes that cannot reach the metadata leader.
-    unheard: BTreeSet<NodeId>,
+    without_leader: BTreeSet<NodeId>,
     healed_at: u64,
     is_healing: bool,
     digest: u64,
@@ -122,12 +122,13 @@ impl World {
         let mut prng = Prng::new(seed);
         let nodes = 3 + u32::try_from(prng.below(3)).expect("few");
         let replicas = if prng.chance(1, 3) { 3 } else { 2 };
-        let weather = Weather::of(profile, &mut prng);
+        let rates = FaultRates::of(profile, &mut prng);
         let is_auto_reset = profile == Profile::Outage;
-        let settings = Settings { replicas, is_auto_reset, ..Settings::STANDARD };
-        let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
+        let settings = Settings { replicas, is_auto_reset, ..Settings::DEFAULT };
+        let bootstrap =
+            BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
         let name = |node: u32| NodeName::new(&format!("n{node}")).expect("the name is valid");
-        let map = Arc::new(Map::founded(founding, name(1), *announced(1)));
+        let map = Arc::new(Map::bootstrap(bootstrap, name(1), *announced(1)));
         let mut world = Self {
             now: 1_000 * MS,
             number: 0,
@@ -135,7 +136,7 @@ impl World {
             events: BTreeMap::new(),
             prng,
             profile,
-            weather,
+            rates,
             map,
             term: 1,
             nodes: BTreeMap::new(),
@@ -143,12 +144,12 @@ impl World {
             connection: BTreeMap::new(),
             arrives: BTreeMap::new(),
             dead: BTreeSet::new(),
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
             executed: BTreeMap::new(),
-            clients: vec![None; weather.clients],
+            clients: vec![None; rates.clients],
             tickets: 0,
             heard_at: BTreeMap::new(),
-            unheard: BTreeSet::new(),
+            without_leader: BTreeSet::new(),
             healed_at: 0,
             is_healing: false,
             digest: 0,
@@ -160,18 +161,18 @@ impl World {
             world.commit(&Command::Register { name: name(node), after, announced });
             world.start(Member { node: NodeId(node), incarnation: Incarnation(1) });
         }
-        world.at(0, What::Meta);
-        world.at(3_000 * MS, What::Fault);
+        world.schedule(0, SimEvent::Meta);
+        world.schedule(3_000 * MS, SimEvent::Fault);
         for client in 0..world.clients.len() {
-            world.at(0, What::Client(client));
+            world.schedule(0, SimEvent::Client(client));
         }
         world
     }
 
-    fn at(&mut self, delay: u64, what: What) {
+    fn schedule(&mut self, delay: u64, event: SimEvent) {
         self.number += 1;
         self.queue.push(Reverse((self.now + delay, self.number)));
-        self.events.insert(self.number, what);
+        self.events.insert(self.number, event);
     }
 
     /// Draws a delay of up to `short_ms`, or of up to `long_ms` with probability 1 in `once_in`.
@@ -189,14 +190,14 @@ impl World {
             store: Counters::default(),
             heartbeats: Heartbeats::new(Instant(self.now)),
             proposed_at: BTreeMap::new(),
-            accused_at: BTreeMap::new(),
+            reported_at: BTreeMap::new(),
             tickets: BTreeMap::new(),
             is_paused: false,
         };
         self.nodes.insert(me, node);
         self.heard_at.insert(me.node, self.now);
-        self.at(0, What::Tick(me));
-        self.at(MS, What::Map(me, Arc::clone(&self.map)));
+        self.schedule(0, SimEvent::Tick(me));
+        self.schedule(MS, SimEvent::Map(me, Arc::clone(&self.map)));
     }
 
     /// Runs for `ms` milliseconds of virtual time.
@@ -209,8 +210,8 @@ impl World {
             self.queue.pop();
             self.now = at;
             self.digest = (self.digest ^ at ^ number).wrapping_mul(0x0100_0000_01B3);
-            let what = self.events.remove(&number).expect("every queued event is stored");
-            self.step(what);
+            let event = self.events.remove(&number).expect("every queued event is stored");
+            self.step(event);
         }
         self.now = end;
     }
@@ -219,7 +220,7 @@ impl World {
     /// replies that clients received.
     pub(super) fn heal(&mut self, ms: u64) {
         self.is_healing = true;
-        self.weather = Weather::CALM;
+        self.rates = FaultRates::BASELINE;
         self.end_faults();
         self.run(ms);
         for slot in slots() {
@@ -233,11 +234,11 @@ impl World {
             let primary = &self.nodes[&config.primary.expect("the slot has a primary")];
             assert_eq!(primary.replicas.role(slot), Role::Primary(Phase::Serving));
             for member in &config.isr {
-                let copy = &self.nodes[member];
+                let replica = &self.nodes[member];
                 let same = |key| {
-                    copy.store.values.get(&(slot, key)) == primary.store.values.get(&(slot, key))
+                    replica.store.values.get(&(slot, key)) == primary.store.values.get(&(slot, key))
                 };
-                let is_idle = copy.replicas.last(slot) == primary.replicas.last(slot);
+                let is_idle = replica.replicas.last(slot) == primary.replicas.last(slot);
                 assert!(
                     !is_idle || (0..KEYS).all(same),
                     "replicas with equal logs have equal state"
@@ -245,10 +246,10 @@ impl World {
             }
         }
         self.nodes.values().for_each(|node| node.replicas.check_invariants());
-        check_generations(&self.answers);
-        for (of, answers) in &self.answers {
-            check_order(of, answers);
-            let highest = answers.iter().map(|answer| answer.value).max().unwrap_or(0);
+        check_generations(&self.replies);
+        for (of, replies) in &self.replies {
+            check_order(of, replies);
+            let highest = replies.iter().map(|reply| reply.value).max().unwrap_or(0);
             let executed = self.executed.get(of).copied().unwrap_or(0);
             assert!(highest <= executed, "{of:?}: {highest} after {executed} increments");
         }
@@ -258,41 +259,41 @@ impl World {
         slots().map(|slot| self.map.slot(slot).generation.0 - 1).sum()
     }
 
-    pub(super) fn answers(&self) -> usize {
-        self.answers.values().map(Vec::len).sum()
+    pub(super) fn replies(&self) -> usize {
+        self.replies.values().map(Vec::len).sum()
     }
 
     pub(super) fn digest(&self) -> u64 {
         self.digest
     }
 
-    fn step(&mut self, what: What) {
-        match what {
-            What::Data(from, to, connection, message) => {
+    fn step(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Data(from, to, connection, message) => {
                 if self.is_delivered(from, to, connection) {
-                    self.with(to, |node, now, out| {
+                    self.step_node(to, |node, now, out| {
                         node.heartbeats.heard(now, from);
                         node.replicas.receive(now, (from, &message), &mut node.store, out);
                     });
                 }
             }
-            What::Beat(from, to, connection, beat) => {
+            SimEvent::Heartbeat(from, to, connection, heartbeat) => {
                 if self.is_delivered(from, to, connection) {
-                    self.on_beat(from, to, beat);
+                    self.on_heartbeat(from, to, heartbeat);
                 }
             }
-            What::Tick(me) => self.on_tick(me),
-            What::Map(me, map) => self.on_map(me, map),
-            What::Propose(command) if self.is_too_soon(&command) => {
-                self.at(20 * MS, What::Propose(command));
+            SimEvent::Tick(me) => self.on_tick(me),
+            SimEvent::Map(me, map) => self.on_map(me, map),
+            SimEvent::Propose(command) if self.is_too_soon(&command) => {
+                self.schedule(20 * MS, SimEvent::Propose(command));
             }
-            What::Propose(command) => self.commit(&command),
-            What::Reconnected(a, b) => {
-                self.with(a, |node, now, out| node.replicas.reconnected(now, b, out));
+            SimEvent::Propose(command) => self.commit(&command),
+            SimEvent::Reconnected(a, b) => {
+                self.step_node(a, |node, now, out| node.replicas.reconnected(now, b, out));
             }
-            What::Meta => self.on_meta(),
-            What::Client(client) => self.on_client(client),
-            What::Fault => self.on_fault(),
+            SimEvent::Meta => self.on_meta(),
+            SimEvent::Client(client) => self.on_client(client),
+            SimEvent::Fault => self.on_fault(),
         }
     }
 
@@ -314,7 +315,7 @@ impl World {
     }
 
     /// Runs `step` on a node and carries out its outputs.
-    fn with(&mut self, me: Member, step: impl FnOnce(&mut Node, Instant, &mut Outbox)) {
+    fn step_node(&mut self, me: Member, step: impl FnOnce(&mut Node, Instant, &mut Outbox)) {
         let now = Instant(self.now);
         let mut out = Outbox::default();
         let Some(node) = self.nodes.get_mut(&me) else { return };
@@ -329,56 +330,59 @@ impl World {
                         release,
                     ));
                 }
-                Event::Void { slot, check } => panic!("{me} {slot:?} failed check {check}"),
+                Event::Invalidated { slot, check } => panic!("{me} {slot:?} failed check {check}"),
                 Event::Ready { .. } | Event::Deposed { .. } => {}
             }
         }
-        for (asked, release) in released {
+        for (request, release) in released {
             if release == Release::Done {
-                self.answered(asked);
-            } else if release == Release::NotExecuted && !asked.is_read {
-                *self.executed.entry((asked.slot, asked.key, asked.generation)).or_default() -= 1;
+                self.record_reply(request);
+            } else if release == Release::NotExecuted && !request.is_read {
+                *self
+                    .executed
+                    .entry((request.slot, request.key, request.generation))
+                    .or_default() -= 1;
             }
-            self.at(MS, What::Client(asked.client));
+            self.schedule(MS, SimEvent::Client(request.client));
         }
         for (to, message) in out.messages {
             let (mut delay, connection) = self.send(me, to);
-            let (once_in, late_ms) = self.weather.overtaken;
+            let (once_in, late_ms) = self.rates.overtaken;
             if once_in > 0 && self.prng.chance(1, once_in) {
                 delay += self.prng.below(late_ms * MS);
             }
-            self.at(delay, What::Data(me, to, connection, message));
+            self.schedule(delay, SimEvent::Data(me, to, connection, message));
         }
     }
 
     fn send(&mut self, from: Member, to: Member) -> (u64, u64) {
         let pair = (from.node, to.node);
-        let jitter = self.delay(1, self.weather.late);
+        let jitter = self.delay(1, self.rates.late);
         let arrives = self.arrives.entry(pair).or_default();
         *arrives = (*arrives + 1).max(self.now + 50_000 + jitter);
         (*arrives - self.now, self.connection.get(&pair).copied().unwrap_or(0))
     }
 
-    fn answered(&mut self, asked: Asked) {
-        let Asked { slot, key, generation, is_read, began, value, .. } = asked;
-        let answer = Answer { is_read, began, ended: self.now, value };
-        self.answers.entry((slot, key, generation)).or_default().push(answer);
+    fn record_reply(&mut self, request: Request) {
+        let Request { slot, key, generation, is_read, began, value, .. } = request;
+        let reply = Reply { is_read, began, ended: self.now, value };
+        self.replies.entry((slot, key, generation)).or_default().push(reply);
     }
 
-    fn on_beat(&mut self, from: Member, to: Member, beat: Beat) {
+    fn on_heartbeat(&mut self, from: Member, to: Member, heartbeat: HeartbeatMessage) {
         let now = Instant(self.now);
         let node = self.nodes.get_mut(&to).expect("the receiver is running");
         let applied = node.view.map.idx;
         let leases = Arc::clone(&node.view.leases);
-        match node.heartbeats.receive(now, (from, beat), &leases, || applied) {
+        match node.heartbeats.receive(now, (from, heartbeat), &leases, || applied) {
             Reaction::None => {}
-            Reaction::Answer(beat) => {
+            Reaction::Reply(heartbeat) => {
                 let (delay, connection) = self.send(to, from);
-                self.at(delay, What::Beat(to, from, connection, beat));
+                self.schedule(delay, SimEvent::Heartbeat(to, from, connection, heartbeat));
             }
-            Reaction::AskMap => {
+            Reaction::RequestMap => {
                 let delay = MS + self.prng.below(5 * MS);
-                self.at(delay, What::Map(to, Arc::clone(&self.map)));
+                self.schedule(delay, SimEvent::Map(to, Arc::clone(&self.map)));
             }
         }
     }
@@ -387,7 +391,7 @@ impl World {
         let now = Instant(self.now);
         let Some(node) = self.nodes.get_mut(&me) else { return };
         if node.is_paused {
-            return self.at(20 * MS, What::Map(me, map));
+            return self.schedule(20 * MS, SimEvent::Map(me, map));
         }
         if map.idx <= node.view.map.idx {
             return;
@@ -395,18 +399,18 @@ impl World {
         if !map.is_alive(me) {
             self.end_process(me);
             // The process registers again as soon as it can.
-            if self.unheard.contains(&me.node) || self.profile != Profile::Outage {
+            if self.without_leader.contains(&me.node) || self.profile != Profile::Outage {
                 self.dead.insert(me.node);
             } else {
                 self.restart(me.node);
             }
             return;
         }
-        let leases: Arc<Leases> = Arc::new(node.view.leases.among(&map));
+        let leases: Arc<Leases> = Arc::new(node.view.leases.for_map(&map));
         let peers: BTreeSet<Member> = map.members().filter(|member| *member != me).collect();
         node.view = Arc::new(View { map, me, leases });
         node.heartbeats.set_peers(now, &peers);
-        self.with(me, |node, now, out| {
+        self.step_node(me, |node, now, out| {
             node.replicas.set_view(now, Arc::clone(&node.view), &mut node.store, out);
             node.heartbeats.applied(node.view.map.idx, &node.view.leases);
         });
@@ -415,20 +419,20 @@ impl World {
     #[expect(clippy::too_many_lines, reason = "models the controller's whole tick in one place")]
     fn on_tick(&mut self, me: Member) {
         let Some(is_paused) = self.nodes.get(&me).map(|node| node.is_paused) else { return };
-        self.at(10 * MS, What::Tick(me));
+        self.schedule(10 * MS, SimEvent::Tick(me));
         if is_paused {
             return;
         }
         // The leader ignores members that were declared dead.
-        if !self.unheard.contains(&me.node) && self.map.is_alive(me) {
+        if !self.without_leader.contains(&me.node) && self.map.is_alive(me) {
             self.heard_at.insert(me.node, self.now);
             self.nodes[&me].view.leases.hold_meta(Instant(self.now + META_LEASE));
         }
-        let mut len = self.weather.transfer_len;
-        let rare = self.weather.evictions;
+        let mut len = self.rates.transfer_len;
+        let rare = self.rates.evictions;
         let is_full = rare > 0 && self.prng.chance(1, rare);
-        let full = if is_full { slots().nth(self.place(4)) } else { None };
-        self.with(me, |node, now, out| {
+        let full = if is_full { slots().nth(self.random_index(4)) } else { None };
+        self.step_node(me, |node, now, out| {
             node.replicas.tick(now, &mut node.store, out);
             node.replicas.transfer(now, &mut len, &mut node.store, out);
             if let Some(slot) = full.filter(|&slot| node.replicas.may_remove(slot, now)) {
@@ -451,8 +455,8 @@ impl World {
             }
             let batch = Batch { slots, as_of: idx };
             commands.push(match proposal {
-                Proposal::Add { who, transfer_id: stint } => {
-                    Command::AddReplica { batch, by: me, who, transfer_id: stint }
+                Proposal::Add { target: who, transfer_id } => {
+                    Command::AddReplica { batch, by: me, target: who, transfer_id }
                 }
                 Proposal::HandOver { to } => Command::HandOver { batch, by: me, to },
                 Proposal::Remove { victim } => {
@@ -469,9 +473,9 @@ impl World {
         let dead: Vec<Member> = gone.filter(|member| !map.is_alive(*member)).collect();
         let suspects: Vec<Member> = node.heartbeats.suspects(now).chain(dead).collect();
         for suspect in suspects {
-            let last = node.accused_at.insert(suspect, at).unwrap_or(0);
+            let last = node.reported_at.insert(suspect, at).unwrap_or(0);
             if at - last < 20 * MS {
-                node.accused_at.insert(suspect, last);
+                node.reported_at.insert(suspect, last);
                 continue;
             }
             let batch = |is_it: &dyn Fn(&crate::map::SlotConfig) -> bool| Batch {
@@ -493,26 +497,26 @@ impl World {
                 commands.push(Command::TakeOver { batch: led, by: me });
             }
         }
-        if let Some(beat) = node.heartbeats.tick(now, (idx, false)) {
+        if let Some(heartbeat) = node.heartbeats.tick(now, (idx, false)) {
             for peer in node.heartbeats.peers().collect::<Vec<_>>() {
                 let (delay, connection) = self.send(me, peer);
-                self.at(delay, What::Beat(me, peer, connection, beat));
+                self.schedule(delay, SimEvent::Heartbeat(me, peer, connection, heartbeat));
             }
         }
         // An isolated node sends no new commands, but earlier ones may still arrive.
-        if !self.unheard.contains(&me.node) {
+        if !self.without_leader.contains(&me.node) {
             commands.into_iter().for_each(|command| self.propose(command));
         }
     }
 
     /// Sends a command to the map service, which may receive it twice.
     fn propose(&mut self, command: Command) {
-        if self.prng.chance(1, self.weather.command_twice) {
-            let delay = MS + self.delay(5, self.weather.command_late);
-            self.at(delay, What::Propose(command.clone()));
+        if self.prng.chance(1, self.rates.command_twice) {
+            let delay = MS + self.delay(5, self.rates.command_late);
+            self.schedule(delay, SimEvent::Propose(command.clone()));
         }
-        let delay = MS + self.delay(5, self.weather.command_late);
-        self.at(delay, What::Propose(command));
+        let delay = MS + self.delay(5, self.rates.command_late);
+        self.schedule(delay, SimEvent::Propose(command));
     }
 
     fn commit(&mut self, command: &Command) {
@@ -525,23 +529,24 @@ impl World {
         }
         map.idx = idx;
         for member in self.nodes.keys().filter(|&&member| self.map.is_alive(member)) {
-            let is_silent = self.now - self.heard_at[&member.node] > META_DEAD;
+            let is_unresponsive = self.now - self.heard_at[&member.node] > META_DEAD;
             assert!(
-                map.is_alive(*member) || is_silent,
+                map.is_alive(*member) || is_unresponsive,
                 "{command:?} declared {member} dead although it is responsive"
             );
         }
         self.map = Arc::new(map);
-        self.tell_all();
+        self.send_map_to_all();
     }
 
     /// Sends the newest map to every node that can reach the leader. The others get it from their
     /// peers.
-    fn tell_all(&mut self) {
-        let told = self.nodes.keys().filter(|member| !self.unheard.contains(&member.node));
-        for member in told.copied().collect::<Vec<_>>() {
-            let delay = MS + self.delay(3, self.weather.map_late);
-            self.at(delay, What::Map(member, Arc::clone(&self.map)));
+    fn send_map_to_all(&mut self) {
+        let reachable =
+            self.nodes.keys().filter(|member| !self.without_leader.contains(&member.node));
+        for member in reachable.copied().collect::<Vec<_>>() {
+            let delay = MS + self.delay(3, self.rates.map_late);
+            self.schedule(delay, SimEvent::Map(member, Arc::clone(&self.map)));
         }
     }
 
@@ -553,8 +558,8 @@ impl World {
             self.term += 1;
             // A new leader restarts all timeouts.
             self.heard_at.values_mut().for_each(|at| *at = self.now);
-            let delay = self.delay(5, self.weather.command_late);
-            return self.at(delay, What::Propose(command));
+            let delay = self.delay(5, self.rates.command_late);
+            return self.schedule(delay, SimEvent::Propose(command));
         }
         self.commit(&command);
     }
@@ -562,10 +567,12 @@ impl World {
     /// Acts as the metadata leader: restores redundancy, resets lost slots and migrates slots at
     /// random.
     fn on_meta(&mut self) {
-        self.at(30 * MS, What::Meta);
+        self.schedule(30 * MS, SimEvent::Meta);
         for member in self.map.members().collect::<Vec<_>>() {
-            let is_silent = self.now - self.heard_at[&member.node] > META_DEAD;
-            if is_silent && (self.profile == Profile::Outage || !self.nodes.contains_key(&member)) {
+            let is_unresponsive = self.now - self.heard_at[&member.node] > META_DEAD;
+            if is_unresponsive
+                && (self.profile == Profile::Outage || !self.nodes.contains_key(&member))
+            {
                 self.declare_dead(member);
             }
         }
@@ -583,19 +590,19 @@ impl World {
                 self.commit(&Command::Reset { batch, to: pick, term });
                 continue;
             }
-            let filling = config.filling.iter().map(|filling| filling.member);
+            let filling = config.transfer_targets.iter().map(|filling| filling.member);
             let mut members: Vec<Member> = filling.filter(|member| map.is_alive(*member)).collect();
             let wanted = usize::from(map.settings.replicas).min(live.len());
             let there =
                 config.isr.iter().filter(|member| map.is_alive(**member)).count() + members.len();
             let is_moving =
-                !self.is_healing && there == wanted && self.prng.chance(1, self.weather.moves);
+                !self.is_healing && there == wanted && self.prng.chance(1, self.rates.moves);
             let is_new = !config.isr.contains(&pick) && !members.contains(&pick);
             if is_new && (there < wanted || is_moving) {
                 members.push(pick);
             }
-            if members.len() != config.filling.len() {
-                self.commit(&Command::SetFilling { batch, members, term });
+            if members.len() != config.transfer_targets.len() {
+                self.commit(&Command::SetTransferTargets { batch, members, term });
                 continue;
             }
             let Some(primary) = config.primary.filter(|it| self.nodes.contains_key(it)) else {
@@ -603,19 +610,23 @@ impl World {
             };
             let at = usize::try_from(self.prng.below(config.isr.len() as u64)).expect("few");
             let other = config.isr[at];
-            let want = if config.isr.len() > wanted && config.filling.is_empty() && other != primary
+            let migration_step = if config.isr.len() > wanted
+                && config.transfer_targets.is_empty()
+                && other != primary
             {
-                Want::Remove { victim: other }
+                MigrationStep::Remove { victim: other }
             } else if !self.is_healing
                 && other != primary
-                && self.prng.chance(1, self.weather.hand_over)
+                && self.prng.chance(1, self.rates.hand_over)
             {
-                Want::HandOver { to: other }
+                MigrationStep::HandOver { to: other }
             } else {
                 continue;
             };
             let ver = config.ver;
-            self.with(primary, |node, _, _| node.replicas.want(slot, ver, want));
+            self.step_node(primary, |node, _, _| {
+                node.replicas.request_migration_step(slot, ver, migration_step)
+            });
         }
     }
 
@@ -626,29 +637,29 @@ impl World {
             members.get(usize::try_from(self.prng.below(members.len() as u64 + 1)).expect("few"));
         let known = self.map.slot(slot).primary.filter(|_| self.prng.chance(3, 4));
         let Some(to) = known.or_else(|| guess.copied()) else {
-            return self.at(10 * MS, What::Client(client));
+            return self.schedule(10 * MS, SimEvent::Client(client));
         };
         let key = self.prng.below(KEYS);
-        let is_read = self.prng.chance(self.weather.writes - 1, self.weather.writes);
+        let is_read = self.prng.chance(self.rates.writes - 1, self.rates.writes);
         let retry = MS + self.prng.below(20 * MS);
         let is_up = self.nodes.get(&to).is_some_and(|node| !node.is_paused);
         if !is_up {
-            return self.at(retry, What::Client(client));
+            return self.schedule(retry, SimEvent::Client(client));
         }
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let began = self.now;
         let mut is_waiting = false;
         let mut written = None;
-        self.with(to, |node, now, out| {
+        self.step_node(to, |node, now, out| {
             let generation = node.view.map.slot(slot).generation;
             let value = node.store.values.get(&(slot, key)).copied().unwrap_or(0);
-            let asked = Asked { client, slot, key, is_read, began, value, generation };
+            let request = Request { client, slot, key, is_read, began, value, generation };
             let replicas = &mut node.replicas;
             if is_read {
                 if replicas.may_read(slot, now).is_ok() {
                     is_waiting = true;
-                    node.tickets.insert(ticket, asked);
+                    node.tickets.insert(ticket, request);
                     let gate = replicas.gate(slot, &[key + 1]).unwrap_or_default();
                     replicas.wait(slot, gate, (ticket, false), out);
                 }
@@ -656,7 +667,7 @@ impl World {
                 is_waiting = true;
                 let value = value + 1;
                 written = Some((slot, key, generation));
-                node.tickets.insert(ticket, Asked { value, ..asked });
+                node.tickets.insert(ticket, Request { value, ..request });
                 node.store.values.insert((slot, key), value);
                 let effect = effect(key, value);
                 let stamp = Stamp::default();
@@ -669,7 +680,7 @@ impl World {
             *self.executed.entry(of).or_default() += 1;
         }
         if !is_waiting {
-            self.at(retry, What::Client(client));
+            self.schedule(retry, SimEvent::Client(client));
         }
     }
 }

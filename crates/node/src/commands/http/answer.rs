@@ -24,26 +24,27 @@ struct Freshness {
     /// Whole seconds for which the entry can still be served stale.
     stale_for_s: Option<u64>,
     /// Whether the key is hot enough that clients should spread its reads over all nodes.
-    is_spread: bool,
+    is_hot: bool,
 }
 
 impl Freshness {
-    fn of(deadlines: Deadlines, clock: UnixTime, is_spread: bool) -> Self {
-        let end = deadlines.soft.or(deadlines.hard);
+    fn of(deadlines: Deadlines, clock: UnixTime, is_hot: bool) -> Self {
+        let deadline = deadlines.soft.or(deadlines.hard);
         let signed = |millis: u64| i64::try_from(millis).unwrap_or(i64::MAX);
         // Subtract one millisecond so that an entry that becomes stale right now has a negative
         // TTL.
-        let rest_ms = |end: UnixTime| signed(end.as_millis()) - signed(clock.as_millis()) - 1;
-        let ttl_s = end.map(|end| rest_ms(end).div_euclid(1000));
+        let remaining_ms =
+            |deadline: UnixTime| signed(deadline.as_millis()) - signed(clock.as_millis()) - 1;
+        let ttl_s = deadline.map(|deadline| remaining_ms(deadline).div_euclid(1000));
         let stale_for_s = deadlines
             .soft
             .zip(deadlines.hard)
             .map(|(soft, hard)| hard.remaining(soft.max(clock)).as_secs());
-        Self { ttl_s, stale_for_s, is_spread }
+        Self { ttl_s, stale_for_s, is_hot }
     }
 
     fn fields(self, head: &mut Head<'_>) {
-        let detail = if self.is_spread { HOT_KEY_MARKER } else { "" };
+        let detail = if self.is_hot { HOT_KEY_MARKER } else { "" };
         let Some(ttl_s) = self.ttl_s else {
             head.fields(b"cache-status: ringhold; hit").fields(detail.as_bytes()).fields(b"\r\n");
             return;
@@ -58,9 +59,9 @@ impl Freshness {
 }
 
 /// Writes the response to one request.
-pub(super) struct Answer<'a> {
+pub(super) struct ResponseWriter<'a> {
     pub(super) node: &'a NodeState,
-    pub(super) fate: Disposition,
+    pub(super) disposition: Disposition,
     pub(super) out: &'a mut Output,
     /// Slot and hash of the request's key, if there is a key.
     pub(super) at: Option<KeyHash>,
@@ -69,10 +70,10 @@ pub(super) struct Answer<'a> {
     /// Whether the request is a `HEAD`, so that the response body is omitted.
     pub(super) is_head: bool,
     /// Whether the response must include `Connection: keep-alive`.
-    pub(super) is_keep_alive_told: bool,
+    pub(super) must_confirm_keep_alive: bool,
 }
 
-impl<'a> Answer<'a> {
+impl<'a> ResponseWriter<'a> {
     /// Creates a writer for the response to `request`.
     pub(super) fn to(
         request: &Request<'_>,
@@ -82,12 +83,12 @@ impl<'a> Answer<'a> {
     ) -> Self {
         Self {
             node,
-            fate: if request.is_keep_alive { Disposition::Open } else { Disposition::Close },
+            disposition: if request.is_keep_alive { Disposition::Open } else { Disposition::Close },
             out,
             at: Some(at),
             is_hit: None,
             is_head: request.method == Method::Head,
-            is_keep_alive_told: request.is_keep_alive_told,
+            must_confirm_keep_alive: request.must_confirm_keep_alive,
         }
     }
 
@@ -96,10 +97,10 @@ impl<'a> Answer<'a> {
         let mut head = Head::new(&mut self.out.bytes, status);
         head.fields(self.out.date.line());
         head.fields(self.node.http_fields.as_bytes());
-        head.number("ringhold-map", self.node.newest.idx());
-        if self.fate == Disposition::Close {
+        head.number("ringhold-map", self.node.latest_view.idx());
+        if self.disposition == Disposition::Close {
             head.field("connection", b"close");
-        } else if self.is_keep_alive_told {
+        } else if self.must_confirm_keep_alive {
             head.field("connection", b"keep-alive");
         }
         head
@@ -118,13 +119,17 @@ impl<'a> Answer<'a> {
             head.field("retry-after", b"1");
         }
         head.field("content-type", b"application/problem+json");
-        head.number("content-length", wide(body.len())).end();
+        head.number("content-length", to_u64(body.len())).end();
         self.body(&body);
     }
 
     /// Formats a problem document from a status, a code and a detail message.
-    fn problem_text(&self, told: (u16, &str, &str)) -> String {
-        problem(told, (&self.node.name, self.node.newest.idx()), self.at.map(|at| at.slot))
+    fn problem_text(&self, description: (u16, &str, &str)) -> String {
+        problem(
+            description,
+            (&self.node.name, self.node.latest_view.idx()),
+            self.at.map(|at| at.slot),
+        )
     }
 
     /// Appends the body, unless the request is a `HEAD`.
@@ -184,13 +189,13 @@ impl<'a> Answer<'a> {
             head.etag(version);
         }
         head.field("content-type", b"application/problem+json");
-        head.number("content-length", wide(body.len())).end();
+        head.number("content-length", to_u64(body.len())).end();
         self.body(&body);
     }
 
     fn freshness(&self, entry: &EntryRef<'_>, clock: UnixTime) -> Freshness {
-        let is_spread = self.at.is_some_and(|at| self.node.load.is_spread(at.hash));
-        Freshness::of(entry.deadlines(), clock, is_spread)
+        let is_hot = self.at.is_some_and(|at| self.node.load.has_hot_key_hint(at.hash));
+        Freshness::of(entry.deadlines(), clock, is_hot)
     }
 
     pub(super) fn value(&mut self, entry: &EntryRef<'_>, clock: UnixTime) {
@@ -199,7 +204,7 @@ impl<'a> Answer<'a> {
         self.out.bytes.reserve(512 + value.len());
         let node = self.node;
         let mut head = self.head(200);
-        head.number("content-length", wide(value.len()));
+        head.number("content-length", to_u64(value.len()));
         head.etag(entry.version().0);
         freshness.fields(&mut head);
         match node.content_types.fields(entry.content_type()) {
@@ -223,16 +228,16 @@ impl<'a> Answer<'a> {
         head.end();
     }
 
-    pub(super) fn missing(&mut self) {
+    pub(super) fn not_found(&mut self) {
         let body = self.problem_text((404, "no-such-key", "key not found"));
         let mut head = self.head(404);
         head.field("cache-status", b"ringhold; fwd=miss");
         head.field("content-type", b"application/problem+json");
-        head.number("content-length", wide(body.len())).end();
+        head.number("content-length", to_u64(body.len())).end();
         self.body(&body);
     }
 }
 
-pub(super) fn wide(len: usize) -> u64 {
+pub(super) fn to_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }

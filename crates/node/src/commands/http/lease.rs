@@ -8,7 +8,7 @@ use ringhold_store::entry::Lookup;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::Request;
 
-use super::answer::Answer;
+use super::answer::ResponseWriter;
 use crate::commands::entry::{EntryError, ValueType};
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::fill_leases::{Claim, Grant};
@@ -25,45 +25,45 @@ pub(super) fn fill_lease<C: ShardLocks>(
     key: Key<'_>,
     access: &mut Access<'_, C>,
     now: Now,
-    answer: &mut Answer<'_>,
+    response: &mut ResponseWriter<'_>,
 ) {
     if let Some(number) = request.lease {
-        access.write(key.at.slot, |cell, _| cell.give_back_lease(key, number, now));
-        return answer.head(204).end();
+        access.write(key.at.slot, |shard, _| shard.release_lease(key, number, now));
+        return response.head(204).end();
     }
-    let fresh = Some(request.early);
-    if access.read(key.at.slot, |cell| answer_with(cell, key, now, answer, fresh)) {
+    let fresh_for = Some(request.early);
+    if access.read(key.at.slot, |shard| respond_with_value(shard, key, now, response, fresh_for)) {
         return;
     }
-    access.write(key.at.slot, |cell, _| {
+    access.write(key.at.slot, |shard, _| {
         // Another client may have stored the value since the read lock was released.
-        if answer_with(cell, key, now, answer, fresh) {
+        if respond_with_value(shard, key, now, response, fresh_for) {
             return;
         }
-        match cell.claim_lease(key, now, request.fill_within, request.ttl) {
+        match shard.claim_lease(key, now, request.fill_within, request.ttl) {
             Claim::Granted(Grant { number, .. }) => {
-                answer.is_hit = Some(false);
-                let clock = cell.clock(key.at.slot, now);
-                let status = match cell.peek(key, now) {
+                response.is_hit = Some(false);
+                let clock = shard.clock(key.at.slot, now);
+                let status = match shard.peek(key, now) {
                     Lookup::Hit(entry) if entry.deadlines().is_stale(clock) => "fwd=stale",
                     Lookup::Hit(_) => "fwd=request",
                     Lookup::Miss | Lookup::Expired => "fwd=miss",
                 };
-                let mut head = answer.head(201);
+                let mut head = response.head(201);
                 head.number("ringhold-fill-lease", number);
                 head.field("cache-status", format!("ringhold; {status}").as_bytes())
                     .number("content-length", 0)
                     .end();
             }
-            Claim::Held(_) if answer_with(cell, key, now, answer, None) => {}
+            Claim::Held(_) if respond_with_value(shard, key, now, response, None) => {}
             Claim::Held(_) => {
-                answer.is_hit = Some(false);
-                let mut head = answer.head(202);
+                response.is_hit = Some(false);
+                let mut head = response.head(202);
                 head.field("retry-after", b"1");
                 head.field("cache-status", b"ringhold; fwd=miss; collapsed");
                 head.number("content-length", 0).end();
             }
-            Claim::NoRoom => answer.simple_problem(
+            Claim::NoCapacity => response.simple_problem(
                 503,
                 "too-many-leases",
                 "too many outstanding fill leases, retry",
@@ -72,32 +72,32 @@ pub(super) fn fill_lease<C: ShardLocks>(
     });
 }
 
-/// Responds with the key's value if it exists and, when `fresh` is set, stays fresh for that long.
+/// Responds with the key's value if it exists and, when `fresh_for` is set, stays fresh for that long.
 /// Returns whether a response was written.
-fn answer_with(
-    cell: &ShardState,
+fn respond_with_value(
+    shard: &ShardState,
     key: Key<'_>,
     now: Now,
-    answer: &mut Answer<'_>,
-    fresh: Option<Duration>,
+    response: &mut ResponseWriter<'_>,
+    fresh_for: Option<Duration>,
 ) -> bool {
-    let Lookup::Hit(entry) = cell.lookup(key, now) else { return false };
+    let Lookup::Hit(entry) = shard.lookup(key, now) else { return false };
     if !ValueType::String.accepts(&entry) {
-        answer.failed(EntryError::WrongType);
+        response.failed(EntryError::WrongType);
         return true;
     }
-    let clock = cell.clock(key.at.slot, now);
+    let clock = shard.clock(key.at.slot, now);
     let deadlines = entry.deadlines();
-    let is_due = |for_so_long: Duration| match deadlines.soft {
-        Some(soft) => soft <= clock.after(for_so_long),
+    let is_due = |margin: Duration| match deadlines.soft {
+        Some(soft) => soft <= clock.after(margin),
         // An entry that the lookup returned has not reached its hard deadline.
-        None if for_so_long.is_zero() => false,
-        None => deadlines.hard.is_some_and(|hard| hard <= clock.after(for_so_long)),
+        None if margin.is_zero() => false,
+        None => deadlines.hard.is_some_and(|hard| hard <= clock.after(margin)),
     };
-    if fresh.is_some_and(is_due) {
+    if fresh_for.is_some_and(is_due) {
         return false;
     }
-    answer.is_hit = Some(true);
-    answer.value(&entry, clock);
+    response.is_hit = Some(true);
+    response.value(&entry, clock);
     true
 }

@@ -3,7 +3,7 @@
 use super::ShardSet;
 
 #[test]
-fn shards_come_in_ascending_order_and_once() {
+fn shard_set_iterates_in_ascending_order_without_duplicates() {
     let mut set = ShardSet::default();
     let shards = [3, 0, 63, 64, 1023, 700, 65, 3];
     shards.iter().for_each(|&shard| set.insert(shard));

@@ -5,22 +5,22 @@ use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
 use ringhold_types::time::Instant;
 
-use super::{ASK_EVERY, Controller, Output, To, last_incarnation, send};
+use super::{Controller, Destination, Output, RETRY_INTERVAL, last_incarnation, send};
 
 impl Controller {
     /// Requests the map and the leader from the seeds and known members, and sends the leader a
     /// registration. Called until this process appears in the map.
     pub(super) fn try_to_register(&mut self, now: Instant, out: &mut Vec<Output>) {
-        if now.since(self.asked_leader_at) < ASK_EVERY {
+        if now.since(self.leader_queried_at) < RETRY_INTERVAL {
             return;
         }
-        self.asked_leader_at = now;
+        self.leader_queried_at = now;
         let have = self.map.idx;
-        send(To::Seeds, Control::MapAsk { have }, out);
-        send(To::Seeds, Control::WhoLeads, out);
+        send(Destination::Seeds, Control::MapRequest { map_idx: have }, out);
+        send(Destination::Seeds, Control::LeaderQuery, out);
         for member in self.map.members().collect::<Vec<_>>() {
-            send(To::Member(member), Control::MapAsk { have }, out);
-            send(To::Member(member), Control::WhoLeads, out);
+            send(Destination::Member(member), Control::MapRequest { map_idx: have }, out);
+            send(Destination::Member(member), Control::LeaderQuery, out);
         }
         if self.map.idx.0 == 0 {
             return;
@@ -33,10 +33,10 @@ impl Controller {
         if self.log.as_ref().is_some_and(|log| log.is_established()) {
             // A restarted voter can become leader before it is a member again. It may register
             // itself, because holding its predecessor's log proves that the predecessor is gone.
-            self.keep_command(command);
+            self.enqueue_command(command);
         } else if let Some(leader) = self.leader() {
-            let control = Control::Propose { command, accused: None };
-            send(To::Member(leader), control, out);
+            let control = Control::Propose { command, suspect: None };
+            send(Destination::Member(leader), control, out);
         }
     }
 }

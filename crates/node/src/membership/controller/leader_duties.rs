@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::Suspicions;
-use ringhold_cluster::failover::proposer::RIGHT;
-use ringhold_cluster::leader::{Lead, LeadOut};
+use ringhold_cluster::failover::proposer::REPORT_WINDOW;
+use ringhold_cluster::leader::{Leader, LeaderOutput};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::check::Violation;
@@ -19,7 +19,7 @@ use ringhold_cluster::meta::output::MetaOut;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Instant;
 
-use super::{Controller, Dialled, Output, Sender, To, member_of, reply_to, send};
+use super::{Controller, Destination, Output, ProbeOutcome, Sender, member_of, reply_to, send};
 
 /// Maximum number of commands waiting to be proposed. Further commands are dropped, and their
 /// senders retry.
@@ -32,20 +32,20 @@ const ROUNDS_MAX: usize = 64;
 
 /// State that exists only on the metadata leader.
 #[derive(Debug)]
-pub(super) struct Leading {
-    pub(super) lead: Lead,
+pub(super) struct LeaderState {
+    pub(super) lead: Leader,
     /// Metadata heartbeats to acknowledge in the next round.
     waiting: Vec<(Member, u64)>,
     /// Rounds that a quorum has not confirmed yet, with their heartbeats.
     rounds: BTreeMap<u64, Vec<(Member, u64)>>,
     /// Pending registrations for a name whose current holder may be alive. The holder's address is
     /// being probed.
-    claims: BTreeMap<Member, Claim>,
-    pub(super) voters_looked_at: Instant,
+    claims: BTreeMap<Member, NameClaim>,
+    pub(super) voters_checked_at: Instant,
 }
 
 #[derive(Debug)]
-struct Claim {
+struct NameClaim {
     from: Sender,
     nonce: u128,
     /// Whether the claimant has the holder's data directory. The directory lock is released only
@@ -58,16 +58,16 @@ impl Controller {
     /// Returns whether no failure handling is in progress: this node suspects no peer and, if it is
     /// the leader, has no pending failure reports, commands or uncommitted entries.
     #[must_use]
-    pub fn is_calm(&self) -> bool {
+    pub fn is_quiescent(&self) -> bool {
         let is_committed = |log: &MetaLog| log.last_idx() == log.map().idx.0;
-        self.told_suspects.is_empty()
+        self.reported_suspects.is_empty()
             && self.commands.is_empty()
-            && self.leading.as_ref().is_none_or(|leading| !leading.lead.is_judging())
+            && self.leading.as_ref().is_none_or(|leading| !leading.lead.has_pending_report())
             && self.log.as_ref().filter(|log| log.is_leader()).is_none_or(is_committed)
     }
 
     /// Returns the unresponsive members that await an operator's decision, if this node is the
-    /// leader. See [`Lead::undeclared`].
+    /// leader. See [`Leader::undeclared`].
     #[must_use]
     pub fn undeclared(&self) -> &[Member] {
         self.leading.as_ref().map_or(&[], |leading| leading.lead.undeclared())
@@ -93,7 +93,7 @@ impl Controller {
         step(log, &mut meta);
         for (to, message) in meta.send {
             let message = Box::new(message);
-            send(To::Voter(to), Control::Raft { message }, out);
+            send(Destination::Voter(to), Control::Raft { message }, out);
         }
         out.extend(meta.persist.map(|persist| Output::Persist { persist }));
         if let Some(log) = self.log.as_ref().filter(|log| log.map().idx > self.map.idx) {
@@ -101,21 +101,21 @@ impl Controller {
             self.history.clear();
             let entries: Vec<Committed> =
                 meta.applied.into_iter().map(|applied| applied.committed).collect();
-            self.tell_observers(&entries, out);
+            self.notify_observers(&entries, out);
             self.publish(now, out);
         }
         self.follow_leadership(now);
         for read in meta.reads {
-            self.answer_round(now, read.context, out);
+            self.acknowledge_round(now, read.context, out);
         }
     }
 
     /// On the leader, sends newly committed entries to the observers. A leader that has not
     /// re-registered yet sends nothing, because members would reject the message. They request the
     /// missing entries later.
-    fn tell_observers(&self, entries: &[Committed], out: &mut Vec<Output>) {
-        let is_told = self.me.is_some() && !entries.is_empty();
-        let Some(log) = self.log.as_ref().filter(|log| log.is_leader() && is_told) else {
+    fn notify_observers(&self, entries: &[Committed], out: &mut Vec<Output>) {
+        let should_send = self.me.is_some() && !entries.is_empty();
+        let Some(log) = self.log.as_ref().filter(|log| log.is_leader() && should_send) else {
             return;
         };
         for (node, record) in self.map.nodes() {
@@ -123,7 +123,7 @@ impl Controller {
             let id = RaftId(record.announced.raft_id);
             if record.is_alive && Some(member) != self.me && !log.membership().contains(id) {
                 let entries = entries.to_vec();
-                send(To::Member(member), Control::MapEntries { entries }, out);
+                send(Destination::Member(member), Control::MapEntries { entries }, out);
             }
         }
     }
@@ -137,12 +137,12 @@ impl Controller {
             && let Some(me) = self.me
         {
             if self.leading.as_ref().is_none_or(|leading| leading.lead.term() != term) {
-                self.leading = Some(Leading {
-                    lead: Lead::new(now, me, term),
+                self.leading = Some(LeaderState {
+                    lead: Leader::new(now, me, term),
                     waiting: Vec::new(),
                     rounds: BTreeMap::new(),
                     claims: BTreeMap::new(),
-                    voters_looked_at: now,
+                    voters_checked_at: now,
                 });
             }
             self.leader = Some((term, me));
@@ -180,7 +180,7 @@ impl Controller {
             is_violated = refused.is_some_and(|rule| !matches!(rule, Violation::NotMember { .. }));
         });
         if is_violated {
-            out.push(Output::Misbehaved { from });
+            out.push(Output::ProtocolViolation { from });
         }
     }
 
@@ -201,34 +201,34 @@ impl Controller {
         &mut self,
         now: Instant,
         (member, id): (Member, u64),
-        (unheard, have): (Suspicions, MapIdx),
+        (suspicions, have): (Suspicions, MapIdx),
         out: &mut Vec<Output>,
     ) {
         let Some(leading) = &mut self.leading else {
             if self.leader() != Some(member) {
-                self.say_leader(To::Member(member), out);
+                self.send_leader(Destination::Member(member), out);
             }
             return;
         };
-        let mut led = LeadOut::default();
+        let mut lead_out = LeaderOutput::default();
         // A leader without a quorum must not influence what its successor may commit, so it ignores
         // its own suspicions.
-        let confirmed_at = self.meta_answered.max(leading.lead.elected_at());
-        if Some(member) != self.me || now < confirmed_at.after(RIGHT) {
-            leading.lead.hear(now, (member, unheard), &self.map, &mut led);
+        let confirmed_at = self.meta_acked_at.max(leading.lead.elected_at());
+        if Some(member) != self.me || now < confirmed_at.after(REPORT_WINDOW) {
+            leading.lead.on_heartbeat(now, (member, suspicions), &self.map, &mut lead_out);
         }
         if leading.waiting.len() < WAITING_MAX {
             leading.waiting.push((member, id));
         }
-        self.carry_out(now, led, out);
+        self.handle_lead_outputs(now, lead_out, out);
         if Some(member) != self.me {
-            self.send_map(To::Member(member), have, out);
+            self.send_map(Destination::Member(member), have, out);
         }
     }
 
     /// Acknowledges the heartbeats of `round`, after a quorum has confirmed that this node is still
     /// the leader.
-    fn answer_round(&mut self, now: Instant, round: u64, out: &mut Vec<Output>) {
+    fn acknowledge_round(&mut self, now: Instant, round: u64, out: &mut Vec<Output>) {
         let Some(leading) = &mut self.leading else { return };
         let term = leading.lead.term();
         for (member, id) in leading.rounds.remove(&round).unwrap_or_default() {
@@ -236,7 +236,7 @@ impl Controller {
             let is_voter = raft_id
                 .zip(self.log.as_ref())
                 .is_some_and(|(id, log)| log.membership().is_voter(id));
-            self.send_or_take(now, member, Control::MetaAnswer { id, term, is_voter }, out);
+            self.send_or_handle(now, member, Control::MetaBeatReply { id, term, is_voter }, out);
         }
     }
 
@@ -248,35 +248,44 @@ impl Controller {
         out: &mut Vec<Output>,
     ) {
         if self.leading.is_none() {
-            return self.say_leader(reply_to(from), out);
+            return self.send_leader(reply_to(from), out);
         }
         match (&command, from) {
             (Command::Register { .. }, _) => self.on_claim(now, from, command, out),
-            (_, Sender::Stranger(_) | Sender::Voter(_)) => out.push(Output::Misbehaved { from }),
+            (_, Sender::Unregistered(_) | Sender::Voter(_)) => {
+                out.push(Output::ProtocolViolation { from })
+            }
             (_, Sender::Member(member)) if command.by().is_some_and(|by| by != member) => {
-                out.push(Output::Misbehaved { from });
+                out.push(Output::ProtocolViolation { from });
             }
             (Command::DeclareDead { member, term: None }, Sender::Member(by)) => {
-                let may_go = |leading: &Leading| leading.lead.may_go(now, (by, *member), &self.map);
+                let may_go = |leading: &LeaderState| {
+                    leading.lead.may_declare_dead(now, (by, *member), &self.map)
+                };
                 if self.leading.as_ref().is_some_and(may_go) {
-                    self.keep_command(command);
+                    self.enqueue_command(command);
                 }
             }
             (_, Sender::Member(by)) => match accused {
                 Some(accused) => {
-                    let mut led = LeadOut::default();
+                    let mut lead_out = LeaderOutput::default();
                     if let Some(leading) = &mut self.leading {
                         let lead = &mut leading.lead;
-                        lead.accuse(now, (by, accused), command, (&self.map, &mut led));
+                        lead.report_failure(
+                            now,
+                            (by, accused),
+                            command,
+                            (&self.map, &mut lead_out),
+                        );
                     }
-                    self.carry_out(now, led, out);
+                    self.handle_lead_outputs(now, lead_out, out);
                 }
-                None => self.keep_command(command),
+                None => self.enqueue_command(command),
             },
         }
     }
 
-    pub(super) fn keep_command(&mut self, command: Command) {
+    pub(super) fn enqueue_command(&mut self, command: Command) {
         if self.commands.len() < COMMANDS_MAX && !self.commands.contains(&command) {
             self.commands.push(command);
         }
@@ -286,8 +295,8 @@ impl Controller {
     /// first.
     fn on_claim(&mut self, now: Instant, from: Sender, command: Command, out: &mut Vec<Output>) {
         let Command::Register { name, announced, .. } = &command else { return };
-        let holder = self.map.named(name).filter(|(_, record)| record.is_alive);
-        let Some((node, record)) = holder else { return self.keep_command(command) };
+        let holder = self.map.node_by_name(name).filter(|(_, record)| record.is_alive);
+        let Some((node, record)) = holder else { return self.enqueue_command(command) };
         if record.announced.nonce == announced.nonce {
             // The process is already registered and will see that in the map that it is requesting.
             return;
@@ -296,41 +305,43 @@ impl Controller {
         let has_directory = announced.raft_id != 0 && announced.raft_id == record.announced.raft_id;
         let Some(leading) = &mut self.leading else { return };
         leading.lead.note_claim(now, member);
-        leading.claims.insert(member, Claim { from, nonce, has_directory, command });
-        out.push(Output::Dial { member });
+        leading.claims.insert(member, NameClaim { from, nonce, has_directory, command });
+        out.push(Output::Probe { member });
     }
 
-    pub(super) fn dialled(
+    pub(super) fn on_probed(
         &mut self,
         now: Instant,
         member: Member,
-        outcome: Dialled,
+        outcome: ProbeOutcome,
         out: &mut Vec<Output>,
     ) {
         let Some(leading) = &mut self.leading else { return };
-        let mut led = LeadOut::default();
-        if outcome == Dialled::Refused {
-            leading.lead.refused(member, &mut led);
+        let mut lead_out = LeaderOutput::default();
+        if outcome == ProbeOutcome::Refused {
+            leading.lead.on_connection_refused(member, &mut lead_out);
         }
         if let Some(claim) = leading.claims.remove(&member) {
             let registered = self.map.node(member.node).map(|record| record.announced.nonce);
             match outcome {
-                Dialled::Refused => self.keep_command(claim.command),
-                Dialled::Answered { nonce } if nonce == claim.nonce => {
-                    self.keep_command(claim.command);
+                ProbeOutcome::Refused => self.enqueue_command(claim.command),
+                ProbeOutcome::Replied { nonce } if nonce == claim.nonce => {
+                    self.enqueue_command(claim.command);
                 }
-                Dialled::Answered { nonce } if Some(nonce) == registered => {
+                ProbeOutcome::Replied { nonce } if Some(nonce) == registered => {
                     send(reply_to(claim.from), Control::NameTaken, out);
                 }
-                Dialled::Answered { .. } | Dialled::Silent if claim.has_directory => {
-                    self.keep_command(claim.command);
+                ProbeOutcome::Replied { .. } | ProbeOutcome::Unresponsive
+                    if claim.has_directory =>
+                {
+                    self.enqueue_command(claim.command);
                 }
                 // The holder may still be alive. Its name becomes free only when it is declared
                 // dead.
-                Dialled::Answered { .. } | Dialled::Silent => {}
+                ProbeOutcome::Replied { .. } | ProbeOutcome::Unresponsive => {}
             }
         }
-        self.carry_out(now, led, out);
+        self.handle_lead_outputs(now, lead_out, out);
     }
 
     pub(super) fn tick_leading(&mut self, now: Instant, out: &mut Vec<Output>) {
@@ -339,8 +350,8 @@ impl Controller {
         let map = &self.map;
         let voters =
             || log.membership().voters.iter().filter_map(|id| member_of(map, *id)).collect();
-        let mut led = LeadOut::default();
-        leading.lead.tick(now, map, voters, &mut led);
+        let mut lead_out = LeaderOutput::default();
+        leading.lead.tick(now, map, voters, &mut lead_out);
         if !leading.waiting.is_empty() {
             self.round += 1;
             let round = self.round;
@@ -351,29 +362,33 @@ impl Controller {
             }
             self.with_log(now, out, |log, meta| log.read_index(round, meta));
         }
-        self.carry_out(now, led, out);
-        self.look_after_voters(now, out);
+        self.handle_lead_outputs(now, lead_out, out);
+        self.maintain_voters(now, out);
     }
 
     /// Handles the outputs of the leader logic.
-    fn carry_out(&mut self, now: Instant, led: LeadOut, out: &mut Vec<Output>) {
-        led.commands.into_iter().for_each(|command| self.keep_command(command));
-        out.extend(led.dials.into_iter().map(|member| Output::Dial { member }));
-        for wish in led.wishes {
-            if Some(wish.primary) == self.me {
-                out.push(Output::Wish { wish });
+    fn handle_lead_outputs(&mut self, now: Instant, lead_out: LeaderOutput, out: &mut Vec<Output>) {
+        lead_out.commands.into_iter().for_each(|command| self.enqueue_command(command));
+        out.extend(lead_out.probes.into_iter().map(|member| Output::Probe { member }));
+        for order in lead_out.orders {
+            if Some(order.primary) == self.me {
+                out.push(Output::Migrate { order });
             } else {
-                let (want, batch) = (wish.want, wish.batch);
-                send(To::Member(wish.primary), Control::Wish { want, batch }, out);
+                let (want, batch) = (order.action, order.batch);
+                send(
+                    Destination::Member(order.primary),
+                    Control::MigrationOrder { action: want, batch },
+                    out,
+                );
             }
         }
-        let heir = led.abdicates_to.and_then(|member| self.raft_id_of(member));
-        if let Some(heir) = heir {
+        let successor = lead_out.transfer_to.and_then(|member| self.raft_id_of(member));
+        if let Some(successor) = successor {
             self.with_log(now, out, |log, meta| {
                 if !log.is_persisting() {
                     // This fails while another leadership transfer is in progress, and is retried
                     // on the next tick.
-                    let _refused = log.transfer(heir, meta).is_err();
+                    let _refused = log.transfer(successor, meta).is_err();
                 }
             });
         }

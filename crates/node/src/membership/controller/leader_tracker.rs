@@ -9,27 +9,27 @@ use ringhold_cluster::timing::{HEARTBEAT_PERIOD, META_LEASE};
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
-use super::{ASK_EVERY, Controller, Output, To, send};
+use super::{Controller, Destination, Output, RETRY_INTERVAL, send};
 
 /// Number of recent metadata heartbeats whose send times are kept.
 const META_SENT_MAX: usize = 64;
 /// Time without an acknowledgment from the leader after which a node asks its peers for the current
 /// leader.
-pub(super) const LEADER_LOST: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
+pub(super) const LEADER_TIMEOUT: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
 
 impl Controller {
     /// Sends a heartbeat to the metadata leader when one is due, and looks for the leader if it is
     /// unknown or unresponsive.
-    pub(super) fn tell_leader(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
-        let is_lost = now.since(self.meta_answered) > LEADER_LOST || self.leader.is_none();
-        if is_lost && now.since(self.asked_leader_at) >= ASK_EVERY {
-            self.asked_leader_at = now;
+    pub(super) fn send_meta_heartbeat(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
+        let is_lost = now.since(self.meta_acked_at) > LEADER_TIMEOUT || self.leader.is_none();
+        if is_lost && now.since(self.leader_queried_at) >= RETRY_INTERVAL {
+            self.leader_queried_at = now;
             for member in self.map.members().filter(|member| *member != me).collect::<Vec<_>>() {
-                send(To::Member(member), Control::WhoLeads, out);
+                send(Destination::Member(member), Control::LeaderQuery, out);
             }
         }
         let suspects: BTreeSet<Member> = self.heartbeats.suspects(now).collect();
-        let is_new = !suspects.is_subset(&self.told_suspects);
+        let is_new = !suspects.is_subset(&self.reported_suspects);
         if now.since(self.meta_sent_at) < HEARTBEAT_PERIOD && !is_new {
             return;
         }
@@ -40,25 +40,25 @@ impl Controller {
         if self.meta_sent.len() > META_SENT_MAX {
             self.meta_sent.pop_front();
         }
-        self.told_suspects.clone_from(&suspects);
+        self.reported_suspects.clone_from(&suspects);
         let (id, have) = (self.meta_id, self.map.idx);
         let suspects = suspects.into_iter().collect();
-        let unheard = Suspicions { suspects, around: self.around.clone() };
-        let beat = Control::MetaBeat { id, unheard, have };
-        self.send_or_take(now, leader, beat, out);
+        let suspicions = Suspicions { suspects, relayed: self.relayed.clone() };
+        let beat = Control::MetaBeat { id, suspicions, map_idx: have };
+        self.send_or_handle(now, leader, beat, out);
         if self.map.settings.is_auto_reset && !self.map.is_leased(me) {
-            self.ask_leader(now, Command::Leased { by: me, as_of: self.applied }, None, out);
+            self.propose_to_leader(now, Command::Leased { by: me, as_of: self.applied }, None, out);
         }
     }
 
-    pub(super) fn on_meta_answer(&mut self, from: Member, (id, term): (u64, u64), is_voter: bool) {
+    pub(super) fn on_meta_ack(&mut self, from: Member, (id, term): (u64, u64), is_voter: bool) {
         let Some(&(_, sent_at)) = self.meta_sent.iter().find(|(known, _)| *known == id) else {
             return;
         };
         self.learn_leader(term, from);
-        self.bereft_of = None;
+        self.lost_sole_voter = None;
         self.is_voter = is_voter;
-        self.meta_answered = self.meta_answered.max(sent_at);
+        self.meta_acked_at = self.meta_acked_at.max(sent_at);
         self.view.leases.hold_meta(sent_at.after(META_LEASE));
     }
 

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use ringhold_cluster::failover::detector::DETECT;
-use ringhold_cluster::map::view::LEADERLESS;
+use ringhold_cluster::map::view::LEADER_TIMEOUT;
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_types::id::{Member, NodeId};
@@ -26,15 +26,15 @@ const TERMS_SKIPPED: u64 = 1 << 20;
 impl Controller {
     /// Returns whether a leader backed by a quorum has recently acknowledged a heartbeat.
     #[must_use]
-    pub fn is_led(&self, now: Instant) -> bool {
-        now.since(self.meta_answered) < LEADERLESS
+    pub fn has_leader(&self, now: Instant) -> bool {
+        now.since(self.meta_acked_at) < LEADER_TIMEOUT
     }
 
     /// Makes this node the only voter, unless the cluster has a leader.
     pub(super) fn take_over_if_leaderless(&mut self, now: Instant, out: &mut Vec<Output>) {
         let is_persisting = self.log.as_ref().is_some_and(MetaLog::is_persisting);
         // If the takeover is skipped, the requester retries.
-        if !self.is_led(now) && !is_persisting {
+        if !self.has_leader(now) && !is_persisting {
             self.take_over(now, out);
         }
     }
@@ -45,9 +45,13 @@ impl Controller {
         let terms = [self.log.as_ref().map(MetaLog::term), self.leader.map(|(term, _)| term)];
         let term = terms.into_iter().flatten().max().unwrap_or(0) + TERMS_SKIPPED;
         let (seed, durability) = (self.identity.seed, self.identity.durability);
-        self.log =
-            Some(MetaLog::succeed((id, term), seed, durability, self.map.taken_over(me.node)));
-        (self.leading, self.leader, self.bereft_of) = (None, None, None);
+        self.log = Some(MetaLog::bootstrap_at_term(
+            (id, term),
+            seed,
+            durability,
+            self.map.for_replacement_log(me.node),
+        ));
+        (self.leading, self.leader, self.lost_sole_voter) = (None, None, None);
         self.start_log(now, out);
     }
 
@@ -63,19 +67,19 @@ impl Controller {
     }
 
     /// Records that `member`'s process appears to have ended.
-    pub(super) fn note_end(&mut self, now: Instant, member: Member) {
+    pub(super) fn note_process_exit(&mut self, now: Instant, member: Member) {
         let map = Arc::clone(&self.map);
         let mut others = map.members().filter(|other| Some(*other) != self.me);
         let is_only_other = others.next() == Some(member) && others.next().is_none();
-        let was_in_touch = now.since(self.meta_answered) < DETECT;
-        if self.log.is_none() && self.leader() == Some(member) && is_only_other && was_in_touch {
-            self.bereft_of = Some(member.node);
+        let was_in_contact = now.since(self.meta_acked_at) < DETECT;
+        if self.log.is_none() && self.leader() == Some(member) && is_only_other && was_in_contact {
+            self.lost_sole_voter = Some(member.node);
         }
     }
 
     /// Handles an accepted recall: the new process of `node` is joining and has no log.
-    pub(super) fn followed(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
-        if self.bereft_of == Some(node) && self.log.is_none() {
+    pub(super) fn on_recall_accepted(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
+        if self.lost_sole_voter == Some(node) && self.log.is_none() {
             self.take_over(now, out);
         }
     }

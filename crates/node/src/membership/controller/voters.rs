@@ -15,26 +15,25 @@ use ringhold_types::time::{Duration, Instant};
 use super::{Controller, Output};
 
 /// Interval between checks of the voter set.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which an unresponsive voter is replaced. A voter that refuses connections is replaced
 /// immediately.
-const SILENT: Duration = Duration::from_secs(10);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of entries by which a learner may lag when it is promoted to voter.
-const BEHIND_MAX: u64 = 64;
+const LAG_MAX: u64 = 64;
 /// Minimum number of nodes for five voters.
-const FIVE_FROM: usize = 7;
+const FIVE_VOTERS_NODES_MIN: usize = 7;
 /// With at most this many nodes present, five voters are reduced to three.
-const THREE_UP_TO: usize = 3;
+const THREE_VOTERS_NODES_MAX: usize = 3;
 
 impl Controller {
-    pub(super) fn look_after_voters(&mut self, now: Instant, out: &mut Vec<Output>) {
+    pub(super) fn maintain_voters(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(leading) = &mut self.leading else { return };
-        if now.since(leading.voters_looked_at) < LOOK {
+        if now.since(leading.voters_checked_at) < CHECK_INTERVAL {
             return;
         }
-        leading.voters_looked_at = now;
-        let Some(changes) = self.changes_of_voters(now).filter(|changes| !changes.is_empty())
-        else {
+        leading.voters_checked_at = now;
+        let Some(changes) = self.voter_changes(now).filter(|changes| !changes.is_empty()) else {
             return;
         };
         self.with_log(now, out, |log, meta| {
@@ -55,21 +54,23 @@ impl Controller {
             let is_mine = Some(member) == self.me;
             // Time before the election does not count, since no heartbeats were sent to this leader
             // then.
-            let silent_since = heard_at.unwrap_or_else(|| leading.lead.elected_at());
+            let unresponsive_since = heard_at.unwrap_or_else(|| leading.lead.elected_at());
             let id = RaftId(record.announced.raft_id);
-            let is_refused = leading.lead.is_refused(member);
-            let is_lately = record.is_alive && !is_refused && now.since(silent_since) < SILENT;
-            let presence = if is_mine || is_lately && leading.lead.is_heard(now, member) {
-                Presence::Heard
-            } else if is_lately {
-                Presence::Silent
+            let is_refused = leading.lead.has_refused_connection(member);
+            let is_recent = record.is_alive
+                && !is_refused
+                && now.since(unresponsive_since) < UNRESPONSIVE_TIMEOUT;
+            let liveness = if is_mine || is_recent && leading.lead.is_responsive(now, member) {
+                Liveness::Responsive
+            } else if is_recent {
+                Liveness::Unresponsive
             } else {
-                Presence::Gone
+                Liveness::Gone
             };
             Candidate {
                 id,
                 zone: &record.announced.zone,
-                presence,
+                liveness,
                 is_caught_up: is_caught_up(log, id),
             }
         };
@@ -77,7 +78,7 @@ impl Controller {
             .map
             .nodes()
             .filter(|(_, record)| record.announced.raft_id != 0)
-            .filter(|(_, record)| !record.state.gives_up())
+            .filter(|(_, record)| !record.state.is_draining())
             .map(candidate)
             .collect();
         let mine = RaftId(self.identity.announced.raft_id);
@@ -85,7 +86,7 @@ impl Controller {
         candidates
     }
 
-    fn changes_of_voters(&self, now: Instant) -> Option<Vec<Change>> {
+    fn voter_changes(&self, now: Instant) -> Option<Vec<Change>> {
         let log = self.log.as_ref()?;
         let candidates = self.candidates(now, log);
         let mine = RaftId(self.identity.announced.raft_id);
@@ -93,10 +94,10 @@ impl Controller {
         if !candidates.iter().any(|candidate| candidate.id == mine) {
             // This node is leaving, and a leader cannot remove itself. Another voter must take over
             // the leadership and finish the change. If there is no such voter, add one.
-            let is_heir = |it: &Candidate<'_>| {
-                it.presence == Presence::Heard && log.membership().voters.contains(&it.id)
+            let is_successor = |it: &Candidate<'_>| {
+                it.liveness == Liveness::Responsive && log.membership().voters.contains(&it.id)
             };
-            if candidates.iter().any(is_heir) {
+            if candidates.iter().any(is_successor) {
                 return None;
             }
             let is_vote_lost = |change: &Change| matches!(change, Change::Remove { id } if log.membership().is_voter(*id));
@@ -112,22 +113,22 @@ pub(super) struct Candidate<'a> {
     pub(super) id: RaftId,
     /// Empty if the node has no known failure domain.
     pub(super) zone: &'a str,
-    pub(super) presence: Presence,
+    pub(super) liveness: Liveness,
     pub(super) is_caught_up: bool,
 }
 
 /// A node's liveness, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Presence {
-    /// Declared dead, refusing connections, or unresponsive to this leader for [`SILENT`].
+pub(super) enum Liveness {
+    /// Declared dead, refusing connections, or unresponsive to this leader for [`UNRESPONSIVE_TIMEOUT`].
     Gone,
     /// Unresponsive, but not for long enough to lose its current role.
-    Silent,
+    Unresponsive,
     /// Responsive, and therefore eligible to become a voter.
-    Heard,
+    Responsive,
 }
 
-/// Returns the next changes toward the desired voter set. `set` is the configured number of voters,
+/// Returns the next changes toward the desired voter set. `configured_count` is the configured number of voters,
 /// or 0 for automatic.
 ///
 /// A lost voter stays until a replacement has caught up. It may return, and a leader that can reach
@@ -137,29 +138,30 @@ pub(super) enum Presence {
 pub(super) fn changes(
     membership: &Membership,
     candidates: &[Candidate<'_>],
-    set: u8,
+    configured_count: u8,
 ) -> Vec<Change> {
     if membership.is_joint() {
         return Vec::new();
     }
     let of = |id: RaftId| candidates.iter().find(|candidate| candidate.id == id);
-    let is_there = |candidate: &Candidate<'_>| candidate.presence != Presence::Gone;
-    if let Some(&id) = membership.learners.iter().find(|id| !of(**id).is_some_and(is_there)) {
+    let is_present = |candidate: &Candidate<'_>| candidate.liveness != Liveness::Gone;
+    if let Some(&id) = membership.learners.iter().find(|id| !of(**id).is_some_and(is_present)) {
         return vec![Change::Remove { id }];
     }
-    let is_kept = |it: &&Candidate<'_>| is_there(it) && membership.voters.contains(&it.id);
+    let is_kept = |it: &&Candidate<'_>| is_present(it) && membership.voters.contains(&it.id);
     let mut kept: Vec<RaftId> = candidates.iter().filter(is_kept).map(|it| it.id).collect();
-    let wanted = wanted_count(set, membership.voters.len(), candidates);
+    let wanted = wanted_count(configured_count, membership.voters.len(), candidates);
     if kept.len() == wanted && membership.voters.len() == wanted {
-        let crowded = crowded(&kept, candidates);
-        kept.retain(|id| Some(*id) != crowded);
+        let overrepresented_voter = overrepresented_voter(&kept, candidates);
+        kept.retain(|id| Some(*id) != overrepresented_voter);
     }
     let gone = membership.voters.iter().copied().filter(|id| !kept.contains(id));
     let gone: Vec<RaftId> = gone.collect();
     let surplus = kept.split_off(kept.len().min(wanted));
     let missing = wanted - kept.len();
-    let is_ready =
-        |id: &RaftId| of(*id).is_some_and(|it| it.is_caught_up && it.presence == Presence::Heard);
+    let is_ready = |id: &RaftId| {
+        of(*id).is_some_and(|it| it.is_caught_up && it.liveness == Liveness::Responsive)
+    };
     let ready: Vec<RaftId> =
         membership.learners.iter().copied().filter(is_ready).take(missing).collect();
     let add = |id: &RaftId| Change::AddVoter { id: *id };
@@ -175,44 +177,52 @@ pub(super) fn changes(
     }
     // Add learners one at a time, because each needs a snapshot.
     let is_spare =
-        |it: &&Candidate<'_>| it.presence == Presence::Heard && !membership.contains(it.id);
+        |it: &&Candidate<'_>| it.liveness == Liveness::Responsive && !membership.contains(it.id);
     let chosen = [&kept[..], &membership.learners].concat();
-    let spare =
-        candidates.iter().filter(is_spare).min_by_key(|it| neighbours(it, &chosen, candidates));
+    let spare = candidates
+        .iter()
+        .filter(is_spare)
+        .min_by_key(|it| same_zone_count(it, &chosen, candidates));
     let is_learning = membership.learners.len() >= missing;
     spare.filter(|_| !is_learning).map(|it| Change::AddLearner { id: it.id }).into_iter().collect()
 }
 
 /// Returns how many other nodes in `ids` share the zone of `candidate`.
-fn neighbours(candidate: &Candidate<'_>, ids: &[RaftId], candidates: &[Candidate<'_>]) -> usize {
+fn same_zone_count(
+    candidate: &Candidate<'_>,
+    ids: &[RaftId],
+    candidates: &[Candidate<'_>],
+) -> usize {
     let others = candidates.iter().filter(|it| it.id != candidate.id && ids.contains(&it.id));
     others.filter(|it| !it.zone.is_empty() && it.zone == candidate.zone).count()
 }
 
 /// Returns a voter whose replacement would improve the spread across zones. Picks the last such
 /// voter, so never the leader. Returns `None` while any voter is unresponsive.
-fn crowded(voters: &[RaftId], candidates: &[Candidate<'_>]) -> Option<RaftId> {
-    let heard = candidates.iter().filter(|it| it.presence == Presence::Heard);
+fn overrepresented_voter(voters: &[RaftId], candidates: &[Candidate<'_>]) -> Option<RaftId> {
+    let heard = candidates.iter().filter(|it| it.liveness == Liveness::Responsive);
     let voting: Vec<_> = heard.clone().filter(|it| voters.contains(&it.id)).collect();
     let others = heard.filter(|it| !voters.contains(&it.id));
-    let beside = |it: &&Candidate<'_>| neighbours(it, voters, candidates);
-    let fewest = others.map(|it| beside(&it)).min().filter(|_| voting.len() == voters.len())?;
-    voting.into_iter().max_by_key(beside).filter(|it| beside(it) > fewest).map(|it| it.id)
+    let zone_peers = |it: &&Candidate<'_>| same_zone_count(it, voters, candidates);
+    let fewest = others.map(|it| zone_peers(&it)).min().filter(|_| voting.len() == voters.len())?;
+    voting.into_iter().max_by_key(zone_peers).filter(|it| zone_peers(it) > fewest).map(|it| it.id)
 }
 
-/// Returns the desired number of voters, given that there are `voters` now. `set` is the configured
+/// Returns the desired number of voters, given that there are `voters` now. `configured_count` is the configured
 /// number, or 0 for automatic.
 ///
 /// Only responsive nodes count toward growing to five. The names of dead and replaced nodes are
 /// candidates too, and would soon be the majority.
-fn wanted_count(set: u8, voters: usize, candidates: &[Candidate<'_>]) -> usize {
-    let count = |is: fn(Presence) -> bool| candidates.iter().filter(|it| is(it.presence)).count();
-    let heard = count(|presence| presence == Presence::Heard);
-    let there = count(|presence| presence != Presence::Gone);
-    let five_from = if set == 0 { FIVE_FROM } else { 5 };
-    let is_five =
-        heard >= five_from || voters >= 5 && there > THREE_UP_TO && candidates.len() >= five_from;
-    match set {
+fn wanted_count(configured_count: u8, voters: usize, candidates: &[Candidate<'_>]) -> usize {
+    let count = |is: fn(Liveness) -> bool| candidates.iter().filter(|it| is(it.liveness)).count();
+    let heard = count(|liveness| liveness == Liveness::Responsive);
+    let present = count(|liveness| liveness != Liveness::Gone);
+    let five_voters_nodes_min = if configured_count == 0 { FIVE_VOTERS_NODES_MIN } else { 5 };
+    let is_five = heard >= five_voters_nodes_min
+        || voters >= 5
+            && present > THREE_VOTERS_NODES_MAX
+            && candidates.len() >= five_voters_nodes_min;
+    match configured_count {
         0 | 5.. if is_five => 5,
         0 | 3.. if candidates.len() >= 3 => 3,
         _ => 1,
@@ -226,5 +236,5 @@ fn wanted_count(set: u8, voters: usize, candidates: &[Candidate<'_>]) -> usize {
 /// while the log is shorter than the allowed lag.
 fn is_caught_up(log: &MetaLog, id: RaftId) -> bool {
     let matched = log.matched(id).filter(|&matched| matched > 0);
-    matched.is_some_and(|matched| matched + BEHIND_MAX >= log.last_idx())
+    matched.is_some_and(|matched| matched + LAG_MAX >= log.last_idx())
 }

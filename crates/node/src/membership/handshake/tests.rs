@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn hmac_is_that_of_rfc_4231() {
+fn hmac_matches_rfc_4231_test_vectors() {
     // Test cases 1 and 2.
     let hex = |bytes: [u8; 32]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(
@@ -17,50 +17,54 @@ fn hmac_is_that_of_rfc_4231() {
 }
 
 /// Runs a handshake, delivering the bytes in chunks of `len`, and returns the result on each side.
-fn meet(listens: &Secret, dialled: &Secret, len: usize) -> [Result<(), Unproven>; 2] {
-    let (one, greeting) = Handshake::listens(listens.clone(), [1; 32]);
-    let two = Handshake::dialled(dialled.clone(), [2; 32]);
+fn run_handshake(
+    listener: &Secret,
+    dialer: &Secret,
+    len: usize,
+) -> [Result<(), HandshakeError>; 2] {
+    let (one, greeting) = Handshake::listener(listener.clone(), [1; 32]);
+    let two = Handshake::dialer(dialer.clone(), [2; 32]);
     let mut sides = [one, two];
     let (mut inputs, mut outcomes) = ([Vec::new(), Vec::new()], [None, None]);
-    let mut on_way = vec![(1, greeting)];
-    while let Some((to, bytes)) = on_way.pop() {
+    let mut in_flight = vec![(1, greeting)];
+    while let Some((to, bytes)) = in_flight.pop() {
         for piece in bytes.chunks(len) {
             inputs[to].extend_from_slice(piece);
             if outcomes[to].is_some() {
                 continue;
             }
-            let (outcome, answer) = match sides[to].step(&mut inputs[to]) {
+            let (outcome, reply) = match sides[to].step(&mut inputs[to]) {
                 Ok(Step::Wait) => continue,
-                Ok(Step::Send(answer)) => (None, answer),
-                Ok(Step::Done(answer)) => (Some(Ok(())), answer),
-                Err((unproven, answer)) => (Some(Err(unproven)), answer),
+                Ok(Step::Send(reply)) => (None, reply),
+                Ok(Step::Done(reply)) => (Some(Ok(())), reply),
+                Err((error, reply)) => (Some(Err(error)), reply),
             };
             outcomes[to] = outcome;
-            on_way.push((1 - to, answer));
+            in_flight.push((1 - to, reply));
         }
     }
     outcomes.map(|outcome| outcome.expect("both sides finish the handshake"))
 }
 
 #[test]
-fn two_nodes_meet_if_they_have_the_same_secret() {
+fn handshake_succeeds_only_with_equal_secrets() {
     let secret = |text| Secret::parse(text).expect("the secret is long enough");
     let (one, other) = (secret("0123456789abcdef\n"), secret("0123456789abcdeg"));
     for len in [1, 7, 100] {
-        assert_eq!(meet(&one, &secret("  0123456789abcdef"), len), [Ok(()), Ok(())]);
-        assert_eq!(meet(&Secret::default(), &Secret::default(), len), [Ok(()), Ok(())]);
-        for (listens, dialled) in [(&one, &other), (&one, &Secret::default())] {
-            let wrong = [Err(Unproven::WrongSecret); 2];
-            assert_eq!(meet(listens, dialled, len), wrong);
-            assert_eq!(meet(dialled, listens, len), wrong);
+        assert_eq!(run_handshake(&one, &secret("  0123456789abcdef"), len), [Ok(()), Ok(())]);
+        assert_eq!(run_handshake(&Secret::default(), &Secret::default(), len), [Ok(()), Ok(())]);
+        for (listener, dialer) in [(&one, &other), (&one, &Secret::default())] {
+            let wrong = [Err(HandshakeError::WrongSecret); 2];
+            assert_eq!(run_handshake(listener, dialer, len), wrong);
+            assert_eq!(run_handshake(dialer, listener, len), wrong);
         }
     }
 }
 
 #[test]
-fn who_is_no_node_is_told_from_who_has_another_secret() {
-    let mut side = Handshake::dialled(Secret::default(), [0; 32]);
+fn foreign_protocol_and_short_secret_are_rejected() {
+    let mut side = Handshake::dialer(Secret::default(), [0; 32]);
     let refused = side.step(&mut b"HTTP/1.1 400".to_vec());
-    assert_eq!(refused, Err((Unproven::NoNode, Vec::new())));
+    assert_eq!(refused, Err((HandshakeError::NotAPeer, Vec::new())));
     assert_eq!(Secret::parse(" short ").expect_err("the secret is too short").len, 5);
 }

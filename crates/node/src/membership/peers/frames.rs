@@ -10,11 +10,11 @@ use ringhold_types::id::Member;
 use super::hello::Lane;
 
 /// Maximum size in bytes of a frame that holds several messages.
-const FULL_LEN: usize = 32 << 10;
+const FRAME_LEN_MAX: usize = 32 << 10;
 /// Initial frame capacity in bytes, enough for the messages of a typical batch.
-const USUAL_LEN: usize = 16 << 10;
+const FRAME_LEN_TYPICAL: usize = 16 << 10;
 /// Typical minimum size in bytes of a batched message, used to preallocate the message list.
-const MESSAGE_LEN_USUAL: usize = 64;
+const MESSAGE_LEN_TYPICAL: usize = 64;
 /// Maximum size in bytes of a frame whose decoded messages share its buffer instead of copying from
 /// it.
 const SHARED_LEN_MAX: usize = 64 << 10;
@@ -23,7 +23,7 @@ const SHARED_LEN_MAX: usize = 64 << 10;
 pub type Channel = (Member, Lane);
 
 fn channel_of(to: Member, message: &Message) -> Channel {
-    (to, if message.body.fills() { Lane::Transfers } else { Lane::Data })
+    (to, if message.body.is_transfer() { Lane::Transfers } else { Lane::Data })
 }
 
 /// Outgoing replication messages, packed into as few frames as possible. A map change or a burst of
@@ -40,7 +40,7 @@ impl Frames {
     /// therefore slow to encode.
     #[must_use]
     pub fn is_long(message: &Message) -> bool {
-        message.body.effect().is_some_and(|effect| effect.len() > FULL_LEN)
+        message.body.effect().is_some_and(|effect| effect.len() > FRAME_LEN_MAX)
     }
 
     /// Appends the already encoded `frame` of `message` to its channel.
@@ -58,7 +58,11 @@ impl Frames {
         let to = channel_of(to, message);
         // Transfer frames always fill up and overflow. Allocate enough to avoid a copy when they
         // do.
-        let len = if to.1 == Lane::Transfers { FULL_LEN + USUAL_LEN } else { USUAL_LEN };
+        let len = if to.1 == Lane::Transfers {
+            FRAME_LEN_MAX + FRAME_LEN_TYPICAL
+        } else {
+            FRAME_LEN_TYPICAL
+        };
         let at = self.open.iter().position(|(channel, _)| *channel == to).unwrap_or_else(|| {
             self.open.push((to, Vec::with_capacity(len)));
             self.open.len() - 1
@@ -66,7 +70,7 @@ impl Frames {
         let (_, frame) = &mut self.open[at];
         let before = frame.len();
         message.encode(frame);
-        if frame.len() > FULL_LEN && before > 0 {
+        if frame.len() > FRAME_LEN_MAX && before > 0 {
             let mut next = Vec::with_capacity(len);
             next.extend_from_slice(&frame[before..]);
             frame.truncate(before);
@@ -88,17 +92,17 @@ impl Frames {
     /// Removes and returns the frames for `channel`, in message order.
     pub fn take_for(&mut self, channel: Channel) -> Vec<Vec<u8>> {
         let Self { full, open } = self;
-        let is_its = |(to, _): &mut (Channel, Vec<u8>)| *to == channel;
-        let of_full = full.extract_if(.., is_its);
-        of_full.chain(open.extract_if(.., is_its)).map(|(_, frame)| frame).collect()
+        let is_for_channel = |(to, _): &mut (Channel, Vec<u8>)| *to == channel;
+        let of_full = full.extract_if(.., is_for_channel);
+        of_full.chain(open.extract_if(.., is_for_channel)).map(|(_, frame)| frame).collect()
     }
 
     /// Moves the frames for `channel` from `other` to `self`, which must not have any for that
     /// channel.
     pub fn put_back(&mut self, channel: Channel, other: &mut Self) {
-        let is_its = |(to, _): &mut (Channel, Vec<u8>)| *to == channel;
-        self.full.extend(other.full.extract_if(.., is_its));
-        self.open.extend(other.open.extract_if(.., is_its));
+        let is_for_channel = |(to, _): &mut (Channel, Vec<u8>)| *to == channel;
+        self.full.extend(other.full.extract_if(.., is_for_channel));
+        self.open.extend(other.open.extract_if(.., is_for_channel));
     }
 
     /// Returns all frames, in message order within each channel.
@@ -113,7 +117,8 @@ pub(super) fn messages_of(
     frame: &[u8],
     buffer: &mut Arc<Vec<u8>>,
 ) -> Result<Vec<Message>, Malformed> {
-    let mut messages = Vec::with_capacity(1 + frame.len().min(SHARED_LEN_MAX) / MESSAGE_LEN_USUAL);
+    let mut messages =
+        Vec::with_capacity(1 + frame.len().min(SHARED_LEN_MAX) / MESSAGE_LEN_TYPICAL);
     if frame.len() > SHARED_LEN_MAX {
         read_messages(Reader::new(frame), &mut messages)?;
         return Ok(messages);
@@ -125,7 +130,7 @@ pub(super) fn messages_of(
         }
         None => *buffer = Arc::new(frame.to_vec()),
     }
-    read_messages(Reader::of_buffer(buffer, 0..frame.len()), &mut messages)?;
+    read_messages(Reader::from_shared(buffer, 0..frame.len()), &mut messages)?;
     Ok(messages)
 }
 
@@ -148,7 +153,7 @@ pub fn messages_in(
     messages: &mut Vec<Message>,
 ) -> Result<(), Malformed> {
     let reader = match frame.len() {
-        ..=SHARED_LEN_MAX => Reader::of_buffer(buffer, frame),
+        ..=SHARED_LEN_MAX => Reader::from_shared(buffer, frame),
         _ => Reader::new(&buffer[frame]),
     };
     read_messages(reader, messages)
@@ -172,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_hold_the_messages_of_each_member_in_their_order() {
+    fn frames_preserve_message_order_per_member() {
         let member = |number| Member { node: NodeId(number), incarnation: Incarnation(1) };
         let part = |number: u64, len: usize| {
             let effect = vec![1; len].into();
@@ -182,7 +187,7 @@ mod tests {
         assert!(frames.is_empty());
         for number in 0..300 {
             // One message exceeds the size limit of a shared frame.
-            let len = if number == 100 { 2 * FULL_LEN } else { 1000 };
+            let len = if number == 100 { 2 * FRAME_LEN_MAX } else { 1000 };
             frames.push(member(1 + u32::from(number % 3 == 0)), &part(number, len));
         }
         let (mut next, mut longest) = ([1, 0], 0);
@@ -201,7 +206,7 @@ mod tests {
                 *next += if to == member(2) { 3 } else { number % 3 };
                 count += 1;
             }
-            assert!(frame.len() <= FULL_LEN || count == 1, "{} bytes", frame.len());
+            assert!(frame.len() <= FRAME_LEN_MAX || count == 1, "{} bytes", frame.len());
             longest = longest.max(count);
         }
         assert_eq!(next, [301, 300], "all messages were emitted");

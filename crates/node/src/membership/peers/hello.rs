@@ -5,7 +5,7 @@ use ringhold_cluster::control_message::Control;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_types::id::{MapIdx, Member};
 
-use super::{Accepted, PeerOut, Peers};
+use super::{Accepted, PeerOutput, Peers};
 use crate::membership::controller::Sender;
 
 /// Version of the peer protocol.
@@ -24,12 +24,12 @@ pub enum Lane {
     Raft,
     /// Forwarded client requests and their replies.
     Requests,
-    /// A recall, which invites a restarted process back into its cluster ([`super::Call`]).
-    Call,
+    /// A recall, which invites a restarted process back into its cluster ([`super::Recall`]).
+    Recall,
     /// State transfer to syncing replicas.
     Transfers,
     /// Frames relayed to or from a member whose direct link is cut.
-    Detour,
+    Relay,
 }
 
 ringhold_cluster::encoded_enum!(Lane, "connection" {
@@ -38,9 +38,9 @@ ringhold_cluster::encoded_enum!(Lane, "connection" {
     2 => Probe,
     3 => Raft,
     4 => Requests,
-    5 => Call,
+    5 => Recall,
     6 => Transfers,
-    7 => Detour,
+    7 => Relay,
 });
 
 /// The first frame of a connection.
@@ -61,34 +61,34 @@ ringhold_cluster::encoded_struct!(Hello { version, cluster, from, to, from_voter
 
 impl Hello {
     /// Returns whether the hello has this build's protocol version.
-    pub(super) fn is_of_this_version(&self) -> bool {
+    pub(super) fn is_current_version(&self) -> bool {
         self.version == PEER_VERSION
     }
 }
 
 /// Prefix of the reply to a hello with a different version, followed by the listener's version.
 /// This format must never change, so that any two versions can detect a mismatch.
-const REFUSAL: &[u8] = b"version";
+const VERSION_MISMATCH: &[u8] = b"version";
 
 /// Returns the reply to a hello with a different protocol version.
 #[must_use]
-pub fn refusal() -> Vec<u8> {
-    [REFUSAL, &[PEER_VERSION]].concat()
+pub fn version_mismatch_reply() -> Vec<u8> {
+    [VERSION_MISMATCH, &[PEER_VERSION]].concat()
 }
 
-/// Returns the peer's protocol version if `answer` reports a version mismatch.
+/// Returns the peer's protocol version if `reply` reports a version mismatch.
 #[must_use]
-pub fn refused_by(answer: &[u8]) -> Option<u8> {
-    match answer.strip_prefix(REFUSAL) {
+pub fn parse_version_mismatch(reply: &[u8]) -> Option<u8> {
+    match reply.strip_prefix(VERSION_MISMATCH) {
         Some(&[version]) => Some(version),
         _ => None,
     }
 }
 
 /// Returns the frames with which a non-member requests the map. The reply is a
-/// [`Control::MapWhole`] on the same connection.
+/// [`Control::MapSnapshot`] on the same connection.
 #[must_use]
-pub fn map_question() -> [Vec<u8>; 2] {
+pub fn map_request() -> [Vec<u8>; 2] {
     let hello = Hello {
         version: PEER_VERSION,
         cluster: 0,
@@ -98,17 +98,17 @@ pub fn map_question() -> [Vec<u8>; 2] {
         to_voter: RaftId(0),
         lane: Lane::Control,
     };
-    [hello.to_bytes(), Control::MapAsk { have: MapIdx(0) }.to_bytes()]
+    [hello.to_bytes(), Control::MapRequest { map_idx: MapIdx(0) }.to_bytes()]
 }
 
 impl Peers {
     /// Closes all inbound connections from `from` after a protocol violation. A correct peer
     /// reconnects and starts over.
-    pub fn send_away(&mut self, from: Sender, out: &mut Vec<PeerOut>) {
-        let is_its = |_: &u64, accepted: &mut Option<Accepted>| {
+    pub fn disconnect(&mut self, from: Sender, out: &mut Vec<PeerOutput>) {
+        let is_from_sender = |_: &u64, accepted: &mut Option<Accepted>| {
             accepted.is_some_and(|accepted| accepted.from == from)
         };
-        let ended = self.accepted.extract_if(.., is_its);
-        out.extend(ended.map(|(connection, _)| PeerOut::Close { connection }));
+        let ended = self.accepted.extract_if(.., is_from_sender);
+        out.extend(ended.map(|(connection, _)| PeerOutput::Close { connection }));
     }
 }

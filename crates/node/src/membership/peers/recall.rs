@@ -19,11 +19,11 @@ const ADDRESSES_MAX: usize = 16;
 
 /// The reply that accepts a recall. It also confirms that the process has no metadata log of any
 /// cluster.
-pub const FOLLOWS: &[u8] = &[1];
+pub const RECALL_ACCEPTED: &[u8] = &[1];
 
 /// A cluster's request that one of its nodes rejoin it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct Recall {
     /// Id of the recalling cluster.
     pub cluster: ClusterId,
     /// Name of the recalled node.
@@ -32,9 +32,9 @@ pub struct Call {
     pub peers: Vec<Arc<str>>,
 }
 
-encoded_struct!(Call { cluster, name, peers });
+encoded_struct!(Recall { cluster, name, peers });
 
-impl Call {
+impl Recall {
     /// Builds the recall for `node`. Returns `None` if the node is unknown or no other node is
     /// alive.
     pub(super) fn for_node(node: NodeId, map: &Map) -> Option<Self> {
@@ -46,39 +46,39 @@ impl Call {
     }
 
     /// Returns the first frame of a recall connection: the hello followed by the encoded recall.
-    pub(super) fn frame(hello: &Hello, call: &[u8]) -> Vec<u8> {
-        [&hello.to_bytes(), call].concat()
+    pub(super) fn frame(hello: &Hello, recall: &[u8]) -> Vec<u8> {
+        [&hello.to_bytes(), recall].concat()
     }
 
     /// Decodes the recall that follows `hello` in a connection's first frame, if there is a valid
     /// one.
-    pub(super) fn after(hello: &Hello, mut reader: Reader<'_>) -> Option<Self> {
-        let call = (hello.lane == Lane::Call).then(|| Self::decode(&mut reader).ok())??;
-        (reader.is_empty() && !call.peers.is_empty()).then_some(call)
+    pub(super) fn decode_after(hello: &Hello, mut reader: Reader<'_>) -> Option<Self> {
+        let recall = (hello.lane == Lane::Recall).then(|| Self::decode(&mut reader).ok())??;
+        (reader.is_empty() && !recall.peers.is_empty()).then_some(recall)
     }
 }
 
 /// The purpose of a connection to a process that is not a node yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Dialler {
+pub enum InboundPurpose {
     /// A cluster is recalling the process.
-    Caller(Call),
+    Recall(Recall),
     /// A peer is trying to reach the member that used to be at this address, and will find it gone.
-    Bereaved,
+    ForPredecessor,
     /// A request that only a running node can handle.
     Other,
 }
 
-impl Dialler {
+impl InboundPurpose {
     /// Classifies a connection by its first frame.
     #[must_use]
     pub fn of_frame(frame: &[u8]) -> Self {
         let mut reader = Reader::new(frame);
-        let hello = Hello::decode(&mut reader).ok().filter(Hello::is_of_this_version);
+        let hello = Hello::decode(&mut reader).ok().filter(Hello::is_current_version);
         let Some(hello) = hello else { return Self::Other };
-        match Call::after(&hello, reader) {
-            Some(call) => Self::Caller(call),
-            None if hello.to.is_some() => Self::Bereaved,
+        match Recall::decode_after(&hello, reader) {
+            Some(recall) => Self::Recall(recall),
+            None if hello.to.is_some() => Self::ForPredecessor,
             None => Self::Other,
         }
     }

@@ -1,13 +1,13 @@
 //! Relaying around a cut link: two members that cannot reach each other communicate through a third
 //! that reaches both.
 //!
-//! A member that has sent nothing directly for [`SILENT`] may be dead, slow, or behind a cut link.
+//! A member that has sent nothing directly for [`DOUBT_AFTER`] may be dead, slow, or behind a cut link.
 //! Heartbeats and other control messages to it are then *also* relayed through a third member on
-//! [`Lane::Detour`], and the recipient does the same in return. A live member's messages normally
+//! [`Lane::Relay`], and the recipient does the same in return. A live member's messages normally
 //! arrive on both paths, and a dead or slow member's on neither. If only relayed messages arrive
-//! for [`SETTLED`], the link is considered cut ([`Hearing::Cut`]). Once either end reports this,
+//! for [`CUT_AFTER`], the link is considered cut ([`LinkState::Cut`]). Once either end reports this,
 //! replication and client traffic is relayed too, until both ends have received direct traffic for
-//! [`SILENT`].
+//! [`DOUBT_AFTER`].
 //!
 //! Relayed client requests and replies are numbered, kept until acknowledged, and retransmitted.
 //! None is lost, duplicated or reordered when relaying starts or stops. Only those that were in
@@ -30,62 +30,62 @@ use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
 use super::hello::Lane;
-use super::{Accepted, PeerOut, Peers, QUEUE_LEN_MAX, Target, on_frame};
+use super::{Accepted, PeerOutput, Peers, QUEUE_LEN_MAX, Target, on_frame};
 use crate::forward_frame::ticket_of;
 use crate::membership::controller::Sender;
 
 /// Time without direct traffic after which a link may be cut. By then the member's read lease has
 /// expired, but the member is not suspected yet.
-const SILENT: Duration = LEASE;
+const DOUBT_AFTER: Duration = LEASE;
 /// Time with only relayed traffic after which a link is considered cut: two consecutive heartbeats
 /// were lost.
-const SETTLED: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
+const CUT_AFTER: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
 /// Time without relayed traffic after which a relay path is considered dead.
-const DEAD_END: Duration = DETECT;
+const RELAY_TIMEOUT: Duration = DETECT;
 /// Time without an acknowledgment after which relayed requests are retransmitted.
-const REPEAT: Duration = HEARTBEAT_PERIOD.saturating_mul(4);
+const RETRANSMIT_AFTER: Duration = HEARTBEAT_PERIOD.saturating_mul(4);
 /// Tick delay above which missing traffic is not held against peers, since their frames may still
 /// be unread in the sockets.
-const LATE: Duration = DETECT.checked_div(4).expect("the divisor is not zero");
+const TICK_DELAY_MAX: Duration = DETECT.checked_div(4).expect("the divisor is not zero");
 
 /// State of the direct link from a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Hearing {
+enum LinkState {
     #[default]
-    Clear,
-    /// No direct traffic for [`SILENT`].
+    Up,
+    /// No direct traffic for [`DOUBT_AFTER`].
     Doubtful,
     /// No direct traffic, although relayed traffic arrives.
     Cut,
 }
 
-encoded_enum!(Hearing, "link state" { 0 => Clear, 1 => Doubtful, 2 => Cut });
+encoded_enum!(LinkState, "link state" { 0 => Up, 1 => Doubtful, 2 => Cut });
 
 /// Header of a frame on the relay lane. It is followed by the relayed frame, or by nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Head {
+struct RelayHeader {
     from: Member,
     to: Member,
     lane: Lane,
     /// State of the direct link from `to`, as seen by `from`.
-    hearing: Hearing,
+    link_state: LinkState,
     /// Cumulative acknowledgment: the number of the last request received from `to`.
     arrived: u64,
-    place: Place,
+    sequence: Sequence,
 }
 
-encoded_struct!(Head { from, to, lane, hearing, arrived, place });
+encoded_struct!(RelayHeader { from, to, lane, link_state, arrived, sequence });
 
 /// Position of a request or reply in the relayed stream from `from` to `to`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Place {
+struct Sequence {
     /// Sequence number, or 0 if the frame is neither a request nor a reply.
     number: u64,
     /// Sequence number of the previous frame, or 0 if all earlier frames are acknowledged.
     before: u64,
 }
 
-encoded_struct!(Place { number, before });
+encoded_struct!(Sequence { number, before });
 
 /// Link and relay state for all heartbeat peers.
 #[derive(Debug, Default)]
@@ -100,15 +100,15 @@ pub(super) struct Contacts {
 
 #[derive(Debug, Default)]
 struct Contact {
-    /// Time of the last direct traffic, and the time since which it has had no gap of [`SILENT`].
+    /// Time of the last direct traffic, and the time since which it has had no gap of [`DOUBT_AFTER`].
     heard_at: Instant,
     heard_since: Instant,
-    hearing: Hearing,
+    link_state: LinkState,
     /// The link state that the member last reported through a relay, and the time of that report.
-    claim: (Hearing, Instant),
-    way: Option<Way>,
+    reported_state: (LinkState, Instant),
+    path: Option<RelayPath>,
     /// Whether all traffic to the member is relayed.
-    is_around: bool,
+    is_relayed: bool,
     /// Relayed requests that are not acknowledged yet.
     sent: VecDeque<(u64, Vec<u8>)>,
     /// Requests waiting for the next tick or, after relaying has ended, for `sent` to be
@@ -117,16 +117,16 @@ struct Contact {
     /// Total bytes in `sent` and `held`.
     kept_len: usize,
     /// Time of the last acknowledgment or retransmission.
-    moved_at: Instant,
+    progress_at: Instant,
     /// Whether the caller was last allowed to write to the member's connections directly.
     has_channels: bool,
     /// The acknowledgment and link state last sent to the member.
-    told: (u64, Hearing),
+    last_sent: (u64, LinkState),
 }
 
 /// The relay through which a member's traffic last arrived.
 #[derive(Clone, Copy, Debug)]
-struct Way {
+struct RelayPath {
     via: Member,
     /// Time of the first relayed frame since the last direct one.
     first: Option<Instant>,
@@ -135,12 +135,12 @@ struct Way {
 
 /// A relay state transition caused by a tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
+enum Transition {
     None,
     /// Relaying starts.
-    Around,
+    RelayStarted,
     /// The relay path timed out, so frames sent on it may be lost.
-    DeadEnd,
+    RelayTimedOut,
 }
 
 impl Contact {
@@ -150,81 +150,89 @@ impl Contact {
 
     /// Records direct traffic from the member.
     fn heard(&mut self, now: Instant) {
-        if now.since(self.heard_at) >= SILENT {
+        if now.since(self.heard_at) >= DOUBT_AFTER {
             self.heard_since = now;
         }
         self.heard_at = now;
-        if let Some(way) = &mut self.way {
-            way.first = None;
+        if let Some(path) = &mut self.path {
+            path.first = None;
         }
     }
 
     /// Records traffic from the member that was relayed by `via`.
-    fn heard_around(&mut self, now: Instant, via: Member) {
+    fn heard_via_relay(&mut self, now: Instant, via: Member) {
         // Restart the count after a gap. When a paused node resumes, its messages arrive on both
         // paths, but not at the same time.
-        let is_steady = |way: &Way| now.since(way.last) < SETTLED;
-        let first = self.way.filter(is_steady).and_then(|way| way.first).unwrap_or(now);
-        self.way = Some(Way { via, first: Some(first), last: now });
+        let is_steady = |path: &RelayPath| now.since(path.last) < CUT_AFTER;
+        let first = self.path.filter(is_steady).and_then(|path| path.first).unwrap_or(now);
+        self.path = Some(RelayPath { via, first: Some(first), last: now });
     }
 
     /// Returns whether all traffic to the member uses the direct connections.
     fn is_direct(&self) -> bool {
-        !self.is_around && self.kept_len == 0
+        !self.is_relayed && self.kept_len == 0
     }
 
     /// Returns whether either end doubts the direct link, in which case control messages are also
     /// relayed.
-    fn is_apart(&self) -> bool {
-        self.hearing != Hearing::Clear || self.claim.0 != Hearing::Clear
+    fn is_link_in_doubt(&self) -> bool {
+        self.link_state != LinkState::Up || self.reported_state.0 != LinkState::Up
     }
 
     /// Updates the link state. `is_late` means that this tick was delayed, so incoming frames may
     /// be unread.
-    fn tick(&mut self, now: Instant, is_late: bool) -> Turn {
-        if is_late && self.hearing != Hearing::Cut {
+    fn tick(&mut self, now: Instant, is_late: bool) -> Transition {
+        if is_late && self.link_state != LinkState::Cut {
             self.heard(now);
         }
-        if now.since(self.claim.1) >= DEAD_END {
-            self.claim.0 = Hearing::Clear;
+        if now.since(self.reported_state.1) >= RELAY_TIMEOUT {
+            self.reported_state.0 = LinkState::Up;
         }
-        let is_dead_end = self.way.take_if(|way| now.since(way.last) >= DEAD_END).is_some();
-        let is_heard = now.since(self.heard_at) < SILENT;
-        self.hearing = match (self.hearing, self.way) {
-            (Hearing::Cut, _) if !is_heard || now.since(self.heard_since) < SILENT => Hearing::Cut,
-            _ if is_heard => Hearing::Clear,
-            (_, Some(Way { first: Some(first), last, .. })) if last.since(first) >= SETTLED => {
-                Hearing::Cut
+        let is_timed_out =
+            self.path.take_if(|path| now.since(path.last) >= RELAY_TIMEOUT).is_some();
+        let is_heard = now.since(self.heard_at) < DOUBT_AFTER;
+        self.link_state = match (self.link_state, self.path) {
+            (LinkState::Cut, _) if !is_heard || now.since(self.heard_since) < DOUBT_AFTER => {
+                LinkState::Cut
             }
-            _ => Hearing::Doubtful,
+            _ if is_heard => LinkState::Up,
+            (_, Some(RelayPath { first: Some(first), last, .. }))
+                if last.since(first) >= CUT_AFTER =>
+            {
+                LinkState::Cut
+            }
+            _ => LinkState::Doubtful,
         };
-        let was_around = self.is_around;
-        self.is_around = self.hearing == Hearing::Cut || self.claim.0 == Hearing::Cut;
+        let was_relayed = self.is_relayed;
+        self.is_relayed =
+            self.link_state == LinkState::Cut || self.reported_state.0 == LinkState::Cut;
         match () {
-            () if self.is_around && !was_around => Turn::Around,
-            () if is_dead_end && (was_around || !self.sent.is_empty()) => Turn::DeadEnd,
-            () => Turn::None,
+            () if self.is_relayed && !was_relayed => Transition::RelayStarted,
+            () if is_timed_out && (was_relayed || !self.sent.is_empty()) => {
+                Transition::RelayTimedOut
+            }
+            () => Transition::None,
         }
     }
 
     /// Drops the relayed requests that the member has acknowledged, up to `number`.
-    fn arrived(&mut self, now: Instant, number: u64) {
+    fn on_ack(&mut self, now: Instant, number: u64) {
         while let Some((_, frame)) = self.sent.pop_front_if(|(sent, _)| *sent <= number) {
             self.kept_len -= frame.len();
-            self.moved_at = now;
+            self.progress_at = now;
         }
     }
 
     /// Reports sent requests as in doubt and returns the unsent ones to the caller for a retry.
     /// Replies stay queued.
-    fn end_requests(&mut self, to: Member, out: &mut Vec<PeerOut>) {
+    fn end_requests(&mut self, to: Member, out: &mut Vec<PeerOutput>) {
         let is_request = |frame: &mut Vec<u8>| ticket_of(frame).is_some();
         let frames: Vec<Vec<u8>> = self.held.extract_if(.., is_request).collect();
         self.kept_len -= frames.iter().map(Vec::len).sum::<usize>();
         if !frames.is_empty() {
-            out.push(PeerOut::Unsent { to, frames });
+            out.push(PeerOutput::Unsent { to, frames });
         }
-        out.push(PeerOut::Lost { to });
+        out.push(PeerOutput::Lost { to });
     }
 
     /// Queues a request. Returns the frame if the queue is full.
@@ -254,26 +262,27 @@ impl Contacts {
 
     /// Returns whether a relayed request is the next one expected from `from`, and if so records it
     /// as received.
-    fn admits(&mut self, from: Member, place: Place) -> bool {
+    fn admits(&mut self, from: Member, sequence: Sequence) -> bool {
         let last = self.arrived.entry(from).or_default();
-        let is_next = place.number > *last && place.before <= *last;
+        let is_next = sequence.number > *last && sequence.before <= *last;
         if is_next {
-            *last = place.number;
+            *last = sequence.number;
         }
         is_next
     }
 
     /// Chooses the relay for `member`: the one that last delivered its traffic, or else each
     /// healthy peer in rotation.
-    fn way_to(&self, member: Member) -> Option<Member> {
+    fn relay_for(&self, member: Member) -> Option<Member> {
         let contact = self.members.get(&member)?;
-        let is_there = |via: &Member| self.members.get(via).is_some_and(|it| !it.is_apart());
-        if let Some(via) = contact.way.map(|way| way.via).filter(is_there) {
+        let is_there =
+            |via: &Member| self.members.get(via).is_some_and(|it| !it.is_link_in_doubt());
+        if let Some(via) = contact.path.map(|path| path.via).filter(is_there) {
             return Some(via);
         }
         let others = self.members.keys().filter(|other| **other != member && is_there(other));
         let others: Vec<Member> = others.copied().collect();
-        let turn = self.ticked_at.since(contact.heard_at).as_nanos() / SETTLED.as_nanos();
+        let turn = self.ticked_at.since(contact.heard_at).as_nanos() / CUT_AFTER.as_nanos();
         let turn = usize::try_from(turn).unwrap_or(0).checked_rem(others.len())?;
         others.get(turn).copied()
     }
@@ -285,11 +294,11 @@ impl Peers {
         &mut self,
         now: Instant,
         (members, map): (&BTreeSet<Member>, &Map),
-        out: &mut Vec<PeerOut>,
+        out: &mut Vec<PeerOutput>,
     ) {
         let contacts = &mut self.contacts.members;
         for (to, mut contact) in contacts.extract_if(.., |member, _| !members.contains(member)) {
-            if contact.is_around || contact.kept_len > 0 {
+            if contact.is_relayed || contact.kept_len > 0 {
                 contact.end_requests(to, out);
             }
         }
@@ -301,29 +310,29 @@ impl Peers {
 
     /// Returns whether the direct links to all heartbeat peers work in both directions.
     #[must_use]
-    pub fn are_all_heard(&self) -> bool {
-        self.contacts.members.values().all(|it| !it.is_around && !it.is_apart())
+    pub fn are_all_links_direct(&self) -> bool {
+        self.contacts.members.values().all(|it| !it.is_relayed && !it.is_link_in_doubt())
     }
 
     /// Returns the members whose traffic is entirely relayed.
-    pub fn around(&self) -> impl Iterator<Item = Member> + '_ {
-        self.contacts.members.iter().filter(|(_, contact)| contact.is_around).map(|(it, _)| *it)
+    pub fn relayed_members(&self) -> impl Iterator<Item = Member> + '_ {
+        self.contacts.members.iter().filter(|(_, contact)| contact.is_relayed).map(|(it, _)| *it)
     }
 
     /// Sends a frame to a member, through a relay if the link is cut. Returns the frame if it
     /// cannot be sent.
-    pub(super) fn tell(
+    pub(super) fn send_to_member(
         &mut self,
         now: Instant,
         (to, lane): (Member, Lane),
         map: &Map,
         frame: Vec<u8>,
-        out: &mut Vec<PeerOut>,
+        out: &mut Vec<PeerOutput>,
     ) -> Result<(), Vec<u8>> {
         let contact = self.contacts.members.get_mut(&to);
-        match contact.filter(|contact| contact.is_around || contact.kept_len > 0) {
+        match contact.filter(|contact| contact.is_relayed || contact.kept_len > 0) {
             // No working relay is known.
-            Some(Contact { is_around: true, way: None, .. }) if lane == Lane::Requests => {
+            Some(Contact { is_relayed: true, path: None, .. }) if lane == Lane::Requests => {
                 Err(frame)
             }
             Some(contact) if lane == Lane::Requests => {
@@ -331,8 +340,8 @@ impl Peers {
                 self.release(now, to, map, out);
                 Ok(())
             }
-            Some(contact) if contact.is_around => {
-                self.say_around(now, (to, lane, Place::default()), &frame, map, out);
+            Some(contact) if contact.is_relayed => {
+                self.send_via_relay(now, (to, lane, Sequence::default()), &frame, map, out);
                 Ok(())
             }
             Some(_) | None => self.send(now, Target::Member(to, lane), map, frame, out),
@@ -340,47 +349,48 @@ impl Peers {
     }
 
     /// Also sends a control frame through a relay if the link to `to` may be cut.
-    pub(super) fn scout(
+    pub(super) fn relay_control(
         &mut self,
         now: Instant,
         to: Member,
         frame: &[u8],
         map: &Map,
-        out: &mut Vec<PeerOut>,
+        out: &mut Vec<PeerOutput>,
     ) {
-        if self.contacts.members.get(&to).is_some_and(Contact::is_apart) {
-            self.say_around(now, (to, Lane::Control, Place::default()), frame, map, out);
+        if self.contacts.members.get(&to).is_some_and(Contact::is_link_in_doubt) {
+            self.send_via_relay(now, (to, Lane::Control, Sequence::default()), frame, map, out);
         }
     }
 
-    fn say_around(
+    fn send_via_relay(
         &mut self,
         now: Instant,
-        (to, lane, place): (Member, Lane, Place),
+        (to, lane, sequence): (Member, Lane, Sequence),
         frame: &[u8],
         map: &Map,
-        out: &mut Vec<PeerOut>,
+        out: &mut Vec<PeerOutput>,
     ) {
-        let (from, via) = (self.me.unwrap_or_default(), self.contacts.way_to(to));
+        let (from, via) = (self.me.unwrap_or_default(), self.contacts.relay_for(to));
         let arrived = self.contacts.arrived.get(&to).copied().unwrap_or(0);
         let (Some(via), Some(contact)) = (via, self.contacts.members.get_mut(&to)) else { return };
-        contact.told = (arrived, contact.hearing);
-        let head = Head { from, to, lane, hearing: contact.hearing, arrived, place };
-        let whole = [&head.to_bytes(), frame].concat();
-        self.say(now, Target::Member(via, Lane::Detour), map, whole, out);
+        contact.last_sent = (arrived, contact.link_state);
+        let header =
+            RelayHeader { from, to, lane, link_state: contact.link_state, arrived, sequence };
+        let whole = [&header.to_bytes(), frame].concat();
+        self.send_best_effort(now, Target::Member(via, Lane::Relay), map, whole, out);
     }
 
     /// Sends the queued requests through the relay, or directly once all relayed requests are
     /// acknowledged.
-    fn release(&mut self, now: Instant, to: Member, map: &Map, out: &mut Vec<PeerOut>) {
+    fn release(&mut self, now: Instant, to: Member, map: &Map, out: &mut Vec<PeerOutput>) {
         let Some(contact) = self.contacts.members.get_mut(&to) else { return };
-        if !contact.is_around && !contact.sent.is_empty() {
+        if !contact.is_relayed && !contact.sent.is_empty() {
             return;
         }
-        let is_around = contact.is_around;
+        let is_relayed = contact.is_relayed;
         for frame in std::mem::take(&mut contact.held) {
-            if is_around {
-                self.send_around(now, to, frame, map, out);
+            if is_relayed {
+                self.relay_request(now, to, frame, map, out);
                 continue;
             }
             if let Some(contact) = self.contacts.members.get_mut(&to) {
@@ -388,46 +398,46 @@ impl Peers {
             }
             if let Err(frame) = self.send(now, Target::Member(to, Lane::Requests), map, frame, out)
             {
-                out.push(PeerOut::Unsent { to, frames: vec![frame] });
+                out.push(PeerOutput::Unsent { to, frames: vec![frame] });
             }
         }
     }
 
-    fn send_around(
+    fn relay_request(
         &mut self,
         now: Instant,
         to: Member,
         frame: Vec<u8>,
         map: &Map,
-        out: &mut Vec<PeerOut>,
+        out: &mut Vec<PeerOutput>,
     ) {
         self.contacts.number += 1;
         let number = self.contacts.number;
         let Some(contact) = self.contacts.members.get_mut(&to) else { return };
         if contact.sent.is_empty() {
-            contact.moved_at = now;
+            contact.progress_at = now;
         }
         let before = contact.sent.back().map_or(0, |(number, _)| *number);
-        let place = Place { number, before };
-        self.say_around(now, (to, Lane::Requests, place), &frame, map, out);
+        let sequence = Sequence { number, before };
+        self.send_via_relay(now, (to, Lane::Requests, sequence), &frame, map, out);
         if let Some(contact) = self.contacts.members.get_mut(&to) {
             contact.sent.push_back((number, frame));
         }
     }
 
     /// Retransmits the unacknowledged requests if they have timed out.
-    fn repeat(&mut self, now: Instant, to: Member, map: &Map, out: &mut Vec<PeerOut>) {
+    fn retransmit(&mut self, now: Instant, to: Member, map: &Map, out: &mut Vec<PeerOutput>) {
         let Some(contact) = self.contacts.members.get_mut(&to) else { return };
-        if contact.sent.is_empty() || now.since(contact.moved_at) < REPEAT {
+        if contact.sent.is_empty() || now.since(contact.progress_at) < RETRANSMIT_AFTER {
             return;
         }
         mark("detour.repeated");
-        contact.moved_at = now;
+        contact.progress_at = now;
         let sent = std::mem::take(&mut contact.sent);
         let mut before = 0;
         for (number, frame) in &sent {
-            let place = Place { number: *number, before };
-            self.say_around(now, (to, Lane::Requests, place), frame, map, out);
+            let sequence = Sequence { number: *number, before };
+            self.send_via_relay(now, (to, Lane::Requests, sequence), frame, map, out);
             before = *number;
         }
         if let Some(contact) = self.contacts.members.get_mut(&to) {
@@ -436,43 +446,49 @@ impl Peers {
     }
 
     /// Detects cut links and runs the relay timers.
-    pub(super) fn tick_detours(&mut self, now: Instant, map: &Map, out: &mut Vec<PeerOut>) {
-        let is_late = now.since(self.contacts.ticked_at) > LATE;
+    pub(super) fn tick_relays(&mut self, now: Instant, map: &Map, out: &mut Vec<PeerOutput>) {
+        let is_late = now.since(self.contacts.ticked_at) > TICK_DELAY_MAX;
         self.contacts.ticked_at = now;
         let mut members = Vec::new();
         for (&member, contact) in &mut self.contacts.members {
             let turn = contact.tick(now, is_late);
-            let is_news = contact.told.1 != contact.hearing;
+            let is_unreported = contact.last_sent.1 != contact.link_state;
             let is_changed = contact.has_channels != contact.is_direct();
-            if turn != Turn::None
-                || is_news
+            if turn != Transition::None
+                || is_unreported
                 || is_changed
                 || contact.kept_len > 0
-                || contact.way.is_some()
+                || contact.path.is_some()
             {
                 members.push((member, turn));
             }
         }
         for (member, turn) in members {
             match turn {
-                Turn::None => {}
-                Turn::Around => self.go_around(member, out),
-                Turn::DeadEnd => self.give_up(member, out),
+                Transition::None => {}
+                Transition::RelayStarted => self.start_relaying(member, out),
+                Transition::RelayTimedOut => self.abandon_relay(member, out),
             }
-            self.repeat(now, member, map, out);
+            self.retransmit(now, member, map, out);
             self.release(now, member, map, out);
             self.open_channels(member, out);
             let arrived = self.contacts.arrived.get(&member).copied().unwrap_or(0);
             let contact = self.contacts.members.get(&member);
-            if contact.is_some_and(|contact| contact.told != (arrived, contact.hearing)) {
-                self.say_around(now, (member, Lane::Control, Place::default()), &[], map, out);
+            if contact.is_some_and(|contact| contact.last_sent != (arrived, contact.link_state)) {
+                self.send_via_relay(
+                    now,
+                    (member, Lane::Control, Sequence::default()),
+                    &[],
+                    map,
+                    out,
+                );
             }
         }
     }
 
     /// Lets the caller write to a member's connections directly again, once no relayed frames are
     /// pending.
-    fn open_channels(&mut self, to: Member, out: &mut Vec<PeerOut>) {
+    fn open_channels(&mut self, to: Member, out: &mut Vec<PeerOutput>) {
         let Some(contact) = self.contacts.members.get_mut(&to) else { return };
         let (had_channels, is_direct) = (contact.has_channels, contact.is_direct());
         contact.has_channels = is_direct;
@@ -484,26 +500,26 @@ impl Peers {
                 && member == to
                 && link.is_open
             {
-                out.push(PeerOut::ChannelOpen { to, lane, connection });
+                out.push(PeerOutput::ChannelOpen { to, lane, connection });
             }
         }
     }
 
     /// Starts relaying all traffic to `member`. Frames in flight on the direct connections may be
     /// lost.
-    fn go_around(&mut self, member: Member, out: &mut Vec<PeerOut>) {
+    fn start_relaying(&mut self, member: Member, out: &mut Vec<PeerOutput>) {
         mark("detour.taken");
         let lanes = [Lane::Data, Lane::Transfers, Lane::Requests];
         // Close the inbound connections. When the link heals, they would deliver stale frames and
         // stale close events.
         let is_old = |it: &Accepted| it.from == Sender::Member(member) && lanes.contains(&it.lane);
         let old = self.accepted.extract_if(.., |_, accepted| accepted.as_ref().is_some_and(is_old));
-        out.extend(old.map(|(connection, _)| PeerOut::Close { connection }));
+        out.extend(old.map(|(connection, _)| PeerOutput::Close { connection }));
         for lane in lanes {
             let Some(mut link) = self.links.remove(&Target::Member(member, lane)) else { continue };
             if let Some(connection) = link.connection {
-                self.dialled.remove(&connection);
-                out.push(PeerOut::Close { connection });
+                self.outbound.remove(&connection);
+                out.push(PeerOutput::Close { connection });
             }
             let contact = self.contacts.members.get_mut(&member);
             if let Some(contact) = contact.filter(|_| lane == Lane::Requests) {
@@ -515,11 +531,11 @@ impl Peers {
         if let Some(contact) = self.contacts.members.get_mut(&member) {
             contact.end_requests(member, out);
         }
-        out.push(PeerOut::Reopened { member });
+        out.push(PeerOutput::Reopened { member });
     }
 
     /// Abandons a relay path that has timed out. Its unacknowledged requests are in doubt.
-    fn give_up(&mut self, member: Member, out: &mut Vec<PeerOut>) {
+    fn abandon_relay(&mut self, member: Member, out: &mut Vec<PeerOutput>) {
         mark("detour.dead-end");
         if let Some(contact) = self.contacts.members.get_mut(&member) {
             contact.kept_len -= contact.sent.drain(..).map(|(_, frame)| frame.len()).sum::<usize>();
@@ -528,35 +544,35 @@ impl Peers {
     }
 
     /// Relays a frame from another member to `to`.
-    pub fn pass_on(
+    pub fn relay(
         &mut self,
         now: Instant,
         (to, frame): (Member, Vec<u8>),
         map: &Map,
-        out: &mut Vec<PeerOut>,
+        out: &mut Vec<PeerOutput>,
     ) {
         let contact = self.contacts.members.get(&to);
-        if map.is_alive(to) && contact.is_none_or(|contact| contact.hearing == Hearing::Clear) {
-            self.say(now, Target::Member(to, Lane::Detour), map, frame, out);
+        if map.is_alive(to) && contact.is_none_or(|contact| contact.link_state == LinkState::Up) {
+            self.send_best_effort(now, Target::Member(to, Lane::Relay), map, frame, out);
         }
     }
 
     /// Handles a frame on the relay lane, which `via` either relayed to this node or wants relayed.
-    pub(super) fn on_detour(
+    pub(super) fn on_relay_frame(
         &mut self,
         now: Instant,
         via: Member,
         frame: &[u8],
-        out: &mut Vec<PeerOut>,
+        out: &mut Vec<PeerOutput>,
     ) -> Result<(), Malformed> {
         let mut reader = Reader::new(frame);
-        let head = Head::decode(&mut reader)?;
-        let Head { from, to, lane, .. } = head;
+        let header = RelayHeader::decode(&mut reader)?;
+        let RelayHeader { from, to, lane, .. } = header;
         if !matches!(lane, Lane::Control | Lane::Data | Lane::Transfers | Lane::Requests) {
             return Err(Malformed::OutOfRange { what: "relay frame" });
         }
         if from == via && Some(to) != self.me {
-            out.push(PeerOut::PassOn { to, frame: frame.to_vec() });
+            out.push(PeerOutput::Relay { to, frame: frame.to_vec() });
             return Ok(());
         }
         if from == via {
@@ -565,16 +581,16 @@ impl Peers {
         let contact = self.contacts.members.get_mut(&from);
         // Drop frames from members that are not currently heartbeat peers. The sender retransmits.
         let Some(contact) = contact.filter(|_| Some(to) == self.me) else { return Ok(()) };
-        contact.heard_around(now, via);
-        contact.claim = (head.hearing, now);
-        contact.arrived(now, head.arrived);
-        if head.hearing == Hearing::Cut && !contact.is_around {
+        contact.heard_via_relay(now, via);
+        contact.reported_state = (header.link_state, now);
+        contact.on_ack(now, header.arrived);
+        if header.link_state == LinkState::Cut && !contact.is_relayed {
             // Start relaying immediately, because the reply to this frame must take the same path.
-            contact.is_around = true;
-            self.go_around(from, out);
+            contact.is_relayed = true;
+            self.start_relaying(from, out);
         }
         let is_request = lane == Lane::Requests;
-        if reader.is_empty() || is_request && !self.contacts.admits(from, head.place) {
+        if reader.is_empty() || is_request && !self.contacts.admits(from, header.sequence) {
             return Ok(());
         }
         let rest = reader.take(reader.len())?;

@@ -2,7 +2,7 @@
 
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{Announcement, NodeName};
-use ringhold_cluster::map::{FOUNDER, Founding, Settings};
+use ringhold_cluster::map::{BootstrapParams, FIRST_MEMBER, Settings};
 use ringhold_types::id::{Incarnation, MapIdx, NodeId};
 use ringhold_types::slot::SLOTS;
 
@@ -22,59 +22,59 @@ fn register(map: &mut Map, process: u32, address: &str) {
 
 /// Returns a map with the bootstrap node `a` and a node `b` at `b:1`.
 fn two_nodes() -> Map {
-    let founding = Founding {
+    let bootstrap = BootstrapParams {
         cluster: ClusterId(1),
         hash_seed: 1,
-        settings: Settings::STANDARD,
+        settings: Settings::DEFAULT,
         slots: SLOTS,
     };
-    let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
+    let mut map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a:1"));
     register(&mut map, 1, "b:1");
     map
 }
 
 #[test]
-fn who_has_moved_is_dialled_where_it_is_though_it_spoke_before_the_map_told_of_it() {
+fn reconnect_uses_the_new_address_of_a_moved_member() {
     let mut map = two_nodes();
     let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
-    peers.set_map(Some(FOUNDER), &map, &mut Vec::new());
+    peers.set_map(Some(FIRST_MEMBER), &map, &mut Vec::new());
     let next = Member { node: NodeId(2), incarnation: Incarnation(2) };
-    let dialled = |peers: &mut Peers, now, map: &Map| {
+    let attempt_connect = |peers: &mut Peers, now, map: &Map| {
         let mut out = Vec::new();
-        peers.send_control(now, (To::Member(next), &Control::WhoLeads), map, &mut out);
+        peers.send_control(now, (Destination::Member(next), &Control::LeaderQuery), map, &mut out);
         out.into_iter().find_map(|it| {
-            let PeerOut::Connect { connection, address } = it else { return None };
+            let PeerOutput::Connect { connection, address } = it else { return None };
             Some((connection, address.to_string()))
         })
     };
     let (connection, address) =
-        dialled(&mut peers, Instant(1), &map).expect("a connection is attempted");
+        attempt_connect(&mut peers, Instant(1), &map).expect("a connection is attempted");
     assert_eq!(address, "b:1", "the map has only the old address");
     peers.refused(Instant(1), connection, &mut Vec::new());
     register(&mut map, 2, "b:2");
-    peers.set_map(Some(FOUNDER), &map, &mut Vec::new());
-    let again = dialled(&mut peers, Instant(1).after(2 * RETRY), &map);
+    peers.set_map(Some(FIRST_MEMBER), &map, &mut Vec::new());
+    let again = attempt_connect(&mut peers, Instant(1).after(2 * RECONNECT_DELAY), &map);
     assert_eq!(again.map(|(_, address)| address).as_deref(), Some("b:2"));
 }
 
 #[test]
-fn requests_and_answers_that_come_before_a_connection_are_all_sent_on_it() {
+fn frames_queued_on_the_request_lane_are_all_sent() {
     let map = two_nodes();
     let other = map.members().last().expect("the node is registered");
     let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
     let (mut out, now) = (Vec::new(), Instant(1));
-    peers.set_map(Some(FOUNDER), &map, &mut out);
+    peers.set_map(Some(FIRST_MEMBER), &map, &mut out);
     let count = 5 * QUEUE_MAX;
     for number in 0..count {
         peers.send_request(now, (other, number.to_le_bytes().to_vec()), &map, &mut out);
     }
-    let [PeerOut::Connect { connection, .. }] = out[..] else {
+    let [PeerOutput::Connect { connection, .. }] = out[..] else {
         panic!("expected one connection attempt: {out:?}")
     };
     out.clear();
     peers.opened(now, connection, &mut out);
     let sent = out.iter().filter_map(|it| {
-        let PeerOut::Send { frame, .. } = it else { return None };
+        let PeerOutput::Send { frame, .. } = it else { return None };
         Some(&frame[..])
     });
     // The first frame is the hello.
@@ -83,7 +83,7 @@ fn requests_and_answers_that_come_before_a_connection_are_all_sent_on_it() {
 }
 
 #[test]
-fn who_breaks_a_rule_is_sent_away_and_nobody_else() {
+fn disconnect_closes_only_the_offenders_connections() {
     let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
     let now = Instant(1);
     for (connection, node) in [(1, 2), (2, 3), (3, 2)] {
@@ -96,9 +96,9 @@ fn who_breaks_a_rule_is_sent_away_and_nobody_else() {
     }
     let mut out = Vec::new();
     let from = Member { node: NodeId(2), incarnation: Incarnation(1) };
-    peers.send_away(Sender::Member(from), &mut out);
+    peers.disconnect(Sender::Member(from), &mut out);
     assert!(matches!(
         out[..],
-        [PeerOut::Close { connection: 1 }, PeerOut::Close { connection: 3 }]
+        [PeerOutput::Close { connection: 1 }, PeerOutput::Close { connection: 3 }]
     ));
 }

@@ -14,11 +14,11 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
-use super::exec::Replies;
-use super::{Failed, MultiStepCommand, Next, Request};
+use super::exec::ReplyPlan;
+use super::{MultiStepCommand, Next, Request, StepError};
 use crate::args::Args;
 use crate::error::Failure;
-use crate::routing::merge::{Tally, head, replies};
+use crate::routing::merge::{WriteProgress, head, split_replies};
 use crate::session::resp::RespSession;
 
 /// The phase in which a part runs.
@@ -36,7 +36,7 @@ pub(super) enum Phase {
 #[derive(Debug)]
 pub(super) enum Kind {
     MSetNx,
-    Exec(Replies),
+    Exec(ReplyPlan),
 }
 
 /// The parts of a conditional command and their results.
@@ -50,7 +50,7 @@ pub(crate) struct Conditional {
     sent: (Phase, Vec<usize>),
     /// Replies to completed parts, by index.
     replies: Vec<Vec<u8>>,
-    tally: Tally,
+    progress: WriteProgress,
 }
 
 pub(super) fn begin_msetnx(
@@ -84,66 +84,67 @@ impl Conditional {
         parts: Vec<(Phase, Request)>,
         protocol: Protocol,
     ) -> (MultiStepCommand, Next) {
-        let all = parts.iter().filter(|(_, request)| request.is_write).count();
+        let total = parts.iter().filter(|(_, request)| request.is_write).count();
         let replies = vec![Vec::new(); parts.len()];
         let mut unsent: BTreeMap<Phase, Vec<_>> = BTreeMap::new();
         for (number, (phase, request)) in parts.into_iter().enumerate() {
             unsent.entry(phase).or_default().push((number, request));
         }
-        let (sent, tally) = ((Phase::Check, Vec::new()), Tally { done: 0, in_doubt: 0, all });
-        let mut conditional = Self { kind, protocol, unsent, sent, replies, tally };
-        let next = conditional.go_on();
+        let (sent, progress) =
+            ((Phase::Check, Vec::new()), WriteProgress { done: 0, in_doubt: 0, total });
+        let mut conditional = Self { kind, protocol, unsent, sent, replies, progress };
+        let next = conditional.next_phase();
         (MultiStepCommand::Conditional(conditional), next)
     }
 
-    pub(super) fn held_len(&self) -> usize {
+    pub(super) fn buffered_len(&self) -> usize {
         let unsent = self.unsent.values().flatten().map(|(_, request)| &request.bytes);
         unsent.chain(&self.replies).map(Vec::len).sum()
     }
 
-    pub(super) fn advance(&mut self, answers: &[Vec<u8>]) -> Next {
+    pub(super) fn advance(&mut self, step_replies: &[Vec<u8>]) -> Next {
         let is_write = self.sent.0 != Phase::Check;
-        let (mut is_declined, mut failure) = (false, None);
-        for (&number, answer) in self.sent.1.iter().zip(answers) {
+        let (mut is_aborted, mut failure) = (false, None);
+        for (&number, step_reply) in self.sent.1.iter().zip(step_replies) {
             // The reply to `EXEC` comes after the replies to `MULTI` and the queued commands.
-            let reply = replies(answer).pop().unwrap_or_default();
-            match self.has_held(reply) {
+            let reply = split_replies(step_reply).pop().unwrap_or_default();
+            match self.is_condition_met(reply) {
                 Ok(true) => {
-                    self.tally.done += usize::from(is_write);
+                    self.progress.done += usize::from(is_write);
                     self.replies[number] = reply.to_vec();
                 }
-                Ok(false) => is_declined = true,
+                Ok(false) => is_aborted = true,
                 Err(failed) => {
-                    self.tally.in_doubt += usize::from(is_write && failed.is_in_doubt);
+                    self.progress.in_doubt += usize::from(is_write && failed.is_in_doubt);
                     failure.get_or_insert(failed);
                 }
             }
         }
-        let is_untouched = self.tally.done + self.tally.in_doubt == 0;
+        let is_untouched = self.progress.done + self.progress.in_doubt == 0;
         match failure {
-            _ if is_declined && is_untouched => self.declined(),
+            _ if is_aborted && is_untouched => self.aborted_reply(),
             Some(failed) if is_untouched => failed.reply(),
-            Some(failed) => Next::in_doubt(self.tally, &failed.cause()),
-            None if is_declined => Next::in_doubt(
-                self.tally,
+            Some(failed) => Next::in_doubt(self.progress, &failed.cause()),
+            None if is_aborted => Next::in_doubt(
+                self.progress,
                 "a key was modified concurrently and was not overwritten",
             ),
-            None => self.go_on(),
+            None => self.next_phase(),
         }
     }
 
     /// Returns whether a part's reply shows that its condition was true.
-    fn has_held(&self, reply: &[u8]) -> Result<bool, Failed> {
+    fn is_condition_met(&self, reply: &[u8]) -> Result<bool, StepError> {
         match (&self.kind, self.sent.0, head(reply)) {
             (Kind::MSetNx, Phase::Check, Some(Item::Integer(found))) => Ok(found == 0),
             (Kind::MSetNx, _, Some(Item::Integer(written))) => Ok(written == 1),
             (Kind::Exec(_), _, Some(Item::Array(_))) => Ok(true),
             (Kind::Exec(_), _, Some(Item::Null)) => Ok(false),
-            _ => Err(Failed::of(reply)),
+            _ => Err(StepError::of(reply)),
         }
     }
 
-    fn go_on(&mut self) -> Next {
+    fn next_phase(&mut self) -> Next {
         let Some((phase, parts)) = self.unsent.pop_first() else {
             return Next::Reply(match &self.kind {
                 Kind::MSetNx => b":1\r\n".to_vec(),
@@ -152,10 +153,10 @@ impl Conditional {
         };
         let (numbers, requests) = parts.into_iter().unzip();
         self.sent = (phase, numbers);
-        Next::Round(requests)
+        Next::Step(requests)
     }
 
-    fn declined(&self) -> Next {
+    fn aborted_reply(&self) -> Next {
         let mut bytes = Vec::new();
         let mut reply = Encoder::new(&mut bytes, self.protocol);
         match self.kind {

@@ -18,11 +18,11 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Failed, MultiStepCommand, Next, Request, error};
+use super::{MultiStepCommand, Next, Request, StepError, error};
 use crate::args::Args;
 use crate::commands::copy_options;
 use crate::error::Failure;
-use crate::routing::merge::{Tally, elements, head};
+use crate::routing::merge::{WriteProgress, elements, head};
 
 /// Maximum number of attempts to write the target. If the target changes every time, the client
 /// gets `TRYAGAIN`.
@@ -32,15 +32,15 @@ const ATTEMPTS_MAX: u32 = 8;
 #[derive(Debug)]
 pub(crate) struct Copying {
     id: CommandId,
-    source: End,
-    target: End,
+    source: Endpoint,
+    target: Endpoint,
     may_replace: bool,
     attempts: u32,
     state: State,
 }
 
 #[derive(Debug)]
-struct End {
+struct Endpoint {
     slot: Slot,
     namespace: NamespaceId,
     key: Vec<u8>,
@@ -65,13 +65,13 @@ pub(super) fn begin(
     } else {
         (namespace, id == CommandId::Rename)
     };
-    let end = |key: &[u8], namespace| End {
+    let endpoint = |key: &[u8], namespace| Endpoint {
         slot: seed.key(key).slot,
         namespace,
         key: key.to_vec(),
         header: Vec::new(),
     };
-    let (source, target) = (end(args.get(1), namespace), end(args.get(2), database));
+    let (source, target) = (endpoint(args.get(1), namespace), endpoint(args.get(2), database));
     let mut copying =
         Copying { id, source, target, may_replace, attempts: 0, state: State::Reading };
     let next = copying.read();
@@ -83,18 +83,20 @@ impl Copying {
         self.state == State::Reading
     }
 
-    pub(super) fn held_len(&self) -> usize {
+    pub(super) fn buffered_len(&self) -> usize {
         self.source.key.len() + self.target.key.len()
     }
 
-    pub(super) fn advance(&mut self, answer: &[u8]) -> Next {
+    pub(super) fn advance(&mut self, step_reply: &[u8]) -> Next {
         let reply = |bytes: &[u8]| Next::Reply(bytes.to_vec());
         let is_copy = self.id == CommandId::Copy;
-        match (self.state, head(answer)) {
+        match (self.state, head(step_reply)) {
             (State::Reading, Some(Item::Null)) if is_copy => reply(b":0\r\n"),
             (State::Reading, Some(Item::Null)) => Next::Reply(error("ERR no such key")),
-            (State::Reading, _) => self.write(answer).unwrap_or_else(|| Failed::of(answer).reply()),
-            (State::Writing, Some(Item::Integer(1))) if is_copy => reply(answer),
+            (State::Reading, _) => {
+                self.write(step_reply).unwrap_or_else(|| StepError::of(step_reply).reply())
+            }
+            (State::Writing, Some(Item::Integer(1))) if is_copy => reply(step_reply),
             (State::Writing, Some(Item::Integer(1))) => self.delete(),
             (State::Writing, Some(Item::Bulk(_))) if !self.may_replace => reply(b":0\r\n"),
             (State::Writing, Some(Item::Bulk(header))) => {
@@ -102,13 +104,13 @@ impl Copying {
                 self.read()
             }
             (State::Deleting, Some(Item::Integer(1))) if self.may_replace => reply(b"+OK\r\n"),
-            (State::Deleting, Some(Item::Integer(1))) => reply(answer),
+            (State::Deleting, Some(Item::Integer(1))) => reply(step_reply),
             (State::Deleting, Some(Item::Integer(0))) => Next::in_doubt(
-                Tally { done: 1, in_doubt: 0, all: 2 },
+                WriteProgress { done: 1, in_doubt: 0, total: 2 },
                 "the destination key was written, but the source key was modified concurrently \
                  and was not deleted",
             ),
-            (State::Writing | State::Deleting, _) => self.fail(&Failed::of(answer)),
+            (State::Writing | State::Deleting, _) => self.fail(&StepError::of(step_reply)),
         }
     }
 
@@ -119,37 +121,37 @@ impl Copying {
         }
         self.attempts += 1;
         self.state = State::Reading;
-        let End { slot, namespace, key, .. } = &self.source;
-        Next::Round(vec![Request::read(*slot, *namespace, &[b"CLUSTER", b"KEY-EXPORT", key])])
+        let Endpoint { slot, namespace, key, .. } = &self.source;
+        Next::Step(vec![Request::read(*slot, *namespace, &[b"CLUSTER", b"KEY-EXPORT", key])])
     }
 
-    /// Starts the write to the target. Returns `None` if `answer` is not an exported entry.
-    fn write(&mut self, answer: &[u8]) -> Option<Next> {
-        let [header, value] = elements(answer)[..] else { return None };
+    /// Starts the write to the target. Returns `None` if `step_reply` is not an exported entry.
+    fn write(&mut self, step_reply: &[u8]) -> Option<Next> {
+        let [header, value] = elements(step_reply)[..] else { return None };
         let (Item::Bulk(header), Item::Bulk(value)) = (head(header)?, head(value)?) else {
             return None;
         };
         self.source.header = header.to_vec();
         self.state = State::Writing;
-        let End { slot, namespace, key, header: expected } = &self.target;
-        let words: [&[u8]; 6] = [b"CLUSTER", b"KEY-IMPORT", key, expected, header, value];
-        Some(Next::Round(vec![Request::write(*slot, *namespace, &words)]))
+        let Endpoint { slot, namespace, key, header: expected } = &self.target;
+        let args: [&[u8]; 6] = [b"CLUSTER", b"KEY-IMPORT", key, expected, header, value];
+        Some(Next::Step(vec![Request::write(*slot, *namespace, &args)]))
     }
 
     fn delete(&mut self) -> Next {
         self.state = State::Deleting;
-        let End { slot, namespace, key, header } = &self.source;
-        let words: [&[u8]; 4] = [b"CLUSTER", b"KEY-DELETE", key, header];
-        Next::Round(vec![Request::write(*slot, *namespace, &words)])
+        let Endpoint { slot, namespace, key, header } = &self.source;
+        let args: [&[u8]; 4] = [b"CLUSTER", b"KEY-DELETE", key, header];
+        Next::Step(vec![Request::write(*slot, *namespace, &args)])
     }
 
-    fn fail(&self, failed: &Failed) -> Next {
+    fn fail(&self, failed: &StepError) -> Next {
         let done = usize::from(self.state == State::Deleting);
         let in_doubt = usize::from(failed.is_in_doubt);
         if done + in_doubt == 0 {
             return failed.reply();
         }
         let all = if self.id == CommandId::Copy { 1 } else { 2 };
-        Next::in_doubt(Tally { done, in_doubt, all }, &failed.cause())
+        Next::in_doubt(WriteProgress { done, in_doubt, total: all }, &failed.cause())
     }
 }

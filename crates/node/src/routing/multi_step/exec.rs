@@ -19,7 +19,7 @@ use super::{MultiStepCommand, Next, Placement, Request};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::routing::merge::{Merge, elements, merge};
-use crate::routing::split::{self, PartOf, Scope, words_of};
+use crate::routing::split::{self, RoutedCommand, Scope, encode_args};
 use crate::session::queue::Queue;
 use crate::session::reply_queue::Route;
 use crate::session::resp::{RespSession, Watched};
@@ -27,18 +27,18 @@ use crate::shard::watch::DETACHED_MIN;
 
 /// Describes how to merge the replies to the members' transactions into the client's reply.
 #[derive(Debug)]
-pub(super) struct Replies {
+pub(super) struct ReplyPlan {
     merge: Merge,
     /// For each part of each command, the index of the transaction that contains it.
-    places: Vec<usize>,
+    share_idxs: Vec<usize>,
 }
 
-impl Replies {
+impl ReplyPlan {
     pub(super) fn merge(&self, replies: &[Vec<u8>], protocol: Protocol) -> Vec<u8> {
         let mut lists: Vec<_> = replies.iter().map(|reply| elements(reply).into_iter()).collect();
-        let next = |&place: &usize| lists[place].next().unwrap_or_default().to_vec();
+        let next = |&share_idx: &usize| lists[share_idx].next().unwrap_or_default().to_vec();
         let mut out = Vec::new();
-        merge(&self.merge, self.places.iter().map(next).collect(), protocol, &mut out);
+        merge(&self.merge, self.share_idxs.iter().map(next).collect(), protocol, &mut out);
         out
     }
 }
@@ -68,9 +68,9 @@ pub(super) fn begin(
     }
     let (mut shares, mut deciding) = (Vec::new(), None);
     for watched in session.watched.values() {
-        let place = place_of(watched.at.slot, &mut shares, placement);
-        shares[place].watched.push(watched);
-        if written.contains(&*watched.key) && *deciding.get_or_insert(place) != place {
+        let share_idx = share_idx_of(watched.at.slot, &mut shares, placement);
+        shares[share_idx].watched.push(watched);
+        if written.contains(&*watched.key) && *deciding.get_or_insert(share_idx) != share_idx {
             return Err(Failure::text(
                 "ERR keys that a transaction both watches and writes must be on one node: use a \
                  hash tag, as in {user1}:a and {user1}:b",
@@ -78,26 +78,27 @@ pub(super) fn begin(
         }
     }
     let home = shares.first().map_or(Slot::MIN, |share| share.slot);
-    let (mut commands, mut places) = (Vec::new(), Vec::new());
+    let (mut commands, mut share_idxs) = (Vec::new(), Vec::new());
     for (id, args) in queue.iter() {
-        let (parts, how) = split((id, args), home, placement)?;
-        commands.push((how, parts.len()));
+        let (parts, rule) = split((id, args), home, placement)?;
+        commands.push((rule, parts.len()));
         for (route, bytes) in parts {
             let Route::Slot(slot) = route else { unreachable!("keyed commands go to a slot") };
-            let place = place_of(slot, &mut shares, placement);
-            shares[place].commands.extend(bytes);
-            shares[place].is_write |= id.command().is_write();
-            places.push(place);
+            let share_idx = share_idx_of(slot, &mut shares, placement);
+            shares[share_idx].commands.extend(bytes);
+            shares[share_idx].is_write |= id.command().is_write();
+            share_idxs.push(share_idx);
         }
     }
-    let kind = Kind::Exec(Replies { merge: Merge::Each(commands), places });
+    let kind = Kind::Exec(ReplyPlan { merge: Merge::PerCommand(commands), share_idxs });
     let first = deciding.or_else(|| shares.iter().position(|share| share.is_write));
     Ok(Conditional::begin(kind, parts_of(&shares, first, session.namespace), session.protocol))
 }
 
 /// Returns the index of the share for the primary of `slot`, adding a share if there is none.
-fn place_of(slot: Slot, shares: &mut Vec<Share<'_>>, placement: Placement<'_>) -> usize {
-    let found = shares.iter().position(|share| placement.together(&[share.slot, slot]).is_some());
+fn share_idx_of(slot: Slot, shares: &mut Vec<Share<'_>>, placement: Placement<'_>) -> usize {
+    let found =
+        shares.iter().position(|share| placement.common_slot(&[share.slot, slot]).is_some());
     found.unwrap_or_else(|| {
         shares.push(Share { slot, commands: Vec::new(), is_write: false, watched: Vec::new() });
         shares.len() - 1
@@ -109,12 +110,12 @@ fn split(
     (id, args): (CommandId, Args<'_>),
     home: Slot,
     placement: Placement<'_>,
-) -> Result<(Vec<PartOf>, Merge), Failure> {
+) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
     let slot = match split::scope(id, args, placement.seed) {
         Scope::Slot(slot) => Some(slot),
-        Scope::Slots(slots) => placement.together(&slots),
-        Scope::Session if split::is_answered_anywhere(id) => Some(home),
-        Scope::Session | Scope::Everywhere => {
+        Scope::Slots(slots) => placement.common_slot(&slots),
+        Scope::Session if split::runs_on_any_node(id) => Some(home),
+        Scope::Session | Scope::AllSlots => {
             return Err(Failure::owned(format!(
                 "ERR '{}' cannot be in a transaction with watched keys that involves other nodes",
                 id.command().name
@@ -122,7 +123,7 @@ fn split(
         }
     };
     match slot {
-        Some(slot) => Ok((vec![(Route::Slot(slot), split::whole(args))], Merge::One)),
+        Some(slot) => Ok((vec![(Route::Slot(slot), split::encode_command(args))], Merge::One)),
         None => split::split(id, args, (placement.seed, &[])),
     }
 }
@@ -135,9 +136,9 @@ fn parts_of(
     namespace: NamespaceId,
 ) -> Vec<(Phase, Request)> {
     let (mut parts, mut checks) = (Vec::new(), Vec::new());
-    for (place, Share { slot, commands, is_write, watched }) in shares.iter().enumerate() {
+    for (share_idx, Share { slot, commands, is_write, watched }) in shares.iter().enumerate() {
         let part = |phase, commands: &[u8], guarded: &[&Watched]| {
-            let mut bytes = words_of(&[b"MULTI"]);
+            let mut bytes = encode_args(&[b"MULTI"]);
             bytes.extend_from_slice(commands);
             for Watched { key, token, .. } in guarded {
                 command(&mut bytes, &[b"CLUSTER", b"KEY-GUARD", key, &token.to_bytes()]);
@@ -147,7 +148,7 @@ fn parts_of(
         };
         if !is_write {
             parts.push(part(Phase::Check, commands, watched));
-        } else if first == Some(place) {
+        } else if first == Some(share_idx) {
             parts.push(part(Phase::First, commands, watched));
         } else {
             parts.push(part(Phase::Rest, commands, &[]));

@@ -7,7 +7,7 @@ use ringhold_cluster::codec::Decode;
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_wire::resp::reply::Item;
 
-use super::{Failed, MultiStepCommand, Next, Request};
+use super::{MultiStepCommand, Next, Request, StepError};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::routing::merge::head;
@@ -39,25 +39,25 @@ pub(super) fn begin(
     let requests = new
         .values()
         .map(|(at, key)| Request::read(at.slot, namespace, &[b"CLUSTER", b"KEY-WATCH", key]));
-    let next = if new.is_empty() { ok() } else { Next::Round(requests.collect()) };
+    let next = if new.is_empty() { ok() } else { Next::Step(requests.collect()) };
     Ok((MultiStepCommand::Watch(Watching { keys: new.into_values().collect() }), next))
 }
 
 impl Watching {
-    pub(super) fn held_len(&self) -> usize {
+    pub(super) fn buffered_len(&self) -> usize {
         self.keys.iter().map(|(_, key)| key.len()).sum()
     }
 
     /// Adds all keys to the session's watches, or none if any token is missing.
-    pub(super) fn advance(&mut self, answers: &[Vec<u8>], session: &mut RespSession) -> Next {
+    pub(super) fn advance(&mut self, replies: &[Vec<u8>], session: &mut RespSession) -> Next {
         let mut tokens = Vec::new();
-        for answer in answers {
-            if let Some(Item::Bulk(bytes)) = head(answer)
+        for reply in replies {
+            if let Some(Item::Bulk(bytes)) = head(reply)
                 && let Ok(token) = Token::from_bytes(bytes)
             {
                 tokens.push(token);
             } else {
-                return Failed::of(answer).reply();
+                return StepError::of(reply).reply();
             }
         }
         for ((at, key), token) in self.keys.drain(..).zip(tokens) {

@@ -13,9 +13,9 @@ use super::ReplyQueue;
 use crate::buffer_budget::FREE_LEN_MAX;
 
 /// Maximum bytes of read replies that a connection buffers behind the next reply to be sent.
-pub(crate) const ANSWERS_LEN_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const PEER_REPLIES_LEN_MAX: usize = 8 * 1024 * 1024;
 /// How long a request that is next in line waits for reply memory before it fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a long reply needs from the [buffer budget](crate::buffer_budget) in order to be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +25,11 @@ pub(crate) enum Claim {
     /// Capacity in the budget or priority for the connection, because the reply is next in line.
     Next,
     /// Capacity in the budget.
-    Room,
+    Budget,
     /// More than the connection's limit allows.
-    TooMuch,
+    OverLimit,
     /// Capacity in the budget's reserve, because the request cannot be repeated.
-    Spare,
+    Reserve,
 }
 
 /// Selects the entry whose deferred requests are resent.
@@ -45,46 +45,54 @@ pub(crate) enum Resume {
 impl ReplyQueue {
     /// Returns the claim for a reply of `len` bytes that arrived for ticket `number` under `map`.
     pub(crate) fn claim(&mut self, number: u32, map: MapIdx, len: usize) -> Claim {
-        let (is_first, answers_len) = (self.row_of(number) == Some(0), self.answers_len);
+        let (is_first, peer_replies_len) =
+            (self.entry_idx_of(number) == Some(0), self.peer_replies_len);
         let found = self.find(number);
-        let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others()?, part)));
+        let parts =
+            found.and_then(|(reply, part)| Some((reply.pending_reply.dependency.scatter()?, part)));
         let Some((parts, part)) = parts else { return Claim::Nothing };
         // A request that blocks later ones counts as next in line. There is at most one, and
         // nothing follows it.
-        let is_next = is_first || parts.are_spread();
+        let is_next = is_first || parts.is_barrier();
         match parts.claim(part, map) {
             Some(claim) => claim,
-            None if is_next && parts.answered_len + len <= FREE_LEN_MAX => Claim::Nothing,
+            None if is_next && parts.replies_len + len <= FREE_LEN_MAX => Claim::Nothing,
             None if is_next => Claim::Next,
-            None if answers_len + len <= FREE_LEN_MAX => Claim::Nothing,
-            None if answers_len + len <= ANSWERS_LEN_MAX => Claim::Room,
-            None => Claim::TooMuch,
+            None if peer_replies_len + len <= FREE_LEN_MAX => Claim::Nothing,
+            None if peer_replies_len + len <= PEER_REPLIES_LEN_MAX => Claim::Budget,
+            None => Claim::OverLimit,
         }
     }
 
     /// Records that the reply for ticket `number` was discarded although its request cannot be
     /// deferred. Returns whether the session needs to be polled.
-    pub(crate) fn lose_answer(&mut self, number: u32) -> bool {
+    pub(crate) fn discard_reply(&mut self, number: u32) -> bool {
         let found = self.find(number);
-        let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others_mut()?, part)));
-        parts.map(|(parts, part)| parts.lose_answer(part)).is_some()
+        let parts = found
+            .and_then(|(reply, part)| Some((reply.pending_reply.dependency.scatter_mut()?, part)));
+        parts.map(|(parts, part)| parts.discard_reply(part)).is_some()
     }
 
     /// Schedules deferred requests to be resent at the next poll, if there is capacity for their
     /// replies.
     #[inline]
-    pub(crate) fn resume(&mut self, whose: Resume, now: Instant, has_room: impl FnOnce() -> bool) {
-        if !self.has_put_off {
+    pub(crate) fn resume(
+        &mut self,
+        target: Resume,
+        now: Instant,
+        has_capacity: impl FnOnce() -> bool,
+    ) {
+        if !self.has_deferred {
             return;
         }
-        let reply = match whose {
-            Resume::Next => self.replies.iter_mut().find(|reply| !reply.is_over()),
+        let reply = match target {
+            Resume::Next => self.replies.iter_mut().find(|reply| !reply.is_finished()),
             Resume::Last => self.replies.back_mut(),
         };
         if let Some(reply) = reply
-            && let Some(parts) = reply.waiting.waits.others_mut()
-            && parts.are_put_off()
-            && parts.resume(now, has_room)
+            && let Some(parts) = reply.pending_reply.dependency.scatter_mut()
+            && parts.has_deferred()
+            && parts.resume(now, has_capacity)
         {
             reply.since = now;
         }

@@ -4,22 +4,22 @@ use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::Leases;
-use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Map, Settings};
+use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
 use ringhold_types::id::{Incarnation, NodeId};
 use ringhold_types::slot::SLOTS;
 use std::sync::Arc;
 
 use super::*;
 use crate::buffer_budget::{BufferBudget, FREE_LEN_MAX};
-use crate::forward_frame::{place_of, ticket_of};
+use crate::forward_frame::{connection_and_number_of, ticket_of};
 use crate::routing::merge::Merge;
 use crate::routing::split::Kind;
 use crate::session::Session;
 
 /// Formats each fault as just an error code.
-struct Plain;
+struct CodeFormatter;
 
-impl Words for Plain {
+impl ReplyFormatter for CodeFormatter {
     fn protocol(&self) -> Protocol {
         Protocol::Two
     }
@@ -31,82 +31,87 @@ impl Words for Plain {
 }
 
 fn view() -> View {
-    let settings = Settings { replicas: 1, ..Settings::STANDARD };
-    let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
+    let settings = Settings { replicas: 1, ..Settings::DEFAULT };
+    let founding = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
     let name = NodeName::new("a").expect("valid name");
-    let map = Map::founded(founding, name, Announcement::of(1, 1, "a:1"));
-    View { map: Arc::new(map), me: FOUNDER, leases: Arc::new(Leases::default()) }
+    let map = Map::bootstrap(founding, name, Announcement::of(1, 1, "a:1"));
+    View { map: Arc::new(map), me: FIRST_MEMBER, leases: Arc::new(Leases::default()) }
 }
 
 /// A reply queue with a manually advanced clock.
-struct World {
-    backlog: ReplyQueue,
+struct Fixture {
+    queue: ReplyQueue,
     view: View,
     now: Instant,
     sent: usize,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
-        Self { backlog: ReplyQueue::default(), view: view(), now: Instant(1), sent: 0 }
+        Self { queue: ReplyQueue::default(), view: view(), now: Instant(1), sent: 0 }
     }
 
-    fn push(&mut self, first: u32, waits: Waits, text: &str) {
-        let waiting = Waiting { first, waits, is_silent: false, is_head: false };
-        self.backlog.push(waiting, text.as_bytes(), &[], 0, self.now);
+    fn push(&mut self, first: u32, waits: Dependency, text: &str) {
+        let waiting = PendingReply {
+            first_ticket: first,
+            dependency: waits,
+            is_silent: false,
+            is_head: false,
+        };
+        self.queue.push(waiting, text.as_bytes(), &[], 0, self.now);
     }
 
     fn look(&mut self) {
         let sent = &mut self.sent;
-        self.backlog.look(self.now, &self.view, |to, _| {
-            assert_eq!(to, FOUNDER);
+        self.queue.poll(self.now, &self.view, |to, _| {
+            assert_eq!(to, FIRST_MEMBER);
             *sent += 1;
         });
     }
 
     #[track_caller]
-    fn leaves(&mut self, expected: &str) {
+    fn expect_output(&mut self, expected: &str) {
         let mut out = Output::default();
-        self.backlog.leave(&Plain, &mut out);
+        self.queue.drain_ready(&CodeFormatter, &mut out);
         assert_eq!(String::from_utf8_lossy(&out.bytes), expected);
     }
 }
 
-fn commits(left: u32, is_write: bool) -> Waits {
-    Waits::Commits { left, is_write, again: None }
+fn commits(left: u32, is_write: bool) -> Dependency {
+    Dependency::Commits { remaining: left, is_write, retry: None }
 }
 
-fn asked(is_write: bool) -> Box<Scatter> {
+fn forwarded(is_write: bool) -> Box<Scatter> {
     let part = Part::new(vec![0; 32], Route::Slot(Slot::MIN), is_write);
     Box::new(Scatter::new(vec![part], Merge::One))
 }
 
 #[test]
-fn replies_leave_in_the_order_of_their_requests() {
-    let mut world = World::new();
-    world.push(7, commits(2, true), "first;");
-    world.backlog.push_ready(b"second;", &[], 0, world.now);
-    world.push(9, commits(1, true), "third;");
-    assert_eq!(world.backlog.release(9, Release::Done), Progress::All);
+fn replies_are_released_in_request_order() {
+    let mut fixture = Fixture::new();
+    fixture.push(7, commits(2, true), "first;");
+    fixture.queue.push_ready(b"second;", &[], 0, fixture.now);
+    fixture.push(9, commits(1, true), "third;");
+    assert_eq!(fixture.queue.release(9, Release::Done), Progress::All);
     assert_eq!(
-        world.backlog.release(7, Release::Done),
+        fixture.queue.release(7, Release::Done),
         Progress::Nothing,
         "one commit is still pending"
     );
-    world.leaves("");
-    assert_eq!(world.backlog.release(8, Release::Done), Progress::All);
-    world.leaves("first;second;third;");
-    assert!(world.backlog.is_empty() && world.backlog.held_len() == 0);
+    fixture.expect_output("");
+    assert_eq!(fixture.queue.release(8, Release::Done), Progress::All);
+    fixture.expect_output("first;second;third;");
+    assert!(fixture.queue.is_empty() && fixture.queue.buffered_len() == 0);
     assert_eq!(
-        world.backlog.release(8, Release::Done),
+        fixture.queue.release(8, Release::Done),
         Progress::Nothing,
         "a ticket is released only once"
     );
 }
 
 /// Queues a run of pipelined writes whose tickets start at `first`.
-fn writes(world: &mut World, first: u32, texts: &[&str]) {
-    let mut waiting = Waiting::of_write(first);
+fn writes(fixture: &mut Fixture, first: u32, texts: &[&str]) {
+    let mut waiting = PendingReply::of_write(first);
     let mut all = texts[0].to_owned();
     for text in &texts[1..] {
         assert!(waiting.join(all.len(), text.len()), "the replies have the same length");
@@ -116,165 +121,171 @@ fn writes(world: &mut World, first: u32, texts: &[&str]) {
         !waiting.join(all.len(), texts[0].len() + 1),
         "a reply of another length needs its own entry"
     );
-    world.backlog.push(waiting, all.as_bytes(), &[], 0, world.now);
+    fixture.queue.push(waiting, all.as_bytes(), &[], 0, fixture.now);
 }
 
 #[test]
-fn replies_of_writes_that_came_together_leave_as_far_as_they_are_committed() {
-    let mut world = World::new();
-    writes(&mut world, 5, &["a;", "b;", "c;", "d;"]);
-    world.push(9, commits(1, true), "e;");
+fn write_run_releases_its_committed_prefix() {
+    let mut fixture = Fixture::new();
+    writes(&mut fixture, 5, &["a;", "b;", "c;", "d;"]);
+    fixture.push(9, commits(1, true), "e;");
     assert_eq!(
-        world.backlog.release(6, Release::Done),
+        fixture.queue.release(6, Release::Done),
         Progress::Nothing,
         "an earlier write is pending"
     );
-    world.leaves("");
-    assert_eq!(world.backlog.release(5, Release::Done), Progress::Some);
-    world.leaves("a;b;");
+    fixture.expect_output("");
+    assert_eq!(fixture.queue.release(5, Release::Done), Progress::Some);
+    fixture.expect_output("a;b;");
     assert_eq!(
-        world.backlog.release(5, Release::Done),
+        fixture.queue.release(5, Release::Done),
         Progress::Nothing,
         "the reply was already released"
     );
-    assert_eq!(world.backlog.release(8, Release::Done), Progress::Nothing);
-    assert_eq!(world.backlog.release(9, Release::Done), Progress::All);
-    world.leaves("");
-    assert_eq!(world.backlog.release(7, Release::Done), Progress::All);
-    world.leaves("c;d;e;");
-    assert!(world.backlog.is_empty());
+    assert_eq!(fixture.queue.release(8, Release::Done), Progress::Nothing);
+    assert_eq!(fixture.queue.release(9, Release::Done), Progress::All);
+    fixture.expect_output("");
+    assert_eq!(fixture.queue.release(7, Release::Done), Progress::All);
+    fixture.expect_output("c;d;e;");
+    assert!(fixture.queue.is_empty());
 }
 
 #[test]
-fn of_writes_that_came_together_each_has_its_own_end() {
-    let mut world = World::new();
-    writes(&mut world, u32::MAX, &["a;", "b;", "c;", "d;"]);
-    assert_eq!(world.backlog.release(0, Release::Done), Progress::Nothing);
-    assert_eq!(world.backlog.release(1, Release::InDoubt), Progress::All);
-    assert_eq!(world.backlog.release(u32::MAX, Release::NotExecuted), Progress::All);
-    world.leaves("-TRYAGAIN ;b;-INDOUBT ;");
-    assert_eq!(world.backlog.release(2, Release::Done), Progress::All);
-    world.leaves("d;");
-    writes(&mut world, 3, &["a;", "b;", "c;"]);
-    assert_eq!(world.backlog.release(4, Release::Done), Progress::Nothing);
-    world.now = world.now.after(ACK_TIMEOUT);
-    world.look();
-    world.leaves("-INDOUBT ;b;-INDOUBT ;");
-    assert!(world.backlog.is_empty());
+fn each_write_in_a_run_has_its_own_outcome() {
+    let mut fixture = Fixture::new();
+    writes(&mut fixture, u32::MAX, &["a;", "b;", "c;", "d;"]);
+    assert_eq!(fixture.queue.release(0, Release::Done), Progress::Nothing);
+    assert_eq!(fixture.queue.release(1, Release::InDoubt), Progress::All);
+    assert_eq!(fixture.queue.release(u32::MAX, Release::NotExecuted), Progress::All);
+    fixture.expect_output("-TRYAGAIN ;b;-INDOUBT ;");
+    assert_eq!(fixture.queue.release(2, Release::Done), Progress::All);
+    fixture.expect_output("d;");
+    writes(&mut fixture, 3, &["a;", "b;", "c;"]);
+    assert_eq!(fixture.queue.release(4, Release::Done), Progress::Nothing);
+    fixture.now = fixture.now.after(ACK_TIMEOUT);
+    fixture.look();
+    fixture.expect_output("-INDOUBT ;b;-INDOUBT ;");
+    assert!(fixture.queue.is_empty());
 }
 
 #[test]
-fn tickets_begin_anew_behind_a_reply_that_waits_for_nothing() {
-    let mut world = World::new();
-    world.backlog.push_ready(b"read;", &[], 0, world.now);
-    writes(&mut world, u32::MAX - 1, &["a;", "b;", "c;", "d;"]);
+fn tickets_wrap_around_behind_a_ready_reply() {
+    let mut fixture = Fixture::new();
+    fixture.queue.push_ready(b"read;", &[], 0, fixture.now);
+    writes(&mut fixture, u32::MAX - 1, &["a;", "b;", "c;", "d;"]);
     for ticket in [u32::MAX, 0, 1] {
-        assert_eq!(world.backlog.release(ticket, Release::Done), Progress::Nothing, "{ticket}");
+        assert_eq!(fixture.queue.release(ticket, Release::Done), Progress::Nothing, "{ticket}");
     }
-    world.leaves("read;");
-    world.backlog.push_ready(b"read;", &[], 0, world.now);
-    assert_eq!(world.backlog.release(u32::MAX - 1, Release::Done), Progress::All);
-    world.leaves("a;b;c;d;read;");
-    assert!(world.backlog.is_empty());
+    fixture.expect_output("read;");
+    fixture.queue.push_ready(b"read;", &[], 0, fixture.now);
+    assert_eq!(fixture.queue.release(u32::MAX - 1, Release::Done), Progress::All);
+    fixture.expect_output("a;b;c;d;read;");
+    assert!(fixture.queue.is_empty());
 }
 
 #[test]
-fn what_may_have_been_done_is_never_called_undone() {
-    let mut world = World::new();
-    world.push(0, commits(1, true), "a;");
-    world.push(1, Waits::Others(asked(true)), "");
-    world.look();
-    assert_eq!(world.sent, 1);
-    assert_eq!(world.backlog.release(0, Release::InDoubt), Progress::All);
-    assert!(world.backlog.lose(FOUNDER), "a request was in flight on the lost connection");
-    world.leaves("-INDOUBT ;-INDOUBT ;");
-    world.push(2, commits(1, true), "b;");
-    world.now = world.now.after(ACK_TIMEOUT);
-    world.look();
-    world.leaves("-INDOUBT ;");
+fn write_with_unknown_outcome_is_in_doubt() {
+    let mut fixture = Fixture::new();
+    fixture.push(0, commits(1, true), "a;");
+    fixture.push(1, Dependency::Peers(forwarded(true)), "");
+    fixture.look();
+    assert_eq!(fixture.sent, 1);
+    assert_eq!(fixture.queue.release(0, Release::InDoubt), Progress::All);
+    assert!(
+        fixture.queue.mark_lost(FIRST_MEMBER),
+        "a request was in flight on the lost connection"
+    );
+    fixture.expect_output("-INDOUBT ;-INDOUBT ;");
+    fixture.push(2, commits(1, true), "b;");
+    fixture.now = fixture.now.after(ACK_TIMEOUT);
+    fixture.look();
+    fixture.expect_output("-INDOUBT ;");
 }
 
 #[test]
-fn a_read_that_is_lost_or_void_is_asked_again() {
-    let mut world = World::new();
-    let again = Some(asked(false));
-    world.push(0, Waits::Commits { left: 1, is_write: false, again }, "void;");
-    assert_eq!(world.backlog.release(0, Release::NotExecuted), Progress::All);
-    world.look();
-    assert!(world.backlog.lose(FOUNDER));
-    world.now = world.now.after(RETRY_EVERY);
-    world.look();
-    assert_eq!(world.sent, 2);
-    assert!(world.backlog.answer(0, MapIdx(0), Outcome::Done(b"value;")));
-    world.leaves("value;");
-    assert_eq!(world.backlog.held_len(), 0);
+fn lost_or_invalidated_read_is_retried() {
+    let mut fixture = Fixture::new();
+    let retry = Some(forwarded(false));
+    fixture.push(0, Dependency::Commits { remaining: 1, is_write: false, retry }, "void;");
+    assert_eq!(fixture.queue.release(0, Release::NotExecuted), Progress::All);
+    fixture.look();
+    assert!(fixture.queue.mark_lost(FIRST_MEMBER));
+    fixture.now = fixture.now.after(RETRY_INTERVAL);
+    fixture.look();
+    assert_eq!(fixture.sent, 2);
+    assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::Done(b"value;")));
+    fixture.expect_output("value;");
+    assert_eq!(fixture.queue.buffered_len(), 0);
 }
 
 #[test]
-fn a_request_is_not_sent_before_the_map_that_it_needs() {
-    let mut world = World::new();
-    world.push(0, Waits::Others(asked(true)), "");
-    world.look();
-    assert!(world.backlog.answer(0, MapIdx(0), Outcome::Elsewhere(MapIdx(2))));
-    world.look();
-    assert_eq!(world.sent, 1, "the local map is still at index 1");
-    Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
-    world.now = world.now.after(RETRY_EVERY);
-    world.look();
-    assert_eq!(world.sent, 2);
-    assert!(world.backlog.was_not_sent(0));
-    world.now = world.now.after(HOLD);
-    world.look();
-    world.leaves("-TRYAGAIN ;");
+fn retry_waits_for_the_required_map() {
+    let mut fixture = Fixture::new();
+    fixture.push(0, Dependency::Peers(forwarded(true)), "");
+    fixture.look();
+    assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::NotPrimary(MapIdx(2))));
+    fixture.look();
+    assert_eq!(fixture.sent, 1, "the local map is still at index 1");
+    Arc::make_mut(&mut fixture.view.map).idx = MapIdx(2);
+    fixture.now = fixture.now.after(RETRY_INTERVAL);
+    fixture.look();
+    assert_eq!(fixture.sent, 2);
+    assert!(fixture.queue.on_send_failed(0));
+    fixture.now = fixture.now.after(HOLD_TIMEOUT);
+    fixture.look();
+    fixture.expect_output("-TRYAGAIN ;");
 }
 
 #[test]
-fn who_turned_a_request_away_is_not_asked_again_at_once() {
-    let mut world = World::new();
-    world.push(0, Waits::Others(asked(true)), "");
-    world.look();
+fn rejected_request_is_retried_after_a_delay() {
+    let mut fixture = Fixture::new();
+    fixture.push(0, Dependency::Peers(forwarded(true)), "");
+    fixture.look();
     // The local map names a primary that already knows of its successor.
-    assert!(world.backlog.answer(0, MapIdx(0), Outcome::Elsewhere(MapIdx(1))));
-    world.look();
-    assert_eq!(world.sent, 1);
-    let care_at = world.backlog.care_at(world.now).expect("a retry is scheduled");
-    assert!(care_at <= world.now.after(RETRY_EVERY));
-    world.now = care_at;
-    world.look();
-    assert_eq!(world.sent, 2);
+    assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::NotPrimary(MapIdx(1))));
+    fixture.look();
+    assert_eq!(fixture.sent, 1);
+    let poll_at = fixture.queue.next_poll_at(fixture.now).expect("a retry is scheduled");
+    assert!(poll_at <= fixture.now.after(RETRY_INTERVAL));
+    fixture.now = poll_at;
+    fixture.look();
+    assert_eq!(fixture.sent, 2);
 }
 
-fn parts(of: &[Route], merge: Merge) -> Waits {
+fn parts(of: &[Route], merge: Merge) -> Dependency {
     // A request frame starts with the byte 1.
     let frame = [&[1][..], &[0; 31]].concat();
     let parts = of.iter().map(|&to| Part::new(frame.clone(), to, true));
-    Waits::Others(Box::new(Scatter::new(parts.collect(), merge)))
+    Dependency::Peers(Box::new(Scatter::new(parts.collect(), merge)))
 }
 
 #[test]
-fn what_was_done_is_not_done_again_when_members_are_asked_anew() {
-    let mut world = World::new();
-    let each = Merge::Each(vec![(Merge::One, 1), (Merge::Sum, 1)]);
-    world.push(
+fn completed_part_is_not_repeated_after_a_map_change() {
+    let mut fixture = Fixture::new();
+    let each = Merge::PerCommand(vec![(Merge::One, 1), (Merge::Sum, 1)]);
+    fixture.push(
         0,
-        parts(&[Route::Slot(Slot::MIN), Route::Member(FOUNDER, About::Slots(b":0\r\n"))], each),
+        parts(
+            &[Route::Slot(Slot::MIN), Route::Member(FIRST_MEMBER, Subject::Slots(b":0\r\n"))],
+            each,
+        ),
         "",
     );
-    world.look();
-    assert!(world.backlog.answer(0, MapIdx(0), Outcome::Done(b":1\r\n")));
-    world.look();
-    assert!(world.backlog.answer(1, MapIdx(1), Outcome::Elsewhere(MapIdx(2))));
-    Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
-    world.now = world.now.after(RETRY_EVERY);
-    world.look();
-    assert_eq!(world.sent, 3, "only the part for the member is resent");
-    assert!(world.backlog.answer(1, MapIdx(2), Outcome::Done(b":5\r\n")));
-    world.leaves("*2\r\n:1\r\n:5\r\n");
+    fixture.look();
+    assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::Done(b":1\r\n")));
+    fixture.look();
+    assert!(fixture.queue.on_reply(1, MapIdx(1), Outcome::NotPrimary(MapIdx(2))));
+    Arc::make_mut(&mut fixture.view.map).idx = MapIdx(2);
+    fixture.now = fixture.now.after(RETRY_INTERVAL);
+    fixture.look();
+    assert_eq!(fixture.sent, 3, "only the part for the member is resent");
+    assert!(fixture.queue.on_reply(1, MapIdx(2), Outcome::Done(b":5\r\n")));
+    fixture.expect_output("*2\r\n:1\r\n:5\r\n");
 }
 
 #[test]
-fn a_command_that_was_done_in_part_is_in_doubt() {
-    let (ok, again, full) = ("+OK\r\n", "-TRYAGAIN nothing was done\r\n", "-OOM no room\r\n");
+fn partially_applied_command_is_in_doubt() {
+    let (ok, retry, full) = ("+OK\r\n", "-TRYAGAIN nothing was done\r\n", "-OOM no room\r\n");
     let doubt = |done, open, code| {
         format!(
             "-INDOUBT {done} of 2 parts were done, {open} in doubt: a part failed with {code}\r\n"
@@ -282,204 +293,224 @@ fn a_command_that_was_done_in_part_is_in_doubt() {
     };
     let cases = [
         (&[ok, ok][..], ok.to_owned()),
-        (&[ok, again], doubt(1, 0, "TRYAGAIN")),
+        (&[ok, retry], doubt(1, 0, "TRYAGAIN")),
         (&[full, ok], doubt(1, 0, "OOM")),
         (&[ok], doubt(1, 1, "INDOUBT")),
-        (&[again], doubt(0, 1, "TRYAGAIN")),
-        (&[again, again], "-TRYAGAIN ;".to_owned()),
+        (&[retry], doubt(0, 1, "TRYAGAIN")),
+        (&[retry, retry], "-TRYAGAIN ;".to_owned()),
         (&[full, full], full.to_owned()),
     ];
-    for (answers, told) in cases {
-        let mut world = World::new();
-        world.push(0, parts(&[Route::Slot(Slot::MIN); 2], Merge::Written(Merge::AllOk.into())), "");
-        world.look();
-        for (number, answer) in (0..).zip(answers) {
-            assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(answer.as_bytes())));
+    for (replies, expected) in cases {
+        let mut fixture = Fixture::new();
+        fixture.push(
+            0,
+            parts(&[Route::Slot(Slot::MIN); 2], Merge::Written(Merge::AllOk.into())),
+            "",
+        );
+        fixture.look();
+        for (number, reply) in (0..).zip(replies) {
+            assert!(fixture.queue.on_reply(number, MapIdx(0), Outcome::Done(reply.as_bytes())));
         }
-        world.now = world.now.after(ACK_TIMEOUT);
-        world.look();
-        world.leaves(&told);
+        fixture.now = fixture.now.after(ACK_TIMEOUT);
+        fixture.look();
+        fixture.expect_output(&expected);
     }
 }
 
 #[test]
-fn who_joins_while_all_members_are_asked_is_asked_too() {
-    let mut world = World::new();
-    world.push(0, parts(&[Route::Member(FOUNDER, About::Slots(b":0\r\n"))], Merge::Sum), "");
-    world.look();
+fn member_that_joins_during_a_keyless_command_is_included() {
+    let mut fixture = Fixture::new();
+    fixture.push(
+        0,
+        parts(&[Route::Member(FIRST_MEMBER, Subject::Slots(b":0\r\n"))], Merge::Sum),
+        "",
+    );
+    fixture.look();
     // Another member joins and takes over a slot.
     let register = Command::Register {
         name: NodeName::new("b").expect("valid name"),
         after: Incarnation(0),
         announced: Box::new(Announcement::of(2, 2, "b:1")),
     };
-    let map = Arc::make_mut(&mut world.view.map);
+    let map = Arc::make_mut(&mut fixture.view.map);
     map.apply(MapIdx(2), 1, &[register]);
-    let newcomer = map.members().last().expect("the member is registered");
+    let new_member = map.members().last().expect("the member is registered");
     let batch = |as_of| Batch { slots: SlotSet::all(), as_of: MapIdx(as_of) };
-    let members = vec![newcomer];
-    map.apply(MapIdx(3), 1, &[Command::SetFilling { batch: batch(2), members, term: 1 }]);
-    let (who, stint) = (newcomer, MapIdx(3));
+    let members = vec![new_member];
+    map.apply(MapIdx(3), 1, &[Command::SetTransferTargets { batch: batch(2), members, term: 1 }]);
+    let (who, stint) = (new_member, MapIdx(3));
     map.apply(
         MapIdx(4),
         1,
-        &[Command::AddReplica { batch: batch(3), by: FOUNDER, who, transfer_id: stint }],
+        &[Command::AddReplica {
+            batch: batch(3),
+            by: FIRST_MEMBER,
+            target: who,
+            transfer_id: stint,
+        }],
     );
     let half = Batch { slots: [Slot::MIN].into_iter().collect(), as_of: MapIdx(4) };
-    map.apply(MapIdx(5), 1, &[Command::HandOver { batch: half, by: FOUNDER, to: newcomer }]);
-    assert!(world.backlog.answer(0, MapIdx(1), Outcome::Elsewhere(MapIdx(5))));
-    world.now = world.now.after(RETRY_EVERY);
-    let mut asked = Vec::new();
-    world.backlog.look(world.now, &world.view, |to, frame| {
-        let (_, number) = place_of(ticket_of(&frame).expect("request frame"));
-        asked.push((to, number));
+    map.apply(MapIdx(5), 1, &[Command::HandOver { batch: half, by: FIRST_MEMBER, to: new_member }]);
+    assert!(fixture.queue.on_reply(0, MapIdx(1), Outcome::NotPrimary(MapIdx(5))));
+    fixture.now = fixture.now.after(RETRY_INTERVAL);
+    let mut forwarded = Vec::new();
+    fixture.queue.poll(fixture.now, &fixture.view, |to, frame| {
+        let (_, number) = connection_and_number_of(ticket_of(&frame).expect("request frame"));
+        forwarded.push((to, number));
     });
-    assert_eq!(asked, [(FOUNDER, 0), (newcomer, 1)]);
-    assert!(world.backlog.answer(1, MapIdx(5), Outcome::Done(b":2\r\n")));
-    assert!(world.backlog.answer(0, MapIdx(5), Outcome::Done(b":3\r\n")));
-    world.leaves(":5\r\n");
+    assert_eq!(forwarded, [(FIRST_MEMBER, 0), (new_member, 1)]);
+    assert!(fixture.queue.on_reply(1, MapIdx(5), Outcome::Done(b":2\r\n")));
+    assert!(fixture.queue.on_reply(0, MapIdx(5), Outcome::Done(b":3\r\n")));
+    fixture.expect_output(":5\r\n");
 }
 
 #[test]
-fn long_answers_beyond_the_limit_of_a_reply_are_not_kept() {
-    let mut world = World::new();
-    let each = Merge::Each(vec![(Merge::AllOk, 1), (Merge::One, 1), (Merge::One, 1)]);
-    world.push(0, parts(&[Route::Slot(Slot::MIN); 3], each), "");
+fn long_part_replies_over_the_reply_limit_are_dropped() {
+    let mut fixture = Fixture::new();
+    let each = Merge::PerCommand(vec![(Merge::AllOk, 1), (Merge::One, 1), (Merge::One, 1)]);
+    fixture.push(0, parts(&[Route::Slot(Slot::MIN); 3], each), "");
     let long = vec![b'+'; crate::limits::REPLY_LEN_MAX + 1];
-    for (number, answer) in (0..).zip([&long[..], &long[..1000], b":1\r\n"]) {
-        world.look();
-        assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(answer)));
+    for (number, reply) in (0..).zip([&long[..], &long[..1000], b":1\r\n"]) {
+        fixture.look();
+        assert!(fixture.queue.on_reply(number, MapIdx(0), Outcome::Done(reply)));
     }
-    world.leaves("*3\r\n+OK\r\n-ERR executed, but the replies would exceed 64 MiB\r\n:1\r\n");
+    fixture
+        .expect_output("*3\r\n+OK\r\n-ERR executed, but the replies would exceed 64 MiB\r\n:1\r\n");
 }
 
 #[test]
-fn a_flush_that_a_member_may_have_done_is_in_doubt_when_it_is_not_asked_again() {
-    let (done, elsewhere) = (Outcome::Done(b"+OK\r\n"), Outcome::Elsewhere(MapIdx(2)));
+fn possibly_applied_flush_is_in_doubt_if_its_retry_times_out() {
+    let (done, elsewhere) = (Outcome::Done(b"+OK\r\n"), Outcome::NotPrimary(MapIdx(2)));
     let cases = [
         (&[(0, done), (1, elsewhere)][..], "-INDOUBT "),
         (&[(1, elsewhere)], "-INDOUBT "),
         (&[(0, Outcome::Done(b"-TRYAGAIN\r\n")), (1, elsewhere)], "-TRYAGAIN "),
     ];
-    for (answers, told) in cases {
-        let mut world = World::new();
-        let members = [Route::Member(FOUNDER, About::Slots(b"+OK\r\n")); 2];
-        world.push(0, parts(&members, Merge::Written(Merge::AllOk.into())), "");
-        world.look();
-        for &(number, outcome) in answers {
-            assert!(world.backlog.answer(number, MapIdx(1), outcome));
+    for (replies, expected) in cases {
+        let mut fixture = Fixture::new();
+        let members = [Route::Member(FIRST_MEMBER, Subject::Slots(b"+OK\r\n")); 2];
+        fixture.push(0, parts(&members, Merge::Written(Merge::AllOk.into())), "");
+        fixture.look();
+        for &(number, outcome) in replies {
+            assert!(fixture.queue.on_reply(number, MapIdx(1), outcome));
         }
-        world.now = world.now.after(HOLD);
-        world.look();
+        fixture.now = fixture.now.after(HOLD_TIMEOUT);
+        fixture.look();
         let mut out = Output::default();
-        world.backlog.leave(&Plain, &mut out);
-        assert!(out.bytes.starts_with(told.as_bytes()), "{}", out.bytes.escape_ascii());
+        fixture.queue.drain_ready(&CodeFormatter, &mut out);
+        assert!(out.bytes.starts_with(expected.as_bytes()), "{}", out.bytes.escape_ascii());
     }
 }
 
 #[test]
-fn a_flush_in_a_transaction_is_not_repeated_after_a_later_write() {
-    let mut world = World::new();
-    let (all, one) = (Route::Member(FOUNDER, About::Slots(b"+OK\r\n")), Route::Slot(Slot::MIN));
-    let mut waits = parts(&[all, one, all], Merge::Each(vec![(Merge::One, 1); 3]));
-    waits.others_mut().expect("parts").set_kinds(&[Kind::Write, Kind::Write, Kind::Read]);
-    world.push(0, waits, "");
-    for (number, by, answer) in [(0, 1, "+OK\r\n"), (1, 0, "+OK\r\n"), (2, 3, ":1\r\n")] {
-        world.now = world.now.after(RETRY_EVERY);
-        world.look();
-        assert_eq!(world.sent, number as usize + 1, "parts are sent one at a time, each once");
-        assert!(world.backlog.answer(number, MapIdx(by), Outcome::Done(answer.as_bytes())));
-        Arc::make_mut(&mut world.view.map).idx.0 += 1;
+fn flush_in_a_transaction_is_not_repeated_after_a_later_write() {
+    let mut fixture = Fixture::new();
+    let (all, one) =
+        (Route::Member(FIRST_MEMBER, Subject::Slots(b"+OK\r\n")), Route::Slot(Slot::MIN));
+    let mut waits = parts(&[all, one, all], Merge::PerCommand(vec![(Merge::One, 1); 3]));
+    waits.scatter_mut().expect("parts").set_kinds(&[Kind::Write, Kind::Write, Kind::Read]);
+    fixture.push(0, waits, "");
+    for (number, by, reply) in [(0, 1, "+OK\r\n"), (1, 0, "+OK\r\n"), (2, 3, ":1\r\n")] {
+        fixture.now = fixture.now.after(RETRY_INTERVAL);
+        fixture.look();
+        assert_eq!(fixture.sent, number as usize + 1, "parts are sent one at a time, each once");
+        assert!(fixture.queue.on_reply(number, MapIdx(by), Outcome::Done(reply.as_bytes())));
+        Arc::make_mut(&mut fixture.view.map).idx.0 += 1;
     }
-    world.leaves("*3\r\n+OK\r\n+OK\r\n:1\r\n");
+    fixture.expect_output("*3\r\n+OK\r\n+OK\r\n:1\r\n");
 }
 
 #[test]
-fn no_write_of_a_transaction_overtakes_one_that_is_sent_again() {
-    let mut world = World::new();
-    world.push(0, parts(&[Route::Slot(Slot::MIN); 2], Merge::Each(vec![(Merge::One, 1); 2])), "");
+fn transaction_write_does_not_overtake_a_retried_write() {
+    let mut fixture = Fixture::new();
+    fixture.push(
+        0,
+        parts(&[Route::Slot(Slot::MIN); 2], Merge::PerCommand(vec![(Merge::One, 1); 2])),
+        "",
+    );
     let done = Outcome::Done(b"+OK\r\n");
     for (sent, (number, outcome)) in
-        (1..).zip([(0, Outcome::Elsewhere(MapIdx(1))), (0, done), (1, done)])
+        (1..).zip([(0, Outcome::NotPrimary(MapIdx(1))), (0, done), (1, done)])
     {
-        world.now = world.now.after(RETRY_EVERY);
-        world.look();
-        assert_eq!(world.sent, sent);
-        assert!(world.backlog.answer(number, MapIdx(0), outcome));
+        fixture.now = fixture.now.after(RETRY_INTERVAL);
+        fixture.look();
+        assert_eq!(fixture.sent, sent);
+        assert!(fixture.queue.on_reply(number, MapIdx(0), outcome));
     }
-    world.leaves("*2\r\n+OK\r\n+OK\r\n");
+    fixture.expect_output("*2\r\n+OK\r\n+OK\r\n");
 }
 
 #[test]
-fn a_member_that_is_behind_is_asked_again_alone() {
-    let mut world = World::new();
-    Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
-    let members = [Route::Member(FOUNDER, About::Slots(b"+OK\r\n")); 2];
-    world.push(0, parts(&members, Merge::Written(Merge::AllOk.into())), "");
-    world.look();
-    assert!(world.backlog.answer(1, MapIdx(2), Outcome::Elsewhere(MapIdx(1))));
-    world.now = world.now.after(RETRY_EVERY);
-    world.look();
-    assert_eq!(world.sent, 3, "a repeated flush on the other member could run after the reply");
+fn only_the_member_with_an_old_map_is_retried() {
+    let mut fixture = Fixture::new();
+    Arc::make_mut(&mut fixture.view.map).idx = MapIdx(2);
+    let members = [Route::Member(FIRST_MEMBER, Subject::Slots(b"+OK\r\n")); 2];
+    fixture.push(0, parts(&members, Merge::Written(Merge::AllOk.into())), "");
+    fixture.look();
+    assert!(fixture.queue.on_reply(1, MapIdx(2), Outcome::NotPrimary(MapIdx(1))));
+    fixture.now = fixture.now.after(RETRY_INTERVAL);
+    fixture.look();
+    assert_eq!(fixture.sent, 3, "a repeated flush on the other member could run after the reply");
     for number in [0, 1] {
-        assert!(world.backlog.answer(number, MapIdx(2), Outcome::Done(b"+OK\r\n")));
+        assert!(fixture.queue.on_reply(number, MapIdx(2), Outcome::Done(b"+OK\r\n")));
     }
-    world.leaves("+OK\r\n");
+    fixture.expect_output("+OK\r\n");
 }
 
 #[test]
-fn a_command_that_has_waited_for_its_transaction_is_tried_though_the_map_has_changed() {
-    let mut world = World::new();
-    let of = [Route::Slot(Slot::MIN), Route::Member(FOUNDER, About::Slots(b":0\r\n"))];
-    world.push(0, parts(&of, Merge::Each(vec![(Merge::One, 1); 2])), "");
-    world.look();
-    Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
-    world.look();
-    world.now = world.now.after(HOLD);
-    assert!(world.backlog.answer(0, MapIdx(0), Outcome::Done(b"+OK\r\n")));
-    world.look();
-    assert!(world.backlog.answer(1, MapIdx(2), Outcome::Done(b":1\r\n")));
-    world.leaves("*2\r\n+OK\r\n:1\r\n");
+fn waiting_transaction_command_is_sent_after_a_map_change() {
+    let mut fixture = Fixture::new();
+    let of = [Route::Slot(Slot::MIN), Route::Member(FIRST_MEMBER, Subject::Slots(b":0\r\n"))];
+    fixture.push(0, parts(&of, Merge::PerCommand(vec![(Merge::One, 1); 2])), "");
+    fixture.look();
+    Arc::make_mut(&mut fixture.view.map).idx = MapIdx(2);
+    fixture.look();
+    fixture.now = fixture.now.after(HOLD_TIMEOUT);
+    assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::Done(b"+OK\r\n")));
+    fixture.look();
+    assert!(fixture.queue.on_reply(1, MapIdx(2), Outcome::Done(b":1\r\n")));
+    fixture.expect_output("*2\r\n+OK\r\n:1\r\n");
 }
 
 #[test]
-fn a_member_that_has_copies_alone_is_asked_about_itself_and_not_about_slots() {
-    let mut world = World::new();
-    let map = Arc::make_mut(&mut world.view.map);
+fn backup_only_member_gets_node_requests_but_no_slot_requests() {
+    let mut fixture = Fixture::new();
+    let map = Arc::make_mut(&mut fixture.view.map);
     let (name, announced) =
         (NodeName::new("b").expect("valid name"), Box::new(Announcement::of(2, 2, "b:1")));
     map.apply(MapIdx(2), 1, &[Command::Register { name, after: Incarnation(0), announced }]);
     let other = map.members().last().expect("the member is registered");
-    let ask = |world: &mut World, number, about| {
-        world.push(number, parts(&[Route::Member(other, about)], Merge::Concatenate), "");
-        world.backlog.look(world.now, &world.view, |_, _| world.sent += 1);
-        world.leaves(if world.sent == 0 { "*0\r\n" } else { "" });
-        world.sent
+    let request = |fixture: &mut Fixture, number, subject| {
+        fixture.push(number, parts(&[Route::Member(other, subject)], Merge::Concatenate), "");
+        fixture.queue.poll(fixture.now, &fixture.view, |_, _| fixture.sent += 1);
+        fixture.expect_output(if fixture.sent == 0 { "*0\r\n" } else { "" });
+        fixture.sent
     };
-    assert_eq!(ask(&mut world, 0, About::Itself), 0, "a member without replicas is skipped");
+    assert_eq!(request(&mut fixture, 0, Subject::Node), 0, "a member without replicas is skipped");
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(2) };
-    let fill = Command::SetFilling { batch, members: vec![other], term: 1 };
-    Arc::make_mut(&mut world.view.map).apply(MapIdx(3), 1, &[fill]);
-    assert_eq!(ask(&mut world, 9, About::Slots(b"*0\r\n")), 0);
-    assert_eq!(ask(&mut world, 18, About::Itself), 1);
+    let fill = Command::SetTransferTargets { batch, members: vec![other], term: 1 };
+    Arc::make_mut(&mut fixture.view.map).apply(MapIdx(3), 1, &[fill]);
+    assert_eq!(request(&mut fixture, 9, Subject::Slots(b"*0\r\n")), 0);
+    assert_eq!(request(&mut fixture, 18, Subject::Node), 1);
 }
 
 #[test]
-fn nobody_is_taken_to_have_no_slots_by_a_map_that_is_known_to_be_old() {
-    let mut world = World::new();
-    let without_slots = Member { node: NodeId(2), ..FOUNDER };
-    let members = [FOUNDER, without_slots].map(|it| Route::Member(it, About::Slots(b":0\r\n")));
-    world.push(0, parts(&members, Merge::Sum), "");
-    world.look();
-    assert!(world.backlog.answer(0, MapIdx(1), Outcome::Elsewhere(MapIdx(3))));
-    world.look();
+fn member_is_not_skipped_based_on_a_stale_map() {
+    let mut fixture = Fixture::new();
+    let without_slots = Member { node: NodeId(2), ..FIRST_MEMBER };
+    let members =
+        [FIRST_MEMBER, without_slots].map(|it| Route::Member(it, Subject::Slots(b":0\r\n")));
+    fixture.push(0, parts(&members, Merge::Sum), "");
+    fixture.look();
+    assert!(fixture.queue.on_reply(0, MapIdx(1), Outcome::NotPrimary(MapIdx(3))));
+    fixture.look();
     // In the next map, the first member has no slots and the second member has them all.
-    let map = Arc::make_mut(&mut world.view.map);
+    let map = Arc::make_mut(&mut fixture.view.map);
     let (name, announced) =
         (NodeName::new("b").expect("valid name"), Box::new(Announcement::of(2, 2, "b:1")));
     let commands = [
         Command::Register { name, after: Incarnation(0), announced },
-        Command::DeclareDead { member: FOUNDER, term: None },
+        Command::DeclareDead { member: FIRST_MEMBER, term: None },
         Command::Reset {
             batch: Batch { slots: SlotSet::all(), as_of: MapIdx(2) },
             to: without_slots,
@@ -488,104 +519,105 @@ fn nobody_is_taken_to_have_no_slots_by_a_map_that_is_known_to_be_old() {
     ];
     map.apply(MapIdx(2), 1, &commands);
     assert_eq!(map.slot(Slot::MIN).primary, Some(without_slots));
-    world.look();
-    world.leaves("");
+    fixture.look();
+    fixture.expect_output("");
 }
 
 /// Returns a session with `count` forwarded reads in flight.
-fn reading(world: &mut World, count: u32) -> Session {
-    (0..count).for_each(|number| world.push(number, Waits::Others(asked(false)), ""));
-    world.look();
+fn session_with_reads(fixture: &mut Fixture, count: u32) -> Session {
+    (0..count).for_each(|number| fixture.push(number, Dependency::Peers(forwarded(false)), ""));
+    fixture.look();
     let mut session = Session::http();
-    session.backlog = Some(Box::new(std::mem::take(&mut world.backlog)));
+    session.reply_queue = Some(Box::new(std::mem::take(&mut fixture.queue)));
     session
 }
 
 #[test]
-fn answers_that_a_client_does_not_take_are_dropped_and_asked_for_in_their_turn() {
-    let (mut world, held, value) = (World::new(), BufferBudget::default(), vec![b'v'; 3 << 20]);
-    let mut session = reading(&mut world, 30);
+fn replies_for_a_slow_client_are_dropped_and_refetched_in_order() {
+    let (mut fixture, budget, value) =
+        (Fixture::new(), BufferBudget::default(), vec![b'v'; 3 << 20]);
+    let mut session = session_with_reads(&mut fixture, 30);
     for number in 0..30 {
-        assert!(session.answered(number, MapIdx(0), Outcome::Done(&value), &held));
+        assert!(session.on_peer_reply(number, MapIdx(0), Outcome::Done(&value), &budget));
     }
-    assert_eq!(held.bytes() + FREE_LEN_MAX, 2 * value.len());
-    world.backlog = *session.backlog.take().expect("replies are pending");
-    world.now = world.now.after(10 * ACK_TIMEOUT);
+    assert_eq!(budget.bytes() + FREE_LEN_MAX, 2 * value.len());
+    fixture.queue = *session.reply_queue.take().expect("replies are pending");
+    fixture.now = fixture.now.after(10 * ACK_TIMEOUT);
     for number in 2..30 {
-        world.backlog.resume(Resume::Next, world.now, || true);
-        world.look();
-        assert_eq!(world.sent, 30 + number as usize - 1, "requests are resent one at a time");
-        assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(b"")));
+        fixture.queue.resume(Resume::Next, fixture.now, || true);
+        fixture.look();
+        assert_eq!(fixture.sent, 30 + number as usize - 1, "requests are resent one at a time");
+        assert!(fixture.queue.on_reply(number, MapIdx(0), Outcome::Done(b"")));
     }
     let mut out = Output::default();
-    world.backlog.leave(&Plain, &mut out);
-    assert!(out.bytes.len() == 2 * value.len() && world.backlog.held_len() == 0);
+    fixture.queue.drain_ready(&CodeFormatter, &mut out);
+    assert!(out.bytes.len() == 2 * value.len() && fixture.queue.buffered_len() == 0);
 }
 
 #[test]
-fn when_all_connections_hold_too_much_one_keeps_its_next_answer() {
-    let (mut world, held, value) = (World::new(), BufferBudget::new(0), vec![b'v'; 1 << 20]);
-    let mut sessions = [(); 2].map(|()| reading(&mut world, 2));
+fn one_connection_keeps_its_next_reply_when_the_budget_is_full() {
+    let (mut fixture, budget, value) = (Fixture::new(), BufferBudget::new(0), vec![b'v'; 1 << 20]);
+    let mut sessions = [(); 2].map(|()| session_with_reads(&mut fixture, 2));
     for (session, count) in sessions.iter_mut().zip([1, 0]) {
         for number in 0..2 {
-            assert!(session.answered(number, MapIdx(0), Outcome::Done(&value), &held));
+            assert!(session.on_peer_reply(number, MapIdx(0), Outcome::Done(&value), &budget));
         }
-        assert_eq!(session.held, count * value.len());
+        assert_eq!(session.buffered_len, count * value.len());
     }
 }
 
 #[test]
-fn a_request_that_is_put_off_waits_for_room_but_not_for_ever() {
-    let mut world = World::new();
-    world.push(0, Waits::Others(asked(true)), "");
-    world.look();
-    assert!(world.backlog.answer(0, MapIdx(0), Outcome::Later));
-    world.backlog.resume(Resume::Next, world.now, || true);
-    world.look();
+fn deferred_request_times_out_without_capacity() {
+    let mut fixture = Fixture::new();
+    fixture.push(0, Dependency::Peers(forwarded(true)), "");
+    fixture.look();
+    assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::RetryLater));
+    fixture.queue.resume(Resume::Next, fixture.now, || true);
+    fixture.look();
     // The client does not read for a long time.
-    world.now = world.now.after(2 * reservation::PATIENCE);
-    let end = world.now.after(reservation::PATIENCE);
-    while world.now <= end {
-        world.leaves("");
-        world.backlog.resume(Resume::Next, world.now, || false);
-        world.look();
-        world.now = world.now.after(HOLD);
+    fixture.now = fixture.now.after(2 * reservation::DEFERRAL_TIMEOUT);
+    let end = fixture.now.after(reservation::DEFERRAL_TIMEOUT);
+    while fixture.now <= end {
+        fixture.expect_output("");
+        fixture.queue.resume(Resume::Next, fixture.now, || false);
+        fixture.look();
+        fixture.now = fixture.now.after(HOLD_TIMEOUT);
     }
-    world.leaves("-TRYAGAIN ;");
-    assert_eq!(world.sent, 1);
+    fixture.expect_output("-TRYAGAIN ;");
+    assert_eq!(fixture.sent, 1);
 }
 
 #[test]
-fn nothing_of_a_transaction_overtakes_a_command_that_may_be_put_off() {
-    let mut world = World::new();
+fn transaction_does_not_overtake_a_deferrable_command() {
+    let mut fixture = Fixture::new();
     let [one, other] = [Slot::MIN, Slot::of_key(b"k")].map(Route::Slot);
-    let mut waits = parts(&[one, one, one, other], Merge::Each(vec![(Merge::One, 1); 4]));
+    let mut waits = parts(&[one, one, one, other], Merge::PerCommand(vec![(Merge::One, 1); 4]));
     let kinds = [Kind::Write, Kind::Read, Kind::Write, Kind::Write];
-    waits.others_mut().expect("the entry is a forwarded request").set_kinds(&kinds);
-    world.push(0, waits, "");
+    waits.scatter_mut().expect("the entry is a forwarded request").set_kinds(&kinds);
+    fixture.push(0, waits, "");
     let done = Outcome::Done(b":1;");
     for (sent, number, outcome) in
-        [(2, 0, done), (3, 3, done), (3, 1, Outcome::Later), (4, 1, done), (5, 2, done)]
+        [(2, 0, done), (3, 3, done), (3, 1, Outcome::RetryLater), (4, 1, done), (5, 2, done)]
     {
-        world.backlog.resume(Resume::Next, world.now, || true);
-        world.look();
-        assert_eq!(world.sent, sent);
-        assert!(world.backlog.answer(number, MapIdx(0), outcome));
-        world.now = world.now.after(HOLD);
+        fixture.queue.resume(Resume::Next, fixture.now, || true);
+        fixture.look();
+        assert_eq!(fixture.sent, sent);
+        assert!(fixture.queue.on_reply(number, MapIdx(0), outcome));
+        fixture.now = fixture.now.after(HOLD_TIMEOUT);
     }
-    world.leaves("*4\r\n:1;:1;:1;:1;");
+    fixture.expect_output("*4\r\n:1;:1;:1;:1;");
 }
 
 #[test]
-fn of_many_parts_some_are_under_way_at_a_time() {
+fn parts_in_flight_are_limited_by_the_window() {
     const COUNT: u32 = 3000;
-    let mut world = World::new();
-    world.push(0, parts(&[Route::Slot(Slot::MIN); COUNT as usize], Merge::Sum), "");
+    let mut fixture = Fixture::new();
+    fixture.push(0, parts(&[Route::Slot(Slot::MIN); COUNT as usize], Merge::Sum), "");
     for number in 0..COUNT {
-        world.look();
-        assert_eq!(world.sent, (number + 1024).min(COUNT) as usize);
-        assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(b":1\r\n")));
-        world.now = world.now.after(Duration::from_millis(3));
+        fixture.look();
+        assert_eq!(fixture.sent, (number + 1024).min(COUNT) as usize);
+        assert!(fixture.queue.on_reply(number, MapIdx(0), Outcome::Done(b":1\r\n")));
+        fixture.now = fixture.now.after(Duration::from_millis(3));
     }
-    world.leaves(":3000\r\n");
+    fixture.expect_output(":3000\r\n");
 }

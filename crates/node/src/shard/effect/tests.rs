@@ -16,10 +16,10 @@ fn deadlines_of(prng: &mut Prng) -> Deadlines {
 }
 
 #[test]
-fn what_was_changed_is_read_as_it_was() {
+fn effects_round_trip() {
     let types = ContentTypes::default();
     let known =
-        types.keep(Some(b"text/css"), Some(b"br")).expect("the content type is short enough");
+        types.intern(Some(b"text/css"), Some(b"br")).expect("the content type is short enough");
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
         let clock = UnixTime(prng.below(1 << 42));
@@ -78,7 +78,7 @@ fn what_was_changed_is_read_as_it_was() {
             }
         }
         let bytes = writer.finish();
-        check_glances(&bytes, &expected, seed);
+        check_partial_decoders(&bytes, &expected, seed);
         assert_eq!(read(&bytes), Ok((clock, expected.into())), "seed {seed}");
         for len in 0..bytes.len() {
             // A truncated effect is either invalid or decodes to a prefix of the changes.
@@ -91,16 +91,16 @@ fn what_was_changed_is_read_as_it_was() {
 }
 
 /// Checks the functions that inspect an effect without fully decoding it.
-fn check_glances(bytes: &[u8], changes: &[Effect<'_>], seed: u64) {
+fn check_partial_decoders(bytes: &[u8], changes: &[Effect<'_>], seed: u64) {
     let hashes = HashSeed::new(seed);
     let first = changes.first().and_then(Effect::key).map(|it| (NamespaceId(0), hashes.hash(it)));
     assert_eq!(first_key(bytes, hashes), first, "seed {seed}");
     let writes = |it: &&Effect<'_>| matches!(it, Effect::Put { .. } | Effect::Touch { .. });
-    assert_eq!(written(bytes), changes.iter().filter(writes).count(), "seed {seed}");
+    assert_eq!(write_count(bytes), changes.iter().filter(writes).count(), "seed {seed}");
 }
 
 #[test]
-fn what_is_no_operation_is_refused() {
+fn malformed_effects_are_rejected() {
     let put = |content_type: &[u8], kind: u8, version: u64| {
         let mut out = vec![0; 8];
         out.extend_from_slice(&[PUT, 0]);

@@ -19,7 +19,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now, UnixTime};
 
 use super::super::{Key, ShardState};
-use super::{Copied, Touched, hash_of};
+use super::{Replication, Touched, hash_of};
 use crate::shard::effect::Writer;
 
 /// Key hash of a no-op operation. It matches no key and differs from the value that stands for all
@@ -31,7 +31,7 @@ pub(super) fn modes_of(map: &Map) -> Vec<(NamespaceId, AckMode)> {
     map.acks().filter(|(_, ack)| *ack != AckMode::Strict).collect()
 }
 
-impl Copied {
+impl Replication {
     /// Returns the acknowledgment mode of a namespace. `None`, which stands for several namespaces
     /// or an unknown one, counts as strict.
     #[inline]
@@ -61,7 +61,8 @@ impl ShardState {
     /// [`Admission`], which gives the reason and how to proceed.
     #[inline]
     pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
-        self.copied().map_or(Ok(()), |copied| copied.replicas.may_write(slot, now.instant))
+        self.replication()
+            .map_or(Ok(()), |replication| replication.replicas.may_write(slot, now.instant))
     }
 
     /// Checks whether a read-only request on `slot` can execute at `now`. `namespace` is the
@@ -77,10 +78,12 @@ impl ShardState {
         namespace: Option<NamespaceId>,
         now: Now,
     ) -> Result<(), Admission> {
-        let Some(copied) = self.copied() else { return Ok(()) };
-        match copied.ack_of(namespace) {
-            AckMode::Strict => copied.replicas.may_read(slot, now.instant),
-            AckMode::Relaxed | AckMode::Confirm => copied.replicas.may_serve(slot, now.instant),
+        let Some(replication) = self.replication() else { return Ok(()) };
+        match replication.ack_of(namespace) {
+            AckMode::Strict => replication.replicas.may_read(slot, now.instant),
+            AckMode::Relaxed | AckMode::Confirm => {
+                replication.replicas.may_serve(slot, now.instant)
+            }
         }
     }
 
@@ -97,18 +100,18 @@ impl ShardState {
         namespace: Option<NamespaceId>,
         keys: &[Key<'_>],
     ) -> Option<Seq> {
-        let copied = self.copied()?;
+        let replication = self.replication()?;
         let gate = match keys {
-            [key] => copied.replicas.gate(slot, &[hash_of(key.at.hash)]),
-            [] => copied.replicas.gate(slot, &[0]),
+            [key] => replication.replicas.gate(slot, &[hash_of(key.at.hash)]),
+            [] => replication.replicas.gate(slot, &[0]),
             keys => {
                 let hashes: Vec<u64> = keys.iter().map(|key| hash_of(key.at.hash)).collect();
-                copied.replicas.gate(slot, &hashes)
+                replication.replicas.gate(slot, &hashes)
             }
         };
         let waits = |_: &Seq| {
-            copied.ack_of(namespace) != AckMode::Relaxed
-                || copied.replicas.is_lagging(slot, copied.now)
+            replication.ack_of(namespace) != AckMode::Relaxed
+                || replication.replicas.is_lagging(slot, replication.now)
         };
         gate.filter(waits)
     }
@@ -119,55 +122,58 @@ impl ShardState {
         self.log.begin(now);
         let clock_us = self.log.now_of(slot, now).unix_micros;
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
-        let copied = self.copied_mut()?;
-        if copied.ack_of(namespace) != AckMode::Confirm || !copied.replicas.is_followed(slot) {
+        let replication = self.replication_mut()?;
+        if replication.ack_of(namespace) != AckMode::Confirm
+            || !replication.replicas.has_followers(slot)
+        {
             return None;
         }
-        if copied.replicas.last_unsent(slot).is_none() {
+        if replication.replicas.last_unsent(slot).is_none() {
             let writer = Writer::new(UnixTime(clock_us / 1000));
             let stamp = Stamp { clock_us, version };
-            copied.take(slot, writer, Touched::One(TOUCHES_NOTHING), stamp);
+            replication.append_operation(slot, writer, Touched::One(TOUCHES_NOTHING), stamp);
         }
-        let last = copied.replicas.last(slot);
-        (last > copied.replicas.commit(slot)).then_some(last)
+        let last = replication.replicas.last(slot);
+        (last > replication.replicas.commit(slot)).then_some(last)
     }
 
     /// Returns whether the result of `probe` must be confirmed before it is returned to the client.
     #[inline]
-    pub(in crate::shard) fn must_confirm(&self, copied: &Copied, probe: &Probe) -> bool {
-        !copied.is_all_strict() && copied.confirms(self.shard.namespace_of(probe))
+    pub(in crate::shard) fn must_confirm(&self, replication: &Replication, probe: &Probe) -> bool {
+        !replication.is_all_strict() && replication.confirms(self.store.namespace_of(probe))
     }
 
     /// Grants a hot-key lease on a read of `slot`. See
-    /// [`ringhold_cluster::replication::Replicas::lend`].
-    pub fn lend(&mut self, slot: Slot, now: Now) -> Option<Duration> {
-        self.copied_mut()?.replicas.lend(slot, now.instant)
+    /// [`ringhold_cluster::replication::Replicas::grant_hot_key_lease`].
+    pub fn grant_hot_key_lease(&mut self, slot: Slot, now: Now) -> Option<Duration> {
+        self.replication_mut()?.replicas.grant_hot_key_lease(slot, now.instant)
     }
 
     /// Records that a write is waiting for hot-key leases to end. See
-    /// [`ringhold_cluster::replication::Replicas::recall`].
+    /// [`ringhold_cluster::replication::Replicas::recall_hot_key_leases`].
     pub fn recall(&mut self, slot: Slot, now: Now, is_new: bool) {
-        if let Some(copied) = self.copied_mut() {
-            copied.replicas.recall(slot, now.instant, is_new);
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.recall_hot_key_leases(slot, now.instant, is_new);
         }
     }
 
     /// Stops granting hot-key leases while a command walks all slots.
-    pub fn suspend_loans(&mut self, now: Now) {
-        if let Some(copied) = self.copied_mut() {
-            copied.replicas.suspend_loans(now.instant);
+    pub fn suspend_hot_key_leases(&mut self, now: Now) {
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.suspend_hot_key_leases(now.instant);
         }
     }
 
     /// Queues a reply until `gate` commits. See [`ringhold_cluster::replication::Replicas::wait`].
     pub fn wait(&mut self, slot: Slot, gate: Seq, ticket: Ticket, is_write: bool) {
-        if let Some(copied) = self.copied_mut() {
-            copied.replicas.wait(slot, gate, (ticket, is_write), &mut copied.out);
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.wait(slot, gate, (ticket, is_write), &mut replication.out);
         }
     }
 
     /// Removes a waiting reply from the queue and returns whether it was queued.
-    pub fn give_up(&mut self, slot: Slot, ticket: Ticket) -> bool {
-        self.copied_mut().is_some_and(|copied| copied.replicas.give_up(slot, ticket))
+    pub fn cancel_wait(&mut self, slot: Slot, ticket: Ticket) -> bool {
+        self.replication_mut()
+            .is_some_and(|replication| replication.replicas.cancel_wait(slot, ticket))
     }
 }

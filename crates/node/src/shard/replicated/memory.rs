@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use ringhold_cluster::replication::message::{Body, Message, Written};
+use ringhold_cluster::replication::message::{Body, EntryVersion, Message};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::Shard;
@@ -21,14 +21,14 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::super::ShardState;
-use super::Copies;
+use super::ReplicaStore;
 use crate::shard::effect;
 
 /// Evictions are requested from other primaries when the local primary slots hold less than this
 /// many quarters of their share.
-const OWN_QUARTERS_MIN: u64 = 3;
+const PRIMARY_QUARTERS_MIN: u64 = 3;
 /// Maximum number of segments per shard and tick whose entries are nominated for eviction.
-const SEGMENTS_NAMED_MAX: usize = 8;
+const SEGMENTS_NOMINATED_MAX: usize = 8;
 /// Base number of eviction attempts per message. One more is allowed per [`EVICTED_LEN_MIN`] bytes
 /// needed.
 const EVICTIONS_MIN: u64 = 8;
@@ -39,26 +39,28 @@ const EVICTED_LEN_MIN: u64 = 4096;
 /// Returns an upper bound on the memory that the operations in `message` need in `shard`, or `None`
 /// if it has no operations.
 #[inline]
-fn need_of(shard: &Shard, message: &Message) -> Option<u64> {
+fn memory_needed(shard: &Shard, message: &Message) -> Option<u64> {
     let (count, len) = if let Body::Replicate { operations, .. }
     | Body::Fetched { operations, .. } = &message.body
     {
         let lens = operations.iter().map(|operation| operation.effect.len());
         (operations.len(), lens.sum())
     } else if let Body::TransferPart { effect, .. } = &message.body {
-        (effect::written(effect), effect.len())
+        (effect::write_count(effect), effect.len())
     } else {
         return None;
     };
-    (count > 0).then(|| shard.need_of_copies(message.slot, count, len))
+    (count > 0).then(|| shard.backup_bytes_needed(message.slot, count, len))
 }
 
-impl Copies<'_, '_> {
+impl ReplicaStore<'_, '_> {
     /// Returns whether `message` can be applied without evicting anything.
     #[inline]
     pub(super) fn is_ready_for(&self, message: &Message) -> bool {
-        match need_of(self.shard, message) {
-            Some(need) => *self.lacking == 0 && self.shard.is_ready_for_copies(message.slot, need),
+        match memory_needed(self.shard, message) {
+            Some(need) => {
+                *self.needed_len == 0 && self.shard.is_ready_for_replicated(message.slot, need)
+            }
             None => !matches!(message.body, Body::Room { .. }),
         }
     }
@@ -66,26 +68,28 @@ impl Copies<'_, '_> {
 
 impl ShardState {
     /// Handles a message that needs memory to be freed first, or that requests evictions.
-    pub(super) fn receive_with_room(&mut self, now: Now, from: Member, message: &Message) {
+    pub(super) fn receive_with_eviction(&mut self, now: Now, from: Member, message: &Message) {
         if let Body::Room { entries } = &message.body {
-            return self.give_room(now, (message.slot, from), entries);
+            return self.evict_nominated(now, (message.slot, from), entries);
         }
-        self.make_room_for_copies(now, message);
-        self.with_copies(now, |replicas, store, out| {
+        self.free_memory_for_replicas(now, message);
+        self.with_replication(now, |replicas, store, out| {
             replicas.receive(now.instant, (from, message), store, out);
         });
     }
 
     /// Evicts entries until the operations in `message` fit, or the attempts are used up.
-    fn make_room_for_copies(&mut self, now: Now, message: &Message) {
-        let Some(need) = need_of(&self.shard, message) else { return };
-        let need = need.max(self.copied_mut().map_or(0, |copied| mem::take(&mut copied.lacking)));
+    fn free_memory_for_replicas(&mut self, now: Now, message: &Message) {
+        let Some(need) = memory_needed(&self.store, message) else { return };
+        let need = need.max(
+            self.replication_mut().map_or(0, |replication| mem::take(&mut replication.needed_len)),
+        );
         for _ in 0..EVICTIONS_MIN + need / EVICTED_LEN_MIN {
-            if self.shard.is_ready_for_copies(message.slot, need) {
+            if self.store.is_ready_for_replicated(message.slot, need) {
                 return;
             }
-            if let Some(copied) = self.copied_mut() {
-                copied.note_crowded();
+            if let Some(replication) = self.replication_mut() {
+                replication.note_memory_pressure();
             }
             if !self.evict_one(now) {
                 return;
@@ -95,57 +99,63 @@ impl ShardState {
     }
 
     /// Requests evictions from other primaries if memory is full and their data exceeds its share.
-    pub(super) fn ask_for_room(&mut self) {
-        let evicted = self.shard.work().evicted;
-        let Some(copied) = self.copied_mut() else { return };
-        let is_crowded = mem::take(&mut copied.is_crowded);
-        if mem::replace(&mut copied.evicted, evicted) == evicted && !is_crowded {
+    pub(super) fn request_evictions(&mut self) {
+        let evicted = self.store.work().evicted;
+        let Some(replication) = self.replication_mut() else { return };
+        let is_under_pressure = mem::take(&mut replication.is_under_pressure);
+        if mem::replace(&mut replication.evicted, evicted) == evicted && !is_under_pressure {
             return;
         }
-        let halves = self.shard.halves();
-        let Some(copied) = self.copied_mut() else { return };
-        let map = Arc::clone(&copied.replicas.view().map);
-        if copied.parts.0 != map.idx {
-            copied.parts = (map.idx, copied.replicas.parts());
+        let halves = self.store.usage_by_role();
+        let Some(replication) = self.replication_mut() else { return };
+        let map = Arc::clone(&replication.replicas.view().map);
+        if replication.slot_counts.0 != map.idx {
+            replication.slot_counts = (map.idx, replication.replicas.role_counts());
         }
-        let (own, copies) = copied.parts.1;
-        let part = (halves.own + halves.copies).saturating_mul(own) / (own + copies).max(1);
-        let mut missing = (part / 4 * OWN_QUARTERS_MIN).saturating_sub(halves.own);
-        let mut named: BTreeMap<Slot, Vec<Written>> = BTreeMap::new();
-        for _ in 0..SEGMENTS_NAMED_MAX {
+        let (primary_slots, backup_slots) = replication.slot_counts.1;
+        let share = (halves.primary_bytes + halves.backup_bytes).saturating_mul(primary_slots)
+            / (primary_slots + backup_slots).max(1);
+        let mut missing = (share / 4 * PRIMARY_QUARTERS_MIN).saturating_sub(halves.primary_bytes);
+        let mut nominated: BTreeMap<Slot, Vec<EntryVersion>> = BTreeMap::new();
+        for _ in 0..SEGMENTS_NOMINATED_MAX {
             if missing == 0 {
                 break;
             }
-            let len = self.shard.name_oldest_copies(missing, |namespace, at, version| {
-                let entry = Written { namespace, hash: at.hash, version };
-                named.entry(at.slot).or_default().push(entry);
+            let len = self.store.offer_oldest_backup_entries(missing, |namespace, at, version| {
+                let entry = EntryVersion { namespace, hash: at.hash, version };
+                nominated.entry(at.slot).or_default().push(entry);
             });
             missing = missing.saturating_sub(len);
         }
-        let Some(copied) = self.copied_mut() else { return };
-        for (slot, entries) in named {
+        let Some(replication) = self.replication_mut() else { return };
+        for (slot, entries) in nominated {
             let primary = map.slot(slot).primary;
-            if let Some(primary) = primary.filter(|_| !copied.is_primary(slot)) {
+            if let Some(primary) = primary.filter(|_| !replication.is_primary(slot)) {
                 mark("room.asked");
                 let body = Body::Room { entries };
-                copied.out.messages.push((primary, Message { slot, body }));
+                replication.out.messages.push((primary, Message { slot, body }));
             }
         }
     }
 
     /// Evicts the entries of `slot` that the replica `from` nominated, unless they are in use.
-    fn give_room(&mut self, now: Now, (slot, from): (Slot, Member), named: &[Written]) {
-        let Some(copied) = self.copied() else { return };
-        let config = copied.replicas.view().map.slot(slot);
-        let has_copy = config.isr.contains(&from) || config.transfer_id_of(from).is_some();
-        if !has_copy || !copied.replicas.has(slot) {
+    fn evict_nominated(
+        &mut self,
+        now: Now,
+        (slot, from): (Slot, Member),
+        nominated: &[EntryVersion],
+    ) {
+        let Some(replication) = self.replication() else { return };
+        let config = replication.replicas.view().map.slot(slot);
+        let is_replica = config.isr.contains(&from) || config.transfer_id_of(from).is_some();
+        if !is_replica || !replication.replicas.has(slot) {
             return;
         }
         self.log.begin(now);
         self.begin_step(slot);
-        for &Written { namespace, hash, version } in named {
+        for &EntryVersion { namespace, hash, version } in nominated {
             let at = KeyHash { slot, hash };
-            if self.shard.evict_named((namespace, at), version, &mut self.log) {
+            if self.store.evict_offered((namespace, at), version, &mut self.log) {
                 mark("room.given");
             }
         }

@@ -5,7 +5,7 @@ use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::Leases;
 use ringhold_cluster::map::{
-    AckMode, ClusterId, FOUNDER, Founding, Map, NamespaceRecord, Settings,
+    AckMode, BootstrapParams, ClusterId, FIRST_MEMBER, Map, NamespaceRecord, Settings,
 };
 use ringhold_cluster::replication::Admission;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
@@ -19,7 +19,7 @@ use ringhold_types::time::Duration;
 
 use super::super::Key;
 use super::*;
-use crate::shard::content_types::OwnContentType;
+use crate::shard::content_types::OwnedContentType;
 use crate::shard::invalidation::Invalidations;
 
 const SEED: u64 = 5;
@@ -45,7 +45,7 @@ fn shard() -> (ShardState, Arc<ContentTypes>) {
     let leases = Arc::new(Leases::default());
     let view = View { map: Arc::new(Map::unknown()), me: Member::default(), leases };
     let types = Arc::new(ContentTypes::default());
-    shard.copy(Replicas::new(Arc::new(view), 0, 1), Arc::clone(&types));
+    shard.enable_replication(Replicas::new(Arc::new(view), 0, 1), Arc::clone(&types));
     (shard, types)
 }
 
@@ -72,19 +72,19 @@ fn value_of(lookup: Lookup<'_>) -> Option<(Vec<u8>, Version, Deadlines)> {
     Some((bytes, entry.version(), entry.deadlines()))
 }
 
-fn apply(shard: &mut ShardState, slot: Slot, effect: &[u8]) -> Result<(), Refused> {
+fn apply(shard: &mut ShardState, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
     let mut result = Ok(());
-    shard.with_copies(START, |_, store, _| result = store.apply(slot, effect));
+    shard.with_replication(START, |_, store, _| result = store.apply(slot, effect));
     result
 }
 
 #[test]
-fn a_walk_makes_an_equal_copy() {
+fn scan_produces_an_identical_replica() {
     let (mut from, types) = shard();
     let (mut to, other_types) = shard();
     // Make the same content type get a different id on the target.
-    other_types.keep(Some(b"first/other"), None).expect("the content type is short enough");
-    let css = types.keep(Some(b"text/css"), None).expect("the content type is short enough");
+    other_types.intern(Some(b"first/other"), None).expect("the content type is short enough");
+    let css = types.intern(Some(b"text/css"), None).expect("the content type is short enough");
     let mut prng = Prng::new(1);
     let slot = Slot::of_key(b"{s}");
     let names: Vec<(u16, String)> =
@@ -103,10 +103,10 @@ fn a_walk_makes_an_equal_copy() {
             .expect("enough memory is free");
     }
     let mut cursor = None;
-    let (mut steps, mut together) = (0, 0);
+    let (mut steps, mut changes_max) = (0, 0);
     loop {
         let mut effects = Vec::new();
-        from.with_copies(START, |_, store, _| {
+        from.with_replication(START, |_, store, _| {
             cursor = store.scan(slot, cursor, &mut |effect| effects.push(effect));
         });
         let len: usize = effects.iter().map(|effect| effect.len()).sum();
@@ -119,9 +119,9 @@ fn a_walk_makes_an_equal_copy() {
             };
             let len: usize = changes[..before_last].iter().map(value_len).sum();
             assert!(len < PART_LEN, "parts are small: {len}");
-            together = together.max(changes.len());
+            changes_max = changes_max.max(changes.len());
         }
-        to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
+        to.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Backup));
         effects
             .iter()
             .for_each(|effect| apply(&mut to, slot, effect).expect("enough memory is free"));
@@ -131,21 +131,21 @@ fn a_walk_makes_an_equal_copy() {
         }
     }
     assert!(steps > 5, "the scan takes several steps");
-    assert!(together > 5, "entries are batched");
+    assert!(changes_max > 5, "entries are batched");
     for (number, (namespace, name)) in names.iter().enumerate() {
         let key = key(*namespace, name.as_bytes());
         let there = value_of(to.peek(key, START));
         assert!(there.is_some() && there == value_of(from.peek(key, START)), "{name}");
         let Lookup::Hit(entry) = to.peek(key, START) else { panic!("the entry exists") };
         assert_eq!(entry.client_flags(), 7);
-        let own = OwnContentType::of(entry.content_type());
+        let own = OwnedContentType::of(entry.content_type());
         let text = other_types.text(own.borrow()).into_owned();
         assert_eq!(text, if number % 2 == 0 { &b"text/css"[..] } else { b"" });
     }
     // The target has the source's latest version, so its later writes get higher versions.
     let stamp = |shard: &mut ShardState| {
         let mut stamp = Stamp::default();
-        shard.with_copies(START, |_, store, _| stamp = store.stamp(slot));
+        shard.with_replication(START, |_, store, _| stamp = store.stamp(slot));
         stamp
     };
     assert_eq!(stamp(&mut to).version, stamp(&mut from).version);
@@ -154,10 +154,10 @@ fn a_walk_makes_an_equal_copy() {
 }
 
 #[test]
-fn an_operation_is_done_whole_or_not_at_all() {
+fn operation_is_applied_atomically() {
     let (mut to, types) = shard();
     let slot = Slot::of_key(b"{s}");
-    to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
+    to.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Backup));
     let value = vec![b'x'; 3000];
     let operation = |numbers: std::ops::Range<u32>| {
         let mut writer = Writer::new(START.unix());
@@ -179,11 +179,11 @@ fn an_operation_is_done_whole_or_not_at_all() {
     for number in 0..200 {
         match apply(&mut to, slot, &operation(number * 30..number * 30 + 30)) {
             Ok(()) => {}
-            Err(Refused::NoRoom) => {
+            Err(ApplyError::OutOfMemory) => {
                 refused = Some(number);
                 break;
             }
-            Err(Refused::Malformed) => panic!("operation {number} was partly applied"),
+            Err(ApplyError::Malformed) => panic!("operation {number} was partly applied"),
         }
     }
     let refused = refused.expect("the 8 MiB fill up");
@@ -197,10 +197,10 @@ fn an_operation_is_done_whole_or_not_at_all() {
 }
 
 #[test]
-fn what_the_primary_has_is_taken_whatever_would_be_refused_here() {
+fn backup_ignores_local_quota_and_size_limit() {
     let (mut to, types) = shard();
     let slot = Slot::of_key(b"{s}");
-    to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
+    to.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Backup));
     // The large value exceeds both this quota and the node's maximum value size.
     assert_eq!(to.configure(NamespaceId(0), Some(600_000), true, START), Ok(true));
     let (small, large) = (vec![b'x'; 100], vec![b'y'; (1 << 20) + 1]);
@@ -225,10 +225,10 @@ fn what_the_primary_has_is_taken_whatever_would_be_refused_here() {
 }
 
 #[test]
-fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
+fn oldest_backup_entries_are_nominated_and_used_ones_survive() {
     let mut shard = bare_shard();
     let slot = Slot::of_key(b"{s}");
-    shard.shard.set_role(slot, Role::Backup);
+    shard.store.set_role(slot, Role::Backup);
     let write = |shard: &mut ShardState, number: usize| {
         let name = format!("{{s}}{number}");
         let decision = put(&[b'x'; 500], Deadlines::NEVER, ContentType::NONE);
@@ -236,11 +236,11 @@ fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
     };
     (0..300).for_each(|number| write(&mut shard, number));
     let name = |shard: &mut ShardState| {
-        let mut named = Vec::new();
-        shard.shard.name_oldest_copies(u64::MAX, |namespace, at, version| {
-            named.push(((namespace, at), version));
+        let mut nominated = Vec::new();
+        shard.store.offer_oldest_backup_entries(u64::MAX, |namespace, at, version| {
+            nominated.push(((namespace, at), version));
         });
-        named
+        nominated
     };
     let first = name(&mut shard);
     let mut all = first.clone();
@@ -253,14 +253,14 @@ fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
     }
     assert_eq!(all.len(), 300, "each entry is nominated once");
     assert!(all.is_sorted_by_key(|(_, version)| *version), "entries are nominated in write order");
-    shard.shard.set_role(slot, Role::Primary);
+    shard.store.set_role(slot, Role::Primary);
     for _ in 0..2 {
         assert!(matches!(shard.lookup(key(0, b"{s}3"), START), Lookup::Hit(_)));
     }
     write(&mut shard, 5);
     let mut evict = |idx: usize| {
         let (place, version) = all[idx];
-        shard.shard.evict_named(place, version, &mut shard.log)
+        shard.store.evict_offered(place, version, &mut shard.log)
     };
     assert!(evict(0) && !evict(0), "an entry is evicted only once");
     assert!(!evict(3) && evict(3), "an entry in use gets a second chance");
@@ -269,46 +269,49 @@ fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
 }
 
 #[test]
-fn copies_of_large_values_are_named_as_far_as_room_is_wanted() {
+fn large_values_are_nominated_up_to_the_requested_size() {
     let mut shard = bare_shard();
-    shard.shard.set_role(Slot::of_key(b"{s}"), Role::Backup);
+    shard.store.set_role(Slot::of_key(b"{s}"), Role::Backup);
     let value = vec![b'x'; 20_000];
     for number in 0..10 {
         let name = format!("{{s}}{number}");
         let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
         shard.update(key(0, name.as_bytes()), START, |_| decision).expect("enough memory is free");
     }
-    let mut named = Vec::new();
+    let mut nominated = Vec::new();
     for _ in 0..3 {
-        let name = |_, _, version| named.push(version);
-        let len = shard.shard.name_oldest_copies(50_000, name);
+        let name = |_, _, version| nominated.push(version);
+        let len = shard.store.offer_oldest_backup_entries(50_000, name);
         assert!((60_000..61_000).contains(&len), "three values cover the requested size: {len}");
     }
-    assert_eq!(named.len(), 9);
-    assert!(named.is_sorted_by(|one, next| one < next), "entries are nominated once, oldest first");
+    assert_eq!(nominated.len(), 9);
+    assert!(
+        nominated.is_sorted_by(|one, next| one < next),
+        "entries are nominated once, oldest first"
+    );
 }
 
 #[test]
-fn only_operations_of_the_slot_are_done() {
+fn operation_with_keys_of_another_slot_is_rejected() {
     let (mut to, types) = shard();
     let slot = Slot::of_key(b"a");
     let mut writer = Writer::new(START.unix());
     writer.change(NamespaceId(0), &Change::Delete { key: b"a" }, Version(1), &types);
     writer.change(NamespaceId(0), &Change::Delete { key: b"b" }, Version(1), &types);
-    assert_eq!(apply(&mut to, slot, &writer.finish()), Err(Refused::Malformed));
-    assert_eq!(apply(&mut to, slot, b"\x00\x09"), Err(Refused::Malformed));
+    assert_eq!(apply(&mut to, slot, &writer.finish()), Err(ApplyError::Malformed));
+    assert_eq!(apply(&mut to, slot, b"\x00\x09"), Err(ApplyError::Malformed));
 }
 
 #[test]
-fn the_clock_of_a_slot_goes_on_with_another_primary() {
+fn slot_clock_continues_after_failover() {
     let (mut to, _) = shard();
     let slot = Slot::of_key(b"a");
     let ahead = Duration::from_secs(2);
-    let told = later(ahead).unix_micros;
-    to.with_copies(START, |_, store, _| {
-        store.set_kept(slot, Kept::Backup);
-        store.observe(slot, Stamp { clock_us: told, version: 9 });
-        store.set_kept(slot, Kept::Primary);
+    let reported = later(ahead).unix_micros;
+    to.with_replication(START, |_, store, _| {
+        store.set_role(slot, StoreRole::Backup);
+        store.observe(slot, Stamp { clock_us: reported, version: 9 });
+        store.set_role(slot, StoreRole::Primary);
     });
     assert_eq!(
         to.clock(slot, START),
@@ -316,11 +319,11 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
         "the clock continues from the reported time"
     );
     assert_eq!(to.clock(Slot::of_key(b"b"), START), START.unix(), "other slots are unaffected");
-    assert_eq!(to.tick_copies(START), ahead, "the offset is reported");
+    assert_eq!(to.tick_replication(START), ahead, "the offset is reported");
     let mut before = to.clock(slot, START);
     for seconds in 1..400 {
         let now = later(Duration::from_secs(seconds));
-        to.tick_copies(now);
+        to.tick_replication(now);
         let clock = to.clock(slot, now);
         let passed = clock.0 - before.0;
         assert!((989..=1001).contains(&passed), "the clock is slewed by 1%: {passed} ms");
@@ -328,7 +331,7 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
     }
     assert_eq!(before, later(Duration::from_secs(399)).unix(), "the clock converges to the node's");
     // An absurd stamp from a faulty peer must not exhaust the version space.
-    to.with_copies(START, |_, store, _| {
+    to.with_replication(START, |_, store, _| {
         store.observe(slot, Stamp { clock_us: u64::MAX, version: u64::MAX });
     });
     to.update(key(0, b"a"), START, |_| put(b"v", Deadlines::NEVER, ContentType::NONE))
@@ -336,29 +339,31 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
 }
 
 #[test]
-fn a_stamp_that_was_long_on_its_way_does_not_set_a_slot_back() {
+fn delayed_stamp_does_not_set_the_slot_clock_back() {
     let (mut to, _) = shard();
-    let (slot, told) = (Slot::of_key(b"a"), later(Duration::from_millis(100)));
-    to.with_copies(START, |_, store, _| {
-        for clock_us in [told.unix_micros, START.unix_micros] {
+    let (slot, reported) = (Slot::of_key(b"a"), later(Duration::from_millis(100)));
+    to.with_replication(START, |_, store, _| {
+        for clock_us in [reported.unix_micros, START.unix_micros] {
             store.observe(slot, Stamp { clock_us, version: 0 });
         }
-        store.set_kept(slot, Kept::Primary);
+        store.set_role(slot, StoreRole::Primary);
     });
-    assert_eq!(to.clock(slot, START), told.unix());
+    assert_eq!(to.clock(slot, START), reported.unix());
 }
 
 #[test]
-fn a_backup_whose_clock_has_caught_up_does_not_put_its_slots_ahead() {
+fn backup_with_caught_up_clock_applies_no_offset() {
     let (mut to, _) = shard();
     let slot = Slot::of_key(b"a");
     let ms = |ms| later(Duration::from_millis(ms));
     // The backup's clock starts 100 ms behind and runs 5% faster.
     for own in (0..=2000).step_by(100) {
         let clock_us = ms(100 + own - own / 20).unix_micros;
-        to.with_copies(ms(own), |_, store, _| store.observe(slot, Stamp { clock_us, version: 0 }));
+        to.with_replication(ms(own), |_, store, _| {
+            store.observe(slot, Stamp { clock_us, version: 0 })
+        });
     }
-    to.with_copies(ms(2000), |_, store, _| store.set_kept(slot, Kept::Primary));
+    to.with_replication(ms(2000), |_, store, _| store.set_role(slot, StoreRole::Primary));
     assert_eq!(
         to.clock(slot, ms(2000)),
         ms(2000).unix(),
@@ -367,7 +372,7 @@ fn a_backup_whose_clock_has_caught_up_does_not_put_its_slots_ahead() {
 }
 
 #[test]
-fn what_another_primary_changed_is_changed_for_who_watches_it() {
+fn replicated_write_invalidates_a_watch() {
     let (mut to, types) = shard();
     let slot = Slot::of_key(b"{s}");
     let watched = key(0, b"{s}a");
@@ -382,10 +387,10 @@ fn what_another_primary_changed_is_changed_for_who_watches_it() {
         content_type: ContentType::NONE,
     };
     writer.change(NamespaceId(0), &change, Version(7), &types);
-    to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
+    to.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Backup));
     assert!(!to.is_changed(watched.at, token));
     apply(&mut to, slot, &writer.finish()).expect("enough memory is free");
-    to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Primary));
+    to.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Primary));
     assert!(to.is_changed(watched.at, token));
 }
 
@@ -393,10 +398,11 @@ fn what_another_primary_changed_is_changed_for_who_watches_it() {
 /// slot, and that member.
 fn with_newcomer() -> (Map, Map, Member) {
     let name = |text| NodeName::new(text).expect("the name is valid");
-    let settings = Settings::STANDARD;
-    let founding = Founding { cluster: ClusterId(1), hash_seed: SEED, settings, slots: SLOTS };
-    let alone = Map::founded(founding, name("a"), Announcement::of(1, 1, "a"));
-    let mut both = alone.clone();
+    let settings = Settings::DEFAULT;
+    let bootstrap =
+        BootstrapParams { cluster: ClusterId(1), hash_seed: SEED, settings, slots: SLOTS };
+    let single_node_map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a"));
+    let mut both = single_node_map.clone();
     let register = Command::Register {
         name: name("b"),
         after: Incarnation(0),
@@ -405,12 +411,16 @@ fn with_newcomer() -> (Map, Map, Member) {
     both.apply(MapIdx(2), 1, &[register]);
     let newcomer = both.members().last().expect("the node is registered");
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(2) };
-    both.apply(MapIdx(3), 1, &[Command::SetFilling { batch, members: vec![newcomer], term: 1 }]);
-    (alone, both, newcomer)
+    both.apply(
+        MapIdx(3),
+        1,
+        &[Command::SetTransferTargets { batch, members: vec![newcomer], term: 1 }],
+    );
+    (single_node_map, both, newcomer)
 }
 
 fn view_of(map: &Map, me: Member) -> Arc<View> {
-    let leases = Leases::default().among(map);
+    let leases = Leases::default().for_map(map);
     leases.hold_meta(later(Duration::from_secs(60)).instant);
     Arc::new(View { map: Arc::new(map.clone()), me, leases: Arc::new(leases) })
 }
@@ -420,10 +430,10 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
 fn exchange(now: Now, first: &mut ShardState, (second, other): (&mut ShardState, Member)) {
     for (to, message) in mem::take(first.outbox().expect("replication is enabled")).messages {
         assert_eq!(to, other);
-        second.receive(now, FOUNDER, [(&message, &Probe::NONE)].into_iter());
+        second.receive(now, FIRST_MEMBER, [(&message, &Probe::NONE)].into_iter());
     }
     for (to, message) in mem::take(second.outbox().expect("replication is enabled")).messages {
-        assert_eq!(to, FOUNDER);
+        assert_eq!(to, FIRST_MEMBER);
         first.receive(now, other, [(&message, &Probe::NONE)].into_iter());
     }
 }
@@ -431,19 +441,23 @@ fn exchange(now: Now, first: &mut ShardState, (second, other): (&mut ShardState,
 /// Returns a primary and a backup of every slot. Namespace 16 is relaxed, 17 is in confirm mode,
 /// and 18 has eviction disabled.
 fn pair() -> (ShardState, ShardState, Member) {
-    let (alone, mut map, newcomer) = with_newcomer();
+    let (single_node_map, mut map, newcomer) = with_newcomer();
     let (mut first, mut second) = (bare_shard(), shard().0);
-    first.copy(Replicas::alone(view_of(&alone, FOUNDER), 0, 1), Arc::default());
-    first.set_view(START, view_of(&map, FOUNDER));
+    first.enable_replication(
+        Replicas::standalone(view_of(&single_node_map, FIRST_MEMBER), 0, 1),
+        Arc::default(),
+    );
+    first.set_view(START, view_of(&map, FIRST_MEMBER));
     second.set_view(START, view_of(&map, newcomer));
     for tick in 1..200 {
         let now = later(Duration::from_millis(10) * tick);
-        first.tick_copies(now);
+        first.tick_replication(now);
         first.transfer(now, &mut (1 << 20));
         exchange(now, &mut first, (&mut second, newcomer));
     }
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
-    let add = Command::AddReplica { batch, by: FOUNDER, who: newcomer, transfer_id: MapIdx(3) };
+    let add =
+        Command::AddReplica { batch, by: FIRST_MEMBER, target: newcomer, transfer_id: MapIdx(3) };
     let modes = [("r", AckMode::Relaxed), ("c", AckMode::Confirm), ("n", AckMode::Strict)];
     let put = modes.map(|(name, ack)| {
         let record = NamespaceRecord {
@@ -451,19 +465,19 @@ fn pair() -> (ShardState, ShardState, Member) {
             ack,
             default_ttl_ms: None,
             quota: None,
-            is_evicted: name != "n",
+            is_evictable: name != "n",
         };
         Command::PutNamespace { record }
     });
     map.apply(MapIdx(4), 1, &[vec![add], put.to_vec()].concat());
     let now = later(Duration::from_secs(2));
-    first.set_view(now, view_of(&map, FOUNDER));
+    first.set_view(now, view_of(&map, FIRST_MEMBER));
     second.set_view(now, view_of(&map, newcomer));
     (first, second, newcomer)
 }
 
 #[test]
-fn a_reply_waits_as_its_namespace_says() {
+fn reply_waits_according_to_the_ack_mode() {
     let (mut first, mut second, other) = pair();
     let slot = Slot::of_key(b"k");
     let [strict, relaxed, confirm] = [0, 16, 17].map(|number| Some(NamespaceId(number)));
@@ -504,7 +518,7 @@ fn a_reply_waits_as_its_namespace_says() {
 }
 
 #[test]
-fn what_is_not_evicted_is_refused_while_a_copy_has_no_room() {
+fn no_evict_write_is_rejected_while_a_replica_is_full() {
     let (mut first, _, other) = pair();
     let now = later(Duration::from_secs(3));
     first.configure(NamespaceId(18), None, false, now).expect("enough memory is free");
@@ -514,18 +528,18 @@ fn what_is_not_evicted_is_refused_while_a_copy_has_no_room() {
     };
     assert!(write(&mut first, 18, b"k").is_ok());
     let leases = Arc::clone(&first.replicas().expect("replication is enabled").view().leases);
-    leases.note_short(other, true);
+    leases.set_low_on_memory(other, true);
     assert_eq!(write(&mut first, 18, b"l"), Err(UpdateError::Full { retry: false }));
     assert!(write(&mut first, 0, b"l").is_ok(), "the backup can evict for this namespace");
     let deleted = first.update(key(18, b"k"), now, |_| Decision::Delete);
     assert_eq!(deleted, Ok(Outcome::Deleted));
-    leases.note_short(other, false);
+    leases.set_low_on_memory(other, false);
     assert!(write(&mut first, 18, b"l").is_ok());
 }
 
 #[test]
-fn what_a_node_wrote_alone_is_kept_and_given_to_the_next() {
-    let (alone, both, newcomer) = with_newcomer();
+fn standalone_data_is_kept_and_synced_to_a_new_member() {
+    let (single_node_map, both, newcomer) = with_newcomer();
     let (mut first, mut second) = (bare_shard(), shard().0);
     let names: Vec<String> = (0..300).map(|number| format!("key{number}")).collect();
     for name in &names {
@@ -534,18 +548,18 @@ fn what_a_node_wrote_alone_is_kept_and_given_to_the_next() {
     }
     let written: Vec<_> =
         names.iter().map(|name| value_of(first.peek(key(0, name.as_bytes()), START))).collect();
-    let replicas = Replicas::alone(view_of(&alone, FOUNDER), 0, 1);
-    first.copy(replicas, Arc::new(ContentTypes::default()));
+    let replicas = Replicas::standalone(view_of(&single_node_map, FIRST_MEMBER), 0, 1);
+    first.enable_replication(replicas, Arc::new(ContentTypes::default()));
     let slot = Slot::of_key(b"key0");
     assert_eq!(first.may_write(slot, START), Ok(()), "the node keeps serving");
-    first.set_view(START, view_of(&both, FOUNDER));
+    first.set_view(START, view_of(&both, FIRST_MEMBER));
     second.set_view(START, view_of(&both, newcomer));
     let mut proposals = Proposals::new();
     for tick in 1..200 {
         let now = later(Duration::from_millis(10) * tick);
         let leases = &first.replicas().expect("replication is enabled").view().leases;
         leases.hold(newcomer, now.instant.after(Duration::from_secs(1)));
-        first.tick_copies(now);
+        first.tick_replication(now);
         first.transfer(now, &mut (1 << 20));
         exchange(now, &mut first, (&mut second, newcomer));
         first.propose(now, Additions::Proposed, &mut proposals);
@@ -564,7 +578,7 @@ fn what_a_node_wrote_alone_is_kept_and_given_to_the_next() {
 }
 
 #[test]
-fn who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows() {
+fn miss_waits_until_the_removal_is_replicated() {
     let (mut first, mut second, other) = pair();
     let (slot, at) = (Slot::of_key(b"k"), later(Duration::from_secs(3)));
     let hard = Some(at.unix().after(Duration::from_millis(10)));
@@ -584,7 +598,7 @@ fn who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows() {
 }
 
 #[test]
-fn versions_of_a_slot_that_begins_anew_are_greater_than_all_before() {
+fn versions_keep_increasing_after_a_slot_is_reset() {
     let write = |shard: &mut ShardState, ms| {
         let now = later(Duration::from_millis(ms));
         let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
@@ -597,21 +611,24 @@ fn versions_of_a_slot_that_begins_anew_are_greater_than_all_before() {
 }
 
 #[test]
-fn what_a_member_begins_to_serve_counts_as_changed_for_those_who_keep_values() {
+fn promotion_invalidates_the_slot_in_near_caches() {
     let (mut shard, _) = shard();
-    let ask = |shard: &mut ShardState, number: u64| {
-        let mut news = Invalidations::default();
-        shard.tell_changes((number - 1, number), START, &mut news);
-        news
+    let poll = |shard: &mut ShardState, number: u64| {
+        let mut invalidations = Invalidations::default();
+        shard.collect_invalidations((number - 1, number), START, &mut invalidations);
+        invalidations
     };
-    assert!(ask(&mut shard, 1).is_gap);
-    assert!(ask(&mut shard, 2).changed.is_empty());
+    assert!(poll(&mut shard, 1).is_gap);
+    assert!(poll(&mut shard, 2).changed.is_empty());
     let slot = Slot::of_key(b"k");
-    shard.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Primary));
-    let news = ask(&mut shard, 3);
-    assert_eq!(news.changed, [(slot, u8::MAX)]);
-    assert!(news.served.is_empty(), "a slot without a read lease is not reported as served");
-    assert!(ask(&mut shard, 4).changed.is_empty());
+    shard.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Primary));
+    let invalidations = poll(&mut shard, 3);
+    assert_eq!(invalidations.changed, [(slot, u8::MAX)]);
+    assert!(
+        invalidations.served.is_empty(),
+        "a slot without a read lease is not reported as served"
+    );
+    assert!(poll(&mut shard, 4).changed.is_empty());
 }
 
 /// Each test must fail when its rule is disabled.
@@ -620,16 +637,7 @@ fn what_a_member_begins_to_serve_counts_as_changed_for_those_who_keep_values() {
 fn each_rule_has_its_history() {
     use ringhold_cluster::testing::mutants::{Rule, fails_without};
 
-    fails_without(
-        Rule::EvictionGate,
-        who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows,
-    );
-    fails_without(
-        Rule::VersionClock,
-        versions_of_a_slot_that_begins_anew_are_greater_than_all_before,
-    );
-    fails_without(
-        Rule::ServingTold,
-        what_a_member_begins_to_serve_counts_as_changed_for_those_who_keep_values,
-    );
+    fails_without(Rule::EvictionGate, miss_waits_until_the_removal_is_replicated);
+    fails_without(Rule::VersionClock, versions_keep_increasing_after_a_slot_is_reset);
+    fails_without(Rule::ServingTold, promotion_invalidates_the_slot_in_near_caches);
 }

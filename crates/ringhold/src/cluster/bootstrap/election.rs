@@ -21,7 +21,7 @@ pub(crate) enum Presence {
     /// No process is reachable at the address.
     Absent,
     /// The address gave no usable reply. A process there may be about to bootstrap.
-    Silent,
+    Unresponsive,
     /// The process is also starting.
     Starting {
         /// Its random rank. `u128::MAX` means that it never bootstraps.
@@ -33,23 +33,23 @@ pub(crate) enum Presence {
 
 /// A node's next step in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum ElectionStep {
     /// Query again without being a candidate.
     Wait,
     /// Become or remain a candidate, and query again.
-    Stand,
+    Campaign,
     /// Bootstrap the cluster.
-    Found,
+    Bootstrap,
 }
 
 /// Returns the next step of the node with `rank` after a round of queries. `is_candidate` must have
 /// been constant throughout the round.
-pub(crate) fn next(rank: u128, is_candidate: bool, others: &[Presence]) -> Next {
+pub(crate) fn next(rank: u128, is_candidate: bool, others: &[Presence]) -> ElectionStep {
     let (mut is_clear, mut is_first) = (true, true);
     for other in others {
         match *other {
             Presence::Absent => {}
-            Presence::Silent => (is_clear, is_first) = (false, is_first && is_candidate),
+            Presence::Unresponsive => (is_clear, is_first) = (false, is_first && is_candidate),
             // A DNS name may resolve to all nodes, including this one.
             Presence::Starting { rank: theirs, .. } if theirs == rank => {}
             Presence::Starting { rank: theirs, is_candidate: true } => {
@@ -62,8 +62,8 @@ pub(crate) fn next(rank: u128, is_candidate: bool, others: &[Presence]) -> Next 
         }
     }
     match (is_first, is_clear && is_candidate) {
-        (true, true) => Next::Found,
-        (true, false) => Next::Stand,
-        (false, _) => Next::Wait,
+        (true, true) => ElectionStep::Bootstrap,
+        (true, false) => ElectionStep::Campaign,
+        (false, _) => ElectionStep::Wait,
     }
 }

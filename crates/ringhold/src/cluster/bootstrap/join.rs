@@ -12,31 +12,31 @@ use std::time::Duration;
 use ringhold_cluster::codec::Decode;
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::Map;
-use ringhold_node::membership::handshake::{Handshake, Secret, Step, Unproven};
-use ringhold_node::membership::peers::{map_question, refused_by};
+use ringhold_node::membership::handshake::{Handshake, HandshakeError, Secret, Step};
+use ringhold_node::membership::peers::{map_request, parse_version_mismatch};
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::Instant;
 
-use super::election::{Next, Presence, next};
-use super::listener::Doorkeeper;
+use super::election::{ElectionStep, Presence, next};
+use super::listener::StartupResponder;
 use crate::clock::Clock;
 use crate::cluster::status::OtherVersion;
 use crate::peer::connection::next_frame;
 use crate::random::random_bytes;
 
 /// Timeout for connecting to one address, and for each read and write.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay between two rounds over all addresses.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a node that may bootstrap waits for unresponsive peers before it ignores them.
-const PATIENCE: Duration = Duration::from_secs(10);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An off-host address (TEST-NET-3) used only to look up the local address of the default route.
 /// Nothing is sent to it.
-const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
+const ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
 
 /// An existing cluster that discovery found.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct FoundCluster {
     /// The cluster's map.
     pub(crate) map: Arc<Map>,
     /// All addresses to which the seed names resolved.
@@ -61,8 +61,8 @@ impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("join: cannot reach any cluster member (")?;
         for (idx, (address, error)) in self.tried.iter().enumerate() {
-            let between = if idx == 0 { "" } else { "; " };
-            write!(f, "{between}{address}: {error}")?;
+            let separator = if idx == 0 { "" } else { "; " };
+            write!(f, "{separator}{address}: {error}")?;
         }
         f.write_str(
             "): pass the --peer address of a running node; start the first node of a cluster \
@@ -81,18 +81,18 @@ pub(crate) fn find(
     join: &[String],
     (own, secret): (SocketAddr, &Secret),
     deadline: Instant,
-) -> Result<Found, Unreachable> {
+) -> Result<FoundCluster, Unreachable> {
     let mut clock = Clock::start();
     loop {
-        let round = Round::ask(join, (own, secret));
+        let round = QueryRound::query(join, (own, secret));
         if let Some(map) = round.map {
-            return Ok(Found { map, seeds: round.seeds });
+            return Ok(FoundCluster { map, seeds: round.seeds });
         }
         let unreachable = Unreachable { tried: round.tried };
         if unreachable.is_final() || clock.now().instant >= deadline {
             return Err(unreachable);
         }
-        std::thread::park_timeout(PAUSE);
+        std::thread::park_timeout(RETRY_DELAY);
     }
 }
 
@@ -107,12 +107,12 @@ pub(crate) fn find_unless_gone(
     others: &[String],
     (own, secret): (SocketAddr, &Secret),
     deadline: Instant,
-) -> Result<Option<Found>, Unreachable> {
+) -> Result<Option<FoundCluster>, Unreachable> {
     let mut clock = Clock::start();
     loop {
-        let round = Round::ask(others, (own, secret));
+        let round = QueryRound::query(others, (own, secret));
         if let Some(map) = round.map {
-            return Ok(Some(Found { map, seeds: round.seeds }));
+            return Ok(Some(FoundCluster { map, seeds: round.seeds }));
         }
         let errors = round.tried.iter().map(|(_, error)| error.kind());
         let refused = errors.filter(|kind| *kind == io::ErrorKind::ConnectionRefused);
@@ -124,53 +124,53 @@ pub(crate) fn find_unless_gone(
         if unreachable.is_final() || clock.now().instant >= deadline {
             return Err(unreachable);
         }
-        std::thread::park_timeout(PAUSE);
+        std::thread::park_timeout(RETRY_DELAY);
     }
 }
 
 /// Like [`find`], for a node that may bootstrap if no node at `join` has a cluster. Returns `None`
-/// if it won the election and must bootstrap. `doorkeeper` reports its candidacy to the other nodes
+/// if it won the election and must bootstrap. `responder` reports its candidacy to the other nodes
 /// meanwhile.
 ///
 /// # Errors
 ///
 /// [`Unreachable`] if another node should bootstrap but has not done so by `deadline`.
-pub(crate) fn find_or_found(
+pub(crate) fn find_or_bootstrap(
     join: &[String],
     (own, secret): (SocketAddr, &Secret),
-    doorkeeper: &Doorkeeper,
+    responder: &StartupResponder,
     deadline: Instant,
-) -> Result<Option<Found>, Unreachable> {
+) -> Result<Option<FoundCluster>, Unreachable> {
     let mut clock = Clock::start();
-    let patient_until = clock.now().instant.after(PATIENCE);
+    let wait_until = clock.now().instant.after(UNRESPONSIVE_TIMEOUT);
     let mut is_candidate = false;
     loop {
-        let mut round = Round::ask(join, (own, secret));
+        let mut round = QueryRound::query(join, (own, secret));
         if let Some(map) = round.map {
-            return Ok(Some(Found { map, seeds: round.seeds }));
+            return Ok(Some(FoundCluster { map, seeds: round.seeds }));
         }
         let (unreachable, now) = (Unreachable { tried: round.tried }, clock.now().instant);
         if unreachable.is_final() || now >= deadline {
             return Err(unreachable);
         }
-        if now >= patient_until {
-            round.others.retain(|other| *other != Presence::Silent);
+        if now >= wait_until {
+            round.others.retain(|other| *other != Presence::Unresponsive);
         }
-        let next = next(doorkeeper.rank, is_candidate, &round.others);
-        if next == Next::Found {
+        let next = next(responder.rank, is_candidate, &round.others);
+        if next == ElectionStep::Bootstrap {
             return Ok(None);
         }
-        let was_candidate = std::mem::replace(&mut is_candidate, next == Next::Stand);
-        doorkeeper.set_candidate(is_candidate);
+        let was_candidate = std::mem::replace(&mut is_candidate, next == ElectionStep::Campaign);
+        responder.set_candidate(is_candidate);
         if was_candidate || !is_candidate {
-            std::thread::park_timeout(PAUSE);
+            std::thread::park_timeout(RETRY_DELAY);
         }
     }
 }
 
 /// The result of querying every address once.
 #[derive(Default)]
-struct Round {
+struct QueryRound {
     /// The map, if a node returned it. The remaining addresses were then not queried.
     map: Option<Arc<Map>>,
     /// All addresses to which the seed names resolved.
@@ -180,8 +180,8 @@ struct Round {
     others: Vec<Presence>,
 }
 
-impl Round {
-    fn ask(join: &[String], (own, secret): (SocketAddr, &Secret)) -> Self {
+impl QueryRound {
+    fn query(join: &[String], (own, secret): (SocketAddr, &Secret)) -> Self {
         let mut round = Self::default();
         for name in join {
             let addresses: Vec<SocketAddr> = match name.to_socket_addrs() {
@@ -194,7 +194,7 @@ impl Round {
             };
             for &address in &addresses {
                 if round.map.is_none() {
-                    match ask(address, secret) {
+                    match query(address, secret) {
                         Ok(map) => round.map = Some(map),
                         Err((presence, error)) => {
                             round.tried.push((address.to_string(), error));
@@ -210,13 +210,14 @@ impl Round {
 }
 
 /// Requests the map from one node. On failure, returns that node's state and the error.
-fn ask(address: SocketAddr, secret: &Secret) -> Result<Arc<Map>, (Presence, io::Error)> {
-    let mut stream = TcpStream::connect_timeout(&address, ANSWER_TIMEOUT).map_err(|error| {
+fn query(address: SocketAddr, secret: &Secret) -> Result<Arc<Map>, (Presence, io::Error)> {
+    let mut stream = TcpStream::connect_timeout(&address, REPLY_TIMEOUT).map_err(|error| {
         // After a timeout, the node may be part of a cluster behind a network partition.
         let is_gone = error.kind() != io::ErrorKind::TimedOut;
-        (if is_gone { Presence::Absent } else { Presence::Silent }, error)
+        (if is_gone { Presence::Absent } else { Presence::Unresponsive }, error)
     })?;
-    let control = converse(&mut stream, secret).map_err(|error| (Presence::Silent, error))?;
+    let control =
+        request_map(&mut stream, secret).map_err(|error| (Presence::Unresponsive, error))?;
     if let Control::Starting { rank, is_candidate } = control {
         let presence = Presence::Starting { rank, is_candidate };
         return Err((
@@ -224,20 +225,20 @@ fn ask(address: SocketAddr, secret: &Secret) -> Result<Arc<Map>, (Presence, io::
             io::Error::other("the node is still starting and is not a cluster member yet"),
         ));
     }
-    if let Control::MapWhole { map } = control
+    if let Control::MapSnapshot { map } = control
         && map.idx > MapIdx(0)
     {
         return Ok(map);
     }
-    Err((Presence::Silent, io::Error::other("unexpected reply to the map request")))
+    Err((Presence::Unresponsive, io::Error::other("unexpected reply to the map request")))
 }
 
 /// Authenticates, requests the map and returns the reply.
-fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
-    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+fn request_map(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
     let mut input = Vec::new();
-    let mut handshake = Handshake::dialled(secret.clone(), random_bytes()?);
+    let mut handshake = Handshake::dialer(secret.clone(), random_bytes()?);
     loop {
         match handshake.step(&mut input) {
             Ok(Step::Wait) => {
@@ -252,7 +253,7 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
             Err((unproven, _)) => return Err(io::Error::other(unproven)),
         }
     }
-    for frame in map_question() {
+    for frame in map_request() {
         let len = u32::try_from(frame.len()).map_err(io::Error::other)?;
         stream.write_all(&[&len.to_le_bytes(), &frame[..]].concat())?;
     }
@@ -261,7 +262,7 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
             next_frame(&input).map_err(|_| io::Error::other("invalid frame in the reply"))?;
         match whole {
             Some((frame, _)) => {
-                if let Some(theirs) = refused_by(frame) {
+                if let Some(theirs) = parse_version_mismatch(frame) {
                     return Err(io::Error::other(OtherVersion { theirs }));
                 }
                 let control = Control::from_bytes(frame);
@@ -277,8 +278,12 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
     }
 }
 
-/// Appends the next bytes from `stream` to `input`. `silence` is the error message for a timeout.
-fn read(stream: &mut TcpStream, input: &mut Vec<u8>, silence: &'static str) -> io::Result<()> {
+/// Appends the next bytes from `stream` to `input`. `timeout_message` is the error message for a timeout.
+fn read(
+    stream: &mut TcpStream,
+    input: &mut Vec<u8>,
+    timeout_message: &'static str,
+) -> io::Result<()> {
     let mut scratch = [0; 4000];
     match stream.read(&mut scratch) {
         Ok(0) => Err(io::Error::other("connection closed by peer")),
@@ -286,7 +291,9 @@ fn read(stream: &mut TcpStream, input: &mut Vec<u8>, silence: &'static str) -> i
             input.extend_from_slice(&scratch[..len]);
             Ok(())
         }
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::Error::other(silence)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(io::Error::other(timeout_message))
+        }
         Err(error) => Err(error),
     }
 }
@@ -295,7 +302,7 @@ fn read(stream: &mut TcpStream, input: &mut Vec<u8>, silence: &'static str) -> i
 /// fix.
 fn is_final(error: &io::Error) -> bool {
     let Some(cause) = error.get_ref() else { return false };
-    cause.downcast_ref() == Some(&Unproven::WrongSecret) || cause.is::<OtherVersion>()
+    cause.downcast_ref() == Some(&HandshakeError::WrongSecret) || cause.is::<OtherVersion>()
 }
 
 /// Returns the local address that routes to `target`, or that of the default route if there is no
@@ -305,7 +312,7 @@ fn is_final(error: &io::Error) -> bool {
 ///
 /// Fails if there is no such route.
 pub(crate) fn own_address(target: Option<SocketAddr>) -> io::Result<IpAddr> {
-    let target = target.unwrap_or(ELSEWHERE);
+    let target = target.unwrap_or(ROUTE_PROBE);
     let any: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),

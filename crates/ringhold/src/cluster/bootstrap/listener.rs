@@ -11,24 +11,24 @@ use mio::{Events, Poll};
 use ringhold_cluster::codec::{Decode, Encode};
 use ringhold_cluster::control_message::Control;
 use ringhold_node::membership::handshake::Secret;
-use ringhold_node::membership::peers::Dialler;
+use ringhold_node::membership::peers::InboundPurpose;
 
 use crate::clock::Clock;
 use crate::peer::connections::Connections;
 
 /// Maximum number of events taken per poll.
-const EVENTS_PER_TURN: usize = 64;
+const EVENTS_PER_POLL: usize = 64;
 /// Poll timeout, which bounds how long the responder thread takes to stop.
-const TURN_MAX: Duration = Duration::from_millis(10);
+const POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The action to take on a received frame.
-pub(crate) enum Heard {
+pub(crate) enum FrameAction {
     /// Keep waiting.
-    Nothing,
+    Wait,
     /// Reply with this frame.
-    Answer(Vec<u8>),
+    Reply(Vec<u8>),
     /// Close the connection.
-    Closed,
+    Close,
 }
 
 /// The peer listener with its own connections and event queue.
@@ -45,7 +45,7 @@ impl BootstrapListener {
         let poll = Poll::new()?;
         let registry = poll.registry().try_clone()?;
         let connections = Connections::new(listener.try_clone()?, registry, secret.clone())?;
-        let events = Events::with_capacity(EVENTS_PER_TURN);
+        let events = Events::with_capacity(EVENTS_PER_POLL);
         Ok(Self { poll, events, connections, clock: Clock::start() })
     }
 
@@ -54,11 +54,11 @@ impl BootstrapListener {
         self.connections.is_empty()
     }
 
-    /// Waits up to `wait` for events and passes each received frame to `hear`.
-    pub(crate) fn turn(
+    /// Waits up to `wait` for events and passes each received frame to `on_frame`.
+    pub(crate) fn poll_once(
         &mut self,
         wait: Duration,
-        mut hear: impl FnMut(&[u8]) -> Heard,
+        mut on_frame: impl FnMut(&[u8]) -> FrameAction,
     ) -> io::Result<()> {
         let wait = if self.connections.has_more() { Duration::ZERO } else { wait };
         match self.poll.poll(&mut self.events, Some(wait)) {
@@ -69,14 +69,14 @@ impl BootstrapListener {
         self.events.iter().for_each(|event| self.connections.on_event(event));
         self.connections.accept(now);
         self.connections.tick(now);
-        let mut heard = Vec::new();
-        self.connections.read(|connection, frame| heard.push((connection, hear(frame))));
-        for (connection, heard) in heard {
-            match heard {
-                Heard::Nothing => {}
+        let mut received = Vec::new();
+        self.connections.read(|connection, frame| received.push((connection, on_frame(frame))));
+        for (connection, received) in received {
+            match received {
+                FrameAction::Wait => {}
                 // If the reply is dropped, the peer retries.
-                Heard::Answer(frame) => drop(self.connections.send(connection, frame)),
-                Heard::Closed => self.connections.close(connection),
+                FrameAction::Reply(frame) => drop(self.connections.send(connection, frame)),
+                FrameAction::Close => self.connections.close(connection),
             }
         }
         self.connections.flush();
@@ -88,55 +88,60 @@ impl BootstrapListener {
 /// A thread that answers map requests by reporting that this process is also starting. Dropping the
 /// value stops the thread.
 #[derive(Debug)]
-pub(crate) struct Doorkeeper {
+pub(crate) struct StartupResponder {
     /// This process's random rank in the bootstrap election.
     pub(crate) rank: u128,
-    said: Arc<Said>,
+    state: Arc<ResponderState>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct ResponderState {
     is_candidate: AtomicBool,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
-impl Doorkeeper {
+impl StartupResponder {
     /// Starts answering on `listener`. See [`Control::Starting`] for `rank`.
     pub(crate) fn start(
         listener: &TcpListener,
         (secret, rank): (&Secret, u128),
     ) -> io::Result<Self> {
-        let mut foyer = BootstrapListener::open(listener, secret)?;
-        let said = Arc::<Said>::default();
-        let told = Arc::clone(&said);
+        let mut bootstrap_listener = BootstrapListener::open(listener, secret)?;
+        let state = Arc::<ResponderState>::default();
+        let thread_state = Arc::clone(&state);
         let thread = std::thread::Builder::new().name("doorkeeper".to_owned());
         let thread = thread.spawn(move || {
-            let hear = |frame: &[u8]| match (Dialler::of_frame(frame), Control::from_bytes(frame)) {
-                (Dialler::Other, Ok(Control::MapAsk { .. })) => {
-                    let is_candidate = told.is_candidate.load(Ordering::SeqCst);
-                    Heard::Answer(Control::Starting { rank, is_candidate }.to_bytes())
+            let on_frame = |frame: &[u8]| match (
+                InboundPurpose::of_frame(frame),
+                Control::from_bytes(frame),
+            ) {
+                (InboundPurpose::Other, Ok(Control::MapRequest { .. })) => {
+                    let is_candidate = thread_state.is_candidate.load(Ordering::SeqCst);
+                    FrameAction::Reply(Control::Starting { rank, is_candidate }.to_bytes())
                 }
-                (Dialler::Other, _) => Heard::Nothing,
-                (Dialler::Caller(_) | Dialler::Bereaved, _) => Heard::Closed,
+                (InboundPurpose::Other, _) => FrameAction::Wait,
+                (InboundPurpose::Recall(_) | InboundPurpose::ForPredecessor, _) => {
+                    FrameAction::Close
+                }
             };
             let mut is_open = true;
-            while is_open && !told.is_over.load(Ordering::Relaxed) {
-                is_open = foyer.turn(TURN_MAX, hear).is_ok();
+            while is_open && !thread_state.is_stopped.load(Ordering::Relaxed) {
+                is_open = bootstrap_listener.poll_once(POLL_TIMEOUT, on_frame).is_ok();
             }
         })?;
-        Ok(Self { rank, said, thread: Some(thread) })
+        Ok(Self { rank, state, thread: Some(thread) })
     }
 
     /// Sets whether replies report this process as a candidate to bootstrap.
     pub(crate) fn set_candidate(&self, is_candidate: bool) {
-        self.said.is_candidate.store(is_candidate, Ordering::SeqCst);
+        self.state.is_candidate.store(is_candidate, Ordering::SeqCst);
     }
 }
 
-impl Drop for Doorkeeper {
+impl Drop for StartupResponder {
     fn drop(&mut self) {
-        self.said.is_over.store(true, Ordering::Relaxed);
+        self.state.is_stopped.store(true, Ordering::Relaxed);
         drop(self.thread.take().map(JoinHandle::join));
     }
 }
@@ -152,17 +157,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_says_something_and_leaves_is_heard_and_gone() {
+    fn frame_followed_by_eof_is_delivered_and_the_connection_closed() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
         listener.set_nonblocking(true).expect("the socket can be made nonblocking");
         let address = listener.local_addr().expect("the listener has an address");
-        let mut foyer = BootstrapListener::open(&listener, &Secret::default())
+        let mut bootstrap_listener = BootstrapListener::open(&listener, &Secret::default())
             .expect("the event queue can be created");
         let (to_main, proved) = sync_channel(1);
         let (go, to_go) = sync_channel(1);
-        let dialler = std::thread::Builder::new().spawn(move || {
+        let client = std::thread::Builder::new().spawn(move || {
             let mut stream = TcpStream::connect(address).expect("the listener accepts connections");
-            let mut handshake = Handshake::dialled(Secret::default(), [7; 32]);
+            let mut handshake = Handshake::dialer(Secret::default(), [7; 32]);
             let (mut input, mut scratch) = (Vec::new(), [0; 100]);
             loop {
                 match handshake.step(&mut input).expect("both sides have the same secret") {
@@ -178,25 +183,27 @@ mod tests {
             to_go.recv().expect("the test thread signals");
             stream.write_all(&[1, 0, 0, 0, 9]).expect("the connection is open");
         });
-        let dialler = dialler.expect("the thread can be spawned");
+        let client = client.expect("the thread can be spawned");
         while proved.try_recv().is_err() {
-            foyer.turn(TURN_MAX, |_| Heard::Nothing).expect("polling succeeds");
+            bootstrap_listener
+                .poll_once(POLL_TIMEOUT, |_| FrameAction::Wait)
+                .expect("polling succeeds");
         }
         // The frame and the EOF both arrive before the next poll.
         go.send(()).expect("the client thread is waiting");
-        dialler.join().expect("the client thread does not panic");
-        let mut heard = Vec::new();
+        client.join().expect("the client thread does not panic");
+        let mut received = Vec::new();
         for _ in 0..1000 {
-            let hear = |frame: &[u8]| {
-                heard.extend_from_slice(frame);
-                Heard::Nothing
+            let on_frame = |frame: &[u8]| {
+                received.extend_from_slice(frame);
+                FrameAction::Wait
             };
-            foyer.turn(TURN_MAX, hear).expect("polling succeeds");
-            if foyer.is_empty() {
+            bootstrap_listener.poll_once(POLL_TIMEOUT, on_frame).expect("polling succeeds");
+            if bootstrap_listener.is_empty() {
                 break;
             }
         }
-        assert!(foyer.is_empty(), "the listener noticed the EOF");
-        assert_eq!(heard, [9]);
+        assert!(bootstrap_listener.is_empty(), "the listener noticed the EOF");
+        assert_eq!(received, [9]);
     }
 }

@@ -11,11 +11,11 @@ use hyper::Method;
 use hyper::http::request::Parts;
 use ringhold_cluster::balancer::planner::LoadModel;
 use ringhold_cluster::balancer::report::LoadReport;
-use ringhold_cluster::balancer::{resting, waits_ms};
+use ringhold_cluster::balancer::{backoff_ms, slots_in_cooldown};
 use ringhold_cluster::codec::{Decode, Reader};
-use ringhold_cluster::leader::explain::{natural, reason};
+use ringhold_cluster::leader::explain::{reason, ring_owners};
 use ringhold_cluster::map::Map;
-use ringhold_cluster::map::balancing::{Cause, Decision, Level, Means, Mix, Tuning};
+use ringhold_cluster::map::balancing::{Cause, Decision, Level, LoadWeights, Strategy, Tuning};
 use ringhold_cluster::map::command::Command;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
@@ -23,7 +23,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::nodes::find;
-use crate::cluster::{amount, decision_json, level_number, words};
+use crate::cluster::{decision_json, describe_decision, describe_level, level_number};
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
@@ -51,7 +51,7 @@ struct BalancerChange {
 impl BalancerChange {
     /// Returns `now` with this update applied, or `None` if a value is out of range.
     fn applied_to(&self, now: Tuning) -> Option<Tuning> {
-        let level = |told: Option<f64>, now: Level| match told {
+        let level = |reported: Option<f64>, now: Level| match reported {
             None => Some(now),
             Some(number) => {
                 let number = Duration::try_from_secs_f64(number).ok()?;
@@ -59,7 +59,7 @@ impl BalancerChange {
             }
         };
         let tuning = Tuning {
-            is_on: self.enabled.unwrap_or(now.is_on),
+            is_enabled: self.enabled.unwrap_or(now.is_enabled),
             threshold: level(self.threshold, now.threshold)?,
             goal: level(self.goal, now.goal)?,
             hold_s: self.hold_s.unwrap_or(now.hold_s),
@@ -68,13 +68,13 @@ impl BalancerChange {
             copies_max: self.copies.unwrap_or(now.copies_max),
             rate: self.bytes_per_s.unwrap_or(now.rate),
             busy_min: level(self.busy, now.busy_min)?,
-            mix: Mix {
+            mix: LoadWeights {
                 cpu: self.cpu.unwrap_or(now.mix.cpu),
                 bytes: self.bytes.unwrap_or(now.mix.bytes),
                 operations: self.operations.unwrap_or(now.mix.operations),
             },
-            spread_from: self.spread_from.unwrap_or(now.spread_from),
-            loan_ms: self.loan_ms.unwrap_or(now.loan_ms),
+            hot_key_reads_min: self.spread_from.unwrap_or(now.hot_key_reads_min),
+            hot_key_lease_ms: self.loan_ms.unwrap_or(now.hot_key_lease_ms),
         };
         tuning.is_valid().then_some(tuning)
     }
@@ -84,7 +84,7 @@ fn tuning_json(map: &Map) -> Value {
     let tuning = map.balancing.tuning;
     let mix = tuning.mix;
     json!({
-        "enabled": tuning.is_on,
+        "enabled": tuning.is_enabled,
         "threshold": level_number(tuning.threshold),
         "goal": level_number(tuning.goal),
         "hold_s": tuning.hold_s,
@@ -96,15 +96,15 @@ fn tuning_json(map: &Map) -> Value {
         "cpu": mix.cpu,
         "bytes": mix.bytes,
         "operations": mix.operations,
-        "spread_from": tuning.spread_from,
-        "loan_ms": tuning.loan_ms,
+        "spread_from": tuning.hot_key_reads_min,
+        "loan_ms": tuning.hot_key_lease_ms,
         "placed_slots": map.balancing.overrides.iter().map(|of| of.slots.len()).sum::<usize>(),
     })
 }
 
 /// The balancer's assessment of the current load.
-struct Seen {
-    scales: LoadModel,
+struct Assessment {
+    model: LoadModel,
     /// The decision that the balancer would make now.
     decision: Decision,
     /// Whether the imbalance is large enough to act on.
@@ -116,22 +116,22 @@ struct Seen {
 impl State {
     /// Handles a balancer request. `part` is the last segment of the path.
     pub(crate) async fn balancer(&self, part: &str, parts: &Parts, body: Upload) -> Reply {
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let map = &view.map;
         match part {
-            "" if parts.method == Method::PATCH => self.tune(map, parts, body).await,
+            "" if parts.method == Method::PATCH => self.update_balancer(map, parts, body).await,
             _ if !matches!(parts.method, Method::GET | Method::HEAD) => {
                 self.not_allowed(long_uri::path(parts))
             }
             "" => json_reply(&tuning_json(map)),
             "log" => {
                 let decisions = map.balancing.decisions.iter();
-                let told = decisions.map(|decision| decision_json(map, decision));
-                json_reply(&json!({ "decisions": told.collect::<Vec<_>>() }))
+                let reported = decisions.map(|decision| decision_json(map, decision));
+                json_reply(&json!({ "decisions": reported.collect::<Vec<_>>() }))
             }
             _ => {
-                let seen = match self.seen(map).await {
-                    Ok(seen) => seen,
+                let assessment = match self.assessment(map).await {
+                    Ok(assessment) => assessment,
                     Err(why) => {
                         let detail =
                             format!("{why}: load balancing is suspended until all nodes report");
@@ -139,16 +139,16 @@ impl State {
                     }
                 };
                 if part == "plan" {
-                    return json_reply(&self.plan_json(map, &seen).await);
+                    return json_reply(&self.plan_json(map, &assessment).await);
                 }
-                self.why(map, &seen, long_uri::query(parts)).await
+                self.why(map, &assessment, long_uri::query(parts)).await
             }
         }
     }
 
-    async fn tune(&self, map: &Map, parts: &Parts, body: Upload) -> Reply {
+    async fn update_balancer(&self, map: &Map, parts: &Parts, body: Upload) -> Reply {
         let example = r#"{\"enabled\":false}; other fields: threshold, goal, hold_s, settle_s, cooldown_s, copies, bytes_per_s, busy, cpu, bytes, operations, spread_from and loan_ms"#;
-        let change: BalancerChange = match self.sent(parts, body, example).await {
+        let change: BalancerChange = match self.parse_body(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
         };
@@ -159,11 +159,11 @@ impl State {
             return self.problem(400, "bad-setting", detail);
         };
         let is_done = |map: &Map| map.balancing.tuning == tuning;
-        if !self.decide(&Command::SetBalancer { tuning }, is_done).await {
-            return self.undecided();
+        if !self.propose(&Command::SetBalancer { tuning }, is_done).await {
+            return self.commit_timed_out();
         }
-        let view = self.shared.board.view();
-        view.map_or_else(|| self.no_member(), |view| json_reply(&tuning_json(&view.map)))
+        let view = self.shared.status.view();
+        view.map_or_else(|| self.not_joined(), |view| json_reply(&tuning_json(&view.map)))
     }
 
     /// Collects load reports from all nodes and evaluates them.
@@ -171,71 +171,71 @@ impl State {
     /// # Errors
     ///
     /// A message if a node's load report is missing or implausible.
-    async fn seen(&self, map: &Map) -> Result<Seen, String> {
-        let told = self.ask_all(&[b"CLUSTER", b"LOAD-REPORT"]).await;
-        let told = told.ok_or("a node did not report its load")?;
+    async fn assessment(&self, map: &Map) -> Result<Assessment, String> {
+        let reported = self.query_all_nodes(&[b"CLUSTER", b"LOAD-REPORT"]).await;
+        let reported = reported.ok_or("a node did not report its load")?;
         let report = |bytes: &Vec<u8>| {
             let mut reader = Reader::new(bytes);
             let member = Member::decode(&mut reader).ok()?;
             Some((member, LoadReport::decode(&mut reader).ok()?))
         };
-        let reports: BTreeMap<Member, LoadReport> = told.iter().filter_map(report).collect();
+        let reports: BTreeMap<Member, LoadReport> = reported.iter().filter_map(report).collect();
         let plausible = reports.iter().filter(|(_, report)| report.is_plausible());
         let reports = plausible.map(|(member, report)| (*member, report)).collect();
         let now_ms = self.now().unix().as_millis();
-        let scales = LoadModel::new(map, &reports, &resting(&map.balancing, now_ms));
-        let scales = scales.map_err(|node| {
+        let model = LoadModel::new(map, &reports, &slots_in_cooldown(&map.balancing, now_ms));
+        let model = model.map_err(|node| {
             let name = map.node(node).map_or("a node", |record| record.name.as_str());
             format!("the load report of {name} is missing or implausible")
         })?;
-        let waits_ms = |cause| waits_ms(&map.balancing, cause, (scales.top(), now_ms));
+        let waits_ms = |cause| backoff_ms(&map.balancing, cause, (model.load_level_max(), now_ms));
         // Prefer a cause that the leader would act on now over one that is in backoff.
-        let first = scales.causes().min_by_key(|cause| waits_ms(*cause) > 0);
-        let next = (map.balancing.next(), now_ms);
-        let (decision, _) = scales.decide(first.unwrap_or(Cause::Load), next);
+        let first = model.causes().min_by_key(|cause| waits_ms(*cause) > 0);
+        let next = (map.balancing.next_number(), now_ms);
+        let (decision, _) = model.decide(first.unwrap_or(Cause::Load), next);
         let (is_due, waits_ms) = (first.is_some(), waits_ms(decision.cause));
-        Ok(Seen { scales, decision, is_due, waits_ms })
+        Ok(Assessment { model, decision, is_due, waits_ms })
     }
 
-    async fn plan_json(&self, map: &Map, seen: &Seen) -> Value {
+    async fn plan_json(&self, map: &Map, assessment: &Assessment) -> Value {
         let name = |node: NodeId| map.node(node).map(|record| record.name.to_string());
-        let nodes = seen
-            .scales
+        let nodes = assessment
+            .model
             .levels()
             .map(|(node, level)| json!({ "node": name(node), "load": level_number(level) }));
         json!({
-            "enabled": map.balancing.tuning.is_on,
-            "due": seen.is_due,
-            "imbalance": level_number(seen.scales.top()),
+            "enabled": map.balancing.tuning.is_enabled,
+            "due": assessment.is_due,
+            "imbalance": level_number(assessment.model.load_level_max()),
             "nodes": nodes.collect::<Vec<_>>(),
-            "decision": decision_json(map, &seen.decision),
-            "why": self.state_words(map, seen).await,
+            "decision": decision_json(map, &assessment.decision),
+            "why": self.explain_state(map, assessment).await,
         })
     }
 
     /// Explains why the balancer is or is not moving slots.
-    async fn state_words(&self, map: &Map, seen: &Seen) -> String {
+    async fn explain_state(&self, map: &Map, assessment: &Assessment) -> String {
         let tuning = map.balancing.tuning;
         let is_measuring =
             map.balancing.decisions.last().is_some_and(|last| last.outcome.is_none());
         let from = level_number(tuning.threshold);
-        if !tuning.is_on {
+        if !tuning.is_enabled {
             "The balancer is paused.".to_owned()
         } else if is_measuring {
             "Slots were moved recently. Their load is measured again before the next decision."
                 .to_owned()
-        } else if !seen.is_due && !seen.scales.is_busy() {
+        } else if !assessment.is_due && !assessment.model.is_busy() {
             "No node is busy enough to need load balancing.".to_owned()
-        } else if !seen.is_due {
+        } else if !assessment.is_due {
             format!("Slots are moved when a node reaches {from:.2} times its share.")
-        } else if seen.decision.chosen.means == Means::Nothing {
-            let key = match seen.decision.heaviest {
+        } else if assessment.decision.chosen.strategy == Strategy::Nothing {
+            let key = match assessment.decision.heaviest {
                 Some(slot) => self.hottest_key(slot).await,
                 None => String::new(),
             };
-            format!("{}{key}", words(map, &seen.decision))
-        } else if seen.waits_ms > 0 {
-            let left = seen.waits_ms.div_ceil(1000);
+            format!("{}{key}", describe_decision(map, &assessment.decision))
+        } else if assessment.waits_ms > 0 {
+            let left = assessment.waits_ms.div_ceil(1000);
             format!(
                 "Recent moves had little effect: the balancer retries in {left} s, or sooner if \
                  the imbalance grows."
@@ -248,8 +248,9 @@ impl State {
 
     /// Returns a sentence that names the most requested key of `slot`, or an empty string.
     async fn hottest_key(&self, slot: Slot) -> String {
-        let told = self.ask_all(&[b"CLUSTER", b"HOT-KEYS", b"256"]).await.unwrap_or_default();
-        let mut rows = told.chunks_exact(6);
+        let reported =
+            self.query_all_nodes(&[b"CLUSTER", b"HOT-KEYS", b"256"]).await.unwrap_or_default();
+        let mut rows = reported.chunks_exact(6);
         let key = rows.find_map(|row| (Slot::of_key(&row[3]) == slot).then(|| &row[3]));
         key.map_or_else(String::new, |key| {
             format!(" Its most requested key is {}.", key.escape_ascii())
@@ -257,12 +258,15 @@ impl State {
     }
 
     /// Explains the load of a node or the placement of a slot.
-    async fn why(&self, map: &Map, seen: &Seen, query: &str) -> Reply {
+    async fn why(&self, map: &Map, assessment: &Assessment, query: &str) -> Reply {
         if let Some((node, record)) = query.strip_prefix("node=").and_then(|id| find(map, id)) {
-            let level = seen.scales.levels().find(|(of, _)| *of == node).map(|(_, level)| level);
-            let has = level.map_or_else(|| "no data".to_owned(), |it| amount(Cause::Load, it));
-            let why = format!("{} has {has}. {}", record.name, self.state_words(map, seen).await);
-            let about = map.balancing.decisions.iter().filter(|it| it.names(node));
+            let level =
+                assessment.model.levels().find(|(of, _)| *of == node).map(|(_, level)| level);
+            let has =
+                level.map_or_else(|| "no data".to_owned(), |it| describe_level(Cause::Load, it));
+            let why =
+                format!("{} has {has}. {}", record.name, self.explain_state(map, assessment).await);
+            let about = map.balancing.decisions.iter().filter(|it| it.involves(node));
             return json_reply(&json!({
                 "node": record.name.as_str(),
                 "load": level.map(level_number),
@@ -276,19 +280,20 @@ impl State {
                 "specify node=NAME for a node of this cluster, or slot=NUMBER from 0 to 16383";
             return self.problem(400, "bad-parameter", detail);
         };
-        let level = seen.scales.level_of(slot);
+        let level = assessment.model.level_of(slot);
         let about: Vec<&Decision> =
             map.balancing.decisions.iter().filter(|it| it.has_moved(slot)).collect();
         let primary = map.slot(slot).primary.and_then(|member| map.node(member.node));
         let primary = primary.map(|record| record.name.to_string());
         // The latest decision explains the placement only if its target node still holds the slot.
-        let has_it = |it: &&&Decision| {
-            let to = it.shifts.iter().find(|shift| shift.slots.contains(slot)).map(|it| it.to);
+        let is_in_effect = |it: &&&Decision| {
+            let to = it.moves.iter().find(|shift| shift.slots.contains(slot)).map(|it| it.to);
             map.slot(slot).isr.iter().any(|member| Some(member.node) == to)
         };
-        let last = about.last().filter(has_it);
-        let moved = last.map(|last| format!("decision {}: {}", last.number, words(map, last)));
-        let moved = moved.unwrap_or_else(|| reason(map, slot, &natural(map, slot)));
+        let last = about.last().filter(is_in_effect);
+        let moved =
+            last.map(|last| format!("decision {}: {}", last.number, describe_decision(map, last)));
+        let moved = moved.unwrap_or_else(|| reason(map, slot, &ring_owners(map, slot)));
         let why = format!(
             "Slot {} is on {}, and its load is {:.3} of a node's share. Reason for its placement: \
              {moved}",

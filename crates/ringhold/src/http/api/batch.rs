@@ -21,44 +21,46 @@ const BATCH_LEN_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of characters of a parse error that are included in a response.
 const ERROR_LEN_MAX: usize = 300;
 /// Number of operations executed before yielding to other requests.
-const STEP: usize = 32;
+const OPERATIONS_PER_YIELD: usize = 32;
 
 /// The request body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Batch {
     #[serde(deserialize_with = "operations_of")]
-    operations: Vec<One>,
+    operations: Vec<BatchOperation>,
 }
 
 /// Text of the deserialization error for a batch with more than [`OPERATIONS_MAX`] operations.
 const TOO_MANY: &str = "too many operations";
 
 /// Deserializes the operations, and stops parsing as soon as there are too many.
-fn operations_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<One>, D::Error> {
-    deserializer.deserialize_seq(Operations)
+fn operations_of<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<BatchOperation>, D::Error> {
+    deserializer.deserialize_seq(OperationsVisitor)
 }
 
 /// Visitor that accepts at most [`OPERATIONS_MAX`] operations.
-struct Operations;
+struct OperationsVisitor;
 
-impl<'de> Visitor<'de> for Operations {
-    type Value = Vec<One>;
+impl<'de> Visitor<'de> for OperationsVisitor {
+    type Value = Vec<BatchOperation>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("a list of operations")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<One>, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<BatchOperation>, A::Error> {
         let mut operations = Vec::new();
         let number = |error, before| A::Error::custom(format!("operation {}: {error}", before + 1));
-        while let Some(one) =
+        while let Some(operation) =
             list.next_element().map_err(|error| number(error, operations.len()))?
         {
             if operations.len() == OPERATIONS_MAX {
                 return Err(A::Error::custom(TOO_MANY));
             }
-            operations.push(one);
+            operations.push(operation);
         }
         Ok(operations)
     }
@@ -66,7 +68,7 @@ impl<'de> Visitor<'de> for Operations {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct One {
+struct BatchOperation {
     op: Op,
     ns: Option<String>,
     key: Option<String>,
@@ -96,7 +98,7 @@ enum Op {
     Prepend,
 }
 
-impl One {
+impl BatchOperation {
     /// Builds the head and body of the equivalent HTTP request. `Err` describes the invalid field.
     fn request(
         &self,
@@ -166,7 +168,7 @@ impl One {
 
 /// Returns the error text, truncated and without quotes, backslashes or control characters, because
 /// it may echo client input.
-fn plain_text(error: &serde_json::Error) -> String {
+fn sanitized_text(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let plain = |char: char| if char.is_control() || "\"\\".contains(char) { '\'' } else { char };
     text.chars().take(ERROR_LEN_MAX).map(plain).collect()
@@ -190,23 +192,23 @@ impl State {
             }
             Err(error) => {
                 let detail =
-                    format!("{}; see /openapi.json for the batch format", plain_text(&error));
+                    format!("{}; see /openapi.json for the batch format", sanitized_text(&error));
                 return self.problem(400, "bad-batch", &detail);
             }
         };
-        let (mut results, mut answered) = (Vec::with_capacity(batch.operations.len()), 0);
-        for (number, one) in batch.operations.iter().enumerate() {
-            if number % STEP == STEP - 1 {
+        let (mut results, mut values_len) = (Vec::with_capacity(batch.operations.len()), 0);
+        for (number, operation) in batch.operations.iter().enumerate() {
+            if number % OPERATIONS_PER_YIELD == OPERATIONS_PER_YIELD - 1 {
                 tokio::task::yield_now().await;
             }
-            let result = if one.op == Op::Get && answered >= BATCH_LEN_MAX {
+            let result = if operation.op == Op::Get && values_len >= BATCH_LEN_MAX {
                 let detail = "the values in this response already total 16 MiB: read this key in a \
                      separate request";
-                self.refused_one(413, "answer-too-large", detail)
+                self.error_result(413, "answer-too-large", detail)
             } else {
-                match one.request(parts.headers.get(AUTHORIZATION)) {
-                    Ok((head, body)) => self.execute_one(&head, &body, &mut answered).await,
-                    Err(detail) => self.refused_one(400, "bad-operation", detail),
+                match operation.request(parts.headers.get(AUTHORIZATION)) {
+                    Ok((head, body)) => self.execute_one(&head, &body, &mut values_len).await,
+                    Err(detail) => self.error_result(400, "bad-operation", detail),
                 }
             };
             results.push(result);
@@ -214,9 +216,9 @@ impl State {
         json_reply(&json!({ "results": results }))
     }
 
-    async fn execute_one(&self, head: &[u8], body: &[u8], answered: &mut usize) -> Value {
+    async fn execute_one(&self, head: &[u8], body: &[u8], values_len: &mut usize) -> Value {
         let Some(reply) = self.serve_plain(head, body).await else {
-            return self.refused_one(500, "internal", "failed to parse the internal response");
+            return self.error_result(500, "internal", "failed to parse the internal response");
         };
         let (parts, body) = reply.into_parts();
         let body = body.collect().await.unwrap_or_else(|never| match never {}).to_bytes();
@@ -230,7 +232,7 @@ impl State {
             return result;
         }
         if parts.status == 200 {
-            *answered += body.len();
+            *values_len += body.len();
             if let (Value::Object(into), Value::Object(value)) =
                 (&mut result, bytes_json("value", &body))
             {
@@ -247,7 +249,7 @@ impl State {
         result
     }
 
-    fn refused_one(&self, status: u16, code: &str, detail: &str) -> Value {
+    fn error_result(&self, status: u16, code: &str, detail: &str) -> Value {
         json!({ "status": status, "problem": self.problem_json(status, code, detail) })
     }
 }

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
 use hyper::header::{ETAG, HeaderValue, IF_NONE_MATCH};
 use hyper::http::request::Parts;
-use ringhold_cluster::leader::explain::{natural, reason};
+use ringhold_cluster::leader::explain::{reason, ring_owners};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::node::{Addresses, NodeRecord};
@@ -17,49 +17,49 @@ use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::http::decode::duration;
-use ringhold_wire::http::encode::{Comparison, names_version};
+use ringhold_wire::http::encode::{Comparison, matches_version};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::{Keepers, SlotsOf, settings_json, state_name};
+use crate::cluster::{MemberSlotCounts, VoterStatus, settings_json, state_name};
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 
 /// Maximum duration of a long poll for a newer map.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Interval at which a waiting request checks whether the node is shutting down.
-pub(crate) const WAIT_STEP: Duration = Duration::from_millis(500);
+pub(crate) const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a request waits for a cluster command to commit.
-const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which an uncommitted command is resent.
-const DECISION_REPEAT: Duration = Duration::from_secs(1);
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 impl State {
     /// Returns the map. With `after` and `wait`, first waits for a newer one.
     pub(crate) async fn cluster(&self, parts: &Parts) -> Reply {
-        let Some(asked) = Asked::parse(long_uri::query(parts)) else {
+        let Some(params) = MapQuery::parse(long_uri::query(parts)) else {
             let detail =
                 "supported parameters: slots=false, packed=true, and after=INDEX with wait=30s";
             return self.problem(400, "bad-parameter", detail);
         };
-        if let Some(after) = asked.after {
-            let over = Instant::now() + asked.wait;
+        if let Some(after) = params.after {
+            let deadline = Instant::now() + params.wait;
             // Respond with the current map even if no newer one arrives. Wait in steps so that a
             // long poll does not delay shutdown.
             while !self.shared.node.process.is_draining.load(Relaxed) {
-                let step = over.min(Instant::now() + WAIT_STEP);
-                let newer = timeout_at(step, self.shared.board.await_newer(after)).await;
-                if newer.is_ok() || step == over {
+                let step = deadline.min(Instant::now() + SHUTDOWN_POLL_INTERVAL);
+                let newer = timeout_at(step, self.shared.status.await_newer(after)).await;
+                if newer.is_ok() || step == deadline {
                     break;
                 }
             }
         }
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let idx = view.map.idx.0;
         let is_known = parts
             .headers
             .get(IF_NONE_MATCH)
-            .is_some_and(|list| names_version(list.as_bytes(), idx, Comparison::Weak));
+            .is_some_and(|list| matches_version(list.as_bytes(), idx, Comparison::Weak));
         let mut reply = if is_known {
             let mut reply = json_reply(&Value::Null);
             *reply.body_mut() = String::new().into();
@@ -67,9 +67,9 @@ impl State {
             reply
         } else {
             {
-                let has_ranges = asked.has_slots && !asked.is_packed;
-                let mut json = map_json(&view.map, has_ranges, &self.shared.board.keepers());
-                if asked.is_packed {
+                let has_ranges = params.has_slots && !params.is_packed;
+                let mut json = map_json(&view.map, has_ranges, &self.shared.status.voter_status());
+                if params.is_packed {
                     json["packed"] = packed(&view.map);
                 }
                 json_reply(&json)
@@ -82,25 +82,25 @@ impl State {
     }
 
     /// Proposes `command` repeatedly until this node's map satisfies `is_done`. Returns false after
-    /// [`DECISION_TIMEOUT`]; the command may still commit later.
-    pub(crate) async fn decide(&self, command: &Command, is_done: impl Fn(&Map) -> bool) -> bool {
+    /// [`COMMIT_TIMEOUT`]; the command may still commit later.
+    pub(crate) async fn propose(&self, command: &Command, is_done: impl Fn(&Map) -> bool) -> bool {
         let decided = async {
             loop {
-                self.shared.shards.post.operate(command.clone());
+                self.shared.shards.outbox.send_command(command.clone());
                 // Resend: the command is lost if the metadata leader fails.
-                if timeout(DECISION_REPEAT, self.shared.board.await_map(&is_done)).await.is_ok() {
+                if timeout(RESEND_INTERVAL, self.shared.status.await_map(&is_done)).await.is_ok() {
                     return;
                 }
             }
         };
-        timeout(DECISION_TIMEOUT, decided).await.is_ok()
+        timeout(COMMIT_TIMEOUT, decided).await.is_ok()
     }
 
     /// Makes this node the sole voter, to recover from the permanent loss of a quorum.
     pub(crate) async fn force_takeover(&self, parts: &Parts) -> Reply {
-        let board = &self.shared.board;
-        let Some(view) = board.view() else { return self.no_member() };
-        if board.keepers().is_led {
+        let status = &self.shared.status;
+        let Some(view) = status.view() else { return self.not_joined() };
+        if status.voter_status().has_quorum {
             let detail = "the cluster has a quorum and a leader: a forced takeover is not needed";
             return self.problem(409, "has-leader", detail);
         }
@@ -119,19 +119,19 @@ impl State {
         let is_done = |map: &Map| map.cluster_incarnation > before;
         let decided = async {
             loop {
-                self.shared.shards.post.take_over();
-                if timeout(DECISION_REPEAT, board.await_map(is_done)).await.is_ok() {
+                self.shared.shards.outbox.take_over();
+                if timeout(RESEND_INTERVAL, status.await_map(is_done)).await.is_ok() {
                     return;
                 }
             }
         };
-        match timeout(DECISION_TIMEOUT, decided).await.ok().and_then(|()| board.view()) {
-            Some(view) => json_reply(&map_json(&view.map, false, &board.keepers())),
-            None => self.undecided(),
+        match timeout(COMMIT_TIMEOUT, decided).await.ok().and_then(|()| status.view()) {
+            Some(view) => json_reply(&map_json(&view.map, false, &status.voter_status())),
+            None => self.commit_timed_out(),
         }
     }
 
-    pub(crate) fn undecided(&self) -> Reply {
+    pub(crate) fn commit_timed_out(&self) -> Reply {
         let detail = "timed out waiting for the cluster to commit the change, which may still take effect: \
              a quorum of voters must be running; check GET /v1/cluster and retry";
         self.problem(503, "undecided", detail)
@@ -139,7 +139,7 @@ impl State {
 
     /// Returns the slot and owners of `key`, which is percent-encoded.
     pub(crate) fn locate(&self, key: &str) -> Reply {
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let key: Vec<u8> = percent_encoding::percent_decode_str(key).collect();
         let slot = Slot::of_key(&key);
         let config = view.map.slot(slot);
@@ -147,7 +147,7 @@ impl State {
             let record = view.map.node(member.node).filter(|_| view.map.is_alive(member))?;
             Some(node_json(&view.map, member.node, record))
         };
-        let natural = natural(&view.map, slot);
+        let natural = ring_owners(&view.map, slot);
         let names = natural.iter().filter_map(|member| view.map.node(member.node));
         let names: Vec<&str> = names.map(|record| record.name.as_str()).collect();
         let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
@@ -161,13 +161,13 @@ impl State {
         }))
     }
 
-    pub(crate) fn no_member(&self) -> Reply {
+    pub(crate) fn not_joined(&self) -> Reply {
         self.problem(503, "joining", "this node has not joined a cluster yet: retry shortly")
     }
 }
 
 /// Query parameters of `GET /v1/cluster`.
-struct Asked {
+struct MapQuery {
     has_slots: bool,
     /// Whether to return the slots in the compact form meant for client libraries.
     is_packed: bool,
@@ -176,31 +176,31 @@ struct Asked {
     wait: Duration,
 }
 
-impl Asked {
+impl MapQuery {
     fn parse(query: &str) -> Option<Self> {
-        let mut asked =
+        let mut params =
             Self { has_slots: true, is_packed: false, after: None, wait: Duration::ZERO };
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match pair.split_once('=')? {
-                ("slots", text) => asked.has_slots = text.parse().ok()?,
-                ("packed", text) => asked.is_packed = text.parse().ok()?,
-                ("after", text) => asked.after = Some(text.parse().ok()?),
-                ("wait", text) => asked.wait = duration(text.as_bytes())?.min(WAIT_MAX),
+                ("slots", text) => params.has_slots = text.parse().ok()?,
+                ("packed", text) => params.is_packed = text.parse().ok()?,
+                ("after", text) => params.after = Some(text.parse().ok()?),
+                ("wait", text) => params.wait = duration(text.as_bytes())?.min(WAIT_MAX),
                 _ => return None,
             }
         }
-        Some(asked)
+        Some(params)
     }
 }
 
-fn map_json(map: &Map, has_slots: bool, keepers: &Keepers) -> Value {
+fn map_json(map: &Map, has_slots: bool, voter_status: &VoterStatus) -> Value {
     let counts = SlotCounts::of(map);
     let nodes: Vec<Value> = map.nodes().map(|(id, record)| node_json(map, id, record)).collect();
     let mut json = json!({
         "index": map.idx.0,
         "id": format!("{:032x}", map.cluster.0),
         "settings": settings_json(map),
-        "metadata": metadata_json(map, keepers),
+        "metadata": metadata_json(map, voter_status),
         "served": counts.served,
         "replicated": counts.replicated,
         "degraded": counts.degraded,
@@ -215,12 +215,12 @@ fn map_json(map: &Map, has_slots: bool, keepers: &Keepers) -> Value {
 
 /// Describes the metadata leader and voters. While a voter is missing, one more failure may cost
 /// the cluster its quorum.
-fn metadata_json(map: &Map, keepers: &Keepers) -> Value {
-    let voters = keepers.live_voters(map);
+fn metadata_json(map: &Map, voter_status: &VoterStatus) -> Value {
+    let voters = voter_status.live_voters(map);
     json!({
-        "leader": keepers.leader.map(|member| member.node.0),
+        "leader": voter_status.leader.map(|member| member.node.0),
         "voters": voters.map(|nodes| nodes.iter().map(|node| node.0).collect::<Vec<_>>()),
-        "missing_voters": keepers.missing_voters(map),
+        "missing_voters": voter_status.missing_voters(map),
     })
 }
 
@@ -229,7 +229,7 @@ pub(crate) fn node_json(map: &Map, id: NodeId, record: &NodeRecord) -> Value {
     let texts = |addresses: &Addresses| -> Vec<String> {
         addresses.0.iter().map(ToString::to_string).collect()
     };
-    let slots = SlotsOf::count(map, record.member(id));
+    let slots = MemberSlotCounts::count(map, record.member(id));
     json!({
         "id": id.0,
         "name": record.name.as_str(),
@@ -244,7 +244,7 @@ pub(crate) fn node_json(map: &Map, id: NodeId, record: &NodeRecord) -> Value {
         "resp": texts(&announced.resp),
         "resp_cluster": texts(&announced.resp_cluster),
         "primaries": slots.primaries,
-        "copies": slots.copies,
+        "copies": slots.replicas,
     })
 }
 
@@ -267,8 +267,8 @@ fn ranges(map: &Map) -> Vec<Value> {
             "replicas": replicas.map(|member| member.node.0).collect::<Vec<_>>(),
             "generation": config.generation.0,
         });
-        if !config.filling.is_empty() {
-            let filling = config.filling.iter().map(|filling| filling.member.node.0);
+        if !config.transfer_targets.is_empty() {
+            let filling = config.transfer_targets.iter().map(|filling| filling.member.node.0);
             range["filling"] = filling.collect::<Vec<_>>().into();
         }
         ranges.push(range);
@@ -304,7 +304,7 @@ fn packed(map: &Map) -> Value {
 
 fn has_same_owners(one: &SlotConfig, other: &SlotConfig) -> bool {
     let filling = |config: &SlotConfig| -> Vec<Member> {
-        config.filling.iter().map(|filling| filling.member).collect()
+        config.transfer_targets.iter().map(|filling| filling.member).collect()
     };
     one.primary == other.primary
         && one.generation == other.generation

@@ -12,7 +12,7 @@ use super::move_progress::Phase;
 /// Warning for declaring a node dead while `auto_reset` is off. In that mode no lease stops a node
 /// from serving the slots that only it holds
 /// ([`ringhold_cluster::map::view::View::has_meta_lease`]).
-const MAY_BE_ALIVE: &str = "auto_reset is off: if the node is only partitioned, it keeps serving the slots that only it \
+const MAY_BE_ALIVE_WARNING: &str = "auto_reset is off: if the node is only partitioned, it keeps serving the slots that only it \
      holds, and writes to them will be lost: make sure that its process has stopped";
 
 /// A change to the cluster map and its consequences.
@@ -33,12 +33,13 @@ impl Change {
     pub(crate) fn warnings(&self, before: &Map) -> Vec<String> {
         let mut after = before.clone();
         after.apply(MapIdx(before.idx.0 + 1), 0, &self.first);
-        let missing = |map: &Map| usize::from(map.settings.replicas).saturating_sub(map.takers());
+        let missing =
+            |map: &Map| usize::from(map.settings.replicas).saturating_sub(map.data_node_count());
         let mut warnings = Vec::new();
         // A dead node was already missing before its removal, but until then it could have
         // returned.
         if missing(&after) > if self.kind == "remove" { 0 } else { missing(before) } {
-            let (copies, wanted) = (after.takers(), after.settings.replicas);
+            let (copies, wanted) = (after.data_node_count(), after.settings.replicas);
             warnings.push(format!(
                 "slots will have only {copies} of {wanted} replicas because there are too few \
                  data nodes: add a node or lower replicas"
@@ -46,26 +47,26 @@ impl Change {
         }
         let is_dead = matches!(self.first.first(), Some(Command::DeclareDead { .. }));
         if is_dead && !before.settings.is_auto_reset {
-            warnings.push(MAY_BE_ALIVE.to_owned());
+            warnings.push(MAY_BE_ALIVE_WARNING.to_owned());
         }
         warnings
     }
 
     /// Returns the commands that undo the change, given the map before it.
-    pub(crate) fn way_back(&self, before: &Map) -> Vec<Command> {
+    pub(crate) fn undo_commands(&self, before: &Map) -> Vec<Command> {
         let changing = self.first.iter().filter(|command| before.is_changed_by(0, command));
-        changing.rev().filter_map(|command| opposite(command, before)).collect()
+        changing.rev().filter_map(|command| inverse(command, before)).collect()
     }
 
-    /// Returns the reason why `back` can no longer undo the change, or `None` if it can. `map`
+    /// Returns the reason why `undo` can no longer undo the change, or `None` if it can. `map`
     /// already reflects the change's first commands.
-    pub(crate) fn why_final(
+    pub(crate) fn irreversible_reason(
         &self,
-        back: &[Command],
+        undo: &[Command],
         map: &Map,
         phase: Phase,
     ) -> Option<&'static str> {
-        let takes_last_away = |command: &Command| matches!(command, Command::SetNode { node, state: NodeState::Standby, .. } if !has_others(map, *node));
+        let removes_last_data_node = |command: &Command| matches!(command, Command::SetNode { node, state: NodeState::Standby, .. } if !has_other_data_nodes(map, *node));
         match (self.first.first(), &self.last) {
             (None, _) => Some(
                 "the cluster moves these slots automatically: the operation only tracks \
@@ -74,7 +75,7 @@ impl Change {
             (Some(Command::DeclareDead { .. }), _) => {
                 Some("the node has been declared dead: if restarted, it joins as a new node")
             }
-            _ if back.is_empty() => {
+            _ if undo.is_empty() => {
                 Some("an earlier request made this change: request the opposite change instead")
             }
             // A leaving node exits as soon as it holds no slots, without waiting for confirmation.
@@ -89,15 +90,15 @@ impl Change {
             _ if phase == Phase::Ending => {
                 Some("all slots have moved: request the opposite change instead")
             }
-            _ if back.iter().any(takes_last_away) => Some("no other data node remains"),
+            _ if undo.iter().any(removes_last_data_node) => Some("no other data node remains"),
             _ => None,
         }
     }
 }
 
 /// Returns whether any node other than `node` accepts data.
-pub(crate) fn has_others(map: &Map, node: NodeId) -> bool {
-    map.nodes().any(|(other, record)| other != node && record.takes_data())
+pub(crate) fn has_other_data_nodes(map: &Map, node: NodeId) -> bool {
+    map.nodes().any(|(other, record)| other != node && record.is_live_data_node())
 }
 
 /// Returns the command that restores the state of `before` after `command`, or `None` if there is
@@ -106,13 +107,13 @@ pub(crate) fn has_others(map: &Map, node: NodeId) -> bool {
     clippy::wildcard_enum_match_arm,
     reason = "other commands are irreversible or not issued by operators"
 )]
-fn opposite(command: &Command, before: &Map) -> Option<Command> {
+fn inverse(command: &Command, before: &Map) -> Option<Command> {
     Some(match *command {
         Command::SetNode { node, state: wanted, .. } => {
             let record = before.node(node)?;
             // This change superseded a drain or removal. That operation has ended, so nothing would
             // complete the drain or removal if its state were restored.
-            let is_replaced = record.state.gives_up() && record.state != wanted;
+            let is_replaced = record.state.is_draining() && record.state != wanted;
             let state = if is_replaced { NodeState::Standby } else { record.state };
             Command::SetNode { node, state, weight: record.announced.weight }
         }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_node::commands::http::not_served;
-use ringhold_node::commands::keyspace::Place;
+use ringhold_node::commands::keyspace::ScanPosition;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::SLOTS;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
-use super::keys::Asked;
+use super::keys::KeysQuery;
 use super::operations::Operation;
 use crate::http::routes::{Reply, State};
 
@@ -21,22 +21,22 @@ const STEP_KEYS: u64 = 1000;
 impl State {
     /// Returns one page of keys and the start of the next page, or `None` if some slots are
     /// unavailable.
-    pub(crate) async fn page_of_all(
+    pub(crate) async fn cluster_key_page(
         &self,
         namespace: NamespaceId,
-        asked: &Asked,
-    ) -> Option<(Vec<Vec<u8>>, Option<Place>)> {
-        let from = Place::of_cursor(asked.cursor)?;
-        let found = self.scan(namespace, (from, &asked.prefix), asked.limit).await?;
+        params: &KeysQuery,
+    ) -> Option<(Vec<Vec<u8>>, Option<ScanPosition>)> {
+        let from = ScanPosition::of_cursor(params.cursor)?;
+        let found = self.scan(namespace, (from, &params.prefix), params.limit).await?;
         let (mut keys, mut next) = found;
         let seed = self.shared.node.hash_seed;
-        keys.sort_by_cached_key(|key| Place::of_key(key, seed));
-        let limit = usize::try_from(asked.limit).unwrap_or(usize::MAX);
+        keys.sort_by_cached_key(|key| ScanPosition::of_key(key, seed));
+        let limit = usize::try_from(params.limit).unwrap_or(usize::MAX);
         if let Some(key) = keys.get(limit) {
             // Keys at the same position must be on the same page, or the cursor would skip one of
             // them.
-            let place = Place::of_key(key, seed);
-            let end = keys.partition_point(|key| Place::of_key(key, seed) < place);
+            let place = ScanPosition::of_key(key, seed);
+            let end = keys.partition_point(|key| ScanPosition::of_key(key, seed) < place);
             if end > 0 {
                 keys.truncate(end);
                 next = Some(place);
@@ -50,14 +50,14 @@ impl State {
     async fn scan(
         &self,
         namespace: NamespaceId,
-        (from, prefix): (Place, &[u8]),
+        (from, prefix): (ScanPosition, &[u8]),
         count: u64,
-    ) -> Option<(Vec<Vec<u8>>, Option<Place>)> {
+    ) -> Option<(Vec<Vec<u8>>, Option<ScanPosition>)> {
         let (cursor, count) = (from.cursor().to_string(), count.to_string());
-        let pattern = pattern_of(prefix);
-        let words =
+        let pattern = prefix_pattern(prefix);
+        let args =
             [&b"SCAN"[..], cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()];
-        let reply = self.command(namespace, &words).await;
+        let reply = self.command(namespace, &args).await;
         let reply = Decoder::new(LIMITS).decode(&reply).ok().flatten()?;
         let mut items = reply.items();
         let (Some(Item::Array(2)), Some(Item::Bulk(cursor))) = (items.next(), items.next()) else {
@@ -66,7 +66,10 @@ impl State {
         let cursor: u64 = std::str::from_utf8(cursor).ok()?.parse().ok()?;
         let keys = items
             .filter_map(|item| if let Item::Bulk(key) = item { Some(key.to_vec()) } else { None });
-        Some((keys.collect(), Place::of_cursor(cursor).filter(|place| *place != Place::START)))
+        Some((
+            keys.collect(),
+            ScanPosition::of_cursor(cursor).filter(|place| *place != ScanPosition::START),
+        ))
     }
 
     pub(crate) fn not_served(&self) -> Reply {
@@ -75,12 +78,12 @@ impl State {
     }
 
     /// Deletes matching keys across the cluster until none remain or the operation is canceled.
-    pub(crate) async fn clear_all(
+    pub(crate) async fn clear_cluster_keys(
         self: Arc<Self>,
         operation: Arc<Operation>,
         (namespace, prefix): (NamespaceId, Vec<u8>),
     ) {
-        let mut place = Some(Place::START);
+        let mut place = Some(ScanPosition::START);
         while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
             let page = self.scan(namespace, (from, &prefix), STEP_KEYS).await;
             let Some((keys, next)) = page else {
@@ -89,9 +92,9 @@ impl State {
                 continue;
             };
             if !keys.is_empty() {
-                let mut words = vec![&b"UNLINK"[..]];
-                words.extend(keys.iter().map(Vec::as_slice));
-                let reply = self.command(namespace, &words).await;
+                let mut args = vec![&b"UNLINK"[..]];
+                args.extend(keys.iter().map(Vec::as_slice));
+                let reply = self.command(namespace, &args).await;
                 let Ok(Some(reply)) = Decoder::new(LIMITS).decode(&reply) else { continue };
                 let Item::Integer(deleted) = reply.head else { continue };
                 operation.deleted.fetch_add(u64::try_from(deleted).unwrap_or(0), Relaxed);
@@ -107,7 +110,7 @@ impl State {
 }
 
 /// Returns a glob pattern that matches the keys starting with `prefix`.
-fn pattern_of(prefix: &[u8]) -> Vec<u8> {
+fn prefix_pattern(prefix: &[u8]) -> Vec<u8> {
     let mut pattern = Vec::with_capacity(prefix.len() + 1);
     for &byte in prefix {
         if b"*?[]\\^".contains(&byte) {

@@ -10,13 +10,13 @@ use hyper::http::request::Parts;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::cluster::WAIT_STEP;
-use crate::cluster::{Piece, map_event};
+use super::cluster::SHUTDOWN_POLL_INTERVAL;
+use crate::cluster::{EventChunk, map_event};
 use crate::http::routes::{Reply, State};
-use crate::http::server::body::Answer;
+use crate::http::server::body::ResponseBody;
 
 /// Interval of keep-alive comments on an idle stream. They let both sides detect a dead connection.
-const BEAT_PERIOD: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl State {
     /// Starts an event stream after the map index in `Last-Event-ID`, or at the current map.
@@ -31,21 +31,21 @@ impl State {
             Some(after) => after,
             None => None,
         };
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
         // An id above the current index comes from an earlier cluster or from a node that is ahead.
         // Send such a client the current map.
         let begin = match after.filter(|&after| after <= view.map.idx.0) {
-            Some(after) => Piece { text: String::new(), idx: after },
-            None => Piece { text: map_event(&view.map), idx: view.map.idx.0 },
+            Some(after) => EventChunk { text: String::new(), idx: after },
+            None => EventChunk { text: map_event(&view.map), idx: view.map.idx.0 },
         };
         // Buffer only one chunk in addition to the one being sent, so a slow client exerts
         // backpressure.
         let (sender, receiver) = mpsc::channel(1);
         let mut notices = 0;
         // Skip earlier notices, which may no longer apply.
-        self.shared.board.notices_after(&mut notices);
-        drop(tokio::spawn(Arc::clone(self).tell(begin, notices, sender)));
-        let mut reply = Reply::new(Answer::streamed(receiver));
+        self.shared.status.notices_after(&mut notices);
+        drop(tokio::spawn(Arc::clone(self).stream_events(begin, notices, sender)));
+        let mut reply = Reply::new(ResponseBody::streamed(receiver));
         let headers = reply.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -54,18 +54,23 @@ impl State {
 
     /// Sends events until the client disconnects or the node shuts down. Skips the first `notices`
     /// notices.
-    async fn tell(self: Arc<Self>, begin: Piece, mut notices: u64, sender: mpsc::Sender<Bytes>) {
-        let mut told = begin;
+    async fn stream_events(
+        self: Arc<Self>,
+        begin: EventChunk,
+        mut notices: u64,
+        sender: mpsc::Sender<Bytes>,
+    ) {
+        let mut pending = begin;
         loop {
-            if !told.text.is_empty() && sender.send(Bytes::from(told.text)).await.is_err() {
+            if !pending.text.is_empty() && sender.send(Bytes::from(pending.text)).await.is_err() {
                 return;
             }
-            told = self.shared.board.events_after(told.idx);
-            if told.text.is_empty() {
-                let Some(beat) = self.await_event(told.idx, &mut notices, &sender).await else {
+            pending = self.shared.status.events_after(pending.idx);
+            if pending.text.is_empty() {
+                let Some(text) = self.await_event(pending.idx, &mut notices, &sender).await else {
                     return;
                 };
-                told.text = beat;
+                pending.text = text;
             }
         }
     }
@@ -79,18 +84,18 @@ impl State {
         sender: &mpsc::Sender<Bytes>,
     ) -> Option<String> {
         // Send keep-alives often enough that the idle timeout does not close the connection.
-        let most = self.shared.idle_timeout().map_or(BEAT_PERIOD, |idle| idle / 3);
-        let over = Instant::now() + most.min(BEAT_PERIOD);
+        let wait_max = self.shared.idle_timeout().map_or(KEEP_ALIVE_INTERVAL, |idle| idle / 3);
+        let deadline = Instant::now() + wait_max.min(KEEP_ALIVE_INTERVAL);
         while !self.shared.node.process.is_draining.load(Relaxed) && !sender.is_closed() {
-            let text = self.shared.board.notices_after(notices);
+            let text = self.shared.status.notices_after(notices);
             if !text.is_empty() {
                 return Some(text);
             }
-            let step = over.min(Instant::now() + WAIT_STEP);
-            if timeout_at(step, self.shared.board.await_newer(idx)).await.is_ok() {
+            let step = deadline.min(Instant::now() + SHUTDOWN_POLL_INTERVAL);
+            if timeout_at(step, self.shared.status.await_newer(idx)).await.is_ok() {
                 return Some(String::new());
             }
-            if step == over {
+            if step == deadline {
                 return Some(":\n\n".to_owned());
             }
         }

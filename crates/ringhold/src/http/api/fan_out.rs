@@ -14,16 +14,17 @@ use super::operations::node_of;
 use crate::http::routes::{Reply, State, json_reply};
 
 /// How long to wait for the replies of the other nodes.
-const TELL_MAX: Duration = Duration::from_secs(3);
+const FAN_OUT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Decoder limits for replies from cluster nodes.
 const LIMITS: Limits = Limits { bulk_len_max: 16 << 20, elements_max: 1 << 20 };
 
 impl State {
     /// Runs a command on all nodes and returns the bulk strings of their replies, concatenated.
     /// Returns `None` if any node fails to reply.
-    pub(crate) async fn ask_all(&self, words: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
-        let answer = timeout(TELL_MAX, self.command(NamespaceId::DEFAULT, words)).await.ok()?;
-        let reply = Decoder::new(LIMITS).decode(&answer).ok()??;
+    pub(crate) async fn query_all_nodes(&self, args: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
+        let bytes =
+            timeout(FAN_OUT_TIMEOUT, self.command(NamespaceId::DEFAULT, args)).await.ok()?;
+        let reply = Decoder::new(LIMITS).decode(&bytes).ok()??;
         let text_of = |item| {
             let Item::Bulk(text) = item else { return None };
             Some(text.to_vec())
@@ -34,14 +35,15 @@ impl State {
 
     /// Returns the operations of all nodes, after canceling the one with the given id (none if the
     /// id is empty). Returns `None` if any node fails to reply.
-    async fn told_operations(&self, cancelled: &str) -> Option<Vec<Value>> {
-        let told = self.ask_all(&[b"CLUSTER", b"OPERATIONS", cancelled.as_bytes()]).await?;
+    async fn collect_operations(&self, cancelled: &str) -> Option<Vec<Value>> {
+        let reported =
+            self.query_all_nodes(&[b"CLUSTER", b"OPERATIONS", cancelled.as_bytes()]).await?;
         let mut all: Vec<Value> =
-            told.iter().filter_map(|text| serde_json::from_slice(text).ok()).collect();
+            reported.iter().filter_map(|text| serde_json::from_slice(text).ok()).collect();
         // The fan-out skips witnesses, even when it starts on one, so add this node's own
         // operations.
         let own = self.operations.json(self.now()).into_iter();
-        let missing = own.filter(|own| all.iter().all(|told| told["id"] != own["id"]));
+        let missing = own.filter(|own| all.iter().all(|reported| reported["id"] != own["id"]));
         all.extend(missing.collect::<Vec<_>>());
         all.sort_by_key(|it| (it["started_ms"].as_u64(), it["id"].as_str().map(str::to_owned)));
         Some(all)
@@ -49,19 +51,19 @@ impl State {
 
     /// Lists the operations of all nodes, or only this node's if any node fails to reply.
     pub(crate) async fn all_operations(&self) -> Reply {
-        let all = self.told_operations("").await;
+        let all = self.collect_operations("").await;
         let all = all.unwrap_or_else(|| self.operations.json(self.now()));
         json_reply(&json!({ "operations": all }))
     }
 
     /// Reads or cancels operation `id` on the node that started it. Returns `None` if the operation
     /// is local or unknown.
-    pub(crate) async fn others_operation(&self, id: &str, parts: &Parts) -> Option<Reply> {
+    pub(crate) async fn remote_operation(&self, id: &str, parts: &Parts) -> Option<Reply> {
         let name = node_of(id).filter(|name| *name != self.shared.node.name)?;
-        let view = self.shared.board.view()?;
+        let view = self.shared.status.view()?;
         view.map.nodes().find(|(_, record)| record.name.as_str() == name)?;
         let find = |all: Vec<Value>| all.into_iter().find(|operation| operation["id"] == id);
-        let Some(all) = self.told_operations("").await else {
+        let Some(all) = self.collect_operations("").await else {
             let detail =
                 format!("the operation belongs to node {name}, and a node did not respond: retry");
             return Some(self.problem(503, "not-told", &detail));
@@ -73,7 +75,7 @@ impl State {
         if operation["state"] != "running" {
             return Some(self.nothing_to_cancel());
         }
-        let after = self.told_operations(id).await.and_then(find);
+        let after = self.collect_operations(id).await.and_then(find);
         Some(self.cancelled(&after.unwrap_or(operation)))
     }
 }

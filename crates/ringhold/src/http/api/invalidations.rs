@@ -5,12 +5,12 @@ use hyper::http::request::Parts;
 use ringhold_cluster::codec::Encode as _;
 
 use crate::http::routes::{Reply, State};
-use crate::http::server::body::Answer;
+use crate::http::server::body::ResponseBody;
 use crate::http::server::long_uri;
 
 impl State {
     /// Returns the invalidations since the client's previous poll, which `since` identifies.
-    pub(crate) fn changes(&self, parts: &Parts) -> Reply {
+    pub(crate) fn poll_invalidations(&self, parts: &Parts) -> Reply {
         let since = match long_uri::query(parts) {
             "" => None,
             query => match query.strip_prefix("since=").and_then(|text| text.parse().ok()) {
@@ -22,11 +22,11 @@ impl State {
                 }
             },
         };
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let here = (&self.shared.shards, view.map.cluster);
-        let news = self.questions.answer(here, since, self.local.now());
-        let mut body = Answer::default();
-        body.push(news.to_bytes());
+        let invalidations = self.invalidation_polls.poll(here, since, self.local.now());
+        let mut body = ResponseBody::default();
+        body.push(invalidations.to_bytes());
         let mut reply = Reply::new(body);
         let headers = reply.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper::header::{HeaderName, HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringhold_node::commands::keyspace::{Place, walk};
+use ringhold_node::commands::keyspace::{ScanPosition, walk};
 use ringhold_node::shard::Key;
 use ringhold_node::shard::access::{Access, ShardLocks as _};
 use ringhold_store::entry::Decision;
@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::http::json::bytes_json;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
-use crate::http::server::read_body::Received;
+use crate::http::server::read_body::ReceivedBody;
 use crate::http::server::upload::Upload;
 use crate::shared::Shared;
 
@@ -32,37 +32,37 @@ use crate::shared::Shared;
 const PAGE_KEYS: u64 = 100;
 const PAGE_KEYS_MAX: u64 = 1000;
 /// Maximum number of entries scanned for one page or in one deletion step.
-const WALK_MAX: u64 = 10_000;
+const SCAN_ENTRIES_MAX: u64 = 10_000;
 /// Number of slots cleared per step.
 const SLOTS_PER_STEP: u16 = 256;
 /// How long a request waits for a deletion to finish before it responds with 202.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SYNC_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time that a client may wait for another client's fill.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const FILL_LEASE: &str = ":fill-lease";
 /// Polling interval for a key whose fill lease is managed by another member.
-const ASK_AGAIN_EVERY: Duration = Duration::from_millis(20);
+const REMOTE_LEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl State {
     /// Receives the body of a key request, then executes the request as a worker would.
     pub(crate) async fn key(&self, parts: &Parts, body: Upload) -> Reply {
         // Check access before reading the body, which draws on memory shared with other clients.
-        if let Some(refusal) = self.refused(parts, false) {
+        if let Some(refusal) = self.check_access(parts, false) {
             return refusal;
         }
-        let most = self.shared.node.geometry.value_len_max;
-        let reply = match self.receive(parts, body, most).await {
-            Ok(Received::Bytes(body)) => self.serve_key(parts, &body.bytes).await,
-            Ok(Received::Pages(body)) => {
+        let len_max = self.shared.node.geometry.value_len_max;
+        let reply = match self.receive(parts, body, len_max).await {
+            Ok(ReceivedBody::Bytes(body)) => self.serve_key(parts, &body.bytes).await,
+            Ok(ReceivedBody::Pages(body)) => {
                 let served = self.serve_received(parts, body).await;
                 self.or_internal(served)
             }
             Err(error) => {
                 let detail = "the body exceeds this node's value size limit (--max-value)";
-                return self.not_gathered(error, "value-too-large", detail);
+                return self.body_error(error, "value-too-large", detail);
             }
         };
-        match wait_of(parts) {
+        match requested_wait(parts) {
             Some(wait) if reply.status() == StatusCode::ACCEPTED => {
                 self.wait_for_fill(parts, wait, reply).await
             }
@@ -90,24 +90,24 @@ impl State {
         let bytes: Vec<u8> =
             percent_encoding::percent_decode_str(key.strip_suffix(FILL_LEASE).unwrap_or(key))
                 .collect();
-        let Some((namespace, _)) = self.named(namespace) else {
+        let Some((namespace, _)) = self.resolve_namespace(namespace) else {
             return reply;
         };
         let at = self.shared.node.hash_seed.key(&bytes);
         let key = Key { namespace, bytes: &bytes, at };
         let shard = self.shared.shards.shard_of(at.slot);
-        let end_of =
+        let lease_deadline =
             |waker: &Waker| self.shared.shards.write(shard).await_lease(key, self.now(), waker);
-        let over = tokio::time::Instant::now() + wait;
-        while reply.status() == StatusCode::ACCEPTED && tokio::time::Instant::now() < over {
+        let deadline = tokio::time::Instant::now() + wait;
+        while reply.status() == StatusCode::ACCEPTED && tokio::time::Instant::now() < deadline {
             let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-            if !self.shared.shards.read(shard).is_ours(at.slot) {
+            if !self.shared.shards.read(shard).is_primary(at.slot) {
                 // Another member manages the lease and sends no notification when it ends, so poll.
-                drop(tokio::time::timeout(ASK_AGAIN_EVERY, pending::<()>()).await);
-            } else if let Some(again) = end_of(&waker) {
-                let lease = again.remaining(self.now().unix()) + Duration::from_millis(1);
-                let until = over.min(tokio::time::Instant::now() + lease);
-                let ended = poll_fn(|context| match end_of(context.waker()) {
+                drop(tokio::time::timeout(REMOTE_LEASE_POLL_INTERVAL, pending::<()>()).await);
+            } else if let Some(expiry) = lease_deadline(&waker) {
+                let lease = expiry.remaining(self.now().unix()) + Duration::from_millis(1);
+                let until = deadline.min(tokio::time::Instant::now() + lease);
+                let ended = poll_fn(|context| match lease_deadline(context.waker()) {
                     Some(_) => Poll::Pending,
                     None => Poll::Ready(()),
                 });
@@ -129,14 +129,14 @@ impl State {
 
     /// Returns one page of a namespace's keys.
     pub(crate) async fn list(&self, namespace: NamespaceId, parts: &Parts) -> Reply {
-        let Ok(asked) = Asked::parse(long_uri::query(parts)) else {
+        let Ok(params) = KeysQuery::parse(long_uri::query(parts)) else {
             return self.problem(
                 400,
                 "bad-parameter",
                 "supported parameters: prefix=, cursor= and limit=1..1000",
             );
         };
-        let Some(from) = Place::of_cursor(asked.cursor) else {
+        let Some(from) = ScanPosition::of_cursor(params.cursor) else {
             return self.problem(
                 400,
                 "bad-cursor",
@@ -144,18 +144,18 @@ impl State {
             );
         };
         if self.shared.shards.is_routed() {
-            return match self.page_of_all(namespace, &asked).await {
+            return match self.cluster_key_page(namespace, &params).await {
                 Some((keys, next)) => page(&keys, next),
                 None => self.not_served(),
             };
         }
         let mut access = Access::each(&self.shared.shards);
         let mut keys = Vec::new();
-        let next = walk(&mut access, namespace, from, WALK_MAX, self.now(), |entry| {
-            if entry.key().starts_with(&asked.prefix) {
+        let next = walk(&mut access, namespace, from, SCAN_ENTRIES_MAX, self.now(), |entry| {
+            if entry.key().starts_with(&params.prefix) {
                 keys.push(entry.key().to_vec());
             }
-            keys.len() as u64 >= asked.limit
+            keys.len() as u64 >= params.limit
         });
         page(&keys, next)
     }
@@ -168,13 +168,14 @@ impl State {
         parts: &Parts,
     ) -> Reply {
         let query = long_uri::query(parts);
-        let asked =
-            Asked::parse(query).ok().filter(|asked| asked.is_all || !asked.prefix.is_empty());
-        let Some(asked) = asked else {
+        let params = KeysQuery::parse(query)
+            .ok()
+            .filter(|params| params.is_all || !params.prefix.is_empty());
+        let Some(params) = params else {
             return self.problem(400, "nothing-named", "specify prefix=… or all=true");
         };
         let (id, name) = namespace;
-        let subject = Subject::Keys { namespace: name, prefix: asked.prefix.clone() };
+        let subject = Subject::Keys { namespace: name, prefix: params.prefix.clone() };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
             return self.problem(
                 503,
@@ -183,17 +184,20 @@ impl State {
             );
         };
         let task = if self.shared.shards.is_routed() {
-            tokio::spawn(Arc::clone(self).clear_all(Arc::clone(&operation), (id, asked.prefix)))
+            tokio::spawn(
+                Arc::clone(self).clear_cluster_keys(Arc::clone(&operation), (id, params.prefix)),
+            )
         } else {
             let shared = Arc::clone(&self.shared);
-            let keys = (id, asked.prefix);
+            let keys = (id, params.prefix);
             tokio::spawn(clear_in_steps(shared, Arc::clone(&operation), keys, self.clock()))
         };
         let is_async =
             parts.headers.get_all("prefer").iter().any(|preference| {
                 preference.to_str().is_ok_and(|text| text.contains("respond-async"))
             });
-        let has_ended = !is_async && tokio::time::timeout(PATIENCE, task).await.is_ok();
+        let has_ended =
+            !is_async && tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await.is_ok();
         let mut reply = json_reply(&operation.json(self.now()));
         if !has_ended {
             *reply.status_mut() = StatusCode::ACCEPTED;
@@ -206,14 +210,14 @@ impl State {
 }
 
 /// Builds the response for a page of keys, with the cursor of the next page.
-fn page(keys: &[Vec<u8>], next: Option<Place>) -> Reply {
+fn page(keys: &[Vec<u8>], next: Option<ScanPosition>) -> Reply {
     let keys: Vec<_> = keys.iter().map(|key| bytes_json("key", key)).collect();
     let next = next.map(|place| place.cursor().to_string());
     json_reply(&json!({ "keys": keys, "next": next }))
 }
 
 /// Returns how long a fill lease request is willing to wait for another client's fill.
-fn wait_of(parts: &Parts) -> Option<Duration> {
+fn requested_wait(parts: &Parts) -> Option<Duration> {
     let is_lease = parts.method == Method::POST && long_uri::path(parts).ends_with(FILL_LEASE);
     let preferences = parts.headers.get_all("prefer");
     let wait = preferences.iter().find_map(|preference| prefers_wait(preference.as_bytes()));
@@ -230,12 +234,12 @@ async fn clear_in_steps(
     (namespace, prefix): (NamespaceId, Vec<u8>),
     mut clock: Clock,
 ) {
-    let mut place = Some(Place::START);
+    let mut place = Some(ScanPosition::START);
     while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
         let (next, deleted) = if prefix.is_empty() {
             clear_slots(&shared, namespace, from, &mut clock)
         } else {
-            delete_some(&shared, (namespace, &prefix), from, &mut clock)
+            delete_prefix_step(&shared, (namespace, &prefix), from, &mut clock)
         };
         operation.deleted.fetch_add(deleted, Relaxed);
         operation.slots_done.store(next.map_or(SLOTS, |next| next.slot.number()), Relaxed);
@@ -253,34 +257,34 @@ async fn clear_in_steps(
 fn clear_slots(
     shared: &Shared,
     namespace: NamespaceId,
-    from: Place,
+    from: ScanPosition,
     clock: &mut Clock,
-) -> (Option<Place>, u64) {
-    let cells = &shared.shards;
+) -> (Option<ScanPosition>, u64) {
+    let shards = &shared.shards;
     let mut deleted = 0;
     let end = from.slot.number().saturating_add(SLOTS_PER_STEP);
     for slot in (from.slot.number()..end).filter_map(Slot::new) {
-        let mut cell = cells.write(cells.shard_of(slot));
-        let count = cell.shard().slot_stats(namespace, slot).entries;
-        if cell.is_used(namespace, slot) {
+        let mut shard = shards.write(shards.shard_of(slot));
+        let count = shard.store().slot_stats(namespace, slot).entries;
+        if shard.is_used(namespace, slot) {
             deleted += count;
-            cell.clear(namespace, slot, clock.now());
+            shard.clear(namespace, slot, clock.now());
         }
     }
-    (Slot::new(end).map(|slot| Place { slot, fragment: 0 }), deleted)
+    (Slot::new(end).map(|slot| ScanPosition { slot, fragment: 0 }), deleted)
 }
 
 /// Deletes the next group of keys with a prefix. Returns the position to resume at and the number
 /// of entries deleted.
-fn delete_some(
+fn delete_prefix_step(
     shared: &Shared,
     (namespace, prefix): (NamespaceId, &[u8]),
-    from: Place,
+    from: ScanPosition,
     clock: &mut Clock,
-) -> (Option<Place>, u64) {
+) -> (Option<ScanPosition>, u64) {
     let (now, mut access) = (clock.now(), Access::each(&shared.shards));
     let (mut found, mut deleted) = (Vec::new(), 0);
-    let next = walk(&mut access, namespace, from, WALK_MAX, now, |entry| {
+    let next = walk(&mut access, namespace, from, SCAN_ENTRIES_MAX, now, |entry| {
         if entry.key().starts_with(prefix) {
             found.push(entry.key().to_vec());
         }
@@ -288,8 +292,8 @@ fn delete_some(
     });
     for bytes in &found {
         let key = Key { namespace, bytes, at: shared.node.hash_seed.key(bytes) };
-        let outcome = access.write(key.at.slot, |cell, _| {
-            cell.update(key, now, |old| {
+        let outcome = access.write(key.at.slot, |shard, _| {
+            shard.update(key, now, |old| {
                 deleted += u64::from(old.is_some());
                 Decision::Delete
             })
@@ -300,32 +304,32 @@ fn delete_some(
 }
 
 /// Query parameters for listing or deleting keys.
-pub(crate) struct Asked {
+pub(crate) struct KeysQuery {
     pub(crate) prefix: Vec<u8>,
     pub(crate) cursor: u64,
     pub(crate) limit: u64,
     is_all: bool,
 }
 
-impl Asked {
+impl KeysQuery {
     fn parse(query: &str) -> Result<Self, ()> {
-        let mut asked = Self { prefix: Vec::new(), cursor: 0, limit: PAGE_KEYS, is_all: false };
+        let mut params = Self { prefix: Vec::new(), cursor: 0, limit: PAGE_KEYS, is_all: false };
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match pair.split_once('=').ok_or(())? {
                 ("prefix", text) => {
-                    asked.prefix = percent_encoding::percent_decode_str(text).collect();
+                    params.prefix = percent_encoding::percent_decode_str(text).collect();
                 }
-                ("cursor", text) => asked.cursor = text.parse().map_err(drop)?,
+                ("cursor", text) => params.cursor = text.parse().map_err(drop)?,
                 ("limit", text) => {
-                    asked.limit = text.parse().map_err(drop)?;
-                    if !(1..=PAGE_KEYS_MAX).contains(&asked.limit) {
+                    params.limit = text.parse().map_err(drop)?;
+                    if !(1..=PAGE_KEYS_MAX).contains(&params.limit) {
                         return Err(());
                     }
                 }
-                ("all", "true") => asked.is_all = true,
+                ("all", "true") => params.is_all = true,
                 _ => return Err(()),
             }
         }
-        Ok(asked)
+        Ok(params)
     }
 }

@@ -15,13 +15,13 @@ use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 
 /// Default number of slots reported per node.
-const SLOTS_TOLD: usize = 20;
+const SLOTS_DEFAULT: usize = 20;
 /// Default and maximum number of hot keys reported.
-const KEYS_TOLD: usize = 20;
-const KEYS_TOLD_MAX: usize = 256;
+const KEYS_DEFAULT: usize = 20;
+const KEYS_MAX: usize = 256;
 
 /// One line of a node's load report.
-struct Told<'a> {
+struct LoadLine<'a> {
     /// The slot number, or `-` for the node's totals.
     slot: &'a str,
     entries: u64,
@@ -29,14 +29,14 @@ struct Told<'a> {
     rates: [Amounts; WINDOWS.len()],
 }
 
-impl<'a> Told<'a> {
+impl<'a> LoadLine<'a> {
     fn parse(line: &'a str) -> Option<Self> {
-        let mut words = line.split(' ');
+        let mut args = line.split(' ');
         let (slot, entries, bytes) =
-            (words.next()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+            (args.next()?, args.next()?.parse().ok()?, args.next()?.parse().ok()?);
         let mut rates = [[0.0; MEASURES]; WINDOWS.len()];
         for rate in rates.iter_mut().flatten() {
-            *rate = words.next()?.parse().ok()?;
+            *rate = args.next()?.parse().ok()?;
         }
         Some(Self { slot, entries, bytes, rates })
     }
@@ -78,17 +78,17 @@ impl State {
         if is_by_key {
             return self.hot_keys(parts).await;
         }
-        let Some(count) = count_of(parts, "slots", (SLOTS_TOLD, usize::from(SLOTS))) else {
+        let Some(count) = parse_count(parts, "slots", (SLOTS_DEFAULT, usize::from(SLOTS))) else {
             return self.problem(
                 400,
                 "bad-parameter",
                 "the only supported parameter is slots, from 0 to 16384",
             );
         };
-        let words: [&[u8]; 3] = [b"CLUSTER", b"SLOT-LOAD", &count.to_string().into_bytes()];
-        let told = self.ask_all(&words).await.unwrap_or_default();
+        let args: [&[u8]; 3] = [b"CLUSTER", b"SLOT-LOAD", &count.to_string().into_bytes()];
+        let report = self.query_all_nodes(&args).await.unwrap_or_default();
         let mut texts: Vec<String> =
-            told.into_iter().filter_map(|text| String::from_utf8(text).ok()).collect();
+            report.into_iter().filter_map(|text| String::from_utf8(text).ok()).collect();
         if texts.is_empty() {
             // Some node did not reply: fall back to this node's own load.
             let access = Access::each(&self.shared.shards);
@@ -99,7 +99,7 @@ impl State {
 
     /// Returns the hottest keys of the whole cluster.
     async fn hot_keys(&self, parts: &Parts) -> Reply {
-        let Some(count) = count_of(parts, "limit", (KEYS_TOLD, KEYS_TOLD_MAX)) else {
+        let Some(count) = parse_count(parts, "limit", (KEYS_DEFAULT, KEYS_MAX)) else {
             return self.problem(
                 400,
                 "bad-parameter",
@@ -108,11 +108,11 @@ impl State {
         };
         // Reads of a hot key may be spread over several nodes, so it may rank high only in the sum.
         // Fetch the full list from every node.
-        let most = KEYS_TOLD_MAX.to_string().into_bytes();
-        let told = self.ask_all(&[b"CLUSTER", b"HOT-KEYS", &most]).await;
-        let keys = told.map_or_else(|| self.own_hot_keys(), |told| told_keys(&told));
+        let max = KEYS_MAX.to_string().into_bytes();
+        let report = self.query_all_nodes(&[b"CLUSTER", b"HOT-KEYS", &max]).await;
+        let keys = report.map_or_else(|| self.own_hot_keys(), |report| merge_hot_keys(&report));
         let [by_requests, by_bytes] = keys.map(|keys| {
-            let mut keys: Vec<(Name, [f64; 2])> = keys.into_iter().collect();
+            let mut keys: Vec<(QualifiedKey, [f64; 2])> = keys.into_iter().collect();
             keys.sort_by(|(_, [one, _]), (_, [other, _])| other.total_cmp(one));
             let first = keys.iter().take(count);
             first.map(|(name, rates)| self.key_json(name, *rates)).collect::<Vec<_>>()
@@ -121,7 +121,7 @@ impl State {
     }
 
     /// Returns this node's hot keys. Used as a fallback when another node does not reply.
-    fn own_hot_keys(&self) -> [Keys; 2] {
+    fn own_hot_keys(&self) -> [KeyRates; 2] {
         let node = &self.shared.node;
         let namespaces = node.namespaces.all();
         let named = |row: HotKey| {
@@ -129,12 +129,12 @@ impl State {
             let name = name.map_or_else(String::new, |namespace| namespace.name.to_string());
             ((name, row.key.into_vec()), [row.rate, row.error])
         };
-        let rows = node.load.hot_keys(self.now().instant, KEYS_TOLD_MAX);
+        let rows = node.load.hot_keys(self.now().instant, KEYS_MAX);
         rows.map(|rows| rows.into_iter().map(named).collect())
     }
 
-    fn key_json(&self, (namespace, key): &Name, [rate, error]: [f64; 2]) -> Value {
-        let view = self.shared.board.view();
+    fn key_json(&self, (namespace, key): &QualifiedKey, [rate, error]: [f64; 2]) -> Value {
+        let view = self.shared.status.view();
         let primary = view.as_ref().and_then(|view| view.map.slot(Slot::of_key(key)).primary);
         let record = view.as_ref().and_then(|view| view.map.node(primary?.node));
         let mut json = bytes_json("key", key);
@@ -148,15 +148,15 @@ impl State {
     /// Merges the nodes' text reports into one JSON object. A report has a line with the node's
     /// name, a line of totals and one line per slot.
     fn load_json(&self, texts: &[String]) -> Value {
-        let view = self.shared.board.view();
+        let view = self.shared.status.view();
         let holders = view.iter().flat_map(|view| {
             view.map
                 .nodes()
-                .filter(|(node, it)| it.is_alive && !view.map.is_empty_handed(it.member(*node)))
+                .filter(|(node, it)| it.is_alive && !view.map.holds_no_slots(it.member(*node)))
         });
-        let is_told = |name: &str| texts.iter().any(|text| text.lines().next() == Some(name));
+        let has_reported = |name: &str| texts.iter().any(|text| text.lines().next() == Some(name));
         let names = holders.map(|(_, record)| record.name.as_str());
-        let untold: Vec<&str> = names.filter(|name| !is_told(name)).collect();
+        let unreported: Vec<&str> = names.filter(|name| !has_reported(name)).collect();
         let weight_of = |name: &str| {
             let mut nodes = view.iter().flat_map(|view| view.map.nodes());
             let record = nodes.find(|(_, record)| record.name.as_str() == name);
@@ -166,25 +166,25 @@ impl State {
         for text in texts {
             let mut lines = text.lines();
             let name = lines.next().unwrap_or_default();
-            let Some(sums) = lines.next().and_then(Told::parse) else { continue };
+            let Some(sums) = lines.next().and_then(LoadLine::parse) else { continue };
             let weight = weight_of(name);
             let mut node = sums.json();
             node["name"] = name.into();
             node["weight"] = weight.into();
             nodes.push(node);
             busy.push((sums.cpu(), weight));
-            for told in lines.filter_map(Told::parse) {
-                let mut slot = told.json();
-                slot["slot"] = told.slot.parse::<u16>().unwrap_or(0).into();
+            for report in lines.filter_map(LoadLine::parse) {
+                let mut slot = report.json();
+                slot["slot"] = report.slot.parse::<u16>().unwrap_or(0).into();
                 slot["node"] = name.into();
-                slots.push((told.cpu(), slot));
+                slots.push((report.cpu(), slot));
             }
         }
         slots.sort_by(|(one, _), (other, _)| other.total_cmp(one));
         json!({
             "windows_s": WINDOWS.map(|window| window.as_secs()),
-            "imbalance": untold.is_empty().then(|| imbalance(&busy)),
-            "untold": untold,
+            "imbalance": unreported.is_empty().then(|| imbalance(&busy)),
+            "untold": unreported,
             "nodes": nodes,
             "slots": slots.into_iter().map(|(_, slot)| slot).collect::<Vec<_>>(),
         })
@@ -193,7 +193,7 @@ impl State {
 
 /// Parses the query `name=COUNT`. Returns `default` for an empty query, and `None` for any other
 /// query or a count above `max`.
-fn count_of(parts: &Parts, name: &str, (default, max): (usize, usize)) -> Option<usize> {
+fn parse_count(parts: &Parts, name: &str, (default, max): (usize, usize)) -> Option<usize> {
     let query = long_uri::query(parts);
     if query.is_empty() {
         return Some(default);
@@ -203,16 +203,16 @@ fn count_of(parts: &Parts, name: &str, (default, max): (usize, usize)) -> Option
 }
 
 /// A namespace name and a key.
-type Name = (String, Vec<u8>);
+type QualifiedKey = (String, Vec<u8>);
 /// For each key, its rate in requests or bytes per second, and the maximum amount by which that
 /// rate is underestimated.
-type Keys = BTreeMap<Name, [f64; 2]>;
+type KeyRates = BTreeMap<QualifiedKey, [f64; 2]>;
 
 /// Sums the nodes' replies into two sets of hot keys: by requests and by bytes.
-fn told_keys(told: &[Vec<u8>]) -> [Keys; 2] {
+fn merge_hot_keys(report: &[Vec<u8>]) -> [KeyRates; 2] {
     let text = |word| std::str::from_utf8(word).unwrap_or_default();
-    let mut keys = [Keys::new(), Keys::new()];
-    for row in told.chunks_exact(6) {
+    let mut keys = [KeyRates::new(), KeyRates::new()];
+    for row in report.chunks_exact(6) {
         let [_, by, namespace, key, rates @ ..] = row else { continue };
         let name = (text(namespace).to_owned(), key.clone());
         let sums = keys[usize::from(by == b"bytes")].entry(name).or_default();
@@ -227,8 +227,8 @@ fn told_keys(told: &[Vec<u8>]) -> [Keys; 2] {
 fn imbalance(busy: &[(f64, f64)]) -> f64 {
     let (cpu, weight) =
         busy.iter().fold((0.0, 0.0), |(cpu, weight), node| (cpu + node.0, weight + node.1));
-    let most = busy.iter().map(|(cpu, weight)| cpu / weight).fold(0.0, f64::max);
-    if cpu > 0.0 { (most * weight / cpu * 1000.0).round() / 1000.0 } else { 1.0 }
+    let max = busy.iter().map(|(cpu, weight)| cpu / weight).fold(0.0, f64::max);
+    if cpu > 0.0 { (max * weight / cpu * 1000.0).round() / 1000.0 } else { 1.0 }
 }
 
 #[cfg(test)]
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn imbalance_is_that_of_the_busiest_for_its_weight() {
+    fn imbalance_is_highest_weighted_load_over_mean() {
         let is = |busy: &[(f64, f64)], expected: f64| (imbalance(busy) - expected).abs() < 0.001;
         assert!(is(&[], 1.0) && is(&[(0.0, 1.0), (0.0, 1.0)], 1.0));
         assert!(is(&[(0.3, 1.0), (0.6, 2.0)], 1.0));

@@ -16,7 +16,7 @@ use crate::shared::Shared;
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// A snapshot of the values from which the metrics are computed.
-struct Figures<'s> {
+struct Snapshot<'s> {
     node: &'s NodeState,
     now: Now,
     entries: u64,
@@ -29,7 +29,7 @@ struct Figures<'s> {
     missing_voters: Option<usize>,
     undeclared: usize,
     cut_links: usize,
-    voided_copies: u64,
+    invalidated_replicas: u64,
     violations: u64,
 }
 
@@ -38,7 +38,7 @@ struct Family {
     name: &'static str,
     kind: &'static str,
     help: &'static str,
-    samples: fn(&Figures<'_>) -> Vec<(&'static str, u64)>,
+    samples: fn(&Snapshot<'_>) -> Vec<(&'static str, u64)>,
 }
 
 macro_rules! families {
@@ -55,7 +55,7 @@ families! {
     counter "request_errors" "RESP commands that returned an error." |f| vec![("", f.total(Counter::Errors))];
     counter "hits" "Key lookups that found the key." |f| vec![("", f.total(Counter::Hits))];
     counter "misses" "Key lookups that did not find the key." |f| vec![("", f.total(Counter::Misses))];
-    counter "borrowed_reads" "Reads of other nodes' hot keys served locally under a lease." |f| vec![("", f.total(Counter::Borrowed))];
+    counter "borrowed_reads" "Reads of other nodes' hot keys served locally under a lease." |f| vec![("", f.total(Counter::LeasedReads))];
     counter "removed_entries" "Entries removed by expiry or eviction." |f| vec![
         ("{cause=\"expired\"}", f.removed.expired), ("{cause=\"evicted\"}", f.removed.evicted)];
     counter "received_bytes" "Bytes received from clients." |f| vec![("", f.total(Counter::BytesIn))];
@@ -73,42 +73,42 @@ families! {
         ("{mode=\"system\"}", f.node.process.cpu_system_us.load(Relaxed))];
     gauge "uptime_seconds" "Time since the node started." |f| vec![("", f.node.uptime(f.now).as_secs())];
     gauge "shards" "Shards of the storage engine." |f| vec![("", f.shards as u64)];
-    gauge "cluster_nodes" "Cluster nodes by state. Dead nodes are those that did not leave gracefully." |f| f.of_nodes();
-    gauge "cluster_degraded_slots" "Slots with fewer replicas than configured." |f| f.of_slots(|slots| slots.degraded as u64);
-    counter "cluster_slot_resets" "Slots that lost all replicas and were reset to empty." |f| f.of_slots(|slots| slots.resets);
+    gauge "cluster_nodes" "Cluster nodes by state. Dead nodes are those that did not leave gracefully." |f| f.node_samples();
+    gauge "cluster_degraded_slots" "Slots with fewer replicas than configured." |f| f.slot_samples(|slots| slots.degraded as u64);
+    counter "cluster_slot_resets" "Slots that lost all replicas and were reset to empty." |f| f.slot_samples(|slots| slots.resets);
     gauge "cluster_missing_voters" "Voters that are dead. Reported only by voters." |f|
         f.missing_voters.iter().map(|count| ("", *count as u64)).collect();
     gauge "cluster_undeclared_nodes" "Unresponsive nodes that an operator must declare dead. Counted only by the metadata \
          leader." |f|
         vec![("", f.undeclared as u64)];
     gauge "cluster_cut_links" "Nodes that this node reaches only through a relay." |f| vec![("", f.cut_links as u64)];
-    counter "voided_copies" "Slot replicas discarded after failing a consistency check." |f| vec![("", f.voided_copies)];
+    counter "voided_copies" "Slot replicas discarded after failing a consistency check." |f| vec![("", f.invalidated_replicas)];
     counter "peer_violations" "Peer messages that violated the protocol." |f| vec![("", f.violations)];
 }
 
-impl Figures<'_> {
+impl Snapshot<'_> {
     fn total(&self, counter: Counter) -> u64 {
         self.node.stats.total(counter)
     }
 
-    fn of_nodes(&self) -> Vec<(&'static str, u64)> {
+    fn node_samples(&self) -> Vec<(&'static str, u64)> {
         let samples = |(nodes, _): &(NodeCounts, _)| {
             [("{state=\"alive\"}", nodes.alive as u64), ("{state=\"dead\"}", nodes.dead as u64)]
         };
         self.cluster.iter().flat_map(samples).collect()
     }
 
-    fn of_slots(&self, count: impl Fn(&SlotCounts) -> u64) -> Vec<(&'static str, u64)> {
+    fn slot_samples(&self, count: impl Fn(&SlotCounts) -> u64) -> Vec<(&'static str, u64)> {
         self.cluster.iter().map(|(_, slots)| ("", count(slots))).collect()
     }
 }
 
 /// Renders all metrics.
 pub(crate) fn text(shared: &Shared, now: Now) -> String {
-    let view = shared.board.view();
+    let view = shared.status.view();
     let map = view.as_ref().map(|view| &*view.map);
-    let keepers = shared.board.keepers();
-    let mut figures = Figures {
+    let voter_status = shared.status.voter_status();
+    let mut snapshot = Snapshot {
         node: &shared.node,
         now,
         entries: 0,
@@ -116,25 +116,25 @@ pub(crate) fn text(shared: &Shared, now: Now) -> String {
         removed: Removed::default(),
         shards: shared.shards.count(),
         cluster: map.map(|map| (NodeCounts::of(map), SlotCounts::of(map))),
-        missing_voters: map.and_then(|map| keepers.missing_voters(map)),
-        undeclared: keepers.undeclared.len(),
-        cut_links: shared.board.cut_links(),
-        voided_copies: shared.board.voided_copies(),
-        violations: shared.board.violations(),
+        missing_voters: map.and_then(|map| voter_status.missing_voters(map)),
+        undeclared: voter_status.undeclared.len(),
+        cut_links: shared.status.cut_links(),
+        invalidated_replicas: shared.status.invalidated_replicas(),
+        violations: shared.status.violations(),
     };
-    Access::each(&shared.shards).read_each(|cell| {
-        let stats = cell.shard().stats();
-        figures.entries += stats.entries;
-        figures.item_bytes += stats.item_bytes;
-        figures.removed.expired += cell.removed().expired;
-        figures.removed.evicted += cell.removed().evicted;
+    Access::each(&shared.shards).read_each(|shard| {
+        let stats = shard.store().stats();
+        snapshot.entries += stats.entries;
+        snapshot.item_bytes += stats.item_bytes;
+        snapshot.removed.expired += shard.removed().expired;
+        snapshot.removed.evicted += shard.removed().evicted;
     });
     let mut text = String::new();
     for Family { name, kind, help, samples } in FAMILIES {
         let suffix = if *kind == "counter" { "_total" } else { "" };
         let mut written =
             writeln!(text, "# TYPE ringhold_{name} {kind}\n# HELP ringhold_{name} {help}");
-        for (labels, value) in samples(&figures) {
+        for (labels, value) in samples(&snapshot) {
             written = written.and_then(|()| {
                 write!(text, "ringhold_{name}{suffix}{labels} ")?;
                 if *name == "cpu_seconds" {

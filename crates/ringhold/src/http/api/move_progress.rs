@@ -17,7 +17,7 @@ use crate::http::routes::State;
 /// Window over which the transfer rate is averaged. The actual window may be slightly longer.
 const RATE_WINDOW: Duration = Duration::from_secs(5);
 /// Minimum interval between two samples for the transfer rate.
-const MARK_PERIOD: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The phase of a migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,35 +47,35 @@ impl Phase {
 
 /// The phase and byte counts of a migration.
 #[derive(Debug, Default)]
-pub(crate) struct Moved {
+pub(crate) struct MigrationProgress {
     pub(crate) phase: Phase,
     /// Bytes copied and total bytes to copy. `None` if not yet known, or if this node cannot
     /// estimate them.
     pub(crate) bytes: Option<(u64, u64)>,
     /// Samples of (time, bytes copied), oldest first.
-    marks: VecDeque<(Instant, u64)>,
+    samples: VecDeque<(Instant, u64)>,
 }
 
-impl Moved {
+impl MigrationProgress {
     /// Updates the phase and byte counts from `progress`.
-    pub(crate) fn follow(&mut self, now: Instant, progress: &Progress, lens: &SlotLens) {
+    pub(crate) fn update(&mut self, now: Instant, progress: &Progress, lens: &SlotLens) {
         let is_copied = progress.missing().next().is_none();
         self.phase = if is_copied { Phase::HandingOver } else { Phase::Copying };
         if let Some(left) = lens.left(progress) {
-            self.note(now, left);
+            self.record_remaining(now, left);
         }
     }
 
     /// Records that `left` bytes remain to be copied.
-    fn note(&mut self, now: Instant, left: u64) {
+    fn record_remaining(&mut self, now: Instant, left: u64) {
         let total = self.bytes.map_or(left, |(_, total)| total);
         let done = total.saturating_sub(left);
         self.bytes = Some((done, total));
-        if self.marks.back().is_none_or(|(at, _)| now.since(*at) >= MARK_PERIOD) {
-            self.marks.push_back((now, done));
+        if self.samples.back().is_none_or(|(at, _)| now.since(*at) >= SAMPLE_INTERVAL) {
+            self.samples.push_back((now, done));
         }
-        while self.marks.get(1).is_some_and(|(at, _)| now.since(*at) >= RATE_WINDOW) {
-            self.marks.pop_front();
+        while self.samples.get(1).is_some_and(|(at, _)| now.since(*at) >= RATE_WINDOW) {
+            self.samples.pop_front();
         }
     }
 
@@ -87,7 +87,7 @@ impl Moved {
     /// Returns the recent transfer rate in bytes per second, or `None` if unknown.
     pub(crate) fn rate(&self, now: Instant) -> Option<u64> {
         let (done, _) = self.bytes?;
-        let (at, before) = self.marks.front()?;
+        let (at, before) = self.samples.front()?;
         Some(per_second(done.saturating_sub(*before), now.since(*at)))
     }
 
@@ -129,12 +129,12 @@ impl State {
     /// Measures the current size of each slot that this node holds.
     pub(crate) fn slot_lens(&self, map: &Map) -> SlotLens {
         let mut own = vec![None; usize::from(SLOTS)];
-        let me = self.shared.board.view().map(|view| view.me);
-        Access::each(&self.shared.shards).read_each(|cell| {
-            let namespaces: Vec<_> = cell.shard().namespaces().collect();
+        let me = self.shared.status.view().map(|view| view.me);
+        Access::each(&self.shared.shards).read_each(|shard| {
+            let namespaces: Vec<_> = shard.store().namespaces().collect();
             let is_mine = |slot: &Slot| me.is_some_and(|me| map.slot(*slot).isr.contains(&me));
-            for slot in cell.slots().filter(is_mine) {
-                let held = |namespace| cell.shard().slot_stats(namespace, slot).held;
+            for slot in shard.slots().filter(is_mine) {
+                let held = |namespace| shard.store().slot_stats(namespace, slot).charged_bytes;
                 own[slot.index()] = Some(namespaces.iter().copied().map(held).sum());
             }
         });
@@ -151,15 +151,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rate_is_that_of_the_last_seconds() {
+    fn rate_covers_only_the_recent_window() {
         let start = Instant(1_000_000_000);
-        let mut moved = Moved::default();
+        let mut moved = MigrationProgress::default();
         assert_eq!(moved.rate(start), None);
         // 1,000 bytes per second for ten seconds, then 10,000.
         let mut left = 111_000;
         for tenth in 0..=200u32 {
             let now = start.after(Duration::from_millis(100) * tenth);
-            moved.note(now, left);
+            moved.record_remaining(now, left);
             match tenth {
                 100 => assert_eq!(moved.rate(now), Some(1000)),
                 200 => assert_eq!(moved.rate(now), Some(10_000)),
@@ -172,10 +172,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wanted_besides_later_on_takes_nothing_back() {
-        let mut moved = Moved::default();
-        moved.note(Instant(0), 100);
-        moved.note(Instant(1), 300);
+    fn total_stays_fixed_when_remaining_bytes_grow() {
+        let mut moved = MigrationProgress::default();
+        moved.record_remaining(Instant(0), 100);
+        moved.record_remaining(Instant(1), 300);
         assert_eq!(moved.bytes, Some((0, 100)));
         moved.complete();
         assert_eq!(moved.bytes, Some((100, 100)));

@@ -7,18 +7,18 @@ use hyper::http::request::Parts;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
 use ringhold_node::namespaces::{
-    Namespace, NamespaceError, Namespaces, Terms, configure, drop_from,
+    Namespace, NamespaceError, NamespacePolicy, Namespaces, configure, drop_from,
 };
 use ringhold_node::shard::access::Access;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::http::decode::{TTL_MAX, duration};
-use ringhold_wire::http::routes::name_of;
+use ringhold_wire::http::routes::decode_name;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::http::routes::{Reply, State, json_reply};
-use crate::http::server::body::Answer;
+use crate::http::server::body::ResponseBody;
 use crate::http::server::upload::Upload;
 use crate::settings::ByteCount;
 
@@ -28,7 +28,7 @@ const BODY_LEN_MAX: usize = 64 * 1024;
 /// Namespace settings in a request body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Sent {
+struct SettingsBody {
     quota: Option<Value>,
     default_ttl: Option<Value>,
     eviction: Option<bool>,
@@ -82,10 +82,10 @@ impl State {
 
     fn namespace_json(&self, namespace: &Namespace) -> Value {
         let (mut entries, mut bytes) = (0, 0);
-        Access::each(&self.shared.shards).read_each(|cell| {
-            let stats = cell.shard().space_stats(namespace.id);
+        Access::each(&self.shared.shards).read_each(|shard| {
+            let stats = shard.store().namespace_stats(namespace.id);
             entries += stats.entries;
-            bytes += stats.held;
+            bytes += stats.charged_bytes;
         });
         let mut json = settings_json(namespace);
         json["entries"] = entries.into();
@@ -105,8 +105,8 @@ impl State {
             Err(reply) => return reply,
         };
         let text: &[u8] = if body.bytes.is_empty() { b"{}" } else { &body.bytes };
-        let sent: Sent = match serde_json::from_slice(text) {
-            Ok(sent) => sent,
+        let settings: SettingsBody = match serde_json::from_slice(text) {
+            Ok(settings) => settings,
             Err(_) => {
                 let detail = "expected a body like \
                      {\\\"quota\\\":\\\"64MiB\\\",\\\"default_ttl\\\":\\\"5m\\\",\\\"eviction\\\":true,\\\"ack\\\":\\\"strict\\\"}; \
@@ -114,27 +114,27 @@ impl State {
                 return self.problem(400, "bad-namespace", detail);
             }
         };
-        let terms = match self.terms_of(&sent) {
-            Ok(terms) => terms,
+        let policy = match self.parse_policy(&settings) {
+            Ok(policy) => policy,
             Err(reply) => return *reply,
         };
         let namespaces = &self.shared.node.namespaces;
-        if let Err(error) = namespaces.check_new(name) {
+        if let Err(error) = namespaces.check_create(name) {
             return self.namespace_problem(error);
         }
         let is_new = namespaces.get(name).is_none();
-        let record = Self::record_of(name, terms);
-        let has_it = |map: &Map| map.namespaces().any(|(_, known)| *known == record);
-        if !self.decide(&Command::PutNamespace { record: record.clone() }, has_it).await {
-            return self.undecided();
+        let record = Self::record_of(name, policy);
+        let is_committed = |map: &Map| map.namespaces().any(|(_, known)| *known == record);
+        if !self.propose(&Command::PutNamespace { record: record.clone() }, is_committed).await {
+            return self.commit_timed_out();
         }
         // A concurrent request may already have deleted the namespace.
         let Some(namespace) = namespaces.get(name) else { return self.no_such_namespace() };
-        if !(is_new && terms == Terms::default())
-            && let Err(error) = self.tell_shards(&namespace).await
+        if !(is_new && policy == NamespacePolicy::default())
+            && let Err(error) = self.configure_shards(&namespace).await
         {
             // Keep the namespace: it may already be in use on other nodes.
-            return self.no_room(error);
+            return self.out_of_memory(error);
         }
         let mut reply = json_reply(&self.namespace_json(&namespace));
         if is_new {
@@ -144,15 +144,15 @@ impl State {
     }
 
     /// Builds the map record for a namespace.
-    fn record_of(name: &str, terms: Terms) -> NamespaceRecord {
+    fn record_of(name: &str, policy: NamespacePolicy) -> NamespaceRecord {
         NamespaceRecord {
             name: name.into(),
-            ack: terms.ack,
-            default_ttl_ms: terms
+            ack: policy.ack,
+            default_ttl_ms: policy
                 .default_ttl
                 .map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX)),
-            quota: terms.quota,
-            is_evicted: terms.is_evicted,
+            quota: policy.quota,
+            is_evictable: policy.is_evicted,
         }
     }
 
@@ -160,7 +160,7 @@ impl State {
     ///
     /// Stops if the settings change meanwhile. The task that changed them applies the new settings,
     /// and the old ones must not overwrite those.
-    async fn tell_shards(&self, namespace: &Namespace) -> Result<(), UpdateError> {
+    async fn configure_shards(&self, namespace: &Namespace) -> Result<(), UpdateError> {
         let is_same =
             || self.shared.node.namespaces.get(&namespace.name).as_ref() == Some(namespace);
         while is_same() && !configure(&self.shared.shards, namespace, self.now())? {
@@ -171,47 +171,47 @@ impl State {
 
     /// Deletes a namespace and all its keys.
     pub(crate) async fn delete_namespace(&self, name: &str) -> Reply {
-        let id = match self.shared.node.namespaces.check_old(name) {
+        let id = match self.shared.node.namespaces.check_delete(name) {
             Ok(id) => id,
             Err(error) => return self.namespace_problem(error),
         };
         let is_gone = |map: &Map| map.namespaces().all(|(known, _)| known != id);
-        if !self.decide(&Command::DropNamespace { namespace: id }, is_gone).await {
-            return self.undecided();
+        if !self.propose(&Command::DropNamespace { namespace: id }, is_gone).await {
+            return self.commit_timed_out();
         }
         drop_from(&self.shared.shards, id);
-        let mut reply = Reply::new(Answer::default());
+        let mut reply = Reply::new(ResponseBody::default());
         *reply.status_mut() = StatusCode::NO_CONTENT;
         reply
     }
 
     /// Applies the namespace changes of each new map to the shards. Never returns.
     pub(crate) async fn follow_namespaces(self: Arc<Self>) {
-        let mut told = Namespaces::default().all();
+        let mut applied = Namespaces::default().all();
         loop {
-            let after = self.shared.board.view().map_or(0, |view| view.map.idx.0);
+            let after = self.shared.status.view().map_or(0, |view| view.map.idx.0);
             let all = self.shared.node.namespaces.all();
             let is_gone = |row: &&Namespace| all.iter().all(|now| now.id != row.id);
-            told.iter().filter(is_gone).for_each(|row| drop_from(&self.shared.shards, row.id));
-            for changed in all.iter().filter(|row| !told.contains(row)) {
-                if self.tell_shards(changed).await.is_err() {
+            applied.iter().filter(is_gone).for_each(|row| drop_from(&self.shared.shards, row.id));
+            for changed in all.iter().filter(|row| !applied.contains(row)) {
+                if self.configure_shards(changed).await.is_err() {
                     // Ignored: writes to the namespace will also run out of memory and report that.
                 }
             }
-            told = all;
-            self.shared.board.await_newer(after).await;
+            applied = all;
+            self.shared.status.await_newer(after).await;
         }
     }
 
     /// Resolves the namespace in a key path to its id and decoded name. `None` selects `default`.
-    pub(crate) fn named(&self, name: Option<&str>) -> Option<(NamespaceId, String)> {
-        let name = name_of(name.unwrap_or("default"));
+    pub(crate) fn resolve_namespace(&self, name: Option<&str>) -> Option<(NamespaceId, String)> {
+        let name = decode_name(name.unwrap_or("default"));
         self.shared.node.namespaces.id_of(&name).map(|id| (id, name.into_owned()))
     }
 
-    fn terms_of(&self, sent: &Sent) -> Result<Terms, Box<Reply>> {
+    fn parse_policy(&self, settings: &SettingsBody) -> Result<NamespacePolicy, Box<Reply>> {
         let node = &self.shared.node;
-        let quota = match &sent.quota {
+        let quota = match &settings.quota {
             None | Some(Value::Null) => None,
             Some(quota) => {
                 let of_text = |text: &str| text.parse().ok().map(|ByteCount(bytes)| bytes);
@@ -227,7 +227,7 @@ impl State {
                 Some(bytes)
             }
         };
-        let default_ttl = match &sent.default_ttl {
+        let default_ttl = match &settings.default_ttl {
             None | Some(Value::Null) => None,
             Some(ttl) => {
                 let text = ttl.as_str().map_or_else(|| ttl.to_string(), str::to_owned);
@@ -240,12 +240,12 @@ impl State {
                 Some(ttl)
             }
         };
-        let ack = self.shared.board.view().map_or(AckMode::Strict, |view| view.map.ack);
-        Ok(Terms {
+        let ack = self.shared.status.view().map_or(AckMode::Strict, |view| view.map.ack);
+        Ok(NamespacePolicy {
             quota,
             default_ttl,
-            is_evicted: sent.eviction.unwrap_or(true),
-            ack: sent.ack.map_or(ack, AckMode::from),
+            is_evicted: settings.eviction.unwrap_or(true),
+            ack: settings.ack.map_or(ack, AckMode::from),
         })
     }
 
@@ -256,7 +256,7 @@ impl State {
                 "bad-name",
                 "a namespace name must be 1 to 64 characters from a-z, 0-9, -, _ and .",
             ),
-            NamespaceError::TooMany | NamespaceError::NoNumber => self.problem(
+            NamespaceError::TooMany | NamespaceError::IdsExhausted => self.problem(
                 409,
                 "too-many-namespaces",
                 "the limit of 64 namespaces, including the 16 databases, is reached: delete one \
@@ -271,7 +271,7 @@ impl State {
         }
     }
 
-    fn no_room(&self, error: UpdateError) -> Reply {
+    fn out_of_memory(&self, error: UpdateError) -> Reply {
         match error {
             UpdateError::Full { retry: false } | UpdateError::TooManySpaces { .. } => {
                 self.problem(507, "no-room", "out of memory for the namespace's tables")
@@ -287,7 +287,7 @@ impl State {
 }
 
 fn settings_json(namespace: &Namespace) -> Value {
-    let Terms { quota, default_ttl, is_evicted, ack } = namespace.terms;
+    let NamespacePolicy { quota, default_ttl, is_evicted, ack } = namespace.policy;
     json!({
         "name": namespace.name,
         "id": namespace.id.0,

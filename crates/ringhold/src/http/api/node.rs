@@ -9,20 +9,21 @@ use ringhold_types::id::NodeId;
 use serde_json::{Value, json};
 
 use super::cluster::node_json;
-use crate::cluster::{Keepers, state_name};
+use crate::cluster::{VoterStatus, state_name};
 use crate::http::routes::State;
 
 impl State {
     pub(crate) fn node(&self) -> Value {
         let node = &self.shared.node;
-        let view = self.shared.board.view();
+        let view = self.shared.status.view();
         let mut entries = 0;
-        Access::each(&self.shared.shards).read_each(|cell| entries += cell.shard().stats().entries);
+        Access::each(&self.shared.shards)
+            .read_each(|shard| entries += shard.store().stats().entries);
         json!({
             "node": node.name,
             "version": env!("CARGO_PKG_VERSION"),
             "run_id": node.run_id,
-            "role": view.as_ref().map(|view| role(view, &self.shared.board.keepers())),
+            "role": view.as_ref().map(|view| role(view, &self.shared.status.voter_status())),
             "state": self.state(view.as_deref()),
             "uptime_s": node.uptime(self.now()).as_secs(),
             "workers": node.workers,
@@ -66,22 +67,22 @@ impl State {
     /// Returns the indicators that may need an operator's attention. All are 0 or null in a healthy
     /// cluster.
     fn health(&self, view: &View) -> Value {
-        let board = &self.shared.board;
+        let status = &self.shared.status;
         json!({
             "degraded_slots": SlotCounts::of(&view.map).degraded,
-            "missing_voters": board.keepers().missing_voters(&view.map),
-            "cut_links": board.cut_links(),
-            "voided_copies": board.voided_copies(),
+            "missing_voters": status.voter_status().missing_voters(&view.map),
+            "cut_links": status.cut_links(),
+            "voided_copies": status.invalidated_replicas(),
         })
     }
 }
 
 /// Returns the node's role in the metadata group.
-fn role(view: &View, keepers: &Keepers) -> &'static str {
+fn role(view: &View, voter_status: &VoterStatus) -> &'static str {
     let votes = |voters: Vec<NodeId>| voters.contains(&view.me.node);
-    match keepers.leader {
+    match voter_status.leader {
         Some(leader) if leader == view.me => "leader",
-        _ if keepers.live_voters(&view.map).is_some_and(votes) => "voter",
+        _ if voter_status.live_voters(&view.map).is_some_and(votes) => "voter",
         _ => "observer",
     }
 }

@@ -19,11 +19,11 @@ use ringhold_cluster::map::{Map, Settings};
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::limits::ZONE_LEN_MAX;
 use ringhold_types::node::Weight;
-use ringhold_wire::http::routes::{Resource, name_of};
+use ringhold_wire::http::routes::{Resource, decode_name};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::cluster_change::{Change, has_others};
+use super::cluster_change::{Change, has_other_data_nodes};
 use super::move_progress::Phase;
 use super::namespaces::Ack;
 use super::operations::{Operation, Subject};
@@ -35,29 +35,29 @@ use crate::settings::MEMORY_MIN;
 /// Maximum size of a request body, in bytes.
 const BODY_LEN_MAX: usize = 64 * 1024;
 /// Polling interval while the map does not change.
-const LOOK_PERIOD: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which progress is recounted while replicas sync. Counting visits every slot, and the
 /// map changes too often to do it on every change.
-const COUNT_PERIOD: Duration = Duration::from_millis(500);
+const RECOUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of polls after which a command that the map does not reflect is resent.
-const LOOKS_PER_COMMAND: usize = 4;
+const POLLS_PER_RESEND: usize = 4;
 /// Number of polls within which a command accepted by the leader either appears in the map or the
 /// leader is detected as lost, which takes one second.
-const LOOKS_UNTIL_COMMITTED: usize = 30;
+const POLLS_UNTIL_COMMITTED: usize = 30;
 /// Time that a removed node is given to shut down gracefully.
-const FAREWELL_MAX: Duration = Duration::from_secs(5);
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for its operation to finish before it responds with 202.
-const PATIENCE: Duration = Duration::from_millis(200);
+const SYNC_RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The outcome of waiting for a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Followed {
+enum MigrationOutcome {
     /// All slots are on their target nodes.
-    AtRest,
+    Completed,
     /// The operation was canceled.
     Cancelled,
     /// A later change superseded this one, or this node is no longer a member.
-    Replaced,
+    Superseded,
 }
 
 /// Request body that activates a standby node.
@@ -96,7 +96,7 @@ struct ZoneTooLong;
 
 impl State {
     /// Dispatches a request that changes the cluster.
-    pub(crate) async fn operate(
+    pub(crate) async fn administer(
         self: &Arc<Self>,
         resource: Resource<'_>,
         parts: &Parts,
@@ -114,17 +114,17 @@ impl State {
     /// Activates a standby node.
     async fn add_node(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
         let example = r#"{\"peer\":\"10.0.0.7:7381\",\"weight\":1,\"zone\":\"a\"}"#;
-        let new: NewNode = match self.sent(parts, body, example).await {
+        let new: NewNode = match self.parse_body(parts, body, example).await {
             Ok(new) => new,
             Err(reply) => return *reply,
         };
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
-        let is_it = |record: &NodeRecord| {
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
+        let is_match = |record: &NodeRecord| {
             record.is_alive
                 && !record.announced.is_witness
                 && record.announced.peer.0.iter().any(|peer| **peer == *new.peer)
         };
-        let Some((node, record)) = view.map.nodes().find(|(_, record)| is_it(record)) else {
+        let Some((node, record)) = view.map.nodes().find(|(_, record)| is_match(record)) else {
             let detail = "no running node of this cluster has this peer address: start it with --standby \
                  --join";
             return self.problem(404, "no-such-node", detail);
@@ -145,11 +145,11 @@ impl State {
     /// Changes a node's weight or zone, drains the node, or reactivates it.
     async fn change_node(self: &Arc<Self>, id: &str, parts: &Parts, body: Upload) -> Reply {
         let example = r#"{\"weight\":2}, {\"zone\":\"a\"} or {\"drain\":true}"#;
-        let change: NodeChange = match self.sent(parts, body, example).await {
+        let change: NodeChange = match self.parse_body(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
         };
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let Some((node, record)) = find(&view.map, id).filter(|(_, record)| record.is_alive) else {
             return self.no_such_node();
         };
@@ -159,7 +159,7 @@ impl State {
             Some(None) => return self.bad_weight(),
         };
         let (kind, state) = match change.drain {
-            Some(true) if !has_others(&view.map, node) => return self.last_node(),
+            Some(true) if !has_other_data_nodes(&view.map, node) => return self.last_node(),
             Some(true) => ("drain", NodeState::Draining),
             Some(false) => ("add", NodeState::Active),
             None if change.weight.is_none() && change.zone.is_some() => ("zone", record.state),
@@ -178,11 +178,11 @@ impl State {
     /// Removes a node: after draining it, or immediately with `mode=dead`. Repeating the request
     /// gives the same result.
     async fn remove_node(self: &Arc<Self>, id: &str, parts: &Parts) -> Reply {
-        let Some((is_dead, is_forced)) = removal(long_uri::query(parts)) else {
+        let Some((is_dead, is_forced)) = parse_removal(long_uri::query(parts)) else {
             let detail = "supported parameters: mode=drain, mode=dead and force=true";
             return self.problem(400, "bad-parameter", detail);
         };
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let Some((node, record)) = find(&view.map, id) else { return self.no_such_node() };
         let (member, weight) = (record.member(node), record.announced.weight);
         let name = Some(record.name.to_string());
@@ -190,7 +190,7 @@ impl State {
         let gone = Command::DeclareDead { member, term: None };
         if is_dead || is_removed(record) {
             // If the node is already dead, removing it loses no further slots.
-            let lost = if record.is_alive { lost_with(&view.map, member) } else { 0 };
+            let lost = if record.is_alive { slots_lost_with(&view.map, member) } else { 0 };
             if lost > 0 && !is_forced {
                 let detail = format!(
                     "{} holds the only replica of {lost} slots, whose keys would be lost: drain \
@@ -213,7 +213,7 @@ impl State {
             );
             return self.problem(409, "node-dead", &detail);
         }
-        if !has_others(&view.map, node) {
+        if !has_other_data_nodes(&view.map, node) {
             return self.last_node();
         }
         let (first, last) = (vec![leaving], Some(gone));
@@ -223,11 +223,11 @@ impl State {
     /// Changes cluster-wide settings.
     async fn change_cluster(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
         let example = r#"{\"replicas\":3}; other fields: min_insync, voters, transfer_rate, memory, auto_reset and ack"#;
-        let change: ClusterChange = match self.sent(parts, body, example).await {
+        let change: ClusterChange = match self.parse_body(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
         };
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let now = view.map.settings;
         let settings = Settings {
             replicas: change.replicas.unwrap_or(now.replicas),
@@ -252,8 +252,8 @@ impl State {
 
     /// Starts a change and responds with its operation: 200 if it finishes promptly, otherwise 202.
     pub(crate) async fn change(self: &Arc<Self>, change: Change) -> Reply {
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
-        let back = change.way_back(&view.map);
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
+        let undo = change.undo_commands(&view.map);
         let (node, warnings) = (change.node.clone(), change.warnings(&view.map));
         let subject = Subject::Slots { kind: change.kind, node, lost: change.lost, warnings };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
@@ -263,9 +263,8 @@ impl State {
                 "too many running operations: wait for one to finish",
             );
         };
-        let task =
-            tokio::spawn(Arc::clone(self).carry_through(change, back, Arc::clone(&operation)));
-        let has_ended = tokio::time::timeout(PATIENCE, task).await.is_ok();
+        let task = tokio::spawn(Arc::clone(self).run_change(change, undo, Arc::clone(&operation)));
+        let has_ended = tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, task).await.is_ok();
         let mut reply = json_reply(&operation.json(self.now()));
         if !has_ended {
             *reply.status_mut() = StatusCode::ACCEPTED;
@@ -276,17 +275,17 @@ impl State {
         reply
     }
 
-    async fn carry_through(
+    async fn run_change(
         self: Arc<Self>,
         change: Change,
-        back: Vec<Command>,
+        undo: Vec<Command>,
         operation: Arc<Operation>,
     ) {
-        if self.ask_for(&change.first, &operation).await {
-            match self.await_rest(&change, &back, &operation).await {
-                Followed::AtRest => self.finish(&change, &operation).await,
-                Followed::Cancelled => drop(self.ask_for(&back, &operation).await),
-                Followed::Replaced => {}
+        if self.commit_all(&change.first, &operation).await {
+            match self.await_migration(&change, &undo, &operation).await {
+                MigrationOutcome::Completed => self.finish(&change, &operation).await,
+                MigrationOutcome::Cancelled => drop(self.commit_all(&undo, &operation).await),
+                MigrationOutcome::Superseded => {}
             }
         }
         operation.end(self.now());
@@ -294,27 +293,27 @@ impl State {
 
     /// Runs the final step of a change after its slots have moved.
     async fn finish(&self, change: &Change, operation: &Operation) {
-        self.await_farewell(change.last.as_ref()).await;
-        if self.ask_for(change.last.as_slice(), operation).await {
+        self.await_departure(change.last.as_ref()).await;
+        if self.commit_all(change.last.as_slice(), operation).await {
             operation.complete();
         }
     }
 
     /// Commits the commands in order, resending each until the map reflects it. Returns false if a
     /// command was abandoned.
-    async fn ask_for(&self, commands: &[Command], operation: &Operation) -> bool {
+    async fn commit_all(&self, commands: &[Command], operation: &Operation) -> bool {
         for command in commands {
-            if !self.ask_for_one(command, operation).await {
+            if !self.commit_one(command, operation).await {
                 return false;
             }
         }
         true
     }
 
-    async fn ask_for_one(&self, command: &Command, operation: &Operation) -> bool {
-        let mut looks_in_vain = 0;
-        for look in 0.. {
-            let Some(view) = self.shared.board.view() else { return false };
+    async fn commit_one(&self, command: &Command, operation: &Operation) -> bool {
+        let mut polls_with_leader = 0;
+        for poll_count in 0.. {
+            let Some(view) = self.shared.status.view() else { return false };
             if !view.map.is_changed_by(0, command) {
                 return true;
             }
@@ -322,81 +321,88 @@ impl State {
             // normally waits for the commit. But the leader never accepts `DeclareDead` for a node
             // that still responds. Abandon that command once a leader has had time to commit it.
             if operation.is_cancelled() && matches!(command, Command::DeclareDead { .. }) {
-                looks_in_vain =
-                    if self.shared.board.keepers().is_led { looks_in_vain + 1 } else { 0 };
-                if looks_in_vain > LOOKS_UNTIL_COMMITTED {
+                polls_with_leader = if self.shared.status.voter_status().has_quorum {
+                    polls_with_leader + 1
+                } else {
+                    0
+                };
+                if polls_with_leader > POLLS_UNTIL_COMMITTED {
                     return false;
                 }
-            } else if look % LOOKS_PER_COMMAND == 0 {
-                self.shared.shards.post.operate(command.clone());
+            } else if poll_count % POLLS_PER_RESEND == 0 {
+                self.shared.shards.outbox.send_command(command.clone());
             }
-            self.look_again(&view.map).await;
+            self.poll_map(&view.map).await;
         }
         false
     }
 
     /// Tracks the migration until it completes, is canceled or is superseded.
-    async fn await_rest(
+    async fn await_migration(
         &self,
         change: &Change,
-        back: &[Command],
+        undo: &[Command],
         operation: &Operation,
-    ) -> Followed {
-        let Some(view) = self.shared.board.view() else { return Followed::Replaced };
+    ) -> MigrationOutcome {
+        let Some(view) = self.shared.status.view() else { return MigrationOutcome::Superseded };
         let mut progress = Progress::of(self.now().instant, &view.map);
         let lens = self.slot_lens(&view.map);
-        let is_led = || self.shared.board.keepers().is_led;
-        let total = progress.left(self.now().instant, &view.map, is_led());
+        let has_leader = || self.shared.status.voter_status().has_quorum;
+        let total = progress.remaining(self.now().instant, &view.map, has_leader());
         operation.slots_total.store(u16::try_from(total).unwrap_or(u16::MAX), Relaxed);
         loop {
-            let Some(view) = self.shared.board.view() else { return Followed::Replaced };
-            let is_to_come = |commands: &[Command]| {
+            let Some(view) = self.shared.status.view() else { return MigrationOutcome::Superseded };
+            let is_pending = |commands: &[Command]| {
                 commands.iter().any(|command| view.map.is_changed_by(0, command))
             };
             // A leaving node may already be gone.
-            let is_gone = change.last.is_some() && !is_to_come(change.last.as_slice());
-            if !is_gone && is_to_come(&change.first) {
-                return Followed::Replaced;
+            let is_gone = change.last.is_some() && !is_pending(change.last.as_slice());
+            if !is_gone && is_pending(&change.first) {
+                return MigrationOutcome::Superseded;
             }
             let now = self.now().instant;
-            let left = progress.left(now, &view.map, is_led());
-            operation.moved.lock().follow(now, &progress, &lens);
+            let left = progress.remaining(now, &view.map, has_leader());
+            operation.migration.lock().update(now, &progress, &lens);
             let done = total.saturating_sub(left);
             operation.slots_done.store(u16::try_from(done).unwrap_or(u16::MAX), Relaxed);
             if left == 0 {
-                operation.moved.lock().phase = Phase::Ending;
+                operation.migration.lock().phase = Phase::Ending;
             }
-            let phase = operation.moved.lock().phase;
-            match change.why_final(back, &view.map, phase) {
-                Some(why) => operation.make_final(why),
-                None if operation.is_cancelled() => return Followed::Cancelled,
+            let phase = operation.migration.lock().phase;
+            match change.irreversible_reason(undo, &view.map, phase) {
+                Some(why) => operation.make_irreversible(why),
+                None if operation.is_cancelled() => return MigrationOutcome::Cancelled,
                 None => {}
             }
             if left == 0 {
-                return Followed::AtRest;
+                return MigrationOutcome::Completed;
             }
-            self.look_again(&view.map).await;
-            let is_copied = |map: &Map| map.configs().all(|(config, _)| config.filling.is_empty());
-            drop(tokio::time::timeout(COUNT_PERIOD, self.shared.board.await_map(is_copied)).await);
+            self.poll_map(&view.map).await;
+            let is_copied =
+                |map: &Map| map.configs().all(|(config, _)| config.transfer_targets.is_empty());
+            drop(
+                tokio::time::timeout(RECOUNT_INTERVAL, self.shared.status.await_map(is_copied))
+                    .await,
+            );
         }
     }
 
     /// Gives a leaving node time to close its client connections and announce its own departure.
-    async fn await_farewell(&self, last: Option<&Command>) {
+    async fn await_departure(&self, last: Option<&Command>) {
         if let Some(Command::DeclareDead { member, .. }) = last {
-            let farewell = self.shared.board.await_map(|map| !map.is_alive(*member));
-            drop(tokio::time::timeout(FAREWELL_MAX, farewell).await);
+            let departure = self.shared.status.await_map(|map| !map.is_alive(*member));
+            drop(tokio::time::timeout(DEPARTURE_TIMEOUT, departure).await);
         }
     }
 
-    /// Waits for a newer map, for at most [`LOOK_PERIOD`].
-    async fn look_again(&self, map: &Map) {
-        let newer = self.shared.board.await_newer(map.idx.0);
-        drop(tokio::time::timeout(LOOK_PERIOD, newer).await);
+    /// Waits for a newer map, for at most [`POLL_INTERVAL`].
+    async fn poll_map(&self, map: &Map) {
+        let newer = self.shared.status.await_newer(map.idx.0);
+        drop(tokio::time::timeout(POLL_INTERVAL, newer).await);
     }
 
     /// Reads and deserializes a JSON request body. The error response shows `example`.
-    pub(crate) async fn sent<T: DeserializeOwned>(
+    pub(crate) async fn parse_body<T: DeserializeOwned>(
         &self,
         parts: &Parts,
         body: Upload,
@@ -441,7 +447,7 @@ fn zone_command(node: NodeId, zone: Option<String>) -> Result<Option<Command>, Z
 /// Finds a node by the id or name given in a path.
 pub(crate) fn find<'m>(map: &'m Map, id: &str) -> Option<(NodeId, &'m NodeRecord)> {
     let number: Option<u32> = id.parse().ok();
-    let name = name_of(id);
+    let name = decode_name(id);
     let mut nodes = map.nodes();
     nodes.find(|(node, record)| Some(node.0) == number || *record.name.as_str() == *name)
 }
@@ -452,7 +458,7 @@ fn is_removed(record: &NodeRecord) -> bool {
 }
 
 /// Counts the slots whose only live in-sync replica is on `member`.
-fn lost_with(map: &Map, member: Member) -> usize {
+fn slots_lost_with(map: &Map, member: Member) -> usize {
     let is_only = |isr: &[Member]| {
         isr.contains(&member) && !isr.iter().any(|other| *other != member && map.is_alive(*other))
     };
@@ -461,7 +467,7 @@ fn lost_with(map: &Map, member: Member) -> usize {
 }
 
 /// Parses the query of a removal into (the node is dead, data loss is accepted).
-fn removal(query: &str) -> Option<(bool, bool)> {
+fn parse_removal(query: &str) -> Option<(bool, bool)> {
     let (mut is_dead, mut is_forced) = (false, false);
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         match pair {

@@ -1,7 +1,7 @@
 //! `/openapi.json`: an `OpenAPI` 3.1 description of the HTTP API, generated from the route table.
 
 use ringhold_types::limits::ZONE_LEN_MAX;
-use ringhold_wire::http::routes::{self, Body, Kind, Parameter, Place, Route};
+use ringhold_wire::http::routes::{self, Body, Kind, Location, Parameter, Route};
 use serde_json::{Map, Value, json};
 
 /// Renders the `OpenAPI` document.
@@ -11,7 +11,7 @@ pub(crate) fn text() -> String {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
         path[route.method] = operation(route);
     }
-    let schemas = answers()
+    let schemas = responses()
         .into_iter()
         .chain(operations())
         .chain(cluster())
@@ -38,37 +38,37 @@ pub(crate) fn text() -> String {
 }
 
 fn operation(route: &Route) -> Value {
-    let mut answers = Map::new();
-    for (status, about, body) in route.answers {
-        let mut answer = json!({ "description": about });
+    let mut responses = Map::new();
+    for (status, about, body) in route.responses {
+        let mut response = json!({ "description": about });
         if let Some(content) = content(*body) {
-            answer["content"] = content;
+            response["content"] = content;
         }
-        answers.insert(status.to_string(), answer);
+        responses.insert(status.to_string(), response);
     }
     for status in [400, 401, 403, 408].iter().chain(route.problems) {
         let schema = json!({ "$ref": "#/components/schemas/Problem" });
         let content = json!({ "application/problem+json": { "schema": schema } });
-        let answer = json!({ "description": "an error, as problem details", "content": content });
-        answers.entry(status.to_string()).or_insert(answer);
+        let response = json!({ "description": "an error, as problem details", "content": content });
+        responses.entry(status.to_string()).or_insert(response);
     }
     let mut operation = json!({
         "operationId": route.id,
-        "summary": route.about,
+        "summary": route.description,
         "parameters": route.parameters.iter().map(parameter).collect::<Vec<_>>(),
-        "responses": answers,
+        "responses": responses,
     });
-    if let Some(content) = content(route.takes) {
+    if let Some(content) = content(route.request_body) {
         operation["requestBody"] = json!({ "required": true, "content": content });
     }
     operation
 }
 
 fn parameter(parameter: &Parameter) -> Value {
-    let place = match parameter.place {
-        Place::Path => "path",
-        Place::Query => "query",
-        Place::Field => "header",
+    let place = match parameter.location {
+        Location::Path => "path",
+        Location::Query => "query",
+        Location::Header => "header",
     };
     let schema = match parameter.kind {
         Kind::Duration => {
@@ -76,15 +76,17 @@ fn parameter(parameter: &Parameter) -> Value {
         }
         Kind::Integer => json!({ "type": "integer", "format": "int64" }),
         Kind::Boolean => json!({ "type": "boolean" }),
-        Kind::Word(words) => json!({ "enum": words }),
-        Kind::Text if parameter.place == Place::Path => json!({ "type": "string", "minLength": 1 }),
+        Kind::Enum(values) => json!({ "enum": values }),
+        Kind::Text if parameter.location == Location::Path => {
+            json!({ "type": "string", "minLength": 1 })
+        }
         Kind::Text => json!({ "type": "string" }),
     };
     json!({
         "name": parameter.name,
         "in": place,
-        "required": parameter.place == Place::Path,
-        "description": parameter.about,
+        "required": parameter.location == Location::Path,
+        "description": parameter.description,
         "schema": schema,
     })
 }
@@ -189,7 +191,7 @@ fn requests() -> Map<String, Value> {
 }
 
 /// Schemas of general responses: problems, keys, namespaces, batches and the node.
-fn answers() -> Map<String, Value> {
+fn responses() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let base64 = json!({ "type": "string", "contentEncoding": "base64" });
     let count = json!({ "type": "integer", "minimum": 0 });

@@ -9,11 +9,11 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::{Duration, Now};
 use serde_json::{Value, json};
 
-use super::move_progress::Moved;
+use super::move_progress::MigrationProgress;
 use crate::http::json::bytes_json;
 
 /// Number of operations kept in the history.
-const KEPT: usize = 100;
+const HISTORY_MAX: usize = 100;
 /// Maximum number of operations running at once.
 const RUNNING_MAX: usize = 16;
 
@@ -23,11 +23,11 @@ const CANCELLED: u8 = 2;
 
 /// The cancellation state of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cancel {
+enum Cancellation {
     /// The operation can be canceled.
     Possible,
     /// Cancellation was requested.
-    Wanted,
+    Requested,
     /// The operation cannot be undone, for the given reason.
     Refused(&'static str),
 }
@@ -65,10 +65,10 @@ pub(crate) struct Operation {
     pub(crate) slots_done: AtomicU16,
     pub(crate) slots_total: AtomicU16,
     pub(crate) deleted: AtomicU64,
-    pub(crate) moved: Mutex<Moved>,
+    pub(crate) migration: Mutex<MigrationProgress>,
     state: AtomicU8,
     ended_ms: AtomicU64,
-    cancel: Mutex<Cancel>,
+    cancel: Mutex<Cancellation>,
     is_complete: AtomicBool,
 }
 
@@ -85,33 +85,33 @@ impl Operation {
 
     /// Returns whether cancellation was requested.
     pub(crate) fn is_cancelled(&self) -> bool {
-        *self.cancel.lock() == Cancel::Wanted
+        *self.cancel.lock() == Cancellation::Requested
     }
 
     /// Requests that the operation stop at its next step, unless it is irreversible. Returns false
     /// if it has already ended.
     pub(crate) fn cancel(&self) -> bool {
         let mut cancel = self.cancel.lock();
-        if *cancel == Cancel::Possible {
-            *cancel = Cancel::Wanted;
+        if *cancel == Cancellation::Possible {
+            *cancel = Cancellation::Requested;
         }
         self.is_running()
     }
 
     /// Makes the operation run to completion, overriding any earlier or later cancellation.
-    pub(crate) fn make_final(&self, why: &'static str) {
-        *self.cancel.lock() = Cancel::Refused(why);
+    pub(crate) fn make_irreversible(&self, why: &'static str) {
+        *self.cancel.lock() = Cancellation::Refused(why);
     }
 
     /// Returns the reason why the operation cannot be canceled, or `None` if it can.
-    fn why_final(&self) -> Option<&'static str> {
-        if let Cancel::Refused(why) = *self.cancel.lock() { Some(why) } else { None }
+    fn irreversible_reason(&self) -> Option<&'static str> {
+        if let Cancellation::Refused(why) = *self.cancel.lock() { Some(why) } else { None }
     }
 
     /// Marks all slots as done.
     pub(crate) fn complete(&self) {
         self.slots_done.store(self.slots_total.load(Relaxed), Relaxed);
-        self.moved.lock().complete();
+        self.migration.lock().complete();
         self.is_complete.store(true, Relaxed);
     }
 
@@ -159,16 +159,17 @@ impl Operation {
                 json["node"] = node.as_deref().into();
                 json["slots_lost"] = (*lost).into();
                 json["warnings"] = warnings.as_slice().into();
-                json["cannot_cancel"] = self.why_final().filter(|_| state == "running").into();
-                let moved = self.moved.lock();
-                json["phase"] = (state == "running").then(|| moved.phase.name()).into();
-                json["bytes_done"] = moved.bytes.map(|(done, _)| done).into();
-                json["bytes_total"] = moved.bytes.map(|(_, total)| total).into();
+                json["cannot_cancel"] =
+                    self.irreversible_reason().filter(|_| state == "running").into();
+                let migration = self.migration.lock();
+                json["phase"] = (state == "running").then(|| migration.phase.name()).into();
+                json["bytes_done"] = migration.bytes.map(|(done, _)| done).into();
+                json["bytes_total"] = migration.bytes.map(|(_, total)| total).into();
                 let elapsed = Duration::from_millis(elapsed_ms);
                 let rate = if state == "running" {
-                    moved.rate(now.instant)
+                    migration.rate(now.instant)
                 } else {
-                    moved.mean_rate(elapsed)
+                    migration.mean_rate(elapsed)
                 };
                 json["bytes_per_s"] = rate.into();
             }
@@ -186,26 +187,26 @@ pub(crate) fn node_of(id: &str) -> Option<&str> {
 #[derive(Debug)]
 pub(crate) struct Operations {
     node: Arc<str>,
-    rows: Mutex<VecDeque<Arc<Operation>>>,
+    history: Mutex<VecDeque<Arc<Operation>>>,
     last: AtomicU64,
 }
 
 impl Operations {
     /// Creates an empty history for the node with the given name.
     pub(crate) fn new(node: &str) -> Self {
-        Self { node: node.into(), rows: Mutex::default(), last: AtomicU64::new(0) }
+        Self { node: node.into(), history: Mutex::default(), last: AtomicU64::new(0) }
     }
 
     /// Registers a new operation. Returns `None` if too many are running.
     pub(crate) fn begin(&self, subject: Subject, now: Now) -> Option<Arc<Operation>> {
-        let mut rows = self.rows.lock();
-        if rows.iter().filter(|row| row.is_running()).count() >= RUNNING_MAX {
+        let mut history = self.history.lock();
+        if history.iter().filter(|entry| entry.is_running()).count() >= RUNNING_MAX {
             return None;
         }
-        if rows.len() >= KEPT
-            && let Some(at) = rows.iter().position(|row| !row.is_running())
+        if history.len() >= HISTORY_MAX
+            && let Some(at) = history.iter().position(|entry| !entry.is_running())
         {
-            rows.remove(at);
+            history.remove(at);
         }
         let operation = Arc::new(Operation {
             number: self.last.fetch_add(1, Relaxed) + 1,
@@ -215,23 +216,23 @@ impl Operations {
             slots_done: AtomicU16::new(0),
             slots_total: AtomicU16::new(SLOTS),
             deleted: AtomicU64::new(0),
-            moved: Mutex::default(),
+            migration: Mutex::default(),
             state: AtomicU8::new(RUNNING),
             ended_ms: AtomicU64::new(0),
-            cancel: Mutex::new(Cancel::Possible),
+            cancel: Mutex::new(Cancellation::Possible),
             is_complete: AtomicBool::new(false),
         });
-        rows.push_back(Arc::clone(&operation));
+        history.push_back(Arc::clone(&operation));
         Some(operation)
     }
 
     /// Returns all operations in the history, oldest first.
     pub(crate) fn json(&self, now: Now) -> Vec<Value> {
-        self.rows.lock().iter().map(|row| row.json(now)).collect()
+        self.history.lock().iter().map(|entry| entry.json(now)).collect()
     }
 
     /// Finds an operation by id.
     pub(crate) fn get(&self, id: &str) -> Option<Arc<Operation>> {
-        self.rows.lock().iter().find(|row| row.id() == id).cloned()
+        self.history.lock().iter().find(|entry| entry.id() == id).cloned()
     }
 }

@@ -9,7 +9,7 @@ fn escaped(text: &str) -> String {
 
 /// Renders the landing page, which loads no external resources. `host` is the address that the
 /// client used to reach this node.
-pub(crate) fn front(node: &NodeState, host: &str) -> String {
+pub(crate) fn landing_page(node: &NodeState, host: &str) -> String {
     let (name, host) = (escaped(&node.name), escaped(host));
     let version = env!("CARGO_PKG_VERSION");
     format!(

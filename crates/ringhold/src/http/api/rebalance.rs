@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hyper::http::request::Parts;
-use ringhold_cluster::leader::target::Goal;
+use ringhold_cluster::leader::target::TargetPlacement;
 use ringhold_cluster::map::Map;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
@@ -18,7 +18,7 @@ use crate::http::server::long_uri;
 impl State {
     /// Returns the plan for a dry run. Otherwise starts an operation that tracks the migration.
     pub(crate) async fn rebalance(self: &Arc<Self>, parts: &Parts) -> Reply {
-        let is_dry = match long_uri::query(parts) {
+        let is_dry_run = match long_uri::query(parts) {
             "" | "dry_run=false" => false,
             "dry_run=true" => true,
             _ => {
@@ -29,8 +29,8 @@ impl State {
                 );
             }
         };
-        let Some(view) = self.shared.board.view() else { return self.no_member() };
-        if is_dry {
+        let Some(view) = self.shared.status.view() else { return self.not_joined() };
+        if is_dry_run {
             return json_reply(&plan_json(&view.map, &self.slot_lens(&view.map)));
         }
         // No command is needed: the leader carries out the plan on its own.
@@ -42,7 +42,7 @@ impl State {
 /// Lists the planned moves by source and target node. The size of a slot that this node does not
 /// hold is estimated as the mean of those that it holds.
 fn plan_json(map: &Map, lens: &SlotLens) -> Value {
-    let goal = Goal::of(map);
+    let goal = TargetPlacement::of(map);
     let mut moves: BTreeMap<(Option<Member>, Member), (u64, u64)> = BTreeMap::new();
     let mut hand_overs = 0;
     for slot in Slot::all() {
@@ -78,20 +78,20 @@ fn plan_json(map: &Map, lens: &SlotLens) -> Value {
 
 /// Returns the highest replica count per unit of weight, divided by the mean. 1 means balanced.
 fn imbalance(map: &Map, owners: impl Fn(Slot) -> Vec<Member>) -> f64 {
-    let mut copies: BTreeMap<Member, f64> = BTreeMap::new();
+    let mut replicas: BTreeMap<Member, f64> = BTreeMap::new();
     for owner in Slot::all().flat_map(owners) {
-        *copies.entry(owner).or_default() += 1.0;
+        *replicas.entry(owner).or_default() += 1.0;
     }
     let weight = |member: &Member| {
-        let record = map.node(member.node).filter(|record| record.takes_data());
+        let record = map.node(member.node).filter(|record| record.is_live_data_node());
         record.map(|record| f64::from(record.announced.weight.hundredths()))
     };
-    let takers = map.nodes().filter(|(_, record)| record.takes_data());
-    let weights: f64 = takers.map(|(_, it)| f64::from(it.announced.weight.hundredths())).sum();
-    let all: f64 = copies.values().sum();
+    let data_nodes = map.nodes().filter(|(_, record)| record.is_live_data_node());
+    let weights: f64 = data_nodes.map(|(_, it)| f64::from(it.announced.weight.hundredths())).sum();
+    let all: f64 = replicas.values().sum();
     let of_mean = |(member, count): (&Member, &f64)| {
         let share = all * weight(member)? / weights;
         Some((count / share * 1000.0).round() / 1000.0)
     };
-    copies.iter().filter_map(of_mean).fold(1.0, f64::max)
+    replicas.iter().filter_map(of_mean).fold(1.0, f64::max)
 }

@@ -11,20 +11,20 @@ use hyper::body::{Body, Frame, SizeHint};
 use ringhold_store::large::Large;
 use tokio::sync::mpsc::Receiver;
 
-use super::idle_timeout::Sending;
+use super::idle_timeout::ResponseGuard;
 
 /// A response body that is either complete from the start or streamed from a channel.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
-    parts: VecDeque<Part>,
+pub(crate) struct ResponseBody {
+    parts: VecDeque<Chunk>,
     /// Streamed chunks, sent after `parts`.
-    pieces: Option<Receiver<Bytes>>,
+    stream: Option<Receiver<Bytes>>,
     /// Guard that records when the whole response has been consumed.
-    sending: Option<Sending>,
+    sending: Option<ResponseGuard>,
 }
 
 #[derive(Debug)]
-enum Part {
+enum Chunk {
     Bytes(Bytes),
     /// The byte range `at..end` of a large value.
     Large {
@@ -34,14 +34,14 @@ enum Part {
     },
 }
 
-impl Answer {
+impl ResponseBody {
     /// Creates a body that streams chunks until their sender is dropped.
-    pub(crate) fn streamed(pieces: Receiver<Bytes>) -> Self {
-        Self { pieces: Some(pieces), ..Self::default() }
+    pub(crate) fn streamed(stream: Receiver<Bytes>) -> Self {
+        Self { stream: Some(stream), ..Self::default() }
     }
 
     /// Keeps the request counted as in flight until this body and all its frames are dropped.
-    pub(crate) fn hold(&mut self, sending: Sending) {
+    pub(crate) fn set_guard(&mut self, sending: ResponseGuard) {
         self.sending = Some(sending);
     }
 
@@ -49,27 +49,27 @@ impl Answer {
     pub(crate) fn push(&mut self, bytes: impl Into<Bytes>) {
         let bytes = bytes.into();
         if !bytes.is_empty() {
-            self.parts.push_back(Part::Bytes(bytes));
+            self.parts.push_back(Chunk::Bytes(bytes));
         }
     }
 
     /// Appends a range of a large value. Its pages stay charged to the store until they are sent.
     pub(crate) fn push_large(&mut self, value: Arc<Large>, start: usize, len: usize) {
         if len > 0 {
-            self.parts.push_back(Part::Large { value, at: start, end: start + len });
+            self.parts.push_back(Chunk::Large { value, at: start, end: start + len });
         }
     }
 }
 
-impl From<String> for Answer {
+impl From<String> for ResponseBody {
     fn from(text: String) -> Self {
-        let mut answer = Self::default();
-        answer.push(text);
-        answer
+        let mut body = Self::default();
+        body.push(text);
+        body
     }
 }
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -78,42 +78,42 @@ impl Body for Answer {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let frame = match self.parts.pop_front() {
-            None => match &mut self.pieces {
+            None => match &mut self.stream {
                 None => return Poll::Ready(None),
-                Some(pieces) => match ready!(pieces.poll_recv(context)) {
+                Some(stream) => match ready!(stream.poll_recv(context)) {
                     None => return Poll::Ready(None),
                     Some(piece) => piece,
                 },
             },
-            Some(Part::Bytes(bytes)) => bytes,
-            Some(Part::Large { value, at, end }) => {
+            Some(Chunk::Bytes(bytes)) => bytes,
+            Some(Chunk::Large { value, at, end }) => {
                 let chunk = value.chunk_at(at);
                 let len = chunk.len().min(end - at);
                 let page = Bytes::copy_from_slice(&chunk[..len]);
                 if at + len < end {
-                    self.parts.push_front(Part::Large { value, at: at + len, end });
+                    self.parts.push_front(Chunk::Large { value, at: at + len, end });
                 }
                 page
             }
         };
         let frame = match &self.sending {
-            Some(sending) => sending.part(frame),
+            Some(sending) => sending.wrap(frame),
             None => frame,
         };
         Poll::Ready(Some(Ok(Frame::data(frame))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.parts.is_empty() && self.pieces.is_none()
+        self.parts.is_empty() && self.stream.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {
-        if self.pieces.is_some() {
+        if self.stream.is_some() {
             return SizeHint::default();
         }
         let len = self.parts.iter().map(|part| match part {
-            Part::Bytes(bytes) => bytes.len(),
-            Part::Large { at, end, .. } => end - at,
+            Chunk::Bytes(bytes) => bytes.len(),
+            Chunk::Large { at, end, .. } => end - at,
         });
         SizeHint::with_exact(len.map(|len| len as u64).sum())
     }

@@ -12,18 +12,18 @@ use std::time::Duration;
 
 use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 
-use super::read_body::GatherError;
+use super::read_body::BodyError;
 
 /// Granularity of a reservation, in bytes.
 const UNIT: usize = 1024;
 /// Length of the body prefix that is charged to the separate prefix pool, in bytes.
-const BEGINNING_LEN: usize = 64 * UNIT;
+const PREFIX_LEN: usize = 64 * UNIT;
 
 /// The budget shared by all bodies.
 #[derive(Debug)]
-pub(crate) struct Shares {
+pub(crate) struct BodyBudget {
     /// Pool for body prefixes.
-    beginnings: Semaphore,
+    prefixes: Semaphore,
     /// Pool for the bytes after the prefix.
     rest: Semaphore,
     /// A single permit that lets one body exceed the budget.
@@ -32,70 +32,71 @@ pub(crate) struct Shares {
 
 /// The units that one body holds from one pool.
 #[derive(Debug)]
-struct Part<'s> {
-    of: &'s Semaphore,
+struct PoolUnits<'s> {
+    pool: &'s Semaphore,
     taken: usize,
 }
 
 /// The memory reserved by one body.
 #[derive(Debug)]
-pub(crate) struct Share<'s> {
-    beginning: Part<'s>,
-    rest: Part<'s>,
+pub(crate) struct Reservation<'s> {
+    prefix: PoolUnits<'s>,
+    rest: PoolUnits<'s>,
     exemptions: &'s Semaphore,
     exemption: Option<SemaphorePermit<'s>>,
 }
 
 /// The result of waiting for more memory.
-enum Given<'s> {
+enum Grant<'s> {
     Units(SemaphorePermit<'s>),
     Exemption(SemaphorePermit<'s>),
 }
 
-impl Shares {
+impl BodyBudget {
     /// Creates a budget of `len` bytes, a quarter of it for body prefixes.
     pub(crate) fn new(len: usize) -> Self {
         let units = len / UNIT;
         Self {
-            beginnings: Semaphore::new(units / 4),
+            prefixes: Semaphore::new(units / 4),
             rest: Semaphore::new(units - units / 4),
             exemption: Semaphore::new(1),
         }
     }
 
     /// Returns an empty reservation for a new body.
-    pub(crate) fn share(&self) -> Share<'_> {
-        Share {
-            beginning: Part { of: &self.beginnings, taken: 0 },
-            rest: Part { of: &self.rest, taken: 0 },
+    pub(crate) fn reserve(&self) -> Reservation<'_> {
+        Reservation {
+            prefix: PoolUnits { pool: &self.prefixes, taken: 0 },
+            rest: PoolUnits { pool: &self.rest, taken: 0 },
             exemptions: &self.exemption,
             exemption: None,
         }
     }
 }
 
-impl Share<'_> {
+impl Reservation<'_> {
     /// Grows the reservation to cover `len` received bytes, waiting for memory if necessary.
     ///
     /// # Errors
     ///
-    /// [`GatherError::Crowded`] if no memory became available within `patience`.
-    pub(crate) async fn grow(&mut self, len: usize, patience: Duration) -> Result<(), GatherError> {
-        let beginning = len.min(BEGINNING_LEN);
-        for (part, len) in [(&mut self.beginning, beginning), (&mut self.rest, len - beginning)] {
+    /// [`BodyError::OverBudget`] if no memory became available within `timeout`.
+    pub(crate) async fn grow(&mut self, len: usize, timeout: Duration) -> Result<(), BodyError> {
+        let prefix = len.min(PREFIX_LEN);
+        for (part, len) in [(&mut self.prefix, prefix), (&mut self.rest, len - prefix)] {
             let missing = len.div_ceil(UNIT).saturating_sub(part.taken);
             if missing == 0 || self.exemption.is_some() {
                 continue;
             }
             let count = u32::try_from(missing).unwrap_or(u32::MAX);
-            let given = tokio::time::timeout(patience, more(part.of, count, self.exemptions));
-            match given.await.map_err(|_| GatherError::Crowded)? {
-                Ok(Given::Units(units)) => {
+            let grant =
+                tokio::time::timeout(timeout, acquire_or_exempt(part.pool, count, self.exemptions));
+            match grant.await.map_err(|_| BodyError::OverBudget)? {
+                Ok(Grant::Units(units)) => {
                     units.forget();
                     part.taken += missing;
                 }
-                Ok(Given::Exemption(exemption)) => self.exemption = Some(exemption),
-                Err(_) => return Err(GatherError::Stopping),
+                Ok(Grant::Exemption(exemption)) => self.exemption = Some(exemption),
+                Err(_) => return Err(BodyError::Stopping),
             }
         }
         Ok(())
@@ -103,22 +104,22 @@ impl Share<'_> {
 }
 
 /// Waits for `count` units or for the exemption, whichever is available first.
-async fn more<'s>(
+async fn acquire_or_exempt<'s>(
     units: &'s Semaphore,
     count: u32,
     exemptions: &'s Semaphore,
-) -> Result<Given<'s>, AcquireError> {
+) -> Result<Grant<'s>, AcquireError> {
     let (mut units, mut exemption) = (pin!(units.acquire_many(count)), pin!(exemptions.acquire()));
     poll_fn(|context| match units.as_mut().poll(context) {
-        Poll::Ready(units) => Poll::Ready(units.map(Given::Units)),
-        Poll::Pending => exemption.as_mut().poll(context).map(|given| given.map(Given::Exemption)),
+        Poll::Ready(units) => Poll::Ready(units.map(Grant::Units)),
+        Poll::Pending => exemption.as_mut().poll(context).map(|grant| grant.map(Grant::Exemption)),
     })
     .await
 }
 
-impl Drop for Part<'_> {
+impl Drop for PoolUnits<'_> {
     fn drop(&mut self) {
-        self.of.add_permits(self.taken);
+        self.pool.add_permits(self.taken);
     }
 }
 
@@ -135,38 +136,40 @@ mod tests {
     }
 
     /// Returns whether all permits have been returned.
-    fn is_whole(shares: &Shares) -> bool {
-        let free = [&shares.beginnings, &shares.rest, &shares.exemption];
+    fn is_fully_released(budget: &BodyBudget) -> bool {
+        let free = [&budget.prefixes, &budget.rest, &budget.exemption];
         free.map(Semaphore::available_permits) == [256, 768, 1]
     }
 
     #[test]
-    fn one_long_body_goes_on_and_short_ones_pass() {
+    fn one_long_body_and_short_bodies_proceed_when_exhausted() {
         run(async {
-            let shares = Shares::new(1 << 20);
-            let (mut one, mut other, mut third) = (shares.share(), shares.share(), shares.share());
+            let budget = BodyBudget::new(1 << 20);
+            let (mut one, mut other, mut third) =
+                (budget.reserve(), budget.reserve(), budget.reserve());
             assert_eq!(one.grow(512 * UNIT, SOON).await, Ok(()));
             assert_eq!(other.grow(300 * UNIT, SOON).await, Ok(()));
             // The budget is exhausted, but one body gets the exemption.
             assert_eq!(one.grow(1024 * UNIT, SOON).await, Ok(()));
-            assert_eq!(other.grow(600 * UNIT, SOON).await, Err(GatherError::Crowded));
+            assert_eq!(other.grow(600 * UNIT, SOON).await, Err(BodyError::OverBudget));
             assert_eq!(
-                third.grow(BEGINNING_LEN, SOON).await,
+                third.grow(PREFIX_LEN, SOON).await,
                 Ok(()),
                 "a short body fits the prefix pool"
             );
             drop(one);
             assert_eq!(other.grow(600 * UNIT, SOON).await, Ok(()));
             drop((other, third));
-            assert!(is_whole(&shares));
+            assert!(is_fully_released(&budget));
         });
     }
 
     #[test]
-    fn who_waits_goes_on_when_any_other_has_ended() {
+    fn waiting_body_resumes_when_another_finishes() {
         run(async {
-            let shares = Shares::new(1 << 20);
-            let (mut one, mut slow, mut third) = (shares.share(), shares.share(), shares.share());
+            let budget = BodyBudget::new(1 << 20);
+            let (mut one, mut slow, mut third) =
+                (budget.reserve(), budget.reserve(), budget.reserve());
             assert_eq!(one.grow(800 * UNIT, SOON).await, Ok(()));
             assert_eq!(slow.grow(800 * UNIT, SOON).await, Ok(()), "the body is exempt");
             {
@@ -178,7 +181,7 @@ mod tests {
                 assert_eq!(waiting.await, Ok(()));
             }
             drop((slow, third));
-            assert!(is_whole(&shares));
+            assert!(is_fully_released(&budget));
         });
     }
 }

@@ -15,15 +15,15 @@ use super::long_uri;
 
 /// Tracks message boundaries in the byte stream of a connection.
 #[derive(Debug)]
-pub(crate) struct Heads {
+pub(crate) struct Framer {
     decoder: Decoder,
-    next: Next,
+    next: Position,
     /// Number of heads accepted.
     passed: u64,
 }
 
 #[derive(Debug)]
-enum Next {
+enum Position {
     /// Inside an incomplete head.
     Head,
     /// Number of bytes left in the message.
@@ -33,10 +33,10 @@ enum Next {
     Chunks(Chunks),
 }
 
-impl Heads {
+impl Framer {
     /// Creates the state for a new connection.
     pub(crate) const fn new() -> Self {
-        Self { decoder: Decoder::new(), next: Next::Head, passed: 0 }
+        Self { decoder: Decoder::new(), next: Position::Head, passed: 0 }
     }
 
     /// Returns the number of heads accepted.
@@ -46,7 +46,7 @@ impl Heads {
 
     /// Returns whether the next byte belongs to an accepted message.
     pub(crate) fn is_in_message(&self) -> bool {
-        !matches!(self.next, Next::Head)
+        !matches!(self.next, Position::Head)
     }
 
     /// Validates the head at the start of `bytes`. Returns true if it is accepted, and false if it
@@ -55,9 +55,9 @@ impl Heads {
     /// # Errors
     ///
     /// The [`Refusal`] to respond with. No further requests can be read from the connection.
-    pub(crate) fn judge(&mut self, bytes: &[u8]) -> Result<bool, Refusal> {
-        let is_whole = self.judge_frame(bytes)?;
-        if is_whole && !long_uri::is_sound(bytes) {
+    pub(crate) fn validate_head(&mut self, bytes: &[u8]) -> Result<bool, Refusal> {
+        let is_complete = self.decode_head(bytes)?;
+        if is_complete && !long_uri::is_valid(bytes) {
             return Err(Refusal {
                 status: 400,
                 code: "malformed-request",
@@ -68,19 +68,19 @@ impl Heads {
                 is_for_control: false,
             });
         }
-        Ok(is_whole)
+        Ok(is_complete)
     }
 
-    fn judge_frame(&mut self, bytes: &[u8]) -> Result<bool, Refusal> {
+    fn decode_head(&mut self, bytes: &[u8]) -> Result<bool, Refusal> {
         let next = match self.decoder.decode(bytes) {
             Ok(None) => return Ok(false),
-            Ok(Some(request)) => Next::Bytes(request.head_len.saturating_add(request.body_len)),
+            Ok(Some(request)) => Position::Bytes(request.head_len.saturating_add(request.body_len)),
             // The request's length is known, so its error is sent like any other response.
-            Err(Refusal { used: Some(used), .. }) => Next::Bytes(used),
+            Err(Refusal { used: Some(used), .. }) => Position::Bytes(used),
             // A chunked body. Any other request for the control plane has a known length or is not
             // HTTP/1.1.
             Err(Refusal { is_for_control: true, status: 501, .. }) => {
-                Next::BytesBeforeChunks(head_len(bytes))
+                Position::BytesBeforeChunks(head_len(bytes))
             }
             Err(refusal) => return Err(refusal),
         };
@@ -91,7 +91,7 @@ impl Heads {
 
     /// Records that `len` bytes were removed from the head that is about to be passed on.
     pub(crate) fn shorten(&mut self, len: usize) {
-        if let Next::Bytes(left) | Next::BytesBeforeChunks(left) = &mut self.next {
+        if let Position::Bytes(left) | Position::BytesBeforeChunks(left) = &mut self.next {
             *left -= len;
         }
     }
@@ -101,24 +101,26 @@ impl Heads {
         let mut at = 0;
         while at < bytes.len() {
             match &mut self.next {
-                Next::Head => break,
-                Next::Bytes(left) | Next::BytesBeforeChunks(left) if *left > bytes.len() - at => {
+                Position::Head => break,
+                Position::Bytes(left) | Position::BytesBeforeChunks(left)
+                    if *left > bytes.len() - at =>
+                {
                     *left -= bytes.len() - at;
                     at = bytes.len();
                 }
-                Next::Bytes(left) => {
+                Position::Bytes(left) => {
                     at += *left;
-                    self.next = Next::Head;
+                    self.next = Position::Head;
                 }
-                Next::BytesBeforeChunks(left) => {
+                Position::BytesBeforeChunks(left) => {
                     at += *left;
-                    self.next = Next::Chunks(Chunks::new());
+                    self.next = Position::Chunks(Chunks::new());
                 }
-                Next::Chunks(chunks) => {
+                Position::Chunks(chunks) => {
                     let (len, has_ended) = chunks.pass(&bytes[at..]);
                     at += len;
                     if has_ended {
-                        self.next = Next::Head;
+                        self.next = Position::Head;
                     }
                 }
             }
@@ -148,7 +150,7 @@ enum Chunks {
     /// Before or inside a chunk size.
     Size(Option<u64>),
     /// After a chunk size, in ignored bytes: whitespace, or an extension introduced by a semicolon.
-    Behind { size: u64, is_extension: bool },
+    AfterSize { size: u64, is_extension: bool },
     /// Between the CR and LF of a size line.
     SizeEnd(u64),
     /// Number of bytes left in a chunk, including its CRLF.
@@ -156,7 +158,7 @@ enum Chunks {
     /// Inside the trailers.
     Trailers(Trailers),
     /// The chunked encoding is malformed.
-    Broken,
+    Malformed,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -178,7 +180,7 @@ impl Chunks {
     fn pass(&mut self, bytes: &[u8]) -> (usize, bool) {
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {
-            if matches!(self, Self::Broken) {
+            if matches!(self, Self::Malformed) {
                 return (bytes.len(), false);
             }
             if let Self::Data(left) = *self {
@@ -207,15 +209,15 @@ impl Chunks {
                 let grown = size.unwrap_or(0).checked_mul(16).map(|size| size + digit);
                 // Adding 2 for the chunk's CRLF must not overflow.
                 let grown = grown.filter(|&size| size < u64::MAX - 2);
-                grown.map_or(Self::Broken, |size| Self::Size(Some(size)))
+                grown.map_or(Self::Malformed, |size| Self::Size(Some(size)))
             }
-            (Self::Size(Some(size)), b' ' | b'\t') => Self::Behind { size, is_extension: false },
-            (Self::Size(Some(size)) | Self::Behind { size, .. }, b';') => {
-                Self::Behind { size, is_extension: true }
+            (Self::Size(Some(size)), b' ' | b'\t') => Self::AfterSize { size, is_extension: false },
+            (Self::Size(Some(size)) | Self::AfterSize { size, .. }, b';') => {
+                Self::AfterSize { size, is_extension: true }
             }
-            (Self::Size(Some(size)) | Self::Behind { size, .. }, b'\r') => Self::SizeEnd(size),
-            (state @ Self::Behind { is_extension: false, .. }, b' ' | b'\t') => state,
-            (state @ Self::Behind { is_extension: true, .. }, byte) if byte != b'\n' => state,
+            (Self::Size(Some(size)) | Self::AfterSize { size, .. }, b'\r') => Self::SizeEnd(size),
+            (state @ Self::AfterSize { is_extension: false, .. }, b' ' | b'\t') => state,
+            (state @ Self::AfterSize { is_extension: true, .. }, byte) if byte != b'\n' => state,
             (Self::SizeEnd(0), b'\n') => Self::Trailers(Trailers::LineStart),
             (Self::SizeEnd(size), b'\n') => Self::Data(size + 2),
             (Self::Trailers(Trailers::LineStart), b'\r') => Self::Trailers(Trailers::End),
@@ -225,7 +227,7 @@ impl Chunks {
             (Self::Trailers(Trailers::LineStart | Trailers::Line), _) => {
                 Self::Trailers(Trailers::Line)
             }
-            _ => Self::Broken,
+            _ => Self::Malformed,
         }
     }
 }
@@ -235,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_end_where_their_lengths_say_however_they_are_cut() {
+    fn message_boundaries_are_independent_of_read_sizes() {
         let messages = [
             "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n",
             "POST /v1/batch HTTP/1.1\r\nHost: a\r\nContent-Length: 7\r\n\r\nGET / H",
@@ -246,30 +248,30 @@ mod tests {
         ];
         let all = messages.concat();
         for cut in 1..all.len() {
-            let mut heads = Heads::new();
+            let mut framer = Framer::new();
             let (mut waiting, mut passing, mut seen) = (Vec::new(), Vec::new(), Vec::new());
             for piece in all.as_bytes().chunks(cut) {
                 waiting.extend_from_slice(piece);
                 while !waiting.is_empty() {
-                    if !heads.is_in_message()
-                        && !heads.judge(&waiting).expect("the heads are valid")
+                    if !framer.is_in_message()
+                        && !framer.validate_head(&waiting).expect("the heads are valid")
                     {
                         break;
                     }
-                    let len = heads.pass(&waiting);
+                    let len = framer.pass(&waiting);
                     passing.extend(waiting.drain(..len));
-                    if !heads.is_in_message() {
+                    if !framer.is_in_message() {
                         seen.push(String::from_utf8(std::mem::take(&mut passing)).expect("text"));
                     }
                 }
             }
             assert_eq!(seen, messages, "in pieces of {cut}");
-            assert_eq!(heads.passed(), 5);
+            assert_eq!(framer.passed(), 5);
         }
     }
 
     #[test]
-    fn a_head_that_has_no_known_end_is_refused() {
+    fn head_with_ambiguous_framing_is_rejected() {
         for (fields, status) in [
             ("Transfer-Encoding: gzip", 400),
             ("Transfer-Encoding: gzip, chunked", 501),
@@ -278,36 +280,36 @@ mod tests {
             ("no field", 400),
         ] {
             let head = format!("PUT /v1/keys/k HTTP/1.1\r\nHost: a\r\n{fields}\r\n\r\n");
-            let refusal = Heads::new().judge(head.as_bytes()).expect_err(fields);
+            let refusal = Framer::new().validate_head(head.as_bytes()).expect_err(fields);
             assert_eq!(refusal.status, status, "{fields}");
         }
     }
 
     #[test]
-    fn a_message_in_chunks_ends_where_hyper_ends_it() {
+    fn chunked_message_ends_where_hyper_ends_it() {
         let head = "PUT /v1/keys/k HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
         let zeros = format!("{}\r\n\r\n", "0".repeat(20_000));
         for chunks in
             [&zeros, "1 \t;a=\"b\"\r\nx\r\n0 \r\n\r\n", "0\r\nA: b\n\r\n\r\n", "0\r\n\n \r\n\r\n"]
         {
             let bytes = format!("{head}{chunks}GET / HTTP/1.1\r\n\r\n");
-            let mut heads = Heads::new();
-            assert!(heads.judge(bytes.as_bytes()).expect("the head is valid"));
-            assert_eq!(heads.pass(bytes.as_bytes()), head.len() + chunks.len(), "{chunks}");
-            assert!(!heads.is_in_message());
+            let mut framer = Framer::new();
+            assert!(framer.validate_head(bytes.as_bytes()).expect("the head is valid"));
+            assert_eq!(framer.pass(bytes.as_bytes()), head.len() + chunks.len(), "{chunks}");
+            assert!(!framer.is_in_message());
         }
     }
 
     #[test]
-    fn what_is_no_chunk_is_passed_for_hyper_to_judge() {
+    fn malformed_chunks_are_passed_to_hyper() {
         let head = "PUT /v1/keys/k HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
         for chunks in
             ["x\r\n", "-1\r\n", "fffffffffffffffff\r\n", "1\n", "1 x\r\n", "1;a\n", "\r\n"]
         {
             let bytes = format!("{head}{chunks}GET / HTTP/1.1\r\n\r\n");
-            let mut heads = Heads::new();
-            assert!(heads.judge(bytes.as_bytes()).expect("the head is valid"));
-            assert_eq!(heads.pass(bytes.as_bytes()), bytes.len(), "{chunks}");
+            let mut framer = Framer::new();
+            assert!(framer.validate_head(bytes.as_bytes()).expect("the head is valid"));
+            assert_eq!(framer.pass(bytes.as_bytes()), bytes.len(), "{chunks}");
         }
     }
 }

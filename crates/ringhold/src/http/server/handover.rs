@@ -1,7 +1,7 @@
 //! A connection handed from a worker to the control plane: the socket and the bytes already read
 //! from it.
 //!
-//! On HTTP/1.1, hyper receives one message at a time ([`Heads`]). A head that the codec rejects, or
+//! On HTTP/1.1, hyper receives one message at a time ([`Framer`]). A head that the codec rejects, or
 //! that arrives too slowly, ends the connection. The error response is written once all earlier
 //! responses are flushed. Further input is then discarded for a while, because closing a socket
 //! with unread bytes resets the connection and the client could lose the response (RFC 9112, 9.6).
@@ -17,8 +17,8 @@ use ringhold_wire::http::decode::Refusal;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::framing::Heads;
-use super::idle_timeout::{Activity, Frames};
+use super::framing::Framer;
+use super::idle_timeout::{Activity, FrameScanner};
 use super::long_uri;
 use crate::clock::Clock;
 use crate::shared::Shared;
@@ -33,7 +33,7 @@ const UNSENT_LEN_MAX: u32 = 64 * 1024;
 const PIECE_LEN: usize = 8 * 1024;
 /// Maximum number of bytes discarded after a rejected head. Beyond that the connection is closed
 /// immediately.
-const DROPPED_LEN_MAX: usize = 1024 * 1024;
+const DISCARDED_LEN_MAX: usize = 1024 * 1024;
 
 /// A connection that a worker passes to the control plane.
 #[derive(Debug)]
@@ -46,28 +46,28 @@ pub(crate) struct HandedOver {
 
 /// A stream that replays the bytes already read, then reads from the socket.
 #[derive(Debug)]
-pub(crate) struct Rewound {
+pub(crate) struct ReplayStream {
     socket: Socket,
     bytes: Vec<u8>,
     /// Number of bytes of `bytes` already returned to the reader.
-    given: usize,
+    consumed: usize,
     activity: Arc<Activity>,
-    frames: Option<Frames>,
+    frames: Option<FrameScanner>,
     /// Message framing. `None` on HTTP/2.
-    heads: Option<Heads>,
-    refused: Option<Refused>,
+    framer: Option<Framer>,
+    rejection: Option<Rejection>,
     shared: Arc<Shared>,
 }
 
 /// State of a connection that is closing after a rejected head.
 #[derive(Debug)]
-struct Refused {
-    answer: Vec<u8>,
+struct Rejection {
+    response: Vec<u8>,
     /// Number of response bytes written.
     sent: usize,
-    has_ended: bool,
+    is_shut_down: bool,
     /// Number of input bytes discarded since the rejection.
-    dropped: usize,
+    discarded: usize,
 }
 
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl HandedOver {
         self,
         activity: Arc<Activity>,
         shared: Arc<Shared>,
-    ) -> io::Result<Rewound> {
+    ) -> io::Result<ReplayStream> {
         let socket = match self.stream {
             WorkerStream::Tcp(stream) => {
                 let stream = std::net::TcpStream::from(stream);
@@ -94,9 +94,18 @@ impl HandedOver {
             }
         };
         let frames = activity.frames();
-        let heads = frames.is_none().then(Heads::new);
+        let framer = frames.is_none().then(Framer::new);
         let bytes = self.bytes;
-        Ok(Rewound { socket, bytes, given: 0, activity, frames, heads, refused: None, shared })
+        Ok(ReplayStream {
+            socket,
+            bytes,
+            consumed: 0,
+            activity,
+            frames,
+            framer,
+            rejection: None,
+            shared,
+        })
     }
 }
 
@@ -127,18 +136,18 @@ impl Socket {
     }
 }
 
-impl Rewound {
+impl ReplayStream {
     /// Reads the buffered bytes first, then from the socket.
-    fn poll_all(
+    fn poll_unframed(
         &mut self,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let unread = &self.bytes[self.given..];
+        let unread = &self.bytes[self.consumed..];
         if !unread.is_empty() {
             let len = buffer.remaining().min(unread.len());
             buffer.put_slice(&unread[..len]);
-            self.give(len);
+            self.consume(len);
             self.activity.received(self.activity.now_ms());
             return Poll::Ready(Ok(()));
         }
@@ -159,31 +168,31 @@ impl Rewound {
     }
 
     /// Marks `len` more buffered bytes as consumed.
-    fn give(&mut self, len: usize) {
-        self.given += len;
-        if self.given == self.bytes.len() {
-            (self.bytes, self.given) = (Vec::new(), 0);
+    fn consume(&mut self, len: usize) {
+        self.consumed += len;
+        if self.consumed == self.bytes.len() {
+            (self.bytes, self.consumed) = (Vec::new(), 0);
         }
     }
 
     /// Reads bytes of the current message, never past its end.
     fn poll_message(
         &mut self,
-        heads: &mut Heads,
+        framer: &mut Framer,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let unread = &self.bytes[self.given..];
+        let unread = &self.bytes[self.consumed..];
         if !unread.is_empty() {
-            let len = heads.pass(&unread[..buffer.remaining().min(unread.len())]);
+            let len = framer.pass(&unread[..buffer.remaining().min(unread.len())]);
             buffer.put_slice(&unread[..len]);
-            self.give(len);
+            self.consume(len);
             return Poll::Ready(Ok(()));
         }
         let before = buffer.filled().len();
         ready!(self.poll_socket(context, buffer))?;
         let read = &buffer.filled()[before..];
-        let len = heads.pass(read);
+        let len = framer.pass(read);
         self.bytes.extend_from_slice(&read[len..]);
         buffer.set_filled(before + len);
         Poll::Ready(Ok(()))
@@ -192,27 +201,27 @@ impl Rewound {
     /// Reads the current message, or validates the next head and starts its message.
     fn poll_messages(
         &mut self,
-        heads: &mut Heads,
+        framer: &mut Framer,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while !heads.is_in_message() {
-            if !self.activity.has_answered(heads.passed(), context) {
+        while !framer.is_in_message() {
+            if !self.activity.has_finished(framer.passed(), context) {
                 return Poll::Pending;
             }
-            if self.activity.is_given_up(context) {
-                return self.refuse(&http::too_slow(), context);
+            if self.activity.is_head_timed_out(context) {
+                return self.reject(&http::too_slow(), context);
             }
-            let unread = &self.bytes[self.given..];
+            let unread = &self.bytes[self.consumed..];
             if !unread.is_empty() {
-                self.activity.head_comes(self.activity.now_ms());
-                match heads.judge(unread) {
+                self.activity.head_started(self.activity.now_ms());
+                match framer.validate_head(unread) {
                     Ok(true) => {
-                        self.take_long_target(heads);
+                        self.take_long_target(framer);
                         break;
                     }
                     Ok(false) => {}
-                    Err(refusal) => return self.refuse(&refusal, context),
+                    Err(refusal) => return self.reject(&refusal, context),
                 }
             }
             let mut piece = [0; PIECE_LEN];
@@ -221,81 +230,81 @@ impl Rewound {
             if piece.filled().is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            self.bytes.drain(..std::mem::take(&mut self.given));
+            self.bytes.drain(..std::mem::take(&mut self.consumed));
             self.bytes.extend_from_slice(piece.filled());
         }
-        self.poll_message(heads, context, buffer)
+        self.poll_message(framer, context, buffer)
     }
 
     /// Moves the target of the next head aside if it is too long for hyper.
-    fn take_long_target(&mut self, heads: &mut Heads) {
+    fn take_long_target(&mut self, framer: &mut Framer) {
         let len = self.bytes.len();
-        if let Some(long) = long_uri::take_long(&mut self.bytes, self.given) {
-            heads.shorten(len - self.bytes.len());
+        if let Some(long) = long_uri::take_long(&mut self.bytes, self.consumed) {
+            framer.shorten(len - self.bytes.len());
             self.activity.keep_target(long);
         }
     }
 
     /// Starts closing the connection with an error response.
-    fn refuse(&mut self, refusal: &Refusal, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn reject(&mut self, refusal: &Refusal, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut output = Output::at(Clock::start().now());
-        http::refused(&Refusal { used: None, ..*refusal }, &self.shared.node, &mut output);
-        let answer = output.bytes;
-        self.refused = Some(Refused { answer, sent: 0, has_ended: false, dropped: 0 });
-        self.activity.refused(self.activity.now_ms());
-        self.poll_refused(context)
+        http::write_refusal(&Refusal { used: None, ..*refusal }, &self.shared.node, &mut output);
+        let response = output.bytes;
+        self.rejection = Some(Rejection { response, sent: 0, is_shut_down: false, discarded: 0 });
+        self.activity.rejected(self.activity.now_ms());
+        self.poll_rejection(context)
     }
 
     /// Writes the error response and discards further input. Returns end of stream when the
     /// connection should be closed.
-    fn poll_refused(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(refused) = &mut self.refused else { return Poll::Ready(Ok(())) };
+    fn poll_rejection(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(rejection) = &mut self.rejection else { return Poll::Ready(Ok(())) };
         if !self.activity.is_flushed(context) {
             return Poll::Pending;
         }
-        while refused.sent < refused.answer.len() {
-            let rest = &refused.answer[refused.sent..];
-            refused.sent += ready!(self.socket.poll_write(context, rest))?;
+        while rejection.sent < rejection.response.len() {
+            let rest = &rejection.response[rejection.sent..];
+            rejection.sent += ready!(self.socket.poll_write(context, rest))?;
         }
-        if !refused.has_ended {
+        if !rejection.is_shut_down {
             ready!(self.socket.poll_shutdown(context))?;
-            refused.has_ended = true;
+            rejection.is_shut_down = true;
         }
-        while refused.dropped <= DROPPED_LEN_MAX {
+        while rejection.discarded <= DISCARDED_LEN_MAX {
             let mut piece = [0; PIECE_LEN];
             let mut piece = ReadBuf::new(&mut piece);
             ready!(self.socket.poll_read(context, &mut piece))?;
             if piece.filled().is_empty() {
                 break;
             }
-            refused.dropped += piece.filled().len();
+            rejection.discarded += piece.filled().len();
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncRead for Rewound {
+impl AsyncRead for ReplayStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.refused.is_some() {
-            return this.poll_refused(context);
+        if this.rejection.is_some() {
+            return this.poll_rejection(context);
         }
-        match this.heads.take() {
-            None => this.poll_all(context, buffer),
-            Some(mut heads) => {
-                let read = this.poll_messages(&mut heads, context, buffer);
-                this.heads = Some(heads);
+        match this.framer.take() {
+            None => this.poll_unframed(context, buffer),
+            Some(mut framer) => {
+                let read = this.poll_messages(&mut framer, context, buffer);
+                this.framer = Some(framer);
                 read
             }
         }
     }
 }
 
-impl AsyncWrite for Rewound {
+impl AsyncWrite for ReplayStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -305,9 +314,9 @@ impl AsyncWrite for Rewound {
         let written = this.socket.poll_write(context, bytes);
         match written {
             Poll::Ready(Ok(len)) => {
-                let is_answer =
+                let is_response =
                     this.frames.as_mut().is_none_or(|frames| frames.sent(&bytes[..len]));
-                this.activity.sent(is_answer, this.activity.now_ms());
+                this.activity.sent(is_response, this.activity.now_ms());
             }
             Poll::Ready(Err(_)) => {}
             Poll::Pending => this.activity.blocked(this.activity.now_ms()),

@@ -8,7 +8,7 @@
 //! - Once a response is ready, the client must keep reading. If it reads nothing, the connection is
 //!   closed after the stall timeout or the idle timeout, whichever is shorter.
 //!
-//! On HTTP/2 only requests and response frames count as activity ([`Frames`]), because both sides
+//! On HTTP/2 only requests and response frames count as activity ([`FrameScanner`]), because both sides
 //! send pings on an idle connection.
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::http::HEAD_TIMEOUT;
 use crate::shared::Shared;
 
 /// Maximum interval between checks, because the idle timeout can change at run time.
-const LOOK_PERIOD: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long input is discarded after a rejected head before the connection is closed.
 pub(crate) const LINGER_TIME: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(crate) struct Activity {
     /// socket is writable.
     blocked_ms: AtomicU64,
     /// Number of requests whose response has not been fully consumed, whether or not it is ready.
-    answering: AtomicUsize,
+    in_flight: AtomicUsize,
     /// Number of in-flight requests whose response is ready.
     sending: AtomicUsize,
     /// Total number of complete request heads received.
@@ -55,9 +55,9 @@ pub(crate) struct Activity {
     /// Whether hyper has consumed a response that it may not have flushed to the socket yet.
     is_unflushed: AtomicBool,
     /// Whether the incomplete head has timed out.
-    is_given_up: AtomicBool,
+    is_head_timed_out: AtomicBool,
     /// Time at which a head was rejected, in milliseconds after `since`. [`NEVER`] if none was.
-    refused_ms: AtomicU64,
+    rejected_ms: AtomicU64,
     /// Waker of the reading task, while it waits for this state to change.
     reader: Mutex<Option<Waker>>,
     /// Target of the next request, if it is too long for hyper.
@@ -67,40 +67,40 @@ pub(crate) struct Activity {
 /// Guard that counts a request as in flight until its response is fully consumed or the request is
 /// dropped.
 #[derive(Debug)]
-pub(crate) struct Answering {
+pub(crate) struct RequestGuard {
     activity: Arc<Activity>,
     /// Whether the response is ready.
     is_sending: bool,
 }
 
-impl Answering {
+impl RequestGuard {
     /// Records that the response is ready. From now on the client must keep reading.
-    pub(crate) fn send(mut self) -> Sending {
-        self.activity.offered(self.activity.now_ms());
+    pub(crate) fn send(mut self) -> ResponseGuard {
+        self.activity.response_ready(self.activity.now_ms());
         self.is_sending = true;
-        Sending { _answering: Arc::new(self) }
+        ResponseGuard { _request: Arc::new(self) }
     }
 }
 
 /// Guard for a response that is being sent, shared by all its frames.
 #[derive(Clone, Debug)]
-pub(crate) struct Sending {
-    _answering: Arc<Answering>,
+pub(crate) struct ResponseGuard {
+    _request: Arc<RequestGuard>,
 }
 
-impl Sending {
+impl ResponseGuard {
     /// Wraps `bytes` so that the response counts as unsent for as long as they are referenced.
-    pub(crate) fn part(&self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Part { bytes, _sending: self.clone() })
+    pub(crate) fn wrap(&self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(GuardedBytes { bytes, _guard: self.clone() })
     }
 }
 
-struct Part {
+struct GuardedBytes {
     bytes: Bytes,
-    _sending: Sending,
+    _guard: ResponseGuard,
 }
 
-impl AsRef<[u8]> for Part {
+impl AsRef<[u8]> for GuardedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -115,12 +115,12 @@ impl Activity {
             last_ms: AtomicU64::new(0),
             head_ms: AtomicU64::new(NEVER),
             blocked_ms: AtomicU64::new(NEVER),
-            answering: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
             sending: AtomicUsize::new(0),
             begun: AtomicU64::new(0),
             is_unflushed: AtomicBool::new(false),
-            is_given_up: AtomicBool::new(false),
-            refused_ms: AtomicU64::new(NEVER),
+            is_head_timed_out: AtomicBool::new(false),
+            rejected_ms: AtomicU64::new(NEVER),
             reader: Mutex::new(None),
             target: Mutex::new(None),
         }
@@ -147,13 +147,13 @@ impl Activity {
             return;
         }
         self.last_ms.store(now_ms, Relaxed);
-        if self.answering.load(Relaxed) == 0 {
-            self.head_comes(now_ms);
+        if self.in_flight.load(Relaxed) == 0 {
+            self.head_started(now_ms);
         }
     }
 
     /// Records that a partial head has arrived.
-    pub(crate) fn head_comes(&self, now_ms: u64) {
+    pub(crate) fn head_started(&self, now_ms: u64) {
         if self.head_ms.load(Relaxed) == NEVER {
             self.head_ms.store(now_ms, Relaxed);
         }
@@ -161,8 +161,8 @@ impl Activity {
 
     /// Returns whether `count` requests have started and all have finished, so that the next may be
     /// passed to hyper. If not, registers the caller's waker.
-    pub(crate) fn has_answered(&self, count: u64, context: &Context<'_>) -> bool {
-        let has = self.answering.load(Relaxed) == 0 && self.begun.load(Relaxed) == count;
+    pub(crate) fn has_finished(&self, count: u64, context: &Context<'_>) -> bool {
+        let has = self.in_flight.load(Relaxed) == 0 && self.begun.load(Relaxed) == count;
         if !has {
             *self.reader.lock() = Some(context.waker().clone());
         }
@@ -181,23 +181,23 @@ impl Activity {
 
     /// Records that hyper has flushed its output to the socket.
     pub(crate) fn flushed(&self) {
-        if self.answering.load(Relaxed) == 0 && self.is_unflushed.swap(false, Relaxed) {
+        if self.in_flight.load(Relaxed) == 0 && self.is_unflushed.swap(false, Relaxed) {
             self.wake_reader();
         }
     }
 
     /// Returns whether the incomplete head has timed out. If not, registers the caller's waker.
-    pub(crate) fn is_given_up(&self, context: &Context<'_>) -> bool {
-        let is_given_up = self.is_given_up.load(Relaxed);
-        if !is_given_up {
+    pub(crate) fn is_head_timed_out(&self, context: &Context<'_>) -> bool {
+        let is_head_timed_out = self.is_head_timed_out.load(Relaxed);
+        if !is_head_timed_out {
             *self.reader.lock() = Some(context.waker().clone());
         }
-        is_given_up
+        is_head_timed_out
     }
 
     /// Records that the connection is closing with an error response.
-    pub(crate) fn refused(&self, now_ms: u64) {
-        self.refused_ms.store(now_ms, Relaxed);
+    pub(crate) fn rejected(&self, now_ms: u64) {
+        self.rejected_ms.store(now_ms, Relaxed);
     }
 
     fn wake_reader(&self) {
@@ -209,14 +209,14 @@ impl Activity {
 
     /// Returns a scanner for response frames in the outgoing bytes. Returns `None` on HTTP/1.1,
     /// where all outgoing bytes are responses.
-    pub(crate) fn frames(&self) -> Option<Frames> {
-        self.is_http2.then(Frames::default)
+    pub(crate) fn frames(&self) -> Option<FrameScanner> {
+        self.is_http2.then(FrameScanner::default)
     }
 
     /// Records a successful socket write, and whether it contained response bytes.
-    pub(crate) fn sent(&self, is_answer: bool, now_ms: u64) {
+    pub(crate) fn sent(&self, is_response: bool, now_ms: u64) {
         self.blocked_ms.store(NEVER, Relaxed);
-        if is_answer {
+        if is_response {
             self.last_ms.store(now_ms, Relaxed);
         }
     }
@@ -230,26 +230,26 @@ impl Activity {
 
     /// Records a complete request head. The request is in flight until the returned guard is
     /// dropped.
-    pub(crate) fn begin(self: &Arc<Self>) -> Answering {
+    pub(crate) fn begin(self: &Arc<Self>) -> RequestGuard {
         self.begun(self.now_ms());
-        Answering { activity: Arc::clone(self), is_sending: false }
+        RequestGuard { activity: Arc::clone(self), is_sending: false }
     }
 
     fn begun(&self, now_ms: u64) {
         self.last_ms.store(now_ms, Relaxed);
         self.head_ms.store(NEVER, Relaxed);
         self.begun.fetch_add(1, Relaxed);
-        self.answering.fetch_add(1, Relaxed);
+        self.in_flight.fetch_add(1, Relaxed);
     }
 
-    fn offered(&self, now_ms: u64) {
+    fn response_ready(&self, now_ms: u64) {
         self.last_ms.store(now_ms, Relaxed);
         self.sending.fetch_add(1, Relaxed);
     }
 
     fn ended(&self, was_sending: bool, now_ms: u64) {
         self.last_ms.store(now_ms, Relaxed);
-        self.answering.fetch_sub(1, Relaxed);
+        self.in_flight.fetch_sub(1, Relaxed);
         self.sending.fetch_sub(usize::from(was_sending), Relaxed);
         self.is_unflushed.store(true, Relaxed);
         self.wake_reader();
@@ -257,48 +257,49 @@ impl Activity {
 
     /// Returns the time until the next check, or zero if the connection has timed out. A response
     /// may go unread for `stall_max`.
-    fn left(&self, now_ms: u64, stall_max: Duration, idle_max: Option<Duration>) -> Duration {
+    fn time_left(&self, now_ms: u64, stall_max: Duration, idle_max: Option<Duration>) -> Duration {
         let now = Duration::from_millis(now_ms);
         let at = |time: &AtomicU64| {
             Some(time.load(Relaxed)).filter(|ms| *ms < NEVER).map(Duration::from_millis)
         };
-        if let Some(refused) = at(&self.refused_ms) {
-            return (refused + LINGER_TIME).saturating_sub(now);
+        if let Some(rejected) = at(&self.rejected_ms) {
+            return (rejected + LINGER_TIME).saturating_sub(now);
         }
         let (last, blocked) = (at(&self.last_ms).unwrap_or_default(), at(&self.blocked_ms));
         if self.sending.load(Relaxed) > 0 || blocked.is_some() {
-            let most = idle_max.map_or(stall_max, |idle_max| idle_max.min(stall_max));
-            let end = last.max(blocked.unwrap_or_default()) + most;
-            return end.saturating_sub(now).min(LOOK_PERIOD);
+            let timeout = idle_max.map_or(stall_max, |idle_max| idle_max.min(stall_max));
+            let end = last.max(blocked.unwrap_or_default()) + timeout;
+            return end.saturating_sub(now).min(CHECK_INTERVAL);
         }
-        if self.answering.load(Relaxed) > 0 {
-            return LOOK_PERIOD;
+        if self.in_flight.load(Relaxed) > 0 {
+            return CHECK_INTERVAL;
         }
         let head_end = at(&self.head_ms).map(|head| head + HEAD_TIMEOUT);
-        let end = [head_end, idle_max.map(|most| last + most)].into_iter().flatten().min();
-        end.map_or(LOOK_PERIOD, |end| end.saturating_sub(now).min(LOOK_PERIOD))
+        let end = [head_end, idle_max.map(|timeout| last + timeout)].into_iter().flatten().min();
+        end.map_or(CHECK_INTERVAL, |end| end.saturating_sub(now).min(CHECK_INTERVAL))
     }
 
     /// Returns whether a head is incomplete and a timeout response can be sent for it.
-    fn may_be_told(&self) -> bool {
+    fn can_send_timeout(&self) -> bool {
         !self.is_http2
-            && !self.is_given_up.load(Relaxed)
-            && self.refused_ms.load(Relaxed) == NEVER
+            && !self.is_head_timed_out.load(Relaxed)
+            && self.rejected_ms.load(Relaxed) == NEVER
             && self.head_ms.load(Relaxed) < NEVER
-            && self.answering.load(Relaxed) == 0
+            && self.in_flight.load(Relaxed) == 0
             && self.blocked_ms.load(Relaxed) == NEVER
     }
 
     /// Completes when the connection has timed out, after allowing time to send a timeout response.
-    pub(crate) async fn is_over(&self, shared: &Shared) {
+    pub(crate) async fn timed_out(&self, shared: &Shared) {
         loop {
-            let left = self.left(self.now_ms(), shared.stall_timeout, shared.idle_timeout());
-            if !left.is_zero() {
-                tokio::time::sleep(left).await;
-            } else if self.may_be_told() {
+            let time_left =
+                self.time_left(self.now_ms(), shared.stall_timeout, shared.idle_timeout());
+            if !time_left.is_zero() {
+                tokio::time::sleep(time_left).await;
+            } else if self.can_send_timeout() {
                 // The reading task sends the timeout response.
-                self.refused(self.now_ms());
-                self.is_given_up.store(true, Relaxed);
+                self.rejected(self.now_ms());
+                self.is_head_timed_out.store(true, Relaxed);
                 self.wake_reader();
             } else {
                 return;
@@ -307,7 +308,7 @@ impl Activity {
     }
 }
 
-impl Drop for Answering {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.activity.ended(self.is_sending, self.activity.now_ms());
     }
@@ -320,7 +321,7 @@ const FRAME_HEAD_LEN: usize = 9;
 /// the writes are split. Other frames (settings, pings, window updates, resets) do not show that
 /// the client is reading its responses.
 #[derive(Debug, Default)]
-pub(crate) struct Frames {
+pub(crate) struct FrameScanner {
     /// The current frame header, which may be incomplete.
     head: [u8; FRAME_HEAD_LEN],
     head_len: usize,
@@ -328,10 +329,10 @@ pub(crate) struct Frames {
     payload_left: usize,
 }
 
-impl Frames {
+impl FrameScanner {
     /// Scans the next bytes written and returns whether any belong to a response frame.
     pub(crate) fn sent(&mut self, mut bytes: &[u8]) -> bool {
-        let mut is_answer = false;
+        let mut is_response = false;
         while !bytes.is_empty() {
             if self.payload_left == 0 {
                 let len = bytes.len().min(FRAME_HEAD_LEN - self.head_len);
@@ -348,9 +349,9 @@ impl Frames {
                 (self.payload_left, bytes) = (self.payload_left - len, &bytes[len..]);
             }
             // Frame headers count too, so that an empty frame that ends a response is detected.
-            is_answer |= matches!(self.head[3], 0 | 1 | 9);
+            is_response |= matches!(self.head[3], 0 | 1 | 9);
         }
-        is_answer
+        is_response
     }
 }
 
@@ -361,64 +362,80 @@ mod tests {
     const STALL: Duration = Duration::from_secs(60);
 
     #[test]
-    fn silence_is_judged_by_what_a_connection_is_doing() {
+    fn timeout_depends_on_connection_state() {
         let (never, minute) = (None, Some(Duration::from_secs(60)));
         let two_secs = Duration::from_secs(2);
         let one = Activity::new(b"GET /");
-        assert_eq!(one.left(100_000_000, STALL, never), LOOK_PERIOD, "no idle timeout is set");
-        assert_eq!(one.left(60_000, STALL, minute), Duration::ZERO);
+        assert_eq!(
+            one.time_left(100_000_000, STALL, never),
+            CHECK_INTERVAL,
+            "no idle timeout is set"
+        );
+        assert_eq!(one.time_left(60_000, STALL, minute), Duration::ZERO);
         one.received(100_000);
         one.received(128_000);
-        assert_eq!(one.left(128_000, STALL, never), two_secs, "the head arrives byte by byte");
-        assert_eq!(one.left(130_000, STALL, never), Duration::ZERO);
+        assert_eq!(one.time_left(128_000, STALL, never), two_secs, "the head arrives byte by byte");
+        assert_eq!(one.time_left(130_000, STALL, never), Duration::ZERO);
         one.begun(130_000);
-        assert_eq!(one.left(500_000, STALL, minute), LOOK_PERIOD, "the request is executing");
+        assert_eq!(
+            one.time_left(500_000, STALL, minute),
+            CHECK_INTERVAL,
+            "the request is executing"
+        );
         one.ended(false, 500_000);
-        assert_eq!(one.left(558_000, STALL, minute), two_secs);
+        assert_eq!(one.time_left(558_000, STALL, minute), two_secs);
         one.sent(true, 558_000);
         assert_eq!(
-            one.left(560_000, STALL, minute),
-            LOOK_PERIOD,
+            one.time_left(560_000, STALL, minute),
+            CHECK_INTERVAL,
             "the response is still being sent"
         );
         let two = Activity::new(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         two.received(59_000);
         two.sent(false, 59_000);
-        assert_eq!(two.left(60_000, STALL, minute), Duration::ZERO, "a ping is not a request");
+        assert_eq!(two.time_left(60_000, STALL, minute), Duration::ZERO, "a ping is not a request");
         two.sent(true, 60_000);
-        assert_eq!(two.left(118_000, STALL, minute), two_secs, "the response is still being sent");
-        assert_eq!(two.left(60_000, STALL, never), LOOK_PERIOD);
+        assert_eq!(
+            two.time_left(118_000, STALL, minute),
+            two_secs,
+            "the response is still being sent"
+        );
+        assert_eq!(two.time_left(60_000, STALL, never), CHECK_INTERVAL);
     }
 
     #[test]
-    fn who_takes_nothing_of_an_answer_is_silent_and_who_takes_a_little_is_not() {
+    fn stalled_reader_times_out_but_slow_reader_does_not() {
         let (never, half) = (None, Some(Duration::from_secs(30)));
         let two_secs = Duration::from_secs(2);
         let one = Activity::new(b"GET /");
         one.begun(0);
-        one.offered(100_000);
+        one.response_ready(100_000);
         assert_eq!(
-            one.left(158_000, STALL, never),
+            one.time_left(158_000, STALL, never),
             two_secs,
             "the timeout starts when the response is ready"
         );
-        assert_eq!(one.left(128_000, STALL, half), two_secs);
-        assert_eq!(one.left(130_000, STALL, half), Duration::ZERO);
+        assert_eq!(one.time_left(128_000, STALL, half), two_secs);
+        assert_eq!(one.time_left(130_000, STALL, half), Duration::ZERO);
         for secs in (120..4_000).step_by(20) {
-            assert_ne!(one.left(secs * 1000, STALL, half), Duration::ZERO, "a slow reader");
+            assert_ne!(one.time_left(secs * 1000, STALL, half), Duration::ZERO, "a slow reader");
             one.sent(true, secs * 1000);
         }
         // Bytes handed to hyper may not have reached the socket.
         one.blocked(4_000_000);
         one.ended(true, 4_000_000);
         one.blocked(4_050_000);
-        assert_eq!(one.left(4_058_000, STALL, never), two_secs);
+        assert_eq!(one.time_left(4_058_000, STALL, never), two_secs);
         one.sent(true, 4_058_000);
-        assert_eq!(one.left(9_000_000, STALL, never), LOOK_PERIOD, "the whole response was read");
+        assert_eq!(
+            one.time_left(9_000_000, STALL, never),
+            CHECK_INTERVAL,
+            "the whole response was read"
+        );
     }
 
     #[test]
-    fn frames_of_answers_are_found_however_they_are_cut() {
+    fn response_frames_are_detected_across_split_writes() {
         let frame = |kind: u8, payload: &[u8]| {
             let len = u8::try_from(payload.len()).expect("the payload is short");
             [&[0, 0, len, kind, 0, 0, 0, 0, 1], payload].concat()
@@ -428,13 +445,13 @@ mod tests {
         let data = frame(0, &[6; 40]);
         let (settings, end) = (frame(4, &[]), frame(0, &[]));
         for cut in 1..=20 {
-            let mut frames = Frames::default();
-            let mut is_answer =
+            let mut frames = FrameScanner::default();
+            let mut is_response =
                 |bytes: &[u8]| bytes.chunks(cut).fold(false, |is, part| frames.sent(part) | is);
             for _ in 0..3 {
-                assert!(!is_answer(&settings) && !is_answer(&ping), "{cut}");
-                assert!(is_answer(&data) && !is_answer(&ping) && is_answer(&end), "{cut}");
-                assert!(is_answer(&[ping.clone(), data.clone()].concat()), "{cut}");
+                assert!(!is_response(&settings) && !is_response(&ping), "{cut}");
+                assert!(is_response(&data) && !is_response(&ping) && is_response(&end), "{cut}");
+                assert!(is_response(&[ping.clone(), data.clone()].concat()), "{cut}");
             }
         }
     }

@@ -37,7 +37,7 @@ pub(crate) fn query(parts: &Parts) -> &str {
 }
 
 /// Returns the byte range of the target in the request line at the start of `head`.
-fn place_of(head: &[u8]) -> Option<std::ops::Range<usize>> {
+fn target_range(head: &[u8]) -> Option<std::ops::Range<usize>> {
     let start = head.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
     let line = head[start..].split(|&byte| byte == b'\n').next()?;
     let from = start + line.iter().position(|&byte| byte == b' ')? + 1;
@@ -47,17 +47,17 @@ fn place_of(head: &[u8]) -> Option<std::ops::Range<usize>> {
 
 /// Returns whether hyper would accept the target in `head`, ignoring its length. hyper allows fewer
 /// characters than the workers' codec.
-pub(crate) fn is_sound(head: &[u8]) -> bool {
-    let bytes = place_of(head).map_or(&[][..], |place| &head[place]);
+pub(crate) fn is_valid(head: &[u8]) -> bool {
+    let bytes = target_range(head).map_or(&[][..], |range| &head[range]);
     if bytes.len() <= LEN_MAX {
         return Uri::try_from(bytes).is_ok();
     }
     let Ok(target) = std::str::from_utf8(bytes) else { return false };
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    target.starts_with('/') && are_sound("/", path) && are_sound("/?", query)
+    target.starts_with('/') && is_valid_in_pieces("/", path) && is_valid_in_pieces("/?", query)
 }
 
-fn are_sound(before: &str, mut text: &str) -> bool {
+fn is_valid_in_pieces(before: &str, mut text: &str) -> bool {
     while !text.is_empty() {
         let (piece, rest) = text.split_at(text.floor_char_boundary(PIECE_LEN));
         if Uri::try_from(format!("{before}{piece}")).is_err() {
@@ -71,9 +71,9 @@ fn are_sound(before: &str, mut text: &str) -> bool {
 /// If the target of the valid head at `bytes[at..]` is too long for hyper, replaces it with `/` and
 /// returns it.
 pub(crate) fn take_long(bytes: &mut Vec<u8>, at: usize) -> Option<LongTarget> {
-    let place = place_of(&bytes[at..]).filter(|place| place.len() > LEN_MAX)?;
-    let place = at + place.start..at + place.end;
-    let long = String::from_utf8(bytes.splice(place, *b"/").collect()).ok()?;
+    let range = target_range(&bytes[at..]).filter(|range| range.len() > LEN_MAX)?;
+    let range = at + range.start..at + range.end;
+    let long = String::from_utf8(bytes.splice(range, *b"/").collect()).ok()?;
     Some(LongTarget(long.into()))
 }
 
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_judged_by_its_characters_not_by_its_length() {
+    fn target_validity_depends_on_characters_not_length() {
         let head = |target: &str| format!("\r\nGET {target} HTTP/1.1\r\nHost: a b\r\n\r\n");
         let long = "é".repeat(50_000);
         for (target, is_good) in [
@@ -94,7 +94,7 @@ mod tests {
             (format!("/a?{long}<"), false),
             (format!("x{long}"), false),
         ] {
-            assert_eq!(is_sound(head(&target).as_bytes()), is_good, "{:.20}", target);
+            assert_eq!(is_valid(head(&target).as_bytes()), is_good, "{:.20}", target);
             let mut bytes = head(&target).into_bytes();
             let taken = if is_good { take_long(&mut bytes, 2) } else { None };
             if target.len() > LEN_MAX && is_good {

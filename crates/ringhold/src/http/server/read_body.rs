@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
-use ringhold_node::commands::http::{crowded, namespace_of};
-use ringhold_node::session::large_value::{Body, STREAMED_LEN_MIN, is_received_here};
+use ringhold_node::commands::http::{namespace_of, overloaded};
+use ringhold_node::session::large_value::{Body, STREAMED_LEN_MIN, is_streamed_locally};
 use ringhold_node::shard::Key;
 use ringhold_wire::http::decode::{Decoder, Refusal};
 use tokio::time::Instant;
 
-use super::body_budget::Share;
+use super::body_budget::Reservation;
 use super::upload::Upload;
 use crate::http::local_dispatch::plain_head;
 use crate::http::routes::{Reply, State};
@@ -28,34 +28,34 @@ use crate::worker::slow_client::time_max;
 
 /// The received body of a key request.
 #[derive(Debug)]
-pub(crate) enum Received<'s> {
+pub(crate) enum ReceivedBody<'s> {
     /// A buffered body: a short value, or data that is not a value.
-    Bytes(Gathered<'s>),
+    Bytes(BufferedBody<'s>),
     /// A value in store pages, or one for which the store had no memory.
     Pages(Body),
 }
 
 /// A complete body in memory.
 #[derive(Debug)]
-pub(crate) struct Gathered<'s> {
+pub(crate) struct BufferedBody<'s> {
     pub(crate) bytes: Vec<u8>,
     /// The body's reservation in the shared budget.
-    _share: Share<'s>,
+    _reservation: Reservation<'s>,
 }
 
 /// The reason why a body could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GatherError {
+pub(crate) enum BodyError {
     /// The node is shutting down.
     Stopping,
     /// Other bodies have exhausted the shared budget.
-    Crowded,
+    OverBudget,
     /// The body exceeds the size limit.
     TooLong,
     /// The body stalled or arrived below the minimum rate.
     TooSlow,
     /// The client aborted the body, or its chunks are malformed.
-    Broken,
+    Aborted,
 }
 
 impl State {
@@ -63,23 +63,23 @@ impl State {
     ///
     /// # Errors
     ///
-    /// See the variants of [`GatherError`].
-    pub(crate) async fn gather(
+    /// See the variants of [`BodyError`].
+    pub(crate) async fn read_buffered(
         &self,
         body: Upload,
         len_max: usize,
-    ) -> Result<Gathered<'_>, GatherError> {
+    ) -> Result<BufferedBody<'_>, BodyError> {
         let hint = body.size_hint();
         if hint.lower() > u64::try_from(len_max).unwrap_or(u64::MAX) {
-            return Err(GatherError::TooLong);
+            return Err(BodyError::TooLong);
         }
-        let mut coming = Coming::new(body, len_max, self.shared.stall_timeout);
-        let (mut bytes, mut share) = (Vec::new(), self.bodies.share());
-        while let Some(data) = coming.next().await? {
-            coming.take_share(&mut share).await?;
+        let mut reader = BodyReader::new(body, len_max, self.shared.stall_timeout);
+        let (mut bytes, mut reservation) = (Vec::new(), self.body_budget.reserve());
+        while let Some(data) = reader.next().await? {
+            reader.reserve(&mut reservation).await?;
             bytes.extend_from_slice(&data);
         }
-        Ok(Gathered { bytes, _share: share })
+        Ok(BufferedBody { bytes, _reservation: reservation })
     }
 
     /// Reads the body of a key request, at most `len_max` bytes. Large values go directly into
@@ -87,71 +87,76 @@ impl State {
     ///
     /// # Errors
     ///
-    /// See the variants of [`GatherError`].
+    /// See the variants of [`BodyError`].
     pub(crate) async fn receive(
         &self,
         parts: &Parts,
         body: Upload,
         len_max: usize,
-    ) -> Result<Received<'_>, GatherError> {
+    ) -> Result<ReceivedBody<'_>, BodyError> {
         let hint = body.size_hint();
         let len = hint.exact().and_then(|len| usize::try_from(len).ok());
         let is_short = len.is_some_and(|len| len < STREAMED_LEN_MIN);
         let head = if is_short { Vec::new() } else { plain_head(parts, 0) };
         let request = Decoder::new().decode(&head).ok().flatten();
-        let bringing = request.as_ref().filter(|request| request.method.brings_value());
-        let key = bringing.and_then(|request| {
+        let with_value = request.as_ref().filter(|request| request.method.has_value());
+        let key = with_value.and_then(|request| {
             let namespace = namespace_of(request, &self.shared.node)?;
             let at = self.shared.node.hash_seed.key(&request.key);
             Some(Key { namespace, bytes: &request.key, at })
         });
-        let cells = &self.shared.shards;
-        let Some(key) = key.filter(|key| is_received_here(cells, key.at.slot, false)) else {
-            return self.gather(body, len_max).await.map(Received::Bytes);
+        let shards = &self.shared.shards;
+        let Some(key) = key.filter(|key| is_streamed_locally(shards, key.at.slot, false)) else {
+            return self.read_buffered(body, len_max).await.map(ReceivedBody::Bytes);
         };
         if hint.lower() > u64::try_from(len_max).unwrap_or(u64::MAX) {
-            return Err(GatherError::TooLong);
+            return Err(BodyError::TooLong);
         }
-        let mut coming = Coming::new(body, len_max, self.shared.stall_timeout);
-        let (mut bytes, mut share) = (Vec::new(), self.bodies.share());
+        let mut reader = BodyReader::new(body, len_max, self.shared.stall_timeout);
+        let (mut bytes, mut reservation) = (Vec::new(), self.body_budget.reserve());
         let next = loop {
-            match coming.next().await? {
-                None => return Ok(Received::Bytes(Gathered { bytes, _share: share })),
+            match reader.next().await? {
+                None => {
+                    return Ok(ReceivedBody::Bytes(BufferedBody {
+                        bytes,
+                        _reservation: reservation,
+                    }));
+                }
                 Some(data) if bytes.len() + data.len() < STREAMED_LEN_MIN => {
-                    coming.take_share(&mut share).await?;
+                    reader.reserve(&mut reservation).await?;
                     bytes.extend_from_slice(&data);
                 }
                 Some(data) => break data,
             }
         };
-        let mut pages = Body::begin(cells, key, len, self.now());
-        let mut has_room = pages.write(cells, &bytes, self.now());
-        drop((bytes, share));
-        has_room = has_room && pages.write(cells, &next, self.now());
+        let mut pages = Body::begin(shards, key, len, self.now());
+        let mut has_memory = pages.write(shards, &bytes, self.now());
+        drop((bytes, reservation));
+        has_memory = has_memory && pages.write(shards, &next, self.now());
         // If the store is out of memory, keep reading and discard the rest. A client that sends
         // without reading would lose a response sent in the middle of the body.
-        while let Some(data) = coming.next().await? {
-            has_room = has_room && pages.write(cells, &data, self.now());
+        while let Some(data) = reader.next().await? {
+            has_memory = has_memory && pages.write(shards, &data, self.now());
         }
-        Ok(Received::Pages(pages))
+        Ok(ReceivedBody::Pages(pages))
     }
 
     /// Builds the error response for a body that could not be read. `code` and `detail` are used if
     /// the body is too long.
-    pub(crate) fn not_gathered(&self, error: GatherError, code: &str, detail: &str) -> Reply {
+    pub(crate) fn body_error(&self, error: BodyError, code: &str, detail: &str) -> Reply {
         match error {
-            GatherError::Stopping => self.problem(503, "stopping", "the node is shutting down"),
-            GatherError::Crowded => {
-                let Refusal { status, code, detail, .. } = crowded();
+            BodyError::Stopping => self.problem(503, "stopping", "the node is shutting down"),
+            BodyError::OverBudget => {
+                let Refusal { status, code, detail, .. } = overloaded();
                 self.problem(status, code, detail)
             }
-            GatherError::TooLong => self.problem(413, code, detail),
-            GatherError::TooSlow => self.problem(
+            BodyError::TooLong => self.problem(413, code, detail),
+            BodyError::TooSlow => self.problem(
                 408,
                 "body-too-slow",
                 "timed out reading the body: send it without pauses",
             ),
-            GatherError::Broken => self.problem(
+            BodyError::Aborted => self.problem(
                 400,
                 "body-broken-off",
                 "the body is truncated or its chunks are malformed",
@@ -161,50 +166,50 @@ impl State {
 }
 
 /// Reads a body while enforcing its size limit and minimum rate.
-struct Coming {
+struct BodyReader {
     body: Upload,
     began: Instant,
     /// Time at which the last bytes arrived.
-    moved: Instant,
+    last_read: Instant,
     /// Number of bytes received.
     len: usize,
     len_max: usize,
-    patience: Duration,
+    stall_timeout: Duration,
 }
 
-impl Coming {
+impl BodyReader {
     /// Creates a reader and starts its timeouts.
-    fn new(body: Upload, len_max: usize, patience: Duration) -> Self {
+    fn new(body: Upload, len_max: usize, stall_timeout: Duration) -> Self {
         let now = Instant::now();
-        Self { body, began: now, moved: now, len: 0, len_max, patience }
+        Self { body, began: now, last_read: now, len: 0, len_max, stall_timeout }
     }
 
-    /// Grows `share` to cover the bytes received. Time spent waiting for memory does not count
+    /// Grows `reservation` to cover the bytes received. Time spent waiting for memory does not count
     /// against the client.
-    async fn take_share(&mut self, share: &mut Share<'_>) -> Result<(), GatherError> {
+    async fn reserve(&mut self, reservation: &mut Reservation<'_>) -> Result<(), BodyError> {
         let before = Instant::now();
-        share.grow(self.len, self.patience).await?;
+        reservation.grow(self.len, self.stall_timeout).await?;
         let waited = before.elapsed();
-        (self.began, self.moved) = (self.began + waited, self.moved + waited);
+        (self.began, self.last_read) = (self.began + waited, self.last_read + waited);
         Ok(())
     }
 
     /// Returns the next bytes, or `None` at the end of the body.
-    async fn next(&mut self) -> Result<Option<Bytes>, GatherError> {
+    async fn next(&mut self) -> Result<Option<Bytes>, BodyError> {
         loop {
-            let until = self.began + time_max(self.len, self.patience);
-            let until = until.min(self.moved + self.patience);
+            let until = self.began + time_max(self.len, self.stall_timeout);
+            let until = until.min(self.last_read + self.stall_timeout);
             let next = tokio::time::timeout_at(until, self.body.frame()).await;
-            let frame = match next.map_err(|_| GatherError::TooSlow)? {
+            let frame = match next.map_err(|_| BodyError::TooSlow)? {
                 None => return Ok(None),
-                Some(frame) => frame.map_err(|_| GatherError::Broken)?,
+                Some(frame) => frame.map_err(|_| BodyError::Aborted)?,
             };
             // Frames other than data are trailers, which are ignored.
             let Ok(data) = frame.into_data() else { continue };
             if data.len() > self.len_max - self.len {
-                return Err(GatherError::TooLong);
+                return Err(BodyError::TooLong);
             }
-            (self.len, self.moved) = (self.len + data.len(), Instant::now());
+            (self.len, self.last_read) = (self.len + data.len(), Instant::now());
             return Ok(Some(data));
         }
     }

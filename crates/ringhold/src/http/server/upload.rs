@@ -8,7 +8,7 @@ use super::idle_timeout::LINGER_TIME;
 
 /// Maximum number of bytes read and discarded from the body of a rejected request. This is several
 /// times the 1 MiB flow control window, which bounds the data in flight.
-const DROPPED_LEN_MAX: usize = 4 * 1024 * 1024;
+const DISCARDED_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// A request body that is drained when dropped.
 ///
@@ -19,15 +19,15 @@ const DROPPED_LEN_MAX: usize = 4 * 1024 * 1024;
 pub(crate) struct Upload {
     /// Always `Some` until the value is dropped.
     body: Option<Incoming>,
-    is_stream: bool,
+    is_http2: bool,
 }
 
 impl Upload {
     /// Splits a request into its head and body.
-    pub(crate) fn of(request: Request<Incoming>) -> (hyper::http::request::Parts, Self) {
+    pub(crate) fn from_request(request: Request<Incoming>) -> (hyper::http::request::Parts, Self) {
         let (parts, body) = request.into_parts();
-        let is_stream = parts.version >= Version::HTTP_2;
-        (parts, Self { body: Some(body), is_stream })
+        let is_http2 = parts.version >= Version::HTTP_2;
+        (parts, Self { body: Some(body), is_http2 })
     }
 
     /// Returns the known bounds of the body's length.
@@ -43,16 +43,16 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        let is_unread = |body: &Incoming| self.is_stream && !body.is_end_stream();
+        let is_unread = |body: &Incoming| self.is_http2 && !body.is_end_stream();
         if let Some(body) = self.body.take().filter(is_unread) {
-            drop(tokio::spawn(tokio::time::timeout(LINGER_TIME, drop_some(body))));
+            drop(tokio::spawn(tokio::time::timeout(LINGER_TIME, discard_rest(body))));
         }
     }
 }
 
-/// Discards the rest of a body, up to [`DROPPED_LEN_MAX`] bytes.
-async fn drop_some(mut body: Incoming) {
-    let mut left = DROPPED_LEN_MAX;
+/// Discards the rest of a body, up to [`DISCARDED_LEN_MAX`] bytes.
+async fn discard_rest(mut body: Incoming) {
+    let mut left = DISCARDED_LEN_MAX;
     while let Some(Ok(frame)) = body.frame().await {
         let len = frame.data_ref().map_or(0, hyper::body::Bytes::len);
         let Some(now_left) = left.checked_sub(len) else { return };

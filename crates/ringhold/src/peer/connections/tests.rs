@@ -6,58 +6,58 @@ use mio::{Events, Poll};
 use ringhold_types::id::{Incarnation, NodeId};
 
 use super::*;
-use crate::cluster::{Flow, Watched as _};
+use crate::cluster::{Flow, PeerReader as _};
 
 const FROM: Member = Member { node: NodeId(2), incarnation: Incarnation(1) };
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cluster thread's side, the worker's side and the peer's end of one connection.
-struct Parties {
+struct Fixture {
     /// The cluster thread's event queue and waker.
     poll: (Poll, Arc<Waker>),
     connections: Connections,
     /// The worker's event queue.
     worker: Poll,
-    inlet: RequestInlet,
+    reader: RequestReader,
     /// The peer's end of the connection.
     peer: std::net::TcpStream,
 }
 
-fn lent() -> Parties {
+fn detached() -> Fixture {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
     let peer =
         std::net::TcpStream::connect(listener.local_addr().expect("the listener has an address"));
     let peer = peer.expect("the listener accepts connections");
-    peer.set_read_timeout(Some(PATIENCE)).expect("the timeout can be set");
+    peer.set_read_timeout(Some(TIMEOUT)).expect("the timeout can be set");
     let (stream, _) = listener.accept().expect("a connection is pending");
     stream.set_nonblocking(true).expect("the socket can be made nonblocking");
     let [poll, worker] = [(); 2].map(|()| Poll::new().expect("an event queue can be created"));
-    let bell = Arc::new(Waker::new(poll.registry(), BELL).expect("a waker can be created"));
+    let waker = Arc::new(Waker::new(poll.registry(), WAKER).expect("a waker can be created"));
     let registry = poll.registry().try_clone().expect("the registry can be cloned");
     let mut connections = Connections::new(listener, registry, Secret::default())
         .expect("the listener can be registered");
-    connections.welcome(Instant(0), TcpStream::from_std(stream));
+    connections.add_accepted(Instant(0), TcpStream::from_std(stream));
     connections.all.get_mut(&ACCEPTED_FROM).expect("the connection was accepted").stage =
         Stage::Open;
-    let mut inlet = connections
-        .lend_requests(ACCEPTED_FROM, FROM, Arc::clone(&bell))
+    let mut reader = connections
+        .detach_requests(ACCEPTED_FROM, FROM, Arc::clone(&waker))
         .expect("the connection is open");
-    inlet.register(worker.registry(), Token(0)).expect("the connection is open");
-    Parties { poll: (poll, bell), connections, worker, inlet, peer }
+    reader.register(worker.registry(), Token(0)).expect("the connection is open");
+    Fixture { poll: (poll, waker), connections, worker, reader, peer }
 }
 
 /// Waits for at least one readiness event.
-fn told(poll: &mut Poll) -> Events {
+fn wait_for_events(poll: &mut Poll) -> Events {
     let mut events = Events::with_capacity(8);
-    poll.poll(&mut events, Some(PATIENCE)).expect("polling succeeds");
+    poll.poll(&mut events, Some(TIMEOUT)).expect("polling succeeds");
     assert!(!events.is_empty(), "timed out waiting for an event");
     events
 }
 
 /// Reads once as the worker. Returns the concatenated frames and the read status.
-fn read(inlet: &RequestInlet) -> (Vec<u8>, Flow) {
+fn read(reader: &RequestReader) -> (Vec<u8>, Flow) {
     let mut bytes = Vec::new();
-    let flow = inlet.read(&mut [0; 64], |_, frame| bytes.extend_from_slice(frame));
+    let flow = reader.read(&mut [0; 64], |_, frame| bytes.extend_from_slice(frame));
     (bytes, flow)
 }
 
@@ -66,9 +66,9 @@ fn read_to_end(poll: &mut Poll, connections: &mut Connections) -> Vec<u8> {
     let mut bytes = Vec::new();
     while !connections.is_empty() {
         if !connections.has_more() {
-            told(poll).iter().for_each(|event| connections.on_event(event));
+            wait_for_events(poll).iter().for_each(|event| connections.on_event(event));
         }
-        connections.resume_left();
+        connections.resume_released();
         connections.read(|_, frame| bytes.extend_from_slice(frame));
     }
     assert_eq!(connections.changes(), [(ACCEPTED_FROM, Change::Closed)]);
@@ -77,72 +77,72 @@ fn read_to_end(poll: &mut Poll, connections: &mut Connections) -> Vec<u8> {
 }
 
 #[test]
-fn answers_that_have_arrived_are_read_once_also_when_their_worker_is_late() {
-    let Parties { mut connections, mut worker, inlet, mut peer, .. } = lent();
+fn arrived_replies_are_read_once_even_if_the_worker_is_late() {
+    let Fixture { mut connections, mut worker, reader, mut peer, .. } = detached();
     let rest_of = |connections: &mut Connections, from| {
         let mut bytes = Vec::new();
-        connections.read_rest(from, |_, frame| bytes.extend_from_slice(frame));
+        connections.read_remaining(from, |_, frame| bytes.extend_from_slice(frame));
         bytes
     };
     assert_eq!(rest_of(&mut connections, FROM), b"");
     assert_eq!(connections.heard_requests(), [], "an empty read does not count as contact");
 
     peer.write_all(b"\x01\0\0\0a\x01\0\0\0b\x02\0\0\0c").expect("the connection is open");
-    told(&mut worker);
+    wait_for_events(&mut worker);
     assert_eq!(rest_of(&mut connections, Member::default()), b"");
     assert_eq!(rest_of(&mut connections, FROM), b"ab");
     assert_eq!([(); 2].map(|()| connections.heard_requests()), [vec![FROM], vec![]]);
 
     peer.write_all(b"d").expect("the connection is open");
-    told(&mut worker);
-    assert_eq!(read(&inlet), (b"cd".to_vec(), Flow::Dry));
+    wait_for_events(&mut worker);
+    assert_eq!(read(&reader), (b"cd".to_vec(), Flow::Drained));
 }
 
 #[test]
-fn the_connection_goes_on_in_the_middle_of_a_frame_when_its_worker_has_ended() {
-    let Parties { mut poll, mut connections, mut worker, inlet, mut peer } = lent();
+fn cluster_thread_resumes_mid_frame_after_the_worker_ends() {
+    let Fixture { mut poll, mut connections, mut worker, reader, mut peer } = detached();
     peer.write_all(b"\x01\0\0\0a\x02\0\0\0b").expect("the connection is open");
-    told(&mut worker);
-    assert_eq!(read(&inlet), (b"a".to_vec(), Flow::Dry));
-    drop((inlet, worker));
+    wait_for_events(&mut worker);
+    assert_eq!(read(&reader), (b"a".to_vec(), Flow::Drained));
+    drop((reader, worker));
     peer.write_all(b"c\x01\0\0\0d").expect("the connection is open");
     peer.shutdown(std::net::Shutdown::Write).expect("the connection is open");
     assert_eq!(read_to_end(&mut poll.0, &mut connections), b"bcd");
 }
 
 #[test]
-fn an_end_or_a_frame_over_the_limit_that_the_worker_finds_is_told() {
+fn eof_or_oversized_frame_seen_by_the_worker_is_reported() {
     for is_garbage in [false, true] {
-        let Parties { mut poll, mut connections, mut worker, inlet, mut peer } = lent();
+        let Fixture { mut poll, mut connections, mut worker, reader, mut peer } = detached();
         match is_garbage {
             true => peer.write_all(&[0xff; 4]).expect("the connection is open"),
             false => peer.shutdown(std::net::Shutdown::Write).expect("the connection is open"),
         }
-        told(&mut worker);
-        assert_eq!(read(&inlet), (vec![], Flow::End));
-        drop(inlet);
+        wait_for_events(&mut worker);
+        assert_eq!(read(&reader), (vec![], Flow::End));
+        drop(reader);
         assert_eq!(read_to_end(&mut poll.0, &mut connections), b"");
     }
 }
 
 #[test]
-fn the_worker_gets_nothing_once_the_connection_is_closed_or_the_membership_over() {
+fn worker_reads_nothing_after_close_or_end_of_membership() {
     for is_over in [false, true] {
-        let Parties { mut connections, mut worker, inlet, mut peer, .. } = lent();
+        let Fixture { mut connections, mut worker, reader, mut peer, .. } = detached();
         peer.write_all(b"\x01\0\0\0a").expect("the connection is open");
-        told(&mut worker);
-        assert!(!inlet.is_gone());
+        wait_for_events(&mut worker);
+        assert!(!reader.is_gone());
         if is_over {
             drop(connections);
         } else {
             let mut rest = Vec::new();
             connections
-                .read_rest_and_close(ACCEPTED_FROM, |from, it| rest.push((from, it.to_vec())));
+                .read_remaining_and_close(ACCEPTED_FROM, |from, it| rest.push((from, it.to_vec())));
             assert_eq!(rest, [(FROM, b"a".to_vec())], "frames that had arrived are delivered");
             assert!(connections.is_empty() && connections.accepted == 0);
         }
-        assert!(inlet.is_gone());
-        assert_eq!(read(&inlet), (vec![], Flow::End));
+        assert!(reader.is_gone());
+        assert_eq!(read(&reader), (vec![], Flow::End));
         let end = peer.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
         assert!(matches!(end, Ok(_) | Err(io::ErrorKind::ConnectionReset)), "{end:?}");
     }

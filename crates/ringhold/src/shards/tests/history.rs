@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 /// An operation and its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Done {
+pub(super) enum Operation {
     Get(Option<u64>),
     Set(u64),
     /// A write that failed for lack of memory and had no effect.
@@ -22,13 +22,13 @@ pub(super) enum Done {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Event {
     pub(super) key: usize,
-    pub(super) done: Done,
+    pub(super) done: Operation,
     pub(super) called: u64,
-    pub(super) answered: u64,
+    pub(super) returned: u64,
 }
 
 /// Returns whether the events on `key` have a valid sequential order in which each takes effect
-/// between its call and its return. An entry may disappear at a [`Done::Reclaim`], or at any time
+/// between its call and its return. An entry may disappear at a [`Operation::Reclaim`], or at any time
 /// if `may_vanish` is set.
 pub(super) fn is_linearizable(events: &[Event], key: usize, may_vanish: bool) -> bool {
     let events: Vec<Event> = events.iter().copied().filter(|event| event.key == key).collect();
@@ -43,10 +43,10 @@ pub(super) fn is_linearizable(events: &[Event], key: usize, may_vanish: bool) ->
             continue;
         }
         let left = || (0..events.len()).filter(|idx| passed >> idx & 1 == 0);
-        let first_answer = left().map(|idx| events[idx].answered).min().unwrap_or(u64::MAX);
+        let first_return = left().map(|idx| events[idx].returned).min().unwrap_or(u64::MAX);
         // An operation can be next if it was called before any remaining operation returned.
-        for idx in left().filter(|&idx| events[idx].called < first_answer) {
-            let is_lost = may_vanish || events[idx].done == Done::Reclaim;
+        for idx in left().filter(|&idx| events[idx].called < first_return) {
+            let is_lost = may_vanish || events[idx].done == Operation::Reclaim;
             for before in [Some(state), is_lost.then_some(None)].into_iter().flatten() {
                 if let Some(after) = apply(events[idx].done, before) {
                     open.push((passed | 1 << idx, after));
@@ -58,35 +58,38 @@ pub(super) fn is_linearizable(events: &[Event], key: usize, may_vanish: bool) ->
 }
 
 /// Returns the state after an operation, or `None` if its result is impossible in `state`.
-fn apply(done: Done, state: Option<u64>) -> Option<Option<u64>> {
+fn apply(done: Operation, state: Option<u64>) -> Option<Option<u64>> {
     match done {
-        Done::Get(seen) => (seen == state).then_some(state),
-        Done::Set(value) => Some(Some(value)),
-        Done::Delete(was_there) => (was_there == state.is_some()).then_some(None),
-        Done::Increment(after) => (state.unwrap_or(0) + 1 == after).then_some(Some(after)),
-        Done::Refused | Done::Reclaim => Some(state),
+        Operation::Get(seen) => (seen == state).then_some(state),
+        Operation::Set(value) => Some(Some(value)),
+        Operation::Delete(was_there) => (was_there == state.is_some()).then_some(None),
+        Operation::Increment(after) => (state.unwrap_or(0) + 1 == after).then_some(Some(after)),
+        Operation::Refused | Operation::Reclaim => Some(state),
     }
 }
 
 #[test]
-fn only_what_fits_an_order_is_linearizable() {
-    let event = |done, called, answered| Event { key: 0, done, called, answered };
+fn checker_accepts_only_linearizable_histories() {
+    let event = |done, called, returned| Event { key: 0, done, called, returned };
     let check = |events: &[Event], expected| {
         assert_eq!(is_linearizable(events, 0, false), expected, "{events:?}");
     };
-    let set = event(Done::Set(1), 0, 1);
-    check(&[set, event(Done::Get(Some(1)), 2, 3)], true);
-    check(&[set, event(Done::Get(None), 2, 3)], false);
-    check(&[event(Done::Set(1), 0, 3), event(Done::Get(None), 1, 2)], true);
-    check(&[set, event(Done::Reclaim, 2, 3), event(Done::Get(None), 4, 5)], true);
-    check(&[set, event(Done::Get(None), 2, 3), event(Done::Reclaim, 4, 5)], false);
-    check(&[set, event(Done::Set(5), 2, 6), event(Done::Get(Some(5)), 3, 4)], true);
+    let set = event(Operation::Set(1), 0, 1);
+    check(&[set, event(Operation::Get(Some(1)), 2, 3)], true);
+    check(&[set, event(Operation::Get(None), 2, 3)], false);
+    check(&[event(Operation::Set(1), 0, 3), event(Operation::Get(None), 1, 2)], true);
+    check(&[set, event(Operation::Reclaim, 2, 3), event(Operation::Get(None), 4, 5)], true);
+    check(&[set, event(Operation::Get(None), 2, 3), event(Operation::Reclaim, 4, 5)], false);
+    check(&[set, event(Operation::Set(5), 2, 6), event(Operation::Get(Some(5)), 3, 4)], true);
     // Once a read has seen the new value, no later read may see the old one.
-    let seen = [event(Done::Get(Some(5)), 3, 4), event(Done::Get(Some(1)), 5, 6)];
-    check(&[set, event(Done::Set(5), 2, 9), seen[0], seen[1]], false);
+    let seen = [event(Operation::Get(Some(5)), 3, 4), event(Operation::Get(Some(1)), 5, 6)];
+    check(&[set, event(Operation::Set(5), 2, 9), seen[0], seen[1]], false);
     // Two increments cannot both return 1.
-    let twice = event(Done::Increment(1), 0, 9);
+    let twice = event(Operation::Increment(1), 0, 9);
     check(&[twice, twice], false);
-    check(&[twice, event(Done::Increment(2), 0, 9)], true);
-    check(&[set, event(Done::Delete(true), 2, 3), event(Done::Delete(true), 4, 5)], false);
+    check(&[twice, event(Operation::Increment(2), 0, 9)], true);
+    check(
+        &[set, event(Operation::Delete(true), 2, 3), event(Operation::Delete(true), 4, 5)],
+        false,
+    );
 }

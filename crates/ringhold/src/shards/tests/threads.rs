@@ -12,7 +12,7 @@ pub(super) fn check(scenario: fn(u64)) {
 
 /// Runs `bodies` concurrently and waits for all of them.
 #[cfg(not(shuttle))]
-pub(super) fn together(bodies: Vec<Body>) {
+pub(super) fn run_concurrently(bodies: Vec<Body>) {
     std::thread::scope(|scope| {
         for body in bodies {
             let thread = std::thread::Builder::new();
@@ -41,7 +41,7 @@ pub(super) fn check(scenario: fn(u64)) {
 
 /// Runs `bodies` concurrently and waits for all of them.
 #[cfg(shuttle)]
-pub(super) fn together(bodies: Vec<Body>) {
+pub(super) fn run_concurrently(bodies: Vec<Body>) {
     let threads: Vec<_> = bodies.into_iter().map(shuttle::thread::spawn).collect();
     for thread in threads {
         thread.join().expect("no thread panics");

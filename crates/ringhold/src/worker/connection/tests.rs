@@ -21,49 +21,49 @@ fn pair() -> (Connection, Client) {
 }
 
 /// Returns a reply that exceeds any socket's send buffer.
-fn long_answer() -> Output {
+fn long_reply() -> Output {
     let mut output = Output::default();
     output.bytes.resize(4 << 20, b'v');
     output
 }
 
 #[test]
-fn who_reads_a_long_answer_slowly_is_not_idle() {
+fn client_reading_a_long_reply_slowly_is_not_idle() {
     let (mut connection, mut client) = pair();
-    let answer = long_answer();
-    assert_eq!(connection.send(&answer, 0..answer.bytes.len(), &[], at(0)), Flushed::Blocked);
+    let reply = long_reply();
+    assert_eq!(connection.send(&reply, 0..reply.bytes.len(), &[], at(0)), Flushed::Blocked);
     let mut part = vec![0; 1 << 20];
     for minute in 1..4 {
         client.read_exact(&mut part[..100_000]).expect("enough data was sent");
         assert_eq!(connection.flush(at(59 * minute)), Flushed::Blocked);
-        assert!(!connection.is_over(at(59 * minute + 1), STALL, Some(STALL)));
+        assert!(!connection.is_timed_out(at(59 * minute + 1), STALL, Some(STALL)));
     }
     assert!(
-        connection.is_over(at(59 * 3 + 61), STALL, None),
+        connection.is_timed_out(at(59 * 3 + 61), STALL, None),
         "the connection has stalled for too long"
     );
 }
 
 #[test]
-fn what_is_not_taken_is_accounted_for_until_it_is() {
-    let account = BufferBudget::new(5 << 20);
+fn unsent_output_is_charged_until_it_is_sent() {
+    let buffer_budget = BufferBudget::new(5 << 20);
     let (clients, (mut first, mut client)) = (Clients::default(), pair());
-    let answer = long_answer();
-    let all = 0..answer.bytes.len();
-    assert_eq!(first.send(&answer, all.clone(), &[], at(0)), Flushed::Blocked);
-    first.charge(&account, &clients);
-    assert!(account.bytes() > 3 << 20);
+    let reply = long_reply();
+    let all = 0..reply.bytes.len();
+    assert_eq!(first.send(&reply, all.clone(), &[], at(0)), Flushed::Blocked);
+    first.charge(&buffer_budget, &clients);
+    assert!(buffer_budget.bytes() > 3 << 20);
     let mut taken = 0;
     let mut part = vec![0; 1 << 20];
     while taken < all.end {
         taken += client.read(&mut part).expect("the connection is open");
         assert_ne!(first.flush(at(1)), Flushed::Broken);
-        first.charge(&account, &clients);
+        first.charge(&buffer_budget, &clients);
     }
-    assert_eq!(account.bytes(), 0);
-    assert_eq!(first.send(&answer, all, &[], at(2)), Flushed::Blocked);
-    first.charge(&account, &clients);
-    assert!(account.bytes() > 3 << 20);
-    first.discharge(&account);
-    assert_eq!(account.bytes(), 0);
+    assert_eq!(buffer_budget.bytes(), 0);
+    assert_eq!(first.send(&reply, all, &[], at(2)), Flushed::Blocked);
+    first.charge(&buffer_budget, &clients);
+    assert!(buffer_budget.bytes() > 3 << 20);
+    first.discharge(&buffer_budget);
+    assert_eq!(buffer_budget.bytes(), 0);
 }

@@ -14,7 +14,7 @@ use io_uring::squeue::Entry;
 use io_uring::{IoUring, opcode, types};
 use libc::{MSG_DONTWAIT, MSG_NOSIGNAL};
 
-use super::{Outcomes, TOGETHER_MAX};
+use super::{BATCH_COUNT_MAX, Outcomes};
 
 /// An `io_uring` instance, which only the thread that opened it may use.
 pub(super) struct Ring {
@@ -26,15 +26,15 @@ impl Ring {
     pub(super) fn open() -> Option<Self> {
         let mut builder = IoUring::builder();
         builder.setup_single_issuer().setup_coop_taskrun();
-        let queue = builder.build(u32::try_from(TOGETHER_MAX).ok()?).ok()?;
+        let queue = builder.build(u32::try_from(BATCH_COUNT_MAX).ok()?).ok()?;
         // A sandbox may allow the setup but block the operations.
         queue.submit().ok()?;
         let mut ring = Self { queue };
-        ring.is_of_use().then_some(ring)
+        ring.passes_self_test().then_some(ring)
     }
 
     /// Checks that data sent through the ring can be received through it.
-    fn is_of_use(&mut self) -> bool {
+    fn passes_self_test(&mut self) -> bool {
         let (Ok(one), Ok(other)) = (UnixStream::pair(), UnixStream::pair()) else { return false };
         let from = [&one.0, &other.0].map(|socket| (Some(socket.as_raw_fd()), &b"?"[..]));
         let sent = self.send(from.into_iter());
@@ -46,7 +46,7 @@ impl Ring {
     }
 
     /// Receives into each buffer from its socket, skipping those without one. Handles at most
-    /// [`TOGETHER_MAX`] buffers.
+    /// [`BATCH_COUNT_MAX`] buffers.
     pub(super) fn receive<'a>(
         &mut self,
         parts: impl Iterator<Item = (Option<i32>, &'a mut [u8])>,
@@ -60,7 +60,7 @@ impl Ring {
     }
 
     /// Sends as much of each buffer as its socket accepts, skipping those without one. Handles at
-    /// most [`TOGETHER_MAX`] buffers.
+    /// most [`BATCH_COUNT_MAX`] buffers.
     pub(super) fn send<'a>(
         &mut self,
         parts: impl Iterator<Item = (Option<i32>, &'a [u8])>,
@@ -82,8 +82,8 @@ impl Ring {
     /// this returns. All operations are complete by then.
     unsafe fn run(&mut self, operations: impl Iterator<Item = Option<Entry>>) -> Outcomes {
         let mut outcomes = Outcomes::new();
-        let mut entries = ArrayVec::<Entry, TOGETHER_MAX>::new();
-        for (place, operation) in operations.take(TOGETHER_MAX).enumerate() {
+        let mut entries = ArrayVec::<Entry, BATCH_COUNT_MAX>::new();
+        for (place, operation) in operations.take(BATCH_COUNT_MAX).enumerate() {
             outcomes.push(None);
             entries.extend(operation.map(|operation| operation.user_data(place as u64)));
         }
@@ -93,11 +93,11 @@ impl Ring {
         // SAFETY: the caller keeps the pointers valid, and this function does not return before all
         // operations are complete.
         let pushed = unsafe { self.queue.submission().push_multiple(&entries) };
-        assert!(pushed.is_ok(), "an empty submission queue holds {TOGETHER_MAX} operations");
+        assert!(pushed.is_ok(), "an empty submission queue holds {BATCH_COUNT_MAX} operations");
         let mut left = entries.len();
         while left > 0 {
             if let Err(error) = self.queue.submit_and_wait(left)
-                && !is_passing(&error)
+                && !is_transient(&error)
             {
                 // The kernel may still be using the buffers, so even unwinding would be unsafe.
                 let _end = Abort;
@@ -134,7 +134,7 @@ fn len(buffer: &[u8]) -> u32 {
 }
 
 /// Returns whether the call was only interrupted or the kernel is temporarily out of memory.
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock | io::ErrorKind::ResourceBusy

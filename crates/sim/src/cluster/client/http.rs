@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use super::{Answer, Form, done, number_of, text_of};
+use super::{ParsedReply, RequestForm, decode_value, done, encode_value};
 use crate::cluster::tag_of;
 use crate::history::Operation;
 
@@ -11,8 +11,11 @@ use crate::history::Operation;
 /// # Panics
 ///
 /// Panics for `SetMany` and `GetMany`, which are sent only over RESP.
-pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: &mut Vec<u8>) {
-    let mut say = |method: &str, key: u32, query: &str, fields: &str, body: &str| {
+pub(super) fn request(
+    (operation, form, version): (&Operation, RequestForm, u64),
+    out: &mut Vec<u8>,
+) {
+    let mut write_request = |method: &str, key: u32, query: &str, fields: &str, body: &str| {
         let (tag, _) = tag_of(key);
         let len = body.len();
         write!(
@@ -22,24 +25,24 @@ pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: 
         .expect("writing to a Vec cannot fail");
     };
     match operation {
-        Operation::Get(key) => say("GET", key.0, "", "", ""),
-        Operation::Delete(key) => say("DELETE", key.0, "?strict=true", "", ""),
-        Operation::Incr(key) => say("POST", key.0, ":incr", "", ""),
-        Operation::Set(key, value) => say("PUT", key.0, "", "", &text_of(*value)),
+        Operation::Get(key) => write_request("GET", key.0, "", "", ""),
+        Operation::Delete(key) => write_request("DELETE", key.0, "?strict=true", "", ""),
+        Operation::Incr(key) => write_request("POST", key.0, ":incr", "", ""),
+        Operation::Set(key, value) => write_request("PUT", key.0, "", "", &encode_value(*value)),
         Operation::SetFor(key, value, ttl) => {
             let query = format!("?ttl={}ms", ttl.as_millis());
-            say("PUT", key.0, &query, "", &text_of(*value));
+            write_request("PUT", key.0, &query, "", &encode_value(*value));
         }
-        Operation::Cas { key, .. } if form == Form::Lease => {
-            say("POST", key.0, ":fill-lease", "", "");
+        Operation::Cas { key, .. } if form == RequestForm::Lease => {
+            write_request("POST", key.0, ":fill-lease", "", "");
         }
         Operation::Cas { key, value, .. } => {
-            let fields = if let Form::Fill(lease) = form {
+            let fields = if let RequestForm::Fill(lease) = form {
                 format!("ringhold-fill-lease: {lease}\r\n")
             } else {
                 format!("if-match: \"{version}\"\r\n")
             };
-            say("PUT", key.0, "", &fields, &text_of(*value));
+            write_request("PUT", key.0, "", &fields, &encode_value(*value));
         }
         Operation::SetMany(_) | Operation::GetMany(_) => {
             unreachable!("multi-key operations use RESP")
@@ -52,7 +55,11 @@ pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: 
 /// # Panics
 ///
 /// Panics if the response is not valid for the operation.
-pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) -> Option<Answer> {
+pub(super) fn parse_response(
+    operation: &Operation,
+    form: RequestForm,
+    stream: &mut Vec<u8>,
+) -> Option<ParsedReply> {
     let text = core::str::from_utf8(stream).expect("responses in a simulation are UTF-8");
     let (first, mut rest) = text.split_once('\n')?;
     let status = first.split(' ').nth(1).unwrap_or_default();
@@ -81,23 +88,23 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
         tag.trim_matches('"').parse().expect("a version is a number")
     };
     let answer = match (operation, status) {
-        (_, "503") => Answer::NotServed,
-        (_, "504") => Answer::InDoubt,
-        (_, "507") => Answer::NoRoom,
+        (_, "503") => ParsedReply::NotServed,
+        (_, "504") => ParsedReply::InDoubt,
+        (_, "507") => ParsedReply::OutOfMemory,
         (Operation::Get(_), "404") => done(0, 0, true),
         (Operation::Get(_) | Operation::Incr(_), "200") => {
-            done(number_of(body.trim()), version(), true)
+            done(decode_value(body.trim()), version(), true)
         }
         (Operation::Delete(_), "404") => done(0, 0, false),
         (Operation::Delete(_), "204") => done(0, 0, true),
-        (_, "201") if form == Form::Lease => {
+        (_, "201") if form == RequestForm::Lease => {
             let lease = field("ringhold-fill-lease").expect("a granted fill lease has a number");
-            Answer::Leased(lease.parse().expect("a lease is a number"))
+            ParsedReply::Leased(lease.parse().expect("a lease is a number"))
         }
-        (_, "202") if form == Form::Lease => Answer::LeaseLost,
-        (_, "412") if matches!(form, Form::Fill(_)) => Answer::LeaseLost,
+        (_, "202") if form == RequestForm::Lease => ParsedReply::LeaseLost,
+        (_, "412") if matches!(form, RequestForm::Fill(_)) => ParsedReply::LeaseLost,
         // The key already exists.
-        (_, "200") if form == Form::Lease => done(0, 0, false),
+        (_, "200") if form == RequestForm::Lease => done(0, 0, false),
         (Operation::Cas { .. }, "412" | "404") => done(0, 0, false),
         (Operation::Set(..) | Operation::SetFor(..) | Operation::Cas { .. }, "201" | "204") => {
             done(0, version(), true)

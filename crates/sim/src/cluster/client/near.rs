@@ -6,21 +6,21 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::Decode as _;
-use ringhold_node::client_policy::{Freshness, Reading};
+use ringhold_node::client_policy::{Freshness, ReadStamp};
 use ringhold_node::shard::invalidation::{Invalidations, Position};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::cluster::name_of;
-use crate::cluster::node::PORT_CHANGES;
+use crate::cluster::node::PORT_INVALIDATIONS;
 use crate::history::{CallId, Key, Value};
 use crate::machine::{Address, ConnId, HostId, Input, Output, Outputs};
 
 /// Maximum time that a value may be used after it was overwritten, on the client's clock.
 const MAX_STALENESS: Duration = Duration::from_millis(400);
 /// Interval between invalidation polls of one node.
-const PERIOD: Duration = Duration::from_millis(130);
+const POLL_PERIOD: Duration = Duration::from_millis(130);
 /// Timeout of an invalidation poll.
-const PATIENCE: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of keys that the client reads. It uses the last keys, which are written less often than
 /// others.
@@ -28,9 +28,9 @@ const KEYS: u32 = 4;
 
 /// A cached value.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct CachedValue {
     value: Value,
-    reading: Reading,
+    reading: ReadStamp,
     /// The call that read the value. `sent` is the time of its request.
     call: CallId,
     sent: Instant,
@@ -38,7 +38,7 @@ struct Kept {
 
 /// The state of invalidation polling for one node.
 #[derive(Debug, Default)]
-struct Asked {
+struct Poller {
     conn: Option<ConnId>,
     is_open: bool,
     since: Option<Position>,
@@ -49,30 +49,30 @@ struct Asked {
 
 /// The near cache of one client.
 #[derive(Debug)]
-pub(super) struct Near {
+pub(super) struct NearCache {
     freshness: Freshness,
-    kept: BTreeMap<Key, Kept>,
+    cached: BTreeMap<Key, CachedValue>,
     /// Total number of keys in the run.
     keys: u32,
     /// Polling state, indexed by host.
-    nodes: Vec<Asked>,
+    nodes: Vec<Poller>,
 }
 
-impl Near {
+impl NearCache {
     pub(super) fn new(nodes: u32, keys: u32) -> Self {
-        let nodes = (0..nodes).map(|_| Asked::default()).collect();
-        Self { freshness: Freshness::new(), kept: BTreeMap::new(), keys, nodes }
+        let nodes = (0..nodes).map(|_| Poller::default()).collect();
+        Self { freshness: Freshness::new(), cached: BTreeMap::new(), keys, nodes }
     }
 
     /// Maps any key to one of the few keys that this client caches.
-    pub(super) fn favourite(&self, key: Key) -> Key {
+    pub(super) fn cached_key(&self, key: Key) -> Key {
         Key(self.keys.saturating_sub(1 + key.0 % KEYS))
     }
 
     /// Serves a key from the cache if its value is fresh enough. Returns whether it did.
-    pub(super) fn recall(&mut self, key: Key, now: Instant, out: &mut Outputs) -> bool {
-        let Some(kept) = self.kept.get(&key) else { return false };
-        match self.freshness.age(&kept.reading, now) {
+    pub(super) fn try_serve(&mut self, key: Key, now: Instant, out: &mut Outputs) -> bool {
+        let Some(cached) = self.cached.get(&key) else { return false };
+        match self.freshness.age(&cached.reading, now) {
             Some(age) if age < MAX_STALENESS => {}
             Some(_) => {
                 out.cover("near.over");
@@ -80,26 +80,26 @@ impl Near {
             }
             None => {
                 out.cover("near.changed");
-                self.kept.remove(&key);
+                self.cached.remove(&key);
                 return false;
             }
         }
-        let is_long = now.since(kept.sent) >= MAX_STALENESS;
+        let is_long = now.since(cached.sent) >= MAX_STALENESS;
         out.cover(if is_long { "near.used-for-long" } else { "near.used" });
-        let (call, value) = (kept.call, kept.value);
-        out.push(Output::Recalled { call, key, value, within: MAX_STALENESS });
+        let (call, value) = (cached.call, cached.value);
+        out.push(Output::CacheHit { call, key, value, within: MAX_STALENESS });
         true
     }
 
     /// Records the start of a read.
-    pub(super) fn read(&self, key: Key, now: Instant) -> Reading {
+    pub(super) fn read(&self, key: Key, now: Instant) -> ReadStamp {
         self.freshness.read(name_of(key.0).as_bytes(), now)
     }
 
     /// Caches the value returned by a read.
-    pub(super) fn keep(&mut self, key: Key, value: Value, (call, reading): (CallId, Reading)) {
+    pub(super) fn insert(&mut self, key: Key, value: Value, (call, reading): (CallId, ReadStamp)) {
         let sent = reading.sent();
-        self.kept.insert(key, Kept { value, reading, call, sent });
+        self.cached.insert(key, CachedValue { value, reading, call, sent });
     }
 
     /// Records the start or end of a write to a key.
@@ -110,8 +110,8 @@ impl Near {
     /// Polls the nodes that are due, and closes connections whose poll timed out.
     pub(super) fn tick(&mut self, now: Instant, conn_next: &mut u32, out: &mut Outputs) {
         for (host, node) in (0..).map(HostId).zip(&mut self.nodes) {
-            if node.sent.is_some_and(|sent| now.since(sent) > PATIENCE)
-                && let Some(conn) = node.hang_up(now)
+            if node.sent.is_some_and(|sent| now.since(sent) > POLL_TIMEOUT)
+                && let Some(conn) = node.disconnect(now)
             {
                 out.push(Output::Close(conn));
             }
@@ -120,20 +120,20 @@ impl Near {
             }
             node.sent = Some(now);
             match node.conn {
-                Some(conn) if node.is_open => node.ask(conn, out),
+                Some(conn) if node.is_open => node.poll(conn, out),
                 Some(_) => {}
                 None => {
                     let conn = ConnId(*conn_next);
                     *conn_next += 1;
                     node.conn = Some(conn);
-                    out.connect(conn, Address { host, port: PORT_CHANGES });
+                    out.connect(conn, Address { host, port: PORT_INVALIDATIONS });
                 }
             }
         }
     }
 
     /// Returns the polling state that owns a connection.
-    fn node(&mut self, conn: ConnId) -> Option<&mut Asked> {
+    fn node(&mut self, conn: ConnId) -> Option<&mut Poller> {
         self.nodes.iter_mut().find(|node| node.conn == Some(conn))
     }
 
@@ -146,23 +146,24 @@ impl Near {
                 // Freshness counts from the time the poll is actually sent, not from when it was
                 // due.
                 node.sent = Some(now);
-                node.ask(*conn, out);
+                node.poll(*conn, out);
             }
             Input::Refused(conn) | Input::Closed(conn) => {
                 let Some(node) = self.node(*conn) else { return false };
-                node.hang_up(now);
+                node.disconnect(now);
             }
             Input::Received { conn, bytes } => {
                 let Some(node) = self.node(*conn) else { return false };
-                let news =
+                let invalidations =
                     Invalidations::from_bytes(bytes).expect("nodes send valid invalidations");
-                let asked = node.sent.take().expect("invalidations arrive only in reply to a poll");
-                if news.is_gap && node.since.is_some() {
+                let polled_at =
+                    node.sent.take().expect("invalidations arrive only in reply to a poll");
+                if invalidations.is_gap && node.since.is_some() {
                     out.cover("near.gap");
                 }
-                node.since = Some(news.next);
-                node.next_at = now.after(PERIOD);
-                self.freshness.learn(asked, &news);
+                node.since = Some(invalidations.next);
+                node.next_at = now.after(POLL_PERIOD);
+                self.freshness.apply_invalidations(polled_at, &invalidations);
             }
             Input::Start
             | Input::Tick
@@ -175,8 +176,8 @@ impl Near {
     }
 }
 
-impl Asked {
-    fn ask(&self, conn: ConnId, out: &mut Outputs) {
+impl Poller {
+    fn poll(&self, conn: ConnId, out: &mut Outputs) {
         let mut bytes = out.buffer();
         if let Some(since) = self.since {
             bytes.extend(since.to_string().bytes());
@@ -184,10 +185,10 @@ impl Asked {
         out.send(conn, bytes);
     }
 
-    fn hang_up(&mut self, now: Instant) -> Option<ConnId> {
+    fn disconnect(&mut self, now: Instant) -> Option<ConnId> {
         self.is_open = false;
         self.sent = None;
-        self.next_at = now.after(PERIOD);
+        self.next_at = now.after(POLL_PERIOD);
         self.conn.take()
     }
 }

@@ -5,62 +5,72 @@
 
 use std::io::Write;
 
-use super::{Answer, Form, done, number_of, text_of};
+use super::{ParsedReply, RequestForm, decode_value, done, encode_value};
 use crate::cluster::name_of;
 use crate::history::{Key, Operation, Value};
 use crate::machine::HostId;
 
 /// Appends the commands for an operation.
-pub(super) fn request(operation: &Operation, form: Form, out: &mut Vec<u8>) {
+pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8>) {
     let name = |key: &Key| name_of(key.0).as_bytes();
-    let mut say = |words: &[&[u8]]| {
-        write!(out, "*{}\r\n", words.len()).expect("writing to a Vec cannot fail");
-        for word in words {
+    let mut write_command = |args: &[&[u8]]| {
+        write!(out, "*{}\r\n", args.len()).expect("writing to a Vec cannot fail");
+        for word in args {
             write!(out, "${}\r\n", word.len()).expect("writing to a Vec cannot fail");
             out.extend_from_slice(word);
             out.extend_from_slice(b"\r\n");
         }
     };
     match (operation, form) {
-        (Operation::Cas { key, .. }, Form::Watch) => {
-            say(&[b"WATCH", name(key)]);
-            say(&[b"GET", name(key)]);
+        (Operation::Cas { key, .. }, RequestForm::Watch) => {
+            write_command(&[b"WATCH", name(key)]);
+            write_command(&[b"GET", name(key)]);
         }
         (Operation::Cas { key, value, .. }, _) => {
-            say(&[b"MULTI"]);
-            say(&[b"SET", name(key), text_of(*value).as_bytes()]);
-            say(&[b"EXEC"]);
+            write_command(&[b"MULTI"]);
+            write_command(&[b"SET", name(key), encode_value(*value).as_bytes()]);
+            write_command(&[b"EXEC"]);
         }
-        (Operation::SetMany(pairs), Form::Transaction) => {
-            say(&[b"MULTI"]);
+        (Operation::SetMany(pairs), RequestForm::Transaction) => {
+            write_command(&[b"MULTI"]);
             for (key, value) in pairs {
-                say(&[b"SET", name(key), text_of(*value).as_bytes()]);
+                write_command(&[b"SET", name(key), encode_value(*value).as_bytes()]);
             }
-            say(&[b"EXEC"]);
+            write_command(&[b"EXEC"]);
         }
         (Operation::SetMany(pairs), _) => {
-            let texts: Vec<String> = pairs.iter().map(|pair| text_of(pair.1)).collect();
+            let texts: Vec<String> = pairs.iter().map(|pair| encode_value(pair.1)).collect();
             let words =
                 pairs.iter().zip(&texts).flat_map(|(pair, text)| [name(&pair.0), text.as_bytes()]);
-            say(&std::iter::once(&b"MSET"[..]).chain(words).collect::<Vec<_>>());
+            write_command(&std::iter::once(&b"MSET"[..]).chain(words).collect::<Vec<_>>());
         }
         (Operation::GetMany(keys), _) => {
-            say(&std::iter::once(&b"MGET"[..]).chain(keys.iter().map(name)).collect::<Vec<_>>());
+            write_command(
+                &std::iter::once(&b"MGET"[..]).chain(keys.iter().map(name)).collect::<Vec<_>>(),
+            );
         }
-        (Operation::Get(key), _) => say(&[b"GET", name(key)]),
-        (Operation::Delete(key), _) => say(&[b"DEL", name(key)]),
-        (Operation::Incr(key), _) => say(&[b"INCR", name(key)]),
-        (Operation::Set(key, value), _) => say(&[b"SET", name(key), text_of(*value).as_bytes()]),
+        (Operation::Get(key), _) => write_command(&[b"GET", name(key)]),
+        (Operation::Delete(key), _) => write_command(&[b"DEL", name(key)]),
+        (Operation::Incr(key), _) => write_command(&[b"INCR", name(key)]),
+        (Operation::Set(key, value), _) => {
+            write_command(&[b"SET", name(key), encode_value(*value).as_bytes()])
+        }
         (Operation::SetFor(key, value, ttl), _) => {
             let ttl_ms = ttl.as_millis().to_string();
-            say(&[b"SET", name(key), text_of(*value).as_bytes(), b"PX", ttl_ms.as_bytes()]);
+            write_command(&[
+                b"SET",
+                name(key),
+                encode_value(*value).as_bytes(),
+                b"PX",
+                ttl_ms.as_bytes(),
+            ]);
         }
     }
 }
 
 /// A RESP reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Word {
+enum RespValue {
     Simple(String),
     Error(String),
     Integer(u64),
@@ -69,16 +79,16 @@ enum Word {
 }
 
 /// Parses one reply from the front of `text`. Returns `None` if it is incomplete.
-fn word(text: &mut &str) -> Option<Word> {
+fn parse_value(text: &mut &str) -> Option<RespValue> {
     let (line, mut rest) = text.split_once('\n')?;
     let line = line.strip_suffix('\r').expect("a line ends with CRLF");
     let (kind, line) = line.split_at_checked(1)?;
     let len = || line.parse::<usize>().ok();
     let word = match kind {
-        "+" => Word::Simple(line.to_owned()),
-        "-" => Word::Error(line.to_owned()),
-        ":" => Word::Integer(line.parse().expect("an integer reply holds a number")),
-        "$" => Word::Bulk(match len() {
+        "+" => RespValue::Simple(line.to_owned()),
+        "-" => RespValue::Error(line.to_owned()),
+        ":" => RespValue::Integer(line.parse().expect("an integer reply holds a number")),
+        "$" => RespValue::Bulk(match len() {
             None => None,
             Some(len) => {
                 let bulk = rest.get(..len)?;
@@ -86,9 +96,9 @@ fn word(text: &mut &str) -> Option<Word> {
                 Some(bulk.to_owned())
             }
         }),
-        "*" => Word::Array(match len() {
+        "*" => RespValue::Array(match len() {
             None => None,
-            Some(len) => Some((0..len).map(|_| word(&mut rest)).collect::<Option<_>>()?),
+            Some(len) => Some((0..len).map(|_| parse_value(&mut rest)).collect::<Option<_>>()?),
         }),
         _ => panic!("invalid RESP reply: {kind}{line}"),
     };
@@ -101,113 +111,130 @@ fn word(text: &mut &str) -> Option<Word> {
 /// # Panics
 ///
 /// Panics if a reply is not valid for the operation.
-pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) -> Option<Answer> {
+pub(super) fn parse_reply(
+    operation: &Operation,
+    form: RequestForm,
+    stream: &mut Vec<u8>,
+) -> Option<ParsedReply> {
     let mut text = core::str::from_utf8(stream).expect("replies in a simulation are UTF-8");
     let count = match (form, operation) {
-        (Form::Plain | Form::Lease | Form::Fill(_), _) => 1,
-        (Form::Watch, _) => 2,
-        (Form::Transaction, Operation::SetMany(pairs)) => pairs.len() + 2,
-        (Form::Transaction, _) => 3,
+        (RequestForm::Plain | RequestForm::Lease | RequestForm::Fill(_), _) => 1,
+        (RequestForm::Watch, _) => 2,
+        (RequestForm::Transaction, Operation::SetMany(pairs)) => pairs.len() + 2,
+        (RequestForm::Transaction, _) => 3,
     };
-    let mut words = (0..count).map(|_| word(&mut text)).collect::<Option<Vec<_>>>()?;
+    let mut replies = (0..count).map(|_| parse_value(&mut text)).collect::<Option<Vec<_>>>()?;
     assert!(text.is_empty(), "received more replies than requests");
     stream.clear();
-    let last = words.pop().expect("there is at least one reply");
+    let last = replies.pop().expect("there is at least one reply");
     Some(match (form, operation) {
-        (Form::Watch, Operation::Cas { expected, .. }) => watched(&words, last, *expected),
-        (Form::Transaction, _) if words.iter().any(|word| matches!(word, Word::Error(_))) => {
+        (RequestForm::Watch, Operation::Cas { expected, .. }) => {
+            watch_reply(&replies, last, *expected)
+        }
+        (RequestForm::Transaction, _)
+            if replies.iter().any(|word| matches!(word, RespValue::Error(_))) =>
+        {
             // An error while queuing aborts the entire transaction.
-            let error = words.iter().find_map(|word| match word {
-                Word::Error(text) => Some(failed(text)),
-                Word::Simple(_) | Word::Integer(_) | Word::Bulk(_) | Word::Array(_) => None,
+            let error = replies.iter().find_map(|word| match word {
+                RespValue::Error(text) => Some(classify_error(text)),
+                RespValue::Simple(_)
+                | RespValue::Integer(_)
+                | RespValue::Bulk(_)
+                | RespValue::Array(_) => None,
             });
             error.expect("the match guard found an error")
         }
-        (Form::Transaction, _) => {
-            let is_taken = |word: &Word| matches!(word, Word::Simple(text) if text == "OK" || text == "QUEUED");
-            assert!(words.iter().all(is_taken), "unexpected replies to {operation:?}: {words:?}");
-            executed(last)
+        (RequestForm::Transaction, _) => {
+            let is_accepted = |word: &RespValue| matches!(word, RespValue::Simple(text) if text == "OK" || text == "QUEUED");
+            assert!(
+                replies.iter().all(is_accepted),
+                "unexpected replies to {operation:?}: {replies:?}"
+            );
+            exec_reply(last)
         }
-        _ => plain(operation, last),
+        _ => plain_reply(operation, last),
     })
 }
 
 /// Classifies an error reply by its code.
-fn failed(text: &str) -> Answer {
+fn classify_error(text: &str) -> ParsedReply {
     match text.split(' ').next() {
-        Some("TRYAGAIN" | "CLUSTERDOWN") => Answer::NotServed,
-        Some("INDOUBT") => Answer::InDoubt,
-        Some("OOM") => Answer::NoRoom,
-        Some("CROSSSLOT") => Answer::CrossSlot,
+        Some("TRYAGAIN" | "CLUSTERDOWN") => ParsedReply::NotServed,
+        Some("INDOUBT") => ParsedReply::InDoubt,
+        Some("OOM") => ParsedReply::OutOfMemory,
+        Some("CROSSSLOT") => ParsedReply::CrossSlot,
         Some("MOVED") => {
             let host = text.rsplit(' ').next().and_then(|at| at.split_once(':')?.0.parse().ok());
-            Answer::Moved(HostId(host.expect("MOVED carries a host and a port")))
+            ParsedReply::Moved(HostId(host.expect("MOVED carries a host and a port")))
         }
         _ => panic!("unexpected error reply: {text}"),
     }
 }
 
-fn plain(operation: &Operation, word: Word) -> Answer {
+fn plain_reply(operation: &Operation, word: RespValue) -> ParsedReply {
     match (operation, word) {
-        (_, Word::Error(text)) => failed(&text),
-        (Operation::Get(_), Word::Bulk(None)) => done(0, 0, true),
-        (Operation::Get(_), Word::Bulk(Some(text))) => done(number_of(&text), 0, true),
-        (Operation::GetMany(keys), Word::Array(Some(words))) if words.len() == keys.len() => {
-            let value = |word: Word| {
-                let Word::Bulk(text) = word else {
+        (_, RespValue::Error(text)) => classify_error(&text),
+        (Operation::Get(_), RespValue::Bulk(None)) => done(0, 0, true),
+        (Operation::Get(_), RespValue::Bulk(Some(text))) => done(decode_value(&text), 0, true),
+        (Operation::GetMany(keys), RespValue::Array(Some(words))) if words.len() == keys.len() => {
+            let value = |word: RespValue| {
+                let RespValue::Bulk(text) = word else {
                     panic!("unexpected element in an MGET reply: {word:?}")
                 };
-                text.map_or(Value::ABSENT, |text| Value(number_of(&text)))
+                text.map_or(Value::ABSENT, |text| Value(decode_value(&text)))
             };
-            Answer::Values(words.into_iter().map(value).collect())
+            ParsedReply::Values(words.into_iter().map(value).collect())
         }
-        (Operation::Delete(_), Word::Integer(count)) => done(0, 0, count == 1),
-        (Operation::Incr(_), Word::Integer(sum)) => done(sum, 0, true),
-        (Operation::Set(..) | Operation::SetFor(..) | Operation::SetMany(_), Word::Simple(_)) => {
-            done(0, 0, true)
-        }
+        (Operation::Delete(_), RespValue::Integer(count)) => done(0, 0, count == 1),
+        (Operation::Incr(_), RespValue::Integer(sum)) => done(sum, 0, true),
+        (
+            Operation::Set(..) | Operation::SetFor(..) | Operation::SetMany(_),
+            RespValue::Simple(_),
+        ) => done(0, 0, true),
         (_, word) => panic!("unexpected reply to {operation:?}: {word:?}"),
     }
 }
 
 /// Interprets the replies to `WATCH` and `GET`. The transaction follows only if the key holds
 /// `expected`.
-fn watched(before: &[Word], value: Word, expected: Value) -> Answer {
+fn watch_reply(before: &[RespValue], value: RespValue, expected: Value) -> ParsedReply {
     match (before, value) {
         // A key can be watched only on its primary.
-        ([Word::Error(text)], _) if text.starts_with("ERR a key of another node") => {
-            Answer::NotServed
+        ([RespValue::Error(text)], _) if text.starts_with("ERR a key of another node") => {
+            ParsedReply::NotServed
         }
-        ([Word::Error(text)], _) => failed(text),
-        (_, Word::Error(text)) => failed(&text),
-        (_, Word::Bulk(Some(text))) if number_of(&text) == expected.0 => Answer::Watched,
-        (_, Word::Bulk(_)) => done(0, 0, false),
+        ([RespValue::Error(text)], _) => classify_error(text),
+        (_, RespValue::Error(text)) => classify_error(&text),
+        (_, RespValue::Bulk(Some(text))) if decode_value(&text) == expected.0 => {
+            ParsedReply::Watched
+        }
+        (_, RespValue::Bulk(_)) => done(0, 0, false),
         (_, word) => panic!("unexpected reply to GET of a watched key: {word:?}"),
     }
 }
 
 /// Interprets the reply to `EXEC`. A transaction that spans slots may fail in part, which leaves it
 /// in doubt.
-fn executed(word: Word) -> Answer {
-    let words = match word {
+fn exec_reply(word: RespValue) -> ParsedReply {
+    let replies = match word {
         // The watched key was modified.
-        Word::Array(None) => return Answer::NotServed,
-        Word::Error(text) if text.starts_with("ERR a transaction with watched keys") => {
-            return Answer::NotServed;
+        RespValue::Array(None) => return ParsedReply::NotServed,
+        RespValue::Error(text) if text.starts_with("ERR a transaction with watched keys") => {
+            return ParsedReply::NotServed;
         }
-        Word::Error(text) => return failed(&text),
-        Word::Array(Some(words)) => words,
-        Word::Simple(_) | Word::Integer(_) | Word::Bulk(_) => {
+        RespValue::Error(text) => return classify_error(&text),
+        RespValue::Array(Some(words)) => words,
+        RespValue::Simple(_) | RespValue::Integer(_) | RespValue::Bulk(_) => {
             panic!("unexpected reply to EXEC: {word:?}")
         }
     };
-    let mut answers = words.into_iter().map(|word| {
-        if let Word::Error(text) = word {
-            return failed(&text);
+    let mut results = replies.into_iter().map(|word| {
+        if let RespValue::Error(text) = word {
+            return classify_error(&text);
         }
-        assert_eq!(word, Word::Simple("OK".to_owned()), "each command is a SET");
+        assert_eq!(word, RespValue::Simple("OK".to_owned()), "each command is a SET");
         done(0, 0, true)
     });
-    let first = answers.next().expect("a transaction has commands");
-    if answers.all(|answer| answer == first) { first } else { Answer::InDoubt }
+    let first = results.next().expect("a transaction has commands");
+    if results.all(|answer| answer == first) { first } else { ParsedReply::InDoubt }
 }

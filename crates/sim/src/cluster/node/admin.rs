@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringhold_cluster::map::balancing::{Mix, Tuning};
+use ringhold_cluster::map::balancing::{LoadWeights, Tuning};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{NodeName, NodeState};
 use ringhold_cluster::map::{AckMode, NamespaceRecord, Settings};
@@ -18,7 +18,7 @@ use crate::cluster::operator::Order;
 use crate::machine::{Output, Outputs};
 
 /// Interval in ticks between retries of an operator's order.
-const TICKS_PER_LOOK: u64 = 10;
+const TICKS_PER_RETRY: u64 = 10;
 
 /// The phases of a graceful leave, which match those of a real server during shutdown.
 #[derive(Clone, Copy, Debug)]
@@ -37,10 +37,10 @@ const TUNING: Tuning = Tuning {
     settle_s: 2,
     cooldown_s: 5,
     busy_min: 0,
-    mix: Mix { cpu: 0, bytes: 0, operations: 1 },
-    spread_from: 20,
-    loan_ms: 40,
-    ..Tuning::STANDARD
+    mix: LoadWeights { cpu: 0, bytes: 0, operations: 1 },
+    hot_key_reads_min: 20,
+    hot_key_lease_ms: 40,
+    ..Tuning::DEFAULT
 };
 
 /// Name of a namespace that is repeatedly created and dropped.
@@ -48,7 +48,7 @@ const SPARE: &str = "spare";
 
 fn namespace(name: &str, ack: AckMode) -> NamespaceRecord {
     let name = Arc::from(name);
-    NamespaceRecord { name, ack, default_ttl_ms: None, quota: None, is_evicted: true }
+    NamespaceRecord { name, ack, default_ttl_ms: None, quota: None, is_evictable: true }
 }
 
 /// Returns the node name for `host`.
@@ -63,13 +63,13 @@ pub(super) fn name_of_next(host: u32, process: u32) -> NodeName {
 
 impl Node {
     /// Executes an operator's order.
-    pub(super) fn obey(&mut self, now: Now, order: Order, out: &mut Outputs) {
+    pub(super) fn execute_order(&mut self, now: Now, order: Order, out: &mut Outputs) {
         out.note(|| format!("received order: {order:?}"));
         let command = match order {
-            Order::Drain(host) => self.state_of(host, NodeState::Draining),
+            Order::Drain(host) => self.set_state_command(host, NodeState::Draining),
             Order::Activate(host) => {
-                self.awaited = Some(host);
-                self.state_of(host, NodeState::Active)
+                self.activating_host = Some(host);
+                self.set_state_command(host, NodeState::Active)
             }
             Order::Leave(_) => {
                 self.leaving
@@ -77,7 +77,7 @@ impl Node {
                 None
             }
             Order::Replicas(replicas) => {
-                let settings = Settings { replicas, ..self.core().map().settings };
+                let settings = Settings { replicas, ..self.controller().map().settings };
                 Some(Command::SetCluster { settings })
             }
             Order::Confirm(0) | Order::Spare(1) => {
@@ -88,14 +88,14 @@ impl Node {
                 Some(Command::PutNamespace { record: namespace("default", AckMode::Confirm) })
             }
             Order::Spare(_) => {
-                let mut all = self.core().map().namespaces();
+                let mut all = self.controller().map().namespaces();
                 let spare = all.find(|(_, record)| &*record.name == SPARE);
                 spare.map(|(namespace, _)| Command::DropNamespace { namespace })
             }
         };
         if let Some(command) = command {
             out.cover("cluster.operated");
-            self.with_participant(now, MemberInput::Operate { command }, out);
+            self.step_machine(now, MemberInput::Operate { command }, out);
         }
     }
 
@@ -103,53 +103,55 @@ impl Node {
     /// the balancer react to the light load of a run, and makes every read of a remote key request
     /// a hot-key lease.
     pub(super) fn tune(&mut self, now: Now, out: &mut Outputs) {
-        let is_known = self.core().me().is_some();
-        if is_known && self.core().map().ack != self.ack {
+        let is_member = self.controller().me().is_some();
+        if is_member && self.controller().map().ack != self.ack {
             let command = Command::SetAck { ack: self.ack };
-            self.with_participant(now, MemberInput::Operate { command }, out);
+            self.step_machine(now, MemberInput::Operate { command }, out);
         }
-        if is_known && self.core().map().balancing.tuning != TUNING {
+        if is_member && self.controller().map().balancing.tuning != TUNING {
             let command = Command::SetBalancer { tuning: TUNING };
-            self.with_participant(now, MemberInput::Operate { command }, out);
+            self.step_machine(now, MemberInput::Operate { command }, out);
         }
     }
 
     /// Repeats the request to activate a node until the map shows it as active, as the server's
     /// admin API does. The operator assumes that this node is back before making the next one
     /// leave.
-    pub(super) fn ask_again(&mut self, now: Now, out: &mut Outputs) {
-        let (Some(host), true) = (self.awaited, self.ticks.is_multiple_of(TICKS_PER_LOOK)) else {
+    pub(super) fn retry_activation(&mut self, now: Now, out: &mut Outputs) {
+        let (Some(host), true) = (self.activating_host, self.ticks.is_multiple_of(TICKS_PER_RETRY))
+        else {
             return;
         };
         // The node has no map yet.
-        let Some(command) = self.state_of(host, NodeState::Active) else { return };
-        if self.core().map().is_changed_by(0, &command) {
-            self.with_participant(now, MemberInput::Operate { command }, out);
+        let Some(command) = self.set_state_command(host, NodeState::Active) else { return };
+        if self.controller().map().is_changed_by(0, &command) {
+            self.step_machine(now, MemberInput::Operate { command }, out);
         } else {
-            self.awaited = None;
+            self.activating_host = None;
         }
     }
 
     /// Simulates an operator who runs `cluster force-takeover` on this node, and then
-    /// `node remove --dead` for each member in `gone`.
-    pub fn force_takeover(&mut self, gone: Vec<Member>) {
-        self.rescue = Some(gone);
+    /// `node remove --dead` for each member in `lost`.
+    pub fn force_takeover(&mut self, lost: Vec<Member>) {
+        self.takeover_lost = Some(lost);
     }
 
     /// Advances a forced takeover until the map reflects all of its steps.
     pub(super) fn take_over(&mut self, now: Now, out: &mut Outputs) {
-        let Some(gone) = self.rescue.take_if(|_| self.ticks.is_multiple_of(TICKS_PER_LOOK)) else {
+        let Some(lost) = self.takeover_lost.take_if(|_| self.ticks.is_multiple_of(TICKS_PER_RETRY))
+        else {
             return;
         };
-        let map = Arc::clone(self.core().map());
+        let map = Arc::clone(self.controller().map());
         // Voters may have been added before the loss, so a leader may still exist. In that case
         // only remove the dead members. A takeover order that stayed pending until the next fault
         // would split a live cluster.
         if map.cluster_incarnation > 1 {
             out.cover("cluster.taken-over");
-        } else if !self.core().is_led(now.instant) {
-            self.rescue = Some(gone);
-            return self.with_participant(now, MemberInput::TakeOver, out);
+        } else if !self.controller().has_leader(now.instant) {
+            self.takeover_lost = Some(lost);
+            return self.step_machine(now, MemberInput::TakeOver, out);
         }
         let removal = |&member: &Member| {
             let weight = map.node(member.node).map(|it| it.announced.weight).unwrap_or_default();
@@ -158,32 +160,32 @@ impl Node {
                 .into_iter()
                 .find(|command| map.is_changed_by(0, command))
         };
-        let commands: Vec<Command> = gone.iter().filter_map(removal).collect();
-        self.rescue = (!commands.is_empty()).then_some(gone);
+        let commands: Vec<Command> = lost.iter().filter_map(removal).collect();
+        self.takeover_lost = (!commands.is_empty()).then_some(lost);
         for command in commands {
-            self.with_participant(now, MemberInput::Operate { command }, out);
+            self.step_machine(now, MemberInput::Operate { command }, out);
         }
     }
 
-    fn state_of(&self, host: u8, state: NodeState) -> Option<Command> {
-        let (node, record) = self.core().map().named(&name_of(u32::from(host)))?;
+    fn set_state_command(&self, host: u8, state: NodeState) -> Option<Command> {
+        let (node, record) = self.controller().map().node_by_name(&name_of(u32::from(host)))?;
         Some(Command::SetNode { node, state, weight: record.announced.weight })
     }
 
     /// Advances a graceful leave, if one was ordered.
     pub(super) fn leave(&mut self, now: Now, out: &mut Outputs) {
         let Some(leaving) = self.leaving else { return };
-        let Some(me) = self.core().me() else { return };
+        let Some(me) = self.controller().me() else { return };
         let mut leave = match leaving {
             Leaving::HandingOver(leave) => leave,
             Leaving::Departing { deadline } if now.instant < deadline => return,
             Leaving::Departing { .. } => {
-                self.is_over = true;
+                self.has_exited = true;
                 return out.push(Output::Exit);
             }
         };
-        let map = Arc::clone(self.core().map());
-        let step = leave.poll(now.instant, &map, me, self.core().is_voter());
+        let map = Arc::clone(self.controller().map());
+        let step = leave.poll(now.instant, &map, me, self.controller().is_voter());
         self.leaving = Some(Leaving::HandingOver(leave));
         let command = match step {
             LeaveStep::Propose(command) => Some(command),
@@ -197,7 +199,7 @@ impl Node {
             }
         };
         if let Some(command) = command {
-            self.with_participant(now, MemberInput::Operate { command }, out);
+            self.step_machine(now, MemberInput::Operate { command }, out);
         }
     }
 }

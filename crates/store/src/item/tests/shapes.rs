@@ -5,12 +5,12 @@ use alloc::vec;
 use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Version};
 use ringhold_types::time::UnixTime;
 
-use crate::item::{ALIGN, Draft, Item, Payload, set_deadlines};
+use crate::item::{ALIGN, Item, ItemDraft, Payload, set_deadlines};
 
 const VERSION: Version = Version(0x0012_3456_789A_BCDE);
 
 /// Encodes a draft into a prefilled buffer and checks every decoded field.
-fn check(draft: &Draft<'_>) {
+fn check(draft: &ItemDraft<'_>) {
     let mut bytes = vec![0xA5; draft.len() + 64];
     draft.encode(VERSION, &mut bytes);
     assert!(
@@ -43,13 +43,13 @@ fn check(draft: &Draft<'_>) {
 }
 
 #[test]
-fn an_item_of_every_shape_is_read_as_it_was_written() {
+fn boundary_lengths_round_trip_in_every_layout() {
     let (key, value, text) =
         (vec![b'k'; 300], vec![b'v'; 70_000], [b't'; ContentType::TEXT_LEN_MAX]);
     let types = [
         ContentType::NONE,
-        ContentType::Row(ContentTypeId(7)),
-        ContentType::Row(ContentTypeId(0xFFFE)),
+        ContentType::Interned(ContentTypeId(7)),
+        ContentType::Interned(ContentTypeId(0xFFFE)),
         ContentType::Text(&text[..1]),
         ContentType::Text(&text),
     ];
@@ -63,7 +63,7 @@ fn an_item_of_every_shape_is_read_as_it_was_written() {
         for content_type in types {
             for shape in 0..8 {
                 let at = |flag: u64, time| (shape & flag != 0).then_some(UnixTime(time));
-                check(&Draft {
+                check(&ItemDraft {
                     payload,
                     kind: 3,
                     deadlines: Deadlines {
@@ -80,8 +80,8 @@ fn an_item_of_every_shape_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_text_costs_only_the_entry_that_has_one() {
-    let draft = |content_type| Draft {
+fn content_type_text_enlarges_only_its_own_item() {
+    let draft = |content_type| ItemDraft {
         payload: Payload::Inline { key: b"key", value: b"value" },
         kind: 0,
         deadlines: Deadlines::NEVER,
@@ -90,6 +90,6 @@ fn a_text_costs_only_the_entry_that_has_one() {
         credit: 0,
     };
     assert_eq!(draft(ContentType::NONE).len(), 20);
-    assert_eq!(draft(ContentType::Row(ContentTypeId(9))).len(), 24);
+    assert_eq!(draft(ContentType::Interned(ContentTypeId(9))).len(), 24);
     assert_eq!(draft(ContentType::Text(b"text/css")).len(), 32);
 }

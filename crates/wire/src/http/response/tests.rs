@@ -10,25 +10,25 @@ use std::format;
 use ringhold_types::prng::Prng;
 
 use super::{
-    Asked, Body, CHUNK_LINE_LEN_MAX, Decoder, Framing, HEAD_LEN_MAX, ResponseError,
+    Body, CHUNK_LINE_LEN_MAX, Decoder, Framing, HEAD_LEN_MAX, RequestMethod, ResponseError,
     TRAILERS_LEN_MAX,
 };
 use crate::http::encode::Head;
-use crate::http::prefix_cache::RepeatAnswer;
+use crate::http::prefix_cache::ResponseCache;
 
 /// The status, framing, keep-alive flag and body of each response, then any error, then whether the
 /// connection may close.
-type Meaning = (Vec<(u16, Framing, bool, String)>, Option<ResponseError>, bool);
+type Outcome = (Vec<(u16, Framing, bool, String)>, Option<ResponseError>, bool);
 
 /// Decodes the responses in `bytes`, delivered in pieces that end at `cuts`.
-fn read_in_pieces(bytes: &[u8], cuts: &[usize], asked: Asked) -> Meaning {
+fn read_in_pieces(bytes: &[u8], cuts: &[usize], method: RequestMethod) -> Outcome {
     let (mut decoder, mut body, mut at) = (Decoder::new(), None::<Body>, 0);
     let mut read: Vec<(u16, Framing, bool, String)> = vec![];
     for &cut in cuts.iter().chain([&bytes.len()]) {
         loop {
             let input = &bytes[at..cut];
-            if let Some(under_way) = &mut body {
-                match under_way.decode(input) {
+            if let Some(current) = &mut body {
+                match current.decode(input) {
                     Ok(piece) => {
                         at += piece.used;
                         let text = String::from_utf8_lossy(piece.content);
@@ -43,7 +43,7 @@ fn read_in_pieces(bytes: &[u8], cuts: &[usize], asked: Asked) -> Meaning {
                 }
                 continue;
             }
-            match decoder.decode(input, asked) {
+            match decoder.decode(input, method) {
                 Ok(Some(head)) => {
                     assert_eq!(
                         head.bytes,
@@ -64,28 +64,28 @@ fn read_in_pieces(bytes: &[u8], cuts: &[usize], asked: Asked) -> Meaning {
 }
 
 /// Checks that the result is the same for every two-way split, byte by byte, and for random splits.
-fn check_splits(bytes: &[u8], asked: Asked, prng: &mut Prng) -> Meaning {
-    let whole = read_in_pieces(bytes, &[], asked);
+fn check_splits(bytes: &[u8], method: RequestMethod, prng: &mut Prng) -> Outcome {
+    let whole = read_in_pieces(bytes, &[], method);
     for cut in 0..bytes.len() {
-        assert_eq!(read_in_pieces(bytes, &[cut], asked), whole, "cut at {cut}");
+        assert_eq!(read_in_pieces(bytes, &[cut], method), whole, "cut at {cut}");
     }
     let every: Vec<usize> = (0..bytes.len()).collect();
-    assert_eq!(read_in_pieces(bytes, &every, asked), whole, "byte by byte");
+    assert_eq!(read_in_pieces(bytes, &every, method), whole, "byte by byte");
     let some: Vec<usize> = every.into_iter().filter(|_| prng.below(6) == 0).collect();
-    assert_eq!(read_in_pieces(bytes, &some, asked), whole, "cut at {some:?}");
+    assert_eq!(read_in_pieces(bytes, &some, method), whole, "cut at {some:?}");
     whole
 }
 
 fn check(text: &str, expected: &[(u16, Framing, bool, &str)]) {
-    let expected = expected
-        .iter()
-        .map(|(status, framing, stays, body)| (*status, *framing, *stays, String::from(*body)));
-    let said = check_splits(text.as_bytes(), Asked::Other, &mut Prng::new(3));
-    assert_eq!(said, (expected.collect(), None, true), "{text:?}");
+    let expected = expected.iter().map(|(status, framing, is_keep_alive, body)| {
+        (*status, *framing, *is_keep_alive, String::from(*body))
+    });
+    let outcome = check_splits(text.as_bytes(), RequestMethod::Other, &mut Prng::new(3));
+    assert_eq!(outcome, (expected.collect(), None, true), "{text:?}");
 }
 
 #[test]
-fn bodies_end_where_their_heads_say() {
+fn body_framing_follows_the_head() {
     use Framing::{Chunked, Length, UntilClose};
     check(
         "HTTP/1.1 200 OK\r\ncontent-length: 5\r\nX: y\r\n\r\nhelloHTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n",
@@ -112,15 +112,15 @@ fn bodies_end_where_their_heads_say() {
 }
 
 #[test]
-fn an_answer_to_head_has_no_body() {
+fn response_to_head_has_no_body() {
     let text =
         b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nHTTP/1.1 404 No\r\nContent-Length: 7\r\n\r\n";
-    let (read, error, may_close) = check_splits(text, Asked::Head, &mut Prng::new(3));
+    let (read, error, may_close) = check_splits(text, RequestMethod::Head, &mut Prng::new(3));
     assert_eq!((read.len(), error, may_close), (2, None, true));
 }
 
 #[test]
-fn what_leaves_the_end_of_a_response_in_doubt_is_an_error() {
+fn ambiguous_framing_is_an_error() {
     let head = |fields: &str| -> String { format!("HTTP/1.1 200 OK\r\n{fields}\r\n") };
     let chunked = |body: &str| format!("{}{body}", head("Transfer-Encoding: chunked\r\n"));
     let many = "a: b\r\n".repeat(65);
@@ -146,15 +146,18 @@ fn what_leaves_the_end_of_a_response_in_doubt_is_an_error() {
         (chunked("2\r\nabc\r\n"), ResponseError::BadChunk),
         (chunked("FFFFFFFFFFFFFFFFF\r\n"), ResponseError::BadChunk),
     ] {
-        let said = check_splits(text.as_bytes(), Asked::Other, &mut Prng::new(3));
-        assert_eq!(said.1, Some(error), "{text:?}");
+        let outcome = check_splits(text.as_bytes(), RequestMethod::Other, &mut Prng::new(3));
+        assert_eq!(outcome.1, Some(error), "{text:?}");
     }
-    let broken_off = format!("{}hel", head("Content-Length: 5\r\n"));
-    assert!(!read_in_pieces(broken_off.as_bytes(), &[], Asked::Other).2, "the body is truncated");
+    let truncated = format!("{}hel", head("Content-Length: 5\r\n"));
+    assert!(
+        !read_in_pieces(truncated.as_bytes(), &[], RequestMethod::Other).2,
+        "the body is truncated"
+    );
 }
 
 #[test]
-fn what_does_not_end_is_refused() {
+fn unterminated_input_is_rejected_at_the_limit() {
     let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n";
     let fill = "x".repeat(HEAD_LEN_MAX);
     for (text, len_max, error) in [
@@ -171,16 +174,16 @@ fn what_does_not_end_is_refused() {
         ),
     ] {
         for cut in [1, len_max - 1, len_max, len_max + 1] {
-            let said = read_in_pieces(text.as_bytes(), &[cut], Asked::Other);
-            assert_eq!(said.1, Some(error), "cut at {cut}");
+            let outcome = read_in_pieces(text.as_bytes(), &[cut], RequestMethod::Other);
+            assert_eq!(outcome.1, Some(error), "cut at {cut}");
         }
         let short = &text.as_bytes()[..len_max - 1];
-        assert_eq!(read_in_pieces(short, &[], Asked::Other).1, None, "{error:?}");
+        assert_eq!(read_in_pieces(short, &[], RequestMethod::Other).1, None, "{error:?}");
     }
 }
 
 #[test]
-fn arbitrary_bytes_mean_the_same_however_they_are_split() {
+fn arbitrary_input_decodes_the_same_for_any_split() {
     let mut prng = Prng::new(5);
     let parts: [&[u8]; 16] = [
         b"HTTP/1.1 200 OK\r\n",
@@ -208,20 +211,20 @@ fn arbitrary_bytes_mean_the_same_however_they_are_split() {
         for _ in 0..count {
             bytes.extend_from_slice(parts[usize::try_from(prng.below(16)).expect("small")]);
         }
-        check_splits(&bytes, Asked::Other, &mut prng);
+        check_splits(&bytes, RequestMethod::Other, &mut prng);
     }
 }
 
 #[test]
-fn a_field_is_found_by_its_name_in_any_case() {
+fn field_lookup_is_case_insensitive() {
     let text = b"HTTP/1.1 200 OK\r\nETag: \"7\"\r\nContent-Length: 0\r\n\r\n";
-    let head = Decoder::new().decode(text, Asked::Other).expect("valid").expect("complete");
+    let head = Decoder::new().decode(text, RequestMethod::Other).expect("valid").expect("complete");
     assert_eq!(head.field("etag"), Some(b"\"7\"".as_slice()));
     assert_eq!(head.field("age"), None);
 }
 
 #[test]
-fn a_request_is_written_field_by_field() {
+fn request_head_is_encoded_field_by_field() {
     let mut out = Vec::new();
     Head::request(&mut out, "PUT", "/v1/keys/k").field("host", b"h");
     Head::resume(&mut out).number("content-length", 5).end();
@@ -229,40 +232,44 @@ fn a_request_is_written_field_by_field() {
 }
 
 /// Returns a response head for a value with the given length and version.
-fn answer(len: usize, version: u64) -> String {
+fn response_head(len: usize, version: u64) -> String {
     format!(
         "HTTP/1.1 200 OK\r\ndate: Tue, 22 Dec 2026 15:01:29 GMT\r\ncontent-length: {len}\r\netag: \"{version}\"\r\ncache-control: max-age={version}\r\ncache-status: ringhold; hit; ttl={version}\r\n\r\n"
     )
 }
 
 #[test]
-fn an_answer_that_repeats_means_what_it_says() {
+fn cached_response_matches_the_full_decoder() {
     let decode = |input: &[u8]| {
-        let head = Decoder::new().decode(input, Asked::Other).ok()??;
+        let head = Decoder::new().decode(input, RequestMethod::Other).ok()??;
         let Framing::Length(len) = head.framing else { return None };
         (head.status == 200 && head.is_keep_alive).then_some((head.bytes.len(), len))
     };
-    let mut repeat = RepeatAnswer::new();
-    let first = answer(100, 7);
-    assert_eq!(repeat.decode(first.as_bytes()), None);
-    repeat.remember(
+    let mut cache = ResponseCache::new();
+    let first = response_head(100, 7);
+    assert_eq!(cache.decode(first.as_bytes()), None);
+    cache.remember(
         &Decoder::new()
-            .decode(first.as_bytes(), Asked::Other)
+            .decode(first.as_bytes(), RequestMethod::Other)
             .expect("the head is valid")
             .expect("the head is complete"),
     );
-    let next = answer(12_345, u64::MAX);
-    assert_eq!(repeat.decode(next.as_bytes()), Some((next.len(), 12_345)));
-    assert_eq!(repeat.decode(answer(0, 8).as_bytes()), None, "an empty body may mean no value");
+    let next = response_head(12_345, u64::MAX);
+    assert_eq!(cache.decode(next.as_bytes()), Some((next.len(), 12_345)));
+    assert_eq!(
+        cache.decode(response_head(0, 8).as_bytes()),
+        None,
+        "an empty body may mean no value"
+    );
     for end in 0..next.len() {
-        assert_eq!(repeat.decode(&next.as_bytes()[..end]), None, "the head is incomplete");
+        assert_eq!(cache.decode(&next.as_bytes()[..end]), None, "the head is incomplete");
     }
     for other in ["content-length: 100\r\n", "connection: close\r\n"] {
         let other = first.replace("cache-control", &format!("{other}cache-control"));
-        let mut repeat = RepeatAnswer::new();
-        let head = Decoder::new().decode(other.as_bytes(), Asked::Other);
-        repeat.remember(&head.expect("the head is valid").expect("the head is complete"));
-        assert_eq!(repeat.decode(other.as_bytes()), None, "more than one field affects framing");
+        let mut cache = ResponseCache::new();
+        let head = Decoder::new().decode(other.as_bytes(), RequestMethod::Other);
+        cache.remember(&head.expect("the head is valid").expect("the head is complete"));
+        assert_eq!(cache.decode(other.as_bytes()), None, "more than one field affects framing");
     }
     let (mut prng, mut repeated) = (Prng::new(1), 0);
     for _ in 0..100_000 {
@@ -272,7 +279,7 @@ fn an_answer_that_repeats_means_what_it_says() {
                 .map(|bound| usize::try_from(prng.next_u64()).unwrap_or(0) % bound);
             input[at] = b"0123456789\r\n\": "[byte];
         }
-        if let Some(found) = repeat.decode(&input) {
+        if let Some(found) = cache.decode(&input) {
             repeated += 1;
             assert_eq!(decode(&input), Some(found), "{}", String::from_utf8_lossy(&input));
         }

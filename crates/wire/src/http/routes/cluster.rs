@@ -4,7 +4,7 @@ use super::{Body, KEY, Kind, Parameter, Route, field, path, query, read};
 
 const NODE: Parameter = path("id", "the node's id or name");
 /// The responses to a cluster change.
-const CHANGED: &[(u16, &str, Body)] = &[
+const CHANGE_RESPONSES: &[(u16, &str, Body)] = &[
     (200, "the change is complete", Body::Json("Operation")),
     (202, "in progress: Location points to the operation", Body::Json("Operation")),
 ];
@@ -46,25 +46,25 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster",
         method: "patch",
         id: "changeCluster",
-        about: "Changes cluster settings. Omitted settings keep their values.",
+        description: "Changes cluster settings. Omitted settings keep their values.",
         parameters: &[],
-        takes: Body::Json("ClusterChange"),
-        answers: CHANGED,
+        request_body: Body::Json("ClusterChange"),
+        responses: CHANGE_RESPONSES,
         problems: &[413, 415, 503],
     },
     Route {
         path: "/v1/cluster/force-takeover",
         method: "post",
         id: "forceTakeover",
-        about: "Makes the receiving node the sole voter, to recover from the permanent loss of a \
+        description: "Makes the receiving node the sole voter, to recover from the permanent loss of a \
              quorum.",
         parameters: &[query(
             "confirm",
             Kind::Text,
             "the cluster id; if it is omitted, the response explains the risks",
         )],
-        takes: Body::None,
-        answers: &[(
+        request_body: Body::None,
+        responses: &[(
             200,
             "the node is the sole voter; other nodes become voters as they join",
             Body::Json("Cluster"),
@@ -75,32 +75,32 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster/nodes",
         method: "post",
         id: "addNode",
-        about: "Activates a running standby node and gives it a share of the slots.",
+        description: "Activates a running standby node and gives it a share of the slots.",
         parameters: &[],
-        takes: Body::Json("NewNode"),
-        answers: CHANGED,
+        request_body: Body::Json("NewNode"),
+        responses: CHANGE_RESPONSES,
         problems: &[404, 413, 415, 503],
     },
     Route {
         path: "/v1/cluster/nodes/{id}",
         method: "patch",
         id: "changeNode",
-        about: "Changes a node's weight or zone, drains it to standby, or reactivates it.",
+        description: "Changes a node's weight or zone, drains it to standby, or reactivates it.",
         parameters: &[NODE],
-        takes: Body::Json("NodeChange"),
-        answers: CHANGED,
+        request_body: Body::Json("NodeChange"),
+        responses: CHANGE_RESPONSES,
         problems: &[404, 409, 413, 415, 503],
     },
     Route {
         path: "/v1/cluster/nodes/{id}",
         method: "delete",
         id: "removeNode",
-        about: "Removes a node permanently.",
+        description: "Removes a node permanently.",
         parameters: &[
             NODE,
             query(
                 "mode",
-                Kind::Word(&["drain", "dead"]),
+                Kind::Enum(&["drain", "dead"]),
                 "drain: move its data to other nodes first; dead: the node will not return, which \
                  takes effect once it is unresponsive",
             ),
@@ -111,8 +111,8 @@ pub(super) const ROUTES: [Route; 19] = [
                  keys",
             ),
         ],
-        takes: Body::None,
-        answers: CHANGED,
+        request_body: Body::None,
+        responses: CHANGE_RESPONSES,
         problems: &[404, 409, 503],
     },
     Route {
@@ -132,14 +132,14 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster/rebalance",
         method: "post",
         id: "rebalance",
-        about: "Moves slots to their target nodes, or returns the plan.",
+        description: "Moves slots to their target nodes, or returns the plan.",
         parameters: &[query(
             "dry_run",
             Kind::Boolean,
             "true returns the plan without moving anything",
         )],
-        takes: Body::None,
-        answers: &[
+        request_body: Body::None,
+        responses: &[
             (200, "the completed operation, or the plan for a dry run", Body::Json("Rebalance")),
             (202, "in progress: Location points to the operation", Body::Json("Operation")),
         ],
@@ -155,10 +155,10 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster/balancer",
         method: "patch",
         id: "changeBalancer",
-        about: "Changes the balancer's settings or pauses it. Omitted settings keep their values.",
+        description: "Changes the balancer's settings or pauses it. Omitted settings keep their values.",
         parameters: &[],
-        takes: Body::Json("BalancerChange"),
-        answers: &[(200, "the balancer's settings", Body::Json("Balancer"))],
+        request_body: Body::Json("BalancerChange"),
+        responses: &[(200, "the balancer's settings", Body::Json("Balancer"))],
         problems: &[413, 415, 503],
     },
     read(
@@ -251,11 +251,11 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster/operations/{id}",
         method: "delete",
         id: "cancelOperation",
-        about: "Cancels an operation. Deleted keys stay deleted. A cluster change is undone, or a \
+        description: "Cancels an operation. Deleted keys stay deleted. A cluster change is undone, or a \
              409 explains why it cannot be.",
         parameters: &[path("id", "the operation id")],
-        takes: Body::None,
-        answers: &[(200, "the operation will stop at its next step", Body::Json("Operation"))],
+        request_body: Body::None,
+        responses: &[(200, "the operation will stop at its next step", Body::Json("Operation"))],
         problems: &[404, 409, 503],
     },
 ];

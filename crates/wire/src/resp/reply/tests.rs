@@ -17,10 +17,10 @@ use crate::resp::encode::Encoder;
 const LIMITS: Limits = Limits { bulk_len_max: 1 << 20, elements_max: 1000 };
 
 /// The items of each decoded reply, and the error that stopped decoding, if any.
-type Meaning = (Vec<String>, Option<ReplyError>);
+type Outcome = (Vec<String>, Option<ReplyError>);
 
 /// Decodes `bytes`, delivered in pieces that end at `cuts`.
-fn decode_in_pieces(bytes: &[u8], cuts: &[usize]) -> Meaning {
+fn decode_in_pieces(bytes: &[u8], cuts: &[usize]) -> Outcome {
     let (mut decoder, mut at, mut replies) = (Decoder::new(LIMITS), 0, vec![]);
     for &cut in cuts.iter().chain([&bytes.len()]) {
         loop {
@@ -48,7 +48,7 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize]) -> Meaning {
 }
 
 /// Checks that the result is the same for every two-way split, byte by byte, and for random splits.
-fn check_splits(bytes: &[u8], prng: &mut Prng) -> Meaning {
+fn check_splits(bytes: &[u8], prng: &mut Prng) -> Outcome {
     let whole = decode_in_pieces(bytes, &[]);
     for cut in 0..bytes.len() {
         assert_eq!(decode_in_pieces(bytes, &[cut]), whole, "cut at {cut}");
@@ -62,12 +62,12 @@ fn check_splits(bytes: &[u8], prng: &mut Prng) -> Meaning {
 
 fn check(bytes: &str, items: &[&[Item<'_>]], error: Option<ReplyError>) {
     let replies = items.iter().map(|items| format!("{items:?}")).collect();
-    let said = check_splits(bytes.as_bytes(), &mut Prng::new(3));
-    assert_eq!(said, (replies, error), "{bytes:?}");
+    let outcome = check_splits(bytes.as_bytes(), &mut Prng::new(3));
+    assert_eq!(outcome, (replies, error), "{bytes:?}");
 }
 
 #[test]
-fn every_kind_of_reply_is_read() {
+fn every_reply_type_is_decoded() {
     use Item::{
         Array, Attribute, BigNumber, Boolean, Bulk, Double, Error, Integer, Map, Null, Push, Set,
         Simple, Verbatim,
@@ -118,7 +118,7 @@ fn every_kind_of_reply_is_read() {
 }
 
 #[test]
-fn the_head_is_what_stands_behind_the_attributes() {
+fn head_is_the_first_item_after_the_attributes() {
     let bytes = b"|1\r\n+ttl\r\n:3\r\n*1\r\n:1\r\n";
     let mut decoder = Decoder::new(LIMITS);
     let reply = decoder.decode(bytes).expect("valid").expect("complete");
@@ -126,13 +126,13 @@ fn the_head_is_what_stands_behind_the_attributes() {
 }
 
 #[test]
-fn what_is_no_reply_is_told() {
+fn malformed_replies_are_rejected() {
     let deep = "*1\r\n".repeat(DEPTH_MAX + 1);
     for (bytes, error) in [
         ("hello\r\n", ReplyError::UnknownKind(b'h')),
         ("\r\n", ReplyError::UnknownKind(b'\r')),
-        ("+a\nb\r\n", ReplyError::BadEnd),
-        ("$1\r\nabc", ReplyError::BadEnd),
+        ("+a\nb\r\n", ReplyError::MissingCrlf),
+        ("$1\r\nabc", ReplyError::MissingCrlf),
         (":\r\n", ReplyError::BadNumber),
         (":9223372036854775808\r\n", ReplyError::BadNumber),
         (",1,5\r\n", ReplyError::BadNumber),
@@ -154,12 +154,12 @@ fn what_is_no_reply_is_told() {
     ] {
         check(&format!(":1\r\n{bytes}"), &[&[Item::Integer(1)]], Some(error));
     }
-    let most = "*1\r\n".repeat(DEPTH_MAX) + ":1\r\n";
-    assert_eq!(decode_in_pieces(most.as_bytes(), &[]).1, None);
+    let deepest = "*1\r\n".repeat(DEPTH_MAX) + ":1\r\n";
+    assert_eq!(decode_in_pieces(deepest.as_bytes(), &[]).1, None);
 }
 
 #[test]
-fn lines_without_an_end_are_refused() {
+fn overlong_lines_are_rejected() {
     let longest = format!("+{}\r\n", "x".repeat(LINE_LEN_MAX));
     assert_eq!(decode_in_pieces(longest.as_bytes(), &[]).1, None);
     let longer = format!("-{}\r\n", "x".repeat(LINE_LEN_MAX + 1));
@@ -202,7 +202,7 @@ fn any_reply(encoder: &mut Encoder<'_>, prng: &mut Prng, depth: u64) {
 }
 
 #[test]
-fn what_the_server_encodes_is_read_however_it_is_split() {
+fn encoded_replies_decode_for_any_split() {
     let mut prng = Prng::new(11);
     for round in 0..3000 {
         let protocol = if round % 2 == 0 { Protocol::Two } else { Protocol::Three };
@@ -217,7 +217,7 @@ fn what_the_server_encodes_is_read_however_it_is_split() {
 }
 
 #[test]
-fn arbitrary_bytes_mean_the_same_however_they_are_split() {
+fn arbitrary_input_decodes_the_same_for_any_split() {
     let mut prng = Prng::new(5);
     let parts: [&[u8]; 20] = [
         b"*", b"$", b"%", b"|", b">", b"~", b"=", b"!", b"(", b",", b"#t", b"_", b"-", b"1", b"2",

@@ -6,23 +6,23 @@ use super::{COMMANDS, CommandId};
 const NAME_LEN_MAX: usize = 16;
 
 /// Number of buckets: a power of two that keeps the table at most half full.
-const ROWS: usize = (2 * COMMANDS.len()).next_power_of_two();
+const BUCKETS: usize = (2 * COMMANDS.len()).next_power_of_two();
 
 /// The hash table, with open addressing and linear probing.
 #[expect(clippy::indexing_slicing, reason = "evaluated at compile time")]
-static NAMES: [(u128, Option<CommandId>); ROWS] = {
-    let mut rows = [(0, None); ROWS];
+static NAMES: [(u128, Option<CommandId>); BUCKETS] = {
+    let mut buckets = [(0, None); BUCKETS];
     let mut idx = 0;
     while idx < COMMANDS.len() {
         let packed = pack(COMMANDS[idx].name.as_bytes());
-        let mut row = row_of(packed);
-        while rows[row].0 != 0 {
-            row = (row + 1) % ROWS;
+        let mut bucket = bucket_of(packed);
+        while buckets[bucket].0 != 0 {
+            bucket = (bucket + 1) % BUCKETS;
         }
-        rows[row] = (packed, Some(COMMANDS[idx].id));
+        buckets[bucket] = (packed, Some(COMMANDS[idx].id));
         idx += 1;
     }
-    rows
+    buckets
 };
 
 /// Packs a lowercased name into the integer that [`find`] compares. Command names consist of
@@ -44,9 +44,9 @@ const fn pack(name: &[u8]) -> u128 {
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "the hash combines the two 64-bit halves")]
-const fn row_of(packed: u128) -> usize {
+const fn bucket_of(packed: u128) -> usize {
     let folded = (packed as u64) ^ ((packed >> 64) as u64).rotate_left(32);
-    (folded.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (u64::BITS - ROWS.ilog2())) as usize
+    (folded.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (u64::BITS - BUCKETS.ilog2())) as usize
 }
 
 /// Looks up a command by name, ignoring case.
@@ -62,15 +62,15 @@ pub fn find(name: &[u8]) -> Option<CommandId> {
         return None;
     }
     let packed = pack(name);
-    let mut row = row_of(packed);
+    let mut bucket = bucket_of(packed);
     loop {
-        let (found, id) = NAMES[row];
+        let (found, id) = NAMES[bucket];
         if found == packed {
             return id;
         }
         if found == 0 {
             return None;
         }
-        row = (row + 1) % ROWS;
+        bucket = (bucket + 1) % BUCKETS;
     }
 }

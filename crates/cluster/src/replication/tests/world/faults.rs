@@ -4,15 +4,15 @@ use ringhold_types::id::{Member, NodeId};
 use ringhold_types::prng::Prng;
 
 use super::super::weather::Fault;
-use super::{MS, Profile, What, World, announced, slots};
+use super::{MS, Profile, SimEvent, World, announced, slots};
 use crate::map::command::Command;
 
 impl World {
     pub(super) fn end_faults(&mut self) {
         self.cut.clear();
-        if !self.unheard.is_empty() {
-            self.unheard.clear();
-            self.tell_all();
+        if !self.without_leader.is_empty() {
+            self.without_leader.clear();
+            self.send_map_to_all();
         }
         for node in self.nodes.values_mut() {
             node.is_paused = false;
@@ -34,8 +34,8 @@ impl World {
         *self.connection.entry((a.node, b.node)).or_default() += 1;
         // The shards are notified after a delay, and may already have used the new connection by
         // then.
-        let delay = self.prng.below(self.weather.reconnect_ms * MS);
-        self.at(delay, What::Reconnected(a, b));
+        let delay = self.prng.below(self.rates.reconnect_ms * MS);
+        self.schedule(delay, SimEvent::Reconnected(a, b));
     }
 
     pub(super) fn restart(&mut self, node: NodeId) {
@@ -44,9 +44,9 @@ impl World {
         let announced = announced(u128::from(self.number) << 8 | u128::from(node.0));
         let command = Command::Register { name, after, announced };
         self.commit(&command);
-        if self.prng.chance(1, self.weather.command_twice) {
-            let delay = self.delay(5, self.weather.command_late);
-            self.at(delay, What::Propose(command));
+        if self.prng.chance(1, self.rates.command_twice) {
+            let delay = self.delay(5, self.rates.command_late);
+            self.schedule(delay, SimEvent::Propose(command));
         }
         let member = self.map.node(node).expect("the node is registered").member(node);
         self.start(member);
@@ -55,13 +55,13 @@ impl World {
     /// Ends a process and lets its clients retry. Returns whether the process was running.
     pub(super) fn end_process(&mut self, member: Member) -> bool {
         let node = self.nodes.remove(&member);
-        for asked in node.iter().flat_map(|node| node.tickets.values()) {
-            self.at(MS, What::Client(asked.client));
+        for request in node.iter().flat_map(|node| node.tickets.values()) {
+            self.schedule(MS, SimEvent::Client(request.client));
         }
         node.is_some()
     }
 
-    pub(super) fn place(&mut self, bound: u64) -> usize {
+    pub(super) fn random_index(&mut self, bound: u64) -> usize {
         usize::try_from(self.prng.below(bound)).expect("few")
     }
 
@@ -85,11 +85,11 @@ impl World {
         }
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_fully_replicated(&self) -> bool {
         slots().all(|slot| {
             let config = self.map.slot(slot);
             config.isr.len() >= usize::from(self.map.settings.replicas).min(self.nodes.len())
-                && config.filling.is_empty()
+                && config.transfer_targets.is_empty()
                 && config.isr.iter().all(|member| self.nodes.contains_key(member))
         })
     }
@@ -98,11 +98,11 @@ impl World {
         if self.is_healing {
             return;
         }
-        let (least, more) = self.weather.faults;
+        let (least, more) = self.rates.faults;
         let delay = (least + self.prng.below(more)) * MS;
-        self.at(delay, What::Fault);
+        self.schedule(delay, SimEvent::Fault);
         let is_quiet = self.cut.is_empty()
-            && self.unheard.is_empty()
+            && self.without_leader.is_empty()
             && self.dead.is_empty()
             && self.nodes.values().all(|node| !node.is_paused);
         if !self.profile.may_overlap() && !is_quiet {
@@ -111,8 +111,8 @@ impl World {
             }
             return;
         }
-        let has_rested = self.now - self.healed_at > self.weather.rest_ms * MS;
-        if !(self.profile.may_overlap() || has_rested && self.is_whole()) {
+        let has_rested = self.now - self.healed_at > self.rates.rest_ms * MS;
+        if !(self.profile.may_overlap() || has_rested && self.is_fully_replicated()) {
             return;
         }
         let members: Vec<Member> = self.nodes.keys().copied().collect();
@@ -124,9 +124,9 @@ impl World {
         };
         let (a, b) = (any(&mut self.prng), any(&mut self.prng));
         let of = self.profile.faults();
-        match of[self.place(of.len() as u64)] {
+        match of[self.random_index(of.len() as u64)] {
             Fault::Kill => self.kill(a),
-            Fault::Unheard => drop(self.unheard.insert(a.node)),
+            Fault::LeaderUnreachable => drop(self.without_leader.insert(a.node)),
             Fault::Pause => {
                 self.nodes.get_mut(&a).expect("the member is running").is_paused = true;
             }

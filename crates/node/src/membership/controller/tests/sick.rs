@@ -12,22 +12,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::neighbors;
 use ringhold_cluster::map::node::Announcement;
-use ringhold_cluster::map::{ClusterId, Founding, Map, Settings, SlotConfig};
+use ringhold_cluster::map::{BootstrapParams, ClusterId, Map, Settings, SlotConfig};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::membership::RaftId;
-use ringhold_cluster::replication::{Proposal, Proposals, Want};
+use ringhold_cluster::replication::{MigrationStep, Proposal, Proposals};
 use ringhold_types::id::{Generation, Member};
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant};
 
-use super::super::{Controller, Dialled, Identity, Input, Output, Sender, To};
+use super::super::{Controller, Destination, Identity, Input, Output, ProbeOutcome, Sender};
 use super::name;
 
 const SLOTS: u16 = 16;
 const MS: u64 = 1_000_000;
 
 struct Host {
-    core: Controller,
+    controller: Controller,
     nonce: u128,
     raft_id: RaftId,
     is_alive: bool,
@@ -50,17 +50,17 @@ struct World {
     /// Cut links, as (sender, receiver) pairs.
     cut: BTreeSet<(usize, usize)>,
     /// The host whose process is paused.
-    stopped: Option<usize>,
+    paused: Option<usize>,
     /// Events delayed by a cut link or a pause.
     waiting: Vec<(usize, Event)>,
     /// A sync completes on average once in this many ticks.
-    copied_in: u64,
+    sync_ticks_mean: u64,
     /// Number of processes that learned that they were declared dead.
     superseded: usize,
     /// Views and migration orders for each host's shards. `None` unless [`shards`] simulates them.
     for_shards: Option<Vec<(usize, Output)>>,
     /// Latest delivery time on each link, used to keep messages in order.
-    arrives: BTreeMap<(usize, usize), Instant>,
+    last_delivery: BTreeMap<(usize, usize), Instant>,
 }
 
 impl World {
@@ -69,7 +69,7 @@ impl World {
         let mut world = Self::start(seed, nodes, None);
         for _ in 0..200 {
             world.run(50);
-            if world.is_whole() {
+            if world.is_fully_replicated() {
                 return world;
             }
         }
@@ -86,28 +86,28 @@ impl World {
             prng: Prng::new(seed),
             hosts: Vec::new(),
             cut: BTreeSet::new(),
-            stopped: None,
+            paused: None,
             waiting: Vec::new(),
-            copied_in: 4,
+            sync_ticks_mean: 4,
             superseded: 0,
-            arrives: BTreeMap::new(),
+            last_delivery: BTreeMap::new(),
         };
         for host in 0..nodes {
             let (nonce, raft_id) = (host as u128 + 1, host as u64 + 1);
             let identity = identity(host, (nonce, raft_id), seed);
             let mut out = Vec::new();
-            let core = if host == 0 {
-                let settings = Settings { replicas: 2, ..Settings::STANDARD };
-                let founding =
-                    Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-                Controller::found(world.now, identity, founding, &mut out)
+            let controller = if host == 0 {
+                let settings = Settings { replicas: 2, ..Settings::DEFAULT };
+                let bootstrap =
+                    BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
+                Controller::bootstrap(world.now, identity, bootstrap, &mut out)
             } else {
                 Controller::join(world.now, identity)
             };
             let raft_id = RaftId(raft_id);
-            world.hosts.push(Host { core, nonce, raft_id, is_alive: true });
-            out.into_iter().for_each(|output| world.carry_out(host, output));
-            world.after(0, host, Event::Tick);
+            world.hosts.push(Host { controller, nonce, raft_id, is_alive: true });
+            out.into_iter().for_each(|output| world.handle_output(host, output));
+            world.schedule(0, host, Event::Tick);
         }
         world
     }
@@ -116,26 +116,27 @@ impl World {
     fn map(&self) -> &Map {
         let alive = self.hosts.iter().filter(|host| host.is_alive);
         alive
-            .map(|host| &**host.core.map())
+            .map(|host| &**host.controller.map())
             .max_by_key(|map| map.idx)
             .expect("at least one host is alive")
     }
 
-    fn is_whole(&self) -> bool {
-        let is_led = self.hosts.iter().any(|host| {
-            let log = host.core.log().filter(|log| log.is_established());
+    fn is_fully_replicated(&self) -> bool {
+        let has_leader = self.hosts.iter().any(|host| {
+            let log = host.controller.log().filter(|log| log.is_established());
             let voters = if self.hosts.len() < 3 { 1 } else { 3 };
             log.is_some_and(|log| log.membership().voters.len() == voters)
         });
-        let is_whole = |config: &SlotConfig| config.isr.len() == 2 && config.filling.is_empty();
+        let is_fully_replicated =
+            |config: &SlotConfig| config.isr.len() == 2 && config.transfer_targets.is_empty();
         let map = self.map();
-        is_led
+        has_leader
             && map.members().count() == self.hosts.len()
-            && map.slots().all(|slot| is_whole(map.slot(slot)))
-            && self.hosts.iter().all(|host| host.core.map().idx == map.idx)
+            && map.slots().all(|slot| is_fully_replicated(map.slot(slot)))
+            && self.hosts.iter().all(|host| host.controller.map().idx == map.idx)
     }
 
-    fn after(&mut self, nanos: u64, host: usize, event: Event) {
+    fn schedule(&mut self, nanos: u64, host: usize, event: Event) {
         self.number += 1;
         let at = self.now.after(Duration::from_nanos(nanos));
         self.events.insert((at, self.number), (host, event));
@@ -146,22 +147,22 @@ impl World {
         while let Some(first) = self.events.first_entry().filter(|first| first.key().0 <= end) {
             let ((at, _), (host, event)) = first.remove_entry();
             self.now = at;
-            if self.stopped == Some(host) {
+            if self.paused == Some(host) {
                 self.waiting.push((host, event));
             } else if self.hosts[host].is_alive {
-                self.happen(host, event);
+                self.handle_event(host, event);
             }
         }
         self.now = end;
     }
 
-    fn happen(&mut self, host: usize, event: Event) {
+    fn handle_event(&mut self, host: usize, event: Event) {
         match event {
             Event::Tick => {
-                self.after(10 * MS, host, Event::Tick);
-                self.step(host, Input::Tick { is_short: false });
+                self.schedule(10 * MS, host, Event::Tick);
+                self.step(host, Input::Tick { is_low_on_memory: false });
                 if self.for_shards.is_none() {
-                    self.make_copies(host);
+                    self.sync_replicas(host);
                 }
             }
             Event::Input(input) => self.step(host, input),
@@ -174,44 +175,44 @@ impl World {
 
     fn step(&mut self, host: usize, input: Input) {
         let mut out = Vec::new();
-        self.hosts[host].core.step(self.now, input, &mut out);
-        out.into_iter().for_each(|output| self.carry_out(host, output));
+        self.hosts[host].controller.step(self.now, input, &mut out);
+        out.into_iter().for_each(|output| self.handle_output(host, output));
     }
 
     fn host_of(&self, member: Member) -> Option<usize> {
-        self.hosts.iter().position(|host| host.core.me() == Some(member))
+        self.hosts.iter().position(|host| host.controller.me() == Some(member))
     }
 
-    fn are_in_touch(&self, one: usize, other: usize) -> bool {
+    fn are_connected(&self, one: usize, other: usize) -> bool {
         let is_cut = |pair| self.cut.contains(&pair);
-        let is_up = self.hosts[other].is_alive && self.stopped != Some(other);
+        let is_up = self.hosts[other].is_alive && self.paused != Some(other);
         is_up && !is_cut((one, other)) && !is_cut((other, one))
     }
 
     /// Simulates replica sync: after a random delay, a primary proposes adding its reachable
     /// transfer targets.
-    fn make_copies(&mut self, host: usize) {
-        let view = self.hosts[host].core.view();
+    fn sync_replicas(&mut self, host: usize) {
+        let view = self.hosts[host].controller.view();
         let mut proposals = Proposals::new();
         for slot in view.map.slots().filter(|&slot| view.map.slot(slot).primary == Some(view.me)) {
-            for filling in &view.map.slot(slot).filling {
-                let (who, stint) = (filling.member, filling.transfer_id);
-                if self.host_of(who).is_some_and(|other| self.are_in_touch(host, other)) {
+            for target in &view.map.slot(slot).transfer_targets {
+                let (who, transfer_id) = (target.member, target.transfer_id);
+                if self.host_of(who).is_some_and(|other| self.are_connected(host, other)) {
                     proposals
-                        .entry(Proposal::Add { who, transfer_id: stint })
+                        .entry(Proposal::Add { target: who, transfer_id })
                         .or_default()
                         .insert(slot);
                 }
             }
         }
         let as_of = view.map.idx;
-        if !proposals.is_empty() && self.prng.chance(1, self.copied_in) {
+        if !proposals.is_empty() && self.prng.chance(1, self.sync_ticks_mean) {
             self.step(host, Input::Propose { proposals, as_of });
         }
     }
 
-    fn carry_out(&mut self, host: usize, output: Output) {
-        if let (Some(kept), Output::Publish { .. } | Output::Wish { .. }) =
+    fn handle_output(&mut self, host: usize, output: Output) {
+        if let (Some(kept), Output::Publish { .. } | Output::Migrate { .. }) =
             (&mut self.for_shards, &output)
         {
             return kept.push((host, output));
@@ -219,113 +220,113 @@ impl World {
         match output {
             Output::Send { to, control } => self.send(host, to, control),
             Output::Publish { view } => {
-                let takes = self.prng.below(2 * MS);
-                self.after(takes, host, Event::Input(Input::Applied { idx: view.map.idx }));
+                let delay = self.prng.below(2 * MS);
+                self.schedule(delay, host, Event::Input(Input::Applied { idx: view.map.idx }));
             }
-            Output::Wish { wish } => {
-                let proposal = match wish.want {
-                    Want::HandOver { to } => Proposal::HandOver { to },
-                    Want::Remove { victim } => Proposal::Remove { victim },
+            Output::Migrate { order } => {
+                let proposal = match order.action {
+                    MigrationStep::HandOver { to } => Proposal::HandOver { to },
+                    MigrationStep::Remove { victim } => Proposal::Remove { victim },
                 };
-                let as_of = wish.batch.as_of;
-                let proposals = Proposals::from([(proposal, wish.batch.slots)]);
-                self.after(MS, host, Event::Input(Input::Propose { proposals, as_of }));
+                let as_of = order.batch.as_of;
+                let proposals = Proposals::from([(proposal, order.batch.slots)]);
+                self.schedule(MS, host, Event::Input(Input::Propose { proposals, as_of }));
             }
-            Output::Dial { member } => {
+            Output::Probe { member } => {
                 // Look the host up by name, since a new process may have replaced the member.
                 let record = self.map().node(member.node).expect("the node is in the map");
                 let is_there = |host: &usize| record.name == name(&format!("n{host}"));
-                let dialled = (0..self.hosts.len()).find(is_there).expect("every node has a host");
-                let (takes, outcome) = if self.are_in_touch(host, dialled) {
-                    (MS, Dialled::Answered { nonce: self.hosts[dialled].nonce })
-                } else if self.hosts[dialled].is_alive {
-                    (1000 * MS, Dialled::Silent)
+                let probed = (0..self.hosts.len()).find(is_there).expect("every node has a host");
+                let (delay, outcome) = if self.are_connected(host, probed) {
+                    (MS, ProbeOutcome::Replied { nonce: self.hosts[probed].nonce })
+                } else if self.hosts[probed].is_alive {
+                    (1000 * MS, ProbeOutcome::Unresponsive)
                 } else {
-                    (MS, Dialled::Refused)
+                    (MS, ProbeOutcome::Refused)
                 };
-                self.after(takes, host, Event::Input(Input::Dialled { member, outcome }));
+                self.schedule(delay, host, Event::Input(Input::Probed { member, outcome }));
             }
-            Output::Call { .. } => {}
+            Output::Recall { .. } => {}
             // A reply sent to a joining process can arrive after it has become a member.
-            Output::Misbehaved { from: Sender::Stranger(_) } => {}
+            Output::ProtocolViolation { from: Sender::Unregistered(_) } => {}
             Output::Superseded => {
                 self.hosts[host].is_alive = false;
                 self.superseded += 1;
             }
-            Output::Persist { .. } | Output::NameTaken | Output::Misbehaved { .. } => {
+            Output::Persist { .. } | Output::NameTaken | Output::ProtocolViolation { .. } => {
                 panic!("host {host}: {output:?}")
             }
         }
     }
 
-    fn send(&mut self, host: usize, to: To, control: Control) {
-        let Host { core, raft_id, .. } = &self.hosts[host];
-        let stranger = Sender::Stranger(host as u64);
+    fn send(&mut self, host: usize, to: Destination, control: Control) {
+        let Host { controller, raft_id, .. } = &self.hosts[host];
+        let stranger = Sender::Unregistered(host as u64);
         let (from, to) = match to {
-            To::Member(member) => {
-                (core.me().map_or(stranger, Sender::Member), self.host_of(member))
+            Destination::Member(member) => {
+                (controller.me().map_or(stranger, Sender::Member), self.host_of(member))
             }
-            To::Voter(id) => {
+            Destination::Voter(id) => {
                 let to = self.hosts.iter().position(|other| other.raft_id == id);
                 (Sender::Voter(*raft_id), to)
             }
-            To::Seeds => (stranger, (0..self.hosts.len()).find(|&seed| seed != host)),
-            To::Stranger(to) => (stranger, usize::try_from(to).ok()),
+            Destination::Seeds => (stranger, (0..self.hosts.len()).find(|&seed| seed != host)),
+            Destination::Unregistered(to) => (stranger, usize::try_from(to).ok()),
         };
         let Some(to) = to else { return };
         let soonest = self.now.after(Duration::from_nanos(MS / 10 + self.prng.below(MS)));
-        let at = self.arrives.entry((host, to)).or_default();
+        let at = self.last_delivery.entry((host, to)).or_default();
         *at = soonest.max(*at);
-        let takes = u64::try_from(at.since(self.now).as_nanos()).expect("the delay fits in a u64");
-        self.after(takes, to, Event::Control(host, from, control));
+        let delay = u64::try_from(at.since(self.now).as_nanos()).expect("the delay fits in a u64");
+        self.schedule(delay, to, Event::Control(host, from, control));
     }
 
     /// Heals all faults and delivers the delayed events first.
-    fn mend(&mut self) {
+    fn heal(&mut self) {
         self.cut.clear();
-        self.stopped = None;
+        self.paused = None;
         for (host, event) in std::mem::take(&mut self.waiting) {
-            self.after(0, host, event);
+            self.schedule(0, host, event);
         }
     }
 
-    /// Kills a host. If `is_seen`, only its process ends, so peers see their connections refused.
-    fn kill(&mut self, victim: usize, is_seen: bool) {
+    /// Kills a host. If `is_process_only`, only its process ends, so peers see their connections refused.
+    fn kill(&mut self, victim: usize, is_process_only: bool) {
         self.hosts[victim].is_alive = false;
         self.waiting.clear();
         self.events
             .retain(|_, (host, event)| *host != victim || matches!(event, Event::Control(..)));
-        let member = self.hosts[victim].core.me().expect("the host is registered");
-        for host in (0..self.hosts.len()).filter(|_| is_seen) {
+        let member = self.hosts[victim].controller.me().expect("the host is registered");
+        for host in (0..self.hosts.len()).filter(|_| is_process_only) {
             if !self.cut.contains(&(victim, host)) {
-                self.after(MS, host, Event::Input(Input::Refused { member }));
+                self.schedule(MS, host, Event::Input(Input::Refused { member }));
             }
         }
     }
 
     /// Restarts a host's process. The `late` messages of its predecessor are still delivered.
-    fn revive(&mut self, host: usize, late: Vec<(usize, Event)>) {
+    fn restart(&mut self, host: usize, late: Vec<(usize, Event)>) {
         let raft_id = 100 + host as u64;
         let (now, nonce, nonce_seed) = (self.now, u128::from(raft_id), self.prng.next_u64());
-        let core = Controller::join(now, identity(host, (nonce, raft_id), nonce_seed));
-        self.hosts[host] = Host { core, nonce, raft_id: RaftId(raft_id), is_alive: true };
-        self.after(0, host, Event::Tick);
+        let controller = Controller::join(now, identity(host, (nonce, raft_id), nonce_seed));
+        self.hosts[host] = Host { controller, nonce, raft_id: RaftId(raft_id), is_alive: true };
+        self.schedule(0, host, Event::Tick);
         for (to, event) in late {
-            let takes = self.prng.below(1000 * MS);
-            self.after(takes, to, event);
+            let delay = self.prng.below(1000 * MS);
+            self.schedule(delay, to, event);
         }
     }
 
     /// Kills a host or just its process, and asserts that the cluster recovers.
-    fn loses(&mut self, victim: usize) {
-        let dead = self.hosts[victim].core.me().expect("the host is registered");
-        let is_seen = self.prng.chance(1, 2);
-        self.kill(victim, is_seen);
-        self.goes_on_without(dead);
+    fn kill_and_check(&mut self, victim: usize) {
+        let dead = self.hosts[victim].controller.me().expect("the host is registered");
+        let is_process_only = self.prng.chance(1, 2);
+        self.kill(victim, is_process_only);
+        self.assert_recovers_without(dead);
     }
 
     /// Asserts that every slot survives the death of `dead` and fails over to another member.
-    fn goes_on_without(&mut self, dead: Member) {
+    fn assert_recovers_without(&mut self, dead: Member) {
         self.run(5000);
         for slot in self.map().slots() {
             let config = self.map().slot(slot);
@@ -336,18 +337,18 @@ impl World {
         assert_eq!(self.superseded, 0, "no live node may be declared dead");
     }
 
-    /// Partitions `host`, in both directions, from all hosts except those in `company`.
-    fn keep_with(&mut self, host: usize, company: &[usize]) {
+    /// Partitions `host`, in both directions, from all hosts except those in `reachable`.
+    fn partition(&mut self, host: usize, reachable: &[usize]) {
         self.cut.retain(|&(one, other)| one != host && other != host);
-        for other in (0..self.hosts.len()).filter(|other| !company.contains(other)) {
+        for other in (0..self.hosts.len()).filter(|other| !reachable.contains(other)) {
             self.cut.extend([(host, other), (other, host)]);
         }
         let waiting = std::mem::take(&mut self.waiting);
-        waiting.into_iter().for_each(|(to, event)| self.after(0, to, event));
+        waiting.into_iter().for_each(|(to, event)| self.schedule(0, to, event));
     }
 
     fn leader(&self) -> Option<usize> {
-        let leads = |host: &Host| host.core.log().is_some_and(|log| log.is_established());
+        let leads = |host: &Host| host.controller.log().is_some_and(|log| log.is_established());
         self.hosts.iter().position(leads)
     }
 
@@ -357,13 +358,13 @@ impl World {
 
     /// Pauses a node, or cuts its links to two or more of its heartbeat peers in one or both
     /// directions.
-    fn sicken(&mut self, sick: usize) {
+    fn inject_partial_failure(&mut self, faulty: usize) {
         let kind = self.prng.below(4);
         if kind == 3 {
-            self.stopped = Some(sick);
+            self.paused = Some(faulty);
             return;
         }
-        let me = self.hosts[sick].core.me().expect("the host is registered");
+        let me = self.hosts[faulty].controller.me().expect("the host is registered");
         let peers = neighbors::peers(self.map(), me);
         let mut others: Vec<usize> =
             peers.into_iter().filter_map(|member| self.host_of(member)).collect();
@@ -374,10 +375,10 @@ impl World {
         }
         for other in others {
             if kind != 0 {
-                self.cut.insert((other, sick));
+                self.cut.insert((other, faulty));
             }
             if kind != 1 {
-                self.cut.insert((sick, other));
+                self.cut.insert((faulty, other));
             }
         }
     }
@@ -394,62 +395,67 @@ fn identity(host: usize, (nonce, raft_id): (u128, u64), seed: u64) -> Identity {
 
 /// Scenario: a node fails partially several times, each about as long as detection takes, and then
 /// dies. Syncs may be slow, and the process may restart immediately.
-fn falls_sick_again_and_dies(seed: u64) {
+fn repeated_partial_failure_then_death(seed: u64) {
     let nodes = 3 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
-    world.copied_in = [4, 40, 400][world.below(3)];
+    world.sync_ticks_mean = [4, 40, 400][world.below(3)];
     let any = world.below(nodes);
     let leader = world.leader().filter(|_| world.prng.chance(2, 3));
-    let sick = leader.unwrap_or(any);
+    let faulty = leader.unwrap_or(any);
     for _ in 0..=world.below(3) {
-        world.mend();
-        let well_for = world.prng.below(300);
-        world.run(well_for);
-        world.sicken(sick);
-        let sick_for = 200 + world.prng.below(600);
-        world.run(sick_for);
+        world.heal();
+        let healthy_ms = world.prng.below(300);
+        world.run(healthy_ms);
+        world.inject_partial_failure(faulty);
+        let faulty_ms = 200 + world.prng.below(600);
+        world.run(faulty_ms);
     }
     if world.prng.chance(1, 2) {
-        world.mend();
-        let well_for = world.prng.below(400);
-        world.run(well_for);
+        world.heal();
+        let healthy_ms = world.prng.below(400);
+        world.run(healthy_ms);
     }
-    let dead = world.hosts[sick].core.me().expect("the host is registered");
+    let dead = world.hosts[faulty].controller.me().expect("the host is registered");
     let late = std::mem::take(&mut world.waiting);
-    let is_seen = world.prng.chance(1, 2);
-    world.kill(sick, is_seen);
+    let is_process_only = world.prng.chance(1, 2);
+    world.kill(faulty, is_process_only);
     if world.prng.chance(1, 2) {
-        world.mend();
-        let late = late.into_iter().filter(|(to, _)| *to != sick).collect();
-        world.revive(sick, late);
+        world.heal();
+        let late = late.into_iter().filter(|(to, _)| *to != faulty).collect();
+        world.restart(faulty, late);
     }
-    world.goes_on_without(dead);
+    world.assert_recovers_without(dead);
 }
 
 /// Scenario: more nodes become unresponsive at once than may be declared dead without an operator.
 /// They then return one at a time.
-fn many_are_silent_together(seed: u64) {
+fn many_nodes_are_unresponsive(seed: u64) {
     let nodes = 5;
     let mut world = World::new(seed, nodes);
     // Partition all non-voters and, for half of the seeds, one voter.
-    let voters =
-        world.hosts[0].core.log().expect("the first node has a log").membership().voters.clone();
+    let voters = world.hosts[0]
+        .controller
+        .log()
+        .expect("the first node has a log")
+        .membership()
+        .voters
+        .clone();
     let votes = |host: &usize| voters.contains(&world.hosts[*host].raft_id);
-    let mut silent: Vec<usize> = (0..nodes).filter(|host| !votes(host)).collect();
-    silent.extend((0..nodes).find(votes).filter(|_| seed.is_multiple_of(2)));
-    let mut rest: Vec<usize> = (0..nodes).filter(|host| !silent.contains(host)).collect();
+    let mut unresponsive: Vec<usize> = (0..nodes).filter(|host| !votes(host)).collect();
+    unresponsive.extend((0..nodes).find(votes).filter(|_| seed.is_multiple_of(2)));
+    let mut rest: Vec<usize> = (0..nodes).filter(|host| !unresponsive.contains(host)).collect();
     assert!(
-        silent.len() > (nodes / 3).max(1),
+        unresponsive.len() > (nodes / 3).max(1),
         "the partition exceeds the limit for automatic removal"
     );
-    for &host in &silent {
-        world.keep_with(host, &silent);
+    for &host in &unresponsive {
+        world.partition(host, &unresponsive);
     }
-    let silent_for = 16_000 + world.prng.below(4000);
-    world.run(silent_for);
-    while let Some(host) = silent.pop() {
+    let unresponsive_ms = 16_000 + world.prng.below(4000);
+    world.run(unresponsive_ms);
+    while let Some(host) = unresponsive.pop() {
         rest.push(host);
-        world.keep_with(host, &rest);
+        world.partition(host, &rest);
         let pause = world.prng.below(4000);
         world.run(pause);
     }
@@ -458,48 +464,48 @@ fn many_are_silent_together(seed: u64) {
 }
 
 #[test]
-fn many_that_are_silent_together_are_members_still() {
-    (0..30).for_each(many_are_silent_together);
+fn many_unresponsive_nodes_are_not_declared_dead() {
+    (0..30).for_each(many_nodes_are_unresponsive);
 }
 
 /// Scenario: the leader of two nodes is paused, possibly for longer than it takes to declare a node
 /// dead.
-fn the_leader_stands_still(seed: u64) {
+fn leader_is_paused(seed: u64) {
     let mut world = World::new(seed, 2);
-    world.stopped = world.leader();
-    let still_for = world.prng.below(30_000);
-    world.run(still_for);
-    world.mend();
+    world.paused = world.leader();
+    let paused_ms = world.prng.below(30_000);
+    world.run(paused_ms);
+    world.heal();
     world.run(5000);
     assert_eq!(world.superseded, 0, "the follower must not be declared dead");
 }
 
 /// Scenario: a node, usually the leader, has a permanent partial failure. Soon, all replicas of
 /// each slot must be able to reach each other.
-fn stays_sick(seed: u64) {
+fn permanent_partial_failure(seed: u64) {
     let nodes = 4 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     let any = world.below(nodes);
     let leader = world.leader().filter(|_| world.prng.chance(3, 4));
-    world.sicken(leader.unwrap_or(any));
+    world.inject_partial_failure(leader.unwrap_or(any));
     world.run(5000);
     let map = world.map();
     for slot in map.slots() {
         let hosts: Vec<Option<usize>> =
             map.slot(slot).isr.iter().map(|&member| world.host_of(member)).collect();
-        let are_in_touch = hosts.iter().all(|&one| {
+        let are_connected = hosts.iter().all(|&one| {
             hosts.iter().all(|&other| {
-                one.zip(other).is_some_and(|(one, other)| world.are_in_touch(one, other))
+                one.zip(other).is_some_and(|(one, other)| world.are_connected(one, other))
             })
         });
         let config = map.slot(slot);
         let is_there = config.primary.is_some() && config.generation == Generation(1);
-        assert!(is_there && are_in_touch, "{slot:?}: {config:?}");
+        assert!(is_there && are_connected, "{slot:?}: {config:?}");
     }
 }
 
 /// Scenario: a node dies after a while and restarts as a new incarnation.
-fn somebody_comes_back(seed: u64) {
+fn node_restarts(seed: u64) {
     let nodes = 2 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     let pause = world.prng.below(20_000);
@@ -507,50 +513,50 @@ fn somebody_comes_back(seed: u64) {
     let leader = world.leader().expect("a healthy cluster has a leader");
     let others: Vec<usize> = (0..nodes).filter(|&host| host != leader).collect();
     let who = others[world.below(others.len())];
-    let is_seen = world.prng.chance(1, 2);
-    world.kill(who, is_seen);
+    let is_process_only = world.prng.chance(1, 2);
+    world.kill(who, is_process_only);
     let gone_for = world.prng.below(1000);
     world.run(gone_for);
-    world.revive(who, Vec::new());
+    world.restart(who, Vec::new());
     world.run(5000);
     assert_eq!(world.superseded, 0, "a newly registered node must not be declared dead");
     assert_eq!(world.map().members().count(), nodes);
 }
 
 /// Scenario: the leader fails partially and dies just as that is detected. Syncs are slow.
-fn the_leader_dies_when_it_is_noticed(seed: u64) {
+fn leader_dies_during_detection(seed: u64) {
     let mut world = World::new(seed, 5);
-    world.copied_in = 400;
+    world.sync_ticks_mean = 400;
     let leader = world.leader().expect("a healthy cluster has a leader");
-    world.sicken(leader);
+    world.inject_partial_failure(leader);
     let noticed = 450 + world.prng.below(250);
     world.run(noticed);
-    let dead = world.hosts[leader].core.me().expect("the host is registered");
-    let is_seen = world.prng.chance(1, 2);
-    world.kill(leader, is_seen);
-    world.goes_on_without(dead);
+    let dead = world.hosts[leader].controller.me().expect("the host is registered");
+    let is_process_only = world.prng.chance(1, 2);
+    world.kill(leader, is_process_only);
+    world.assert_recovers_without(dead);
 }
 
 /// Scenario: the non-voter of two nodes stops receiving messages and then dies.
-fn one_of_two_is_deaf_and_dies(seed: u64) {
+fn follower_stops_receiving_then_dies(seed: u64) {
     let mut world = World::new(seed, 2);
-    let well_for = 500 + world.prng.below(500);
-    world.run(well_for);
+    let healthy_ms = 500 + world.prng.below(500);
+    world.run(healthy_ms);
     world.cut.insert((0, 1));
     let deaf_for = world.prng.below(2500);
     world.run(deaf_for);
-    world.loses(1);
+    world.kill_and_check(1);
 }
 
 /// Scenario: the leader stops receiving from two peers, losing the second before it suspects the
 /// first, and then dies. Syncs are slow.
-fn the_leader_falls_sick_link_by_link(seed: u64) {
+fn leader_loses_links_one_by_one(seed: u64) {
     let nodes = 4 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     world.run(1000);
-    world.copied_in = 400;
+    world.sync_ticks_mean = 400;
     let leader = world.leader().expect("a healthy cluster has a leader");
-    let me = world.hosts[leader].core.me().expect("the host is registered");
+    let me = world.hosts[leader].controller.me().expect("the host is registered");
     let mut peers: Vec<usize> =
         neighbors::peers(world.map(), me).into_iter().filter_map(|it| world.host_of(it)).collect();
     for ms_max in [400, 1500] {
@@ -559,49 +565,49 @@ fn the_leader_falls_sick_link_by_link(seed: u64) {
         let ms = world.prng.below(ms_max);
         world.run(ms);
     }
-    world.loses(leader);
+    world.kill_and_check(leader);
 }
 
 /// Scenario: a node fails partially and then dies. The seed selects the node, the fault, its
 /// duration and the kind of death.
-fn falls_sick_and_dies(seed: u64) {
+fn partial_failure_then_death(seed: u64) {
     let nodes = 3 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     let any = world.below(nodes);
     let leader = world.leader().filter(|_| seed.is_multiple_of(2));
-    let sick = leader.unwrap_or(any);
-    world.sicken(sick);
-    let sick_for = world.prng.below(2500);
-    world.run(sick_for);
+    let faulty = leader.unwrap_or(any);
+    world.inject_partial_failure(faulty);
+    let faulty_ms = world.prng.below(2500);
+    world.run(faulty_ms);
     if world.prng.chance(1, 2) {
-        world.mend();
-        let well_for = world.prng.below(400);
-        world.run(well_for);
+        world.heal();
+        let healthy_ms = world.prng.below(400);
+        world.run(healthy_ms);
     }
-    let is_seen = world.prng.chance(1, 2);
-    let dead = world.hosts[sick].core.me().expect("the host is registered");
-    world.kill(sick, is_seen);
-    world.goes_on_without(dead);
+    let is_process_only = world.prng.chance(1, 2);
+    let dead = world.hosts[faulty].controller.me().expect("the host is registered");
+    world.kill(faulty, is_process_only);
+    world.assert_recovers_without(dead);
 }
 
 #[test]
-fn a_sick_node_that_dies_takes_no_slot_with_it() {
-    (0..30).for_each(falls_sick_and_dies);
-    (0..30).for_each(falls_sick_again_and_dies);
-    (0..30).for_each(one_of_two_is_deaf_and_dies);
-    (0..30).for_each(the_leader_falls_sick_link_by_link);
-    (0..30).for_each(the_leader_dies_when_it_is_noticed);
+fn partial_failure_then_death_loses_no_slot() {
+    (0..30).for_each(partial_failure_then_death);
+    (0..30).for_each(repeated_partial_failure_then_death);
+    (0..30).for_each(follower_stops_receiving_then_dies);
+    (0..30).for_each(leader_loses_links_one_by_one);
+    (0..30).for_each(leader_dies_during_detection);
 }
 
 #[test]
-fn a_node_that_stays_sick_keeps_no_slot_from_being_served() {
-    (0..30).for_each(stays_sick);
+fn slots_stay_available_under_permanent_partial_failure() {
+    (0..30).for_each(permanent_partial_failure);
 }
 
 #[test]
-fn nobody_is_dead_who_was_not_silent() {
-    (0..30).for_each(the_leader_stands_still);
-    (0..30).for_each(somebody_comes_back);
+fn responsive_nodes_are_never_declared_dead() {
+    (0..30).for_each(leader_is_paused);
+    (0..30).for_each(node_restarts);
 }
 
 /// Disabling any one of these rules must fail at least one of many seeds.
@@ -611,16 +617,16 @@ fn each_rule_is_missed_when_a_node_falls_sick_and_dies() {
     use ringhold_cluster::testing::mutants::{Rule, fails_within};
 
     for rule in [Rule::Arbitration, Rule::RoundTrip, Rule::ElectionHold] {
-        fails_within(1000, rule, falls_sick_and_dies);
+        fails_within(1000, rule, partial_failure_then_death);
     }
-    fails_within(1000, Rule::ElectionHold, the_leader_dies_when_it_is_noticed);
-    fails_within(1000, Rule::AccusationLapse, falls_sick_again_and_dies);
-    fails_within(1000, Rule::RightToAccuse, one_of_two_is_deaf_and_dies);
-    fails_within(1000, Rule::LeaderHold, the_leader_falls_sick_link_by_link);
-    fails_within(1000, Rule::Abdication, stays_sick);
-    fails_within(1000, Rule::LateLeader, the_leader_stands_still);
-    fails_within(1000, Rule::ClocksAfresh, somebody_comes_back);
+    fails_within(1000, Rule::ElectionHold, leader_dies_during_detection);
+    fails_within(1000, Rule::AccusationLapse, repeated_partial_failure_then_death);
+    fails_within(1000, Rule::RightToAccuse, follower_stops_receiving_then_dies);
+    fails_within(1000, Rule::LeaderHold, leader_loses_links_one_by_one);
+    fails_within(1000, Rule::Abdication, permanent_partial_failure);
+    fails_within(1000, Rule::LateLeader, leader_is_paused);
+    fails_within(1000, Rule::ClocksAfresh, node_restarts);
     for rule in [Rule::ManySilent, Rule::SilenceAfresh] {
-        fails_within(1000, rule, many_are_silent_together);
+        fails_within(1000, rule, many_nodes_are_unresponsive);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Next, Presence, next};
+use super::{ElectionStep, Presence, next};
 
 const NODES: usize = 3;
 
@@ -10,12 +10,12 @@ const NODES: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Off,
-    Asking {
+    Querying {
         is_candidate: bool,
     },
     /// The node has decided to bootstrap, but other nodes cannot see that yet.
-    Founding,
-    Founded,
+    Bootstrapping,
+    Bootstrapped,
     Joined,
 }
 
@@ -33,19 +33,19 @@ fn step(world: &World, idx: usize) -> Option<World> {
     let mut after = *world;
     let node = &mut after[idx];
     match node.stage {
-        Stage::Off => node.stage = Stage::Asking { is_candidate: false },
-        Stage::Founding => node.stage = Stage::Founded,
-        Stage::Founded | Stage::Joined => return None,
-        Stage::Asking { is_candidate } => {
+        Stage::Off => node.stage = Stage::Querying { is_candidate: false },
+        Stage::Bootstrapping => node.stage = Stage::Bootstrapped,
+        Stage::Bootstrapped | Stage::Joined => return None,
+        Stage::Querying { is_candidate } => {
             let other = (0..NODES).find(|&other| other != idx && node.heard[other].is_none());
             if let Some(other) = other {
                 let starting =
                     |is_candidate| Presence::Starting { rank: other as u128, is_candidate };
                 node.heard[other] = Some(match world[other].stage {
                     Stage::Off => Presence::Absent,
-                    Stage::Asking { is_candidate } => starting(is_candidate),
-                    Stage::Founding => starting(true),
-                    Stage::Joined | Stage::Founded => {
+                    Stage::Querying { is_candidate } => starting(is_candidate),
+                    Stage::Bootstrapping => starting(true),
+                    Stage::Joined | Stage::Bootstrapped => {
                         node.stage = Stage::Joined;
                         return Some(after);
                     }
@@ -55,9 +55,9 @@ fn step(world: &World, idx: usize) -> Option<World> {
             let others: Vec<Presence> = node.heard.iter().flatten().copied().collect();
             node.heard = [None; NODES];
             node.stage = match next(idx as u128, is_candidate, &others) {
-                Next::Wait => Stage::Asking { is_candidate: false },
-                Next::Stand => Stage::Asking { is_candidate: true },
-                Next::Found => Stage::Founding,
+                ElectionStep::Wait => Stage::Querying { is_candidate: false },
+                ElectionStep::Campaign => Stage::Querying { is_candidate: true },
+                ElectionStep::Bootstrap => Stage::Bootstrapping,
             };
         }
     }
@@ -65,15 +65,16 @@ fn step(world: &World, idx: usize) -> Option<World> {
 }
 
 #[test]
-fn nodes_that_start_together_found_one_cluster_in_every_order() {
+fn at_most_one_node_bootstraps_in_every_interleaving() {
     let off = Node { stage: Stage::Off, heard: [None; NODES] };
     let mut seen = BTreeSet::from([[off; NODES]]);
     let mut left = vec![[off; NODES]];
     let mut ends = 0;
     while let Some(world) = left.pop() {
-        let founders =
-            world.iter().filter(|it| matches!(it.stage, Stage::Founding | Stage::Founded));
-        assert!(founders.count() <= 1, "{world:#?}");
+        let bootstrappers = world
+            .iter()
+            .filter(|it| matches!(it.stage, Stage::Bootstrapping | Stage::Bootstrapped));
+        assert!(bootstrappers.count() <= 1, "{world:#?}");
         let nexts: Vec<World> = (0..NODES).filter_map(|idx| step(&world, idx)).collect();
         ends += usize::from(nexts.is_empty());
         left.extend(nexts.into_iter().filter(|next| seen.insert(*next)));
@@ -82,13 +83,13 @@ fn nodes_that_start_together_found_one_cluster_in_every_order() {
 }
 
 #[test]
-fn who_cannot_found_a_cluster_is_not_waited_for() {
+fn election_does_not_wait_for_nodes_that_cannot_bootstrap() {
     let joining = Presence::Starting { rank: u128::MAX, is_candidate: false };
-    assert_eq!(next(7, false, &[joining, Presence::Absent]), Next::Stand);
-    assert_eq!(next(7, true, &[joining, Presence::Absent]), Next::Found);
+    assert_eq!(next(7, false, &[joining, Presence::Absent]), ElectionStep::Campaign);
+    assert_eq!(next(7, true, &[joining, Presence::Absent]), ElectionStep::Bootstrap);
     assert_eq!(
-        next(7, true, &[Presence::Silent]),
-        Next::Stand,
+        next(7, true, &[Presence::Unresponsive]),
+        ElectionStep::Campaign,
         "an unresponsive node may be bootstrapping"
     );
 }

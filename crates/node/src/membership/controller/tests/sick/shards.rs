@@ -11,8 +11,8 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::replication::{
-    Additions, Event, Executed, Kept, Outbox, Proposals, Refused, Release, Replicas, SlotStore,
-    Ticket,
+    Additions, ApplyError, Event, Executed, Outbox, Proposals, Release, Replicas, SlotStore,
+    StoreRole, Ticket,
 };
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
@@ -32,8 +32,9 @@ impl Numbers {
 }
 
 impl SlotStore for Numbers {
-    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), Refused> {
-        self.0[slot.index()] = u64::from_le_bytes(*effect.first_chunk().ok_or(Refused::Malformed)?);
+    fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
+        self.0[slot.index()] =
+            u64::from_le_bytes(*effect.first_chunk().ok_or(ApplyError::Malformed)?);
         Ok(())
     }
 
@@ -41,7 +42,7 @@ impl SlotStore for Numbers {
         self.0[slot.index()] = 0;
     }
 
-    fn set_kept(&mut self, _slot: Slot, _kept: Kept) {}
+    fn set_role(&mut self, _slot: Slot, _kept: StoreRole) {}
 
     fn scan(
         &mut self,
@@ -76,7 +77,7 @@ impl Shard {
                 continue;
             }
             let value = self.store.0[slot.index()];
-            if self.replicas.may_tell(slot, now, 1) {
+            if self.replicas.may_reply_now(slot, now, 1) {
                 assert!(value >= acknowledged.0[slot.index()], "a read of {slot:?} is stale");
             }
             // Write only once per epoch, because a pending write would block reads.
@@ -109,7 +110,7 @@ struct Sharded {
 impl Sharded {
     fn new(seed: u64) -> Self {
         let world = World::start(seed, NODES, Some(Vec::new()));
-        let unknown = world.hosts[1].core.view();
+        let unknown = world.hosts[1].controller.view();
         let shard = |idx| Shard {
             replicas: Replicas::new(Arc::clone(unknown), idx, SHARDS),
             store: Numbers::default(),
@@ -124,18 +125,18 @@ impl Sharded {
         for _ in 0..ms / 10 {
             self.world.run(10);
             for (host, output) in self.world.for_shards.replace(Vec::new()).unwrap_or_default() {
-                self.hand_out(host, &output);
+                self.deliver_to_shards(host, &output);
             }
             for host in 0..NODES {
                 for idx in 0..SHARDS {
                     self.tick(host, idx);
-                    self.carry_out(host, idx);
+                    self.handle_outputs(host, idx);
                 }
             }
         }
     }
 
-    fn hand_out(&mut self, host: usize, output: &Output) {
+    fn deliver_to_shards(&mut self, host: usize, output: &Output) {
         if let Output::Publish { view } = output {
             for shard in &mut self.shards[host] {
                 let lag_ms = self.world.prng.below(2) * self.world.prng.below(self.lag_ms);
@@ -144,12 +145,12 @@ impl Sharded {
                     Arc::clone(view),
                 ));
             }
-        } else if let Output::Wish { wish } = output {
-            for slot in wish.batch.slots.iter() {
+        } else if let Output::Migrate { order } = output {
+            for slot in order.batch.slots.iter() {
                 let replicas = &mut self.shards[host][slot.index() % SHARDS].replicas;
                 let ver = replicas.view().map.slot(slot).ver;
-                if ver <= wish.batch.as_of {
-                    replicas.want(slot, ver, wish.want);
+                if ver <= order.batch.as_of {
+                    replicas.request_migration_step(slot, ver, order.action);
                 }
             }
         }
@@ -171,7 +172,7 @@ impl Sharded {
         self.world.step(host, Input::Applied { idx: applied.expect("the node has shards") });
     }
 
-    fn carry_out(&mut self, host: usize, idx: usize) {
+    fn handle_outputs(&mut self, host: usize, idx: usize) {
         let from = self.shards[host][idx].replicas.view().me;
         let Outbox { messages, events } = std::mem::take(&mut self.shards[host][idx].out);
         for (to, message) in messages {
@@ -200,11 +201,11 @@ fn shards_lag_behind_the_map(seed: u64) {
         sharded.lag_ms = 1;
         sharded.run(3000);
         sharded.lag_ms = [100, 400, 1000][sharded.world.below(3)];
-        let sick = sharded.world.below(NODES);
-        sharded.world.keep_with(sick, &[sick]);
+        let faulty = sharded.world.below(NODES);
+        sharded.world.partition(faulty, &[faulty]);
         let cut_for = 400 + sharded.world.prng.below(600);
         sharded.run(cut_for);
-        sharded.world.mend();
+        sharded.world.heal();
         sharded.run(1500);
     }
     assert!(sharded.acknowledged.0.iter().all(|&value| value > 0), "each slot was written");
