@@ -23,7 +23,7 @@ use ringhold_types::slot::Slot;
 use serde_json::{Value, json};
 
 use crate::client::{Client, Protocol};
-use crate::record::{self, log_progress, median, verdict};
+use crate::report::{self, log_progress, median, verdict};
 use crate::servers::build;
 
 const KEYS: usize = 20_000;
@@ -91,7 +91,7 @@ pub(crate) fn run(root: &Path, part: Option<&str>) -> anyhow::Result<()> {
     }
     let topic = part.map_or_else(|| "balance".to_owned(), |part| format!("balance-{part}"));
     let flags = part.map_or_else(String::new, |part| format!(" --part {part}"));
-    record::write(
+    report::write(
         root,
         (&topic, "Balance"),
         &format!("cargo xtask bench balance{flags}"),

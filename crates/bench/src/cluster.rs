@@ -13,7 +13,7 @@ use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::Cluster;
 use serde_json::{Value, json};
 
-use crate::record::{self, log_progress, median, verdict};
+use crate::report::{self, log_progress, median, verdict};
 use crate::servers::build;
 
 const PARTS: [&str; 4] = ["set", "move", "latency", "map"];
@@ -50,7 +50,7 @@ impl<'a> Plan<'a> {
 pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
     let binary = build(root)?;
     let (mut text, mut figures) = (String::new(), json!({}));
-    let before = record::cpu_ticks()?;
+    let before = report::cpu_ticks()?;
     for name in PARTS {
         if plan.part.is_some_and(|part| part != name) {
             continue;
@@ -64,13 +64,13 @@ pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
         text.push_str(&page);
         figures[name] = value;
     }
-    let after = record::cpu_ticks()?;
+    let after = report::cpu_ticks()?;
     let stolen = 100.0 * (after[1] - before[1]) as f64 / (after[0] - before[0]) as f64;
     writeln!(text, "CPU steal time: {stolen:.1} %.")?;
     let part = plan.part.map_or_else(String::new, |part| format!(" --part {part}"));
     let command = format!("cargo xtask bench cluster{part} --rounds {}", plan.rounds);
     let topic = plan.part.map_or_else(|| "cluster".to_owned(), |part| format!("cluster-{part}"));
-    record::write(root, (&topic, "Cluster"), &command, &text, &figures)
+    report::write(root, (&topic, "Cluster"), &command, &text, &figures)
 }
 
 /// Starts three nodes with the balancer paused. It would otherwise move slots in response to noise

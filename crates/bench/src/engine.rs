@@ -16,7 +16,7 @@ use anyhow::{Context, bail, ensure};
 use ringhold_store::shard::WorkCounters;
 use serde_json::json;
 
-use crate::record;
+use crate::report;
 
 /// Default key length in bytes.
 const KEY_LEN: usize = 32;
@@ -85,7 +85,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
         plan.operations, plan.rounds
     );
     let topic = plan.part.map_or_else(|| "engine".to_owned(), |part| format!("engine-{part}"));
-    record::write(root, (&topic, "Engine"), &command, &text, &figures)
+    report::write(root, (&topic, "Engine"), &command, &text, &figures)
 }
 
 /// The maximum work done by any single call.

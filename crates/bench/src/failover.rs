@@ -13,7 +13,7 @@ use ringhold_blackbox::cluster::Role;
 use ringhold_blackbox::trial::{Fault, Round, Trial};
 use serde_json::{Value, json};
 
-use crate::record::{self, log_progress, verdict};
+use crate::report::{self, log_progress, verdict};
 use crate::servers::build;
 
 /// Number of keys. Each key has two clients.
@@ -110,7 +110,7 @@ pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
     let binary = build(root)?;
     let mut trial = Trial::start(&binary, KEYS, plan.fault(0)?.needs_network())?;
     let mut figures = json!({});
-    let before = record::cpu_ticks()?;
+    let before = report::cpu_ticks()?;
     for number in 0..plan.rounds {
         let victim = number % 3;
         let round = trial.round(victim, plan.fault(number)?)?;
@@ -118,15 +118,15 @@ pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
         log_progress(&format!("round {}: node {victim}: longest wait {longest:?}", number + 1))?;
         add(&mut figures, &summary(&round));
     }
-    let after = record::cpu_ticks()?;
+    let after = report::cpu_ticks()?;
     add(&mut figures, &json!({ "ticks": after[0] - before[0], "stolen": after[1] - before[1] }));
     let topic = format!("failover-{}", plan.fault);
-    if let Some(earlier) = record::earlier_figures(root, &topic)? {
+    if let Some(earlier) = report::earlier_figures(root, &topic)? {
         add(&mut figures, &earlier);
     }
     let command =
         format!("cargo xtask bench failover --rounds {} --fault {}", figures["rounds"], plan.fault);
-    record::write(root, (&topic, "Failover"), &command, &page(plan, &figures)?, &figures)
+    report::write(root, (&topic, "Failover"), &command, &page(plan, &figures)?, &figures)
 }
 
 fn summary(round: &Round) -> Value {

@@ -11,7 +11,7 @@ mod engine;
 mod policies;
 pub(crate) mod requests;
 pub(crate) mod servers;
-mod tiny;
+mod tiny_lfu;
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use engine::Engine;
 use policies::{Cache, Lru, S3Fifo, Variant};
 use requests::{Replay, Requests, value_len};
-use tiny::TinyLfu;
+use tiny_lfu::TinyLfu;
 
 /// Names of the caches, in column order.
 const NAMES: [&str; 5] = ["engine", "simulator", "S3-FIFO", "W-TinyLFU", "LRU"];

@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::client::{Client, pipelined};
-use crate::record::{self, log_progress, median, verdict};
+use crate::report::{self, log_progress, median, verdict};
 use crate::servers::{Program, Server, build};
 
 const ACTIVE: usize = 50;
@@ -71,7 +71,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
         figures.push(measure(program, &binary, plan, &mut text)?);
     }
     let command = format!("cargo xtask bench idle --rounds {} --rate {}", plan.rounds, plan.rate);
-    record::write(root, ("idle", "Idle connections"), &command, &text, &json!(figures))
+    report::write(root, ("idle", "Idle connections"), &command, &text, &json!(figures))
 }
 
 /// Measures one server, appends its table row to `text` and returns its figures.

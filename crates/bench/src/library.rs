@@ -24,7 +24,7 @@ use tokio::runtime::Runtime;
 
 use self::callers::{CALLERS, Callers, PROCESSES};
 use crate::clock::{now, thread_time, wait};
-use crate::record::{self, log_progress, median, verdict};
+use crate::report::{self, log_progress, median, verdict};
 use crate::servers::{Server, build, free_port};
 
 /// Number of requests in flight. The load generator spreads the same number over four connections.
@@ -81,7 +81,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let Plan { rounds, fills, kills } = plan;
     let command =
         format!("cargo xtask bench library --rounds {rounds} --fills {fills} --kills {kills}");
-    record::write(root, ("library", "Client library"), &command, &text, &figures)
+    report::write(root, ("library", "Client library"), &command, &text, &figures)
 }
 
 /// The text and figures of the report being built.

@@ -2,7 +2,6 @@
 //! Reports are written to `target/bench`.
 
 mod balance;
-mod beside;
 mod client;
 mod clock;
 mod cluster;
@@ -15,7 +14,8 @@ mod memory;
 mod operations;
 mod peers;
 mod placement;
-mod record;
+mod redis_failover;
+mod report;
 mod servers;
 mod shards;
 mod transports;
@@ -60,7 +60,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
     match *args {
         ["peers", ref flags @ ..] => bench_peers(&root, flags)?,
         ["engine", ref flags @ ..] => engine::run(&root, engine::Plan::parse(flags)?)?,
-        ["beside"] => beside::run(&root)?,
+        ["beside"] => redis_failover::run(&root)?,
         ["balance", ref flags @ ..] => balance::run(&root, balance::parse(flags)?)?,
         ["cluster", ref flags @ ..] => cluster::run(&root, &cluster::Plan::parse(flags)?)?,
         ["failover", ref flags @ ..] => failover::run(&root, failover::Plan::parse(flags)?)?,

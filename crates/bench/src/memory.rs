@@ -25,7 +25,7 @@ use ringhold_types::prng::Prng;
 use serde_json::{Value, json};
 
 use crate::client::{Client, pipelined};
-use crate::record::{self, log_progress, verdict};
+use crate::report::{self, log_progress, verdict};
 use crate::servers::{Program, build};
 
 /// Key length in bytes.
@@ -101,7 +101,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
         plan.entries, plan.rounds
     );
     let name = if plan.lens == Lengths::Same { "memory-same" } else { "memory" };
-    record::write(root, (name, "Memory"), &command, &text, &figures)
+    report::write(root, (name, "Memory"), &command, &text, &figures)
 }
 
 /// Resident memory measurements of one server, in bytes.

@@ -9,7 +9,7 @@ use ringhold_blackbox::operations::{Change, MOVED_REPLICAS_MIN};
 use ringhold_blackbox::trial::Trial;
 use serde_json::json;
 
-use crate::record::{self, verdict};
+use crate::report::{self, verdict};
 use crate::servers::build;
 
 /// Number of keys. Each key has two clients.
@@ -47,7 +47,7 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
     for _ in 0..rounds {
         for ((change, name), outcomes) in CHANGES.iter().zip(&mut outcomes) {
             let outcome = trial.change(*change)?;
-            record::log_progress(&format!("{name}: {outcome:?}"))?;
+            report::log_progress(&format!("{name}: {outcome:?}"))?;
             outcomes.push(outcome);
         }
     }
@@ -85,5 +85,5 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
             "took_ms": u64::try_from(took)?, "moved": moved });
     }
     let command = format!("cargo xtask bench operations --rounds {rounds}");
-    record::write(root, ("operations", "Planned changes"), &command, &text, &figures)
+    report::write(root, ("operations", "Planned changes"), &command, &text, &figures)
 }

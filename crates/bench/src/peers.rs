@@ -17,7 +17,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use crate::record;
+use crate::report;
 use crate::servers::{Server, build, free_port, require};
 
 /// A comparison: its name, the peer, the load generator flags, the required ratio and the goal
@@ -241,7 +241,7 @@ fn record(root: &Path, rows: &[Value]) -> anyhow::Result<()> {
              |\n|---|--:|--:|--:|\n{latencies}"
         )?;
     }
-    record::write(
+    report::write(
         root,
         ("peers", "Peers"),
         "cargo xtask bench peers",

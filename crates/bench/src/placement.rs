@@ -27,7 +27,7 @@ use ringhold_wire::resp::encode::Encoder;
 use serde_json::{Value, json};
 
 use crate::clock::thread_time;
-use crate::record::{self, log_progress, median, verdict};
+use crate::report::{self, log_progress, median, verdict};
 
 const NODES: [usize; 4] = [3, 10, 100, 1000];
 /// Number of lookups per round. Rendezvous hashing does fewer, because each lookup visits every
@@ -111,7 +111,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     text.push_str(&page);
     let command = format!("cargo xtask bench placement --rounds {}", plan.rounds);
     let all = json!({ "hashes": figures, "plans": plans, "ranges": ranges });
-    record::write(root, ("placement", "Placement"), &command, &text, &all)
+    report::write(root, ("placement", "Placement"), &command, &text, &all)
 }
 
 /// Generates node names.

@@ -10,7 +10,7 @@ use ringhold::client::Transport;
 use serde_json::json;
 
 use crate::library::{KEYS, SECS, TASKS, load, name_of};
-use crate::record::{self, log_progress, median, verdict};
+use crate::report::{self, log_progress, median, verdict};
 use crate::servers::{Server, build, free_port};
 
 /// Parses the flags and returns the number of rounds.
@@ -86,5 +86,5 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
     }
     let command = format!("cargo xtask bench transports --rounds {rounds}");
     let title = ("transports", "Client library over HTTP and RESP");
-    record::write(root, title, &command, &text, &figures)
+    report::write(root, title, &command, &text, &figures)
 }

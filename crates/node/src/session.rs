@@ -3,10 +3,10 @@
 pub mod http;
 pub mod large_value;
 pub(crate) mod partial;
+pub(crate) mod pending;
 pub(crate) mod queue;
 pub(crate) mod reply_queue;
 pub mod resp;
-pub(crate) mod waiting;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,7 @@
 //! Tests of request batches, without sockets or locks.
 
 mod commands;
-mod procedures;
+mod multi_step;
 mod value_types;
 mod versions;
 

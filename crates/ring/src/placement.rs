@@ -27,8 +27,8 @@
 //! Slots with overrides may violate the zone and share guarantees. Placement ignores request load,
 //! which the balancer handles through [`Override`].
 
-mod copies;
 mod primaries;
+mod replicas;
 mod unfilled;
 
 use alloc::vec::Vec;
@@ -42,8 +42,8 @@ use crate::owners::{NodeIdx, Owners};
 use crate::points::{Points, position, run_len};
 use crate::quota::{self, Rounding, Share};
 
-use copies::ReplicaAssignment;
 use primaries::Primaries;
+use replicas::ReplicaAssignment;
 
 /// Owners for one slot that the balancer or an operator chose.
 ///

@@ -36,7 +36,7 @@ use ringhold_cluster::map::{BootstrapParams, ClusterId, Settings as ClusterSetti
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_node::membership::controller::Identity;
-use ringhold_node::membership::handshake::{Secret, SecretTooShort};
+use ringhold_node::membership::handshake::{Secret, TooShort};
 use ringhold_node::membership::{MemberMachine, Origin};
 use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
@@ -91,7 +91,7 @@ pub enum ClusterError {
         /// The path of the secret file.
         path: PathBuf,
         /// The reason why the contents were rejected.
-        source: SecretTooShort,
+        source: TooShort,
     },
     /// No member of a cluster could be reached.
     Unreachable(Unreachable),

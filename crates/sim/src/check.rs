@@ -22,7 +22,7 @@ pub mod relaxed;
 pub mod search;
 
 #[cfg(test)]
-mod brute;
+mod brute_force;
 #[cfg(test)]
 mod tests;
 

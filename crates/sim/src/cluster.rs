@@ -5,17 +5,17 @@
 //! does.
 
 pub mod balance;
-pub mod changes;
 pub mod client;
 pub mod conditions;
-pub mod copies;
 pub mod coverage;
 pub mod faults;
 pub mod invariants;
 pub mod journal;
+pub mod map_changes;
 pub mod memory;
 pub mod node;
 pub mod operator;
+pub mod replicas;
 pub mod shards;
 pub mod takeover;
 pub mod trace;
@@ -597,7 +597,7 @@ impl System for Cluster {
         let Some(map) = newest_map(world) else {
             return Ok(());
         };
-        copies::compare(&nodes(world).collect::<Vec<_>>(), map)?;
+        replicas::compare(&nodes(world).collect::<Vec<_>>(), map)?;
         balance::check(&map.balancing)?;
         let doomed = &self.faults.takeover.resettable;
         let reset = Slot::all()

@@ -2,4 +2,4 @@
 
 mod models;
 mod registers;
-mod running;
+mod runs;

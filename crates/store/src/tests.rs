@@ -1,15 +1,15 @@
 //! Tests of the engine against a reference model, with invariant checks.
 
 mod bounds;
+mod expiry;
 mod faults;
-mod filling;
+mod harness;
 mod large;
 mod limit;
 mod model;
 mod policy;
-mod shares;
-mod twin;
-mod world;
+mod reference_model;
+mod replica_sync;
 
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -8,7 +8,7 @@ use ringhold_blackbox::cluster::Cluster;
 use serde_json::{Value, json};
 
 use super::Clients;
-use crate::record::{log_progress, verdict};
+use crate::report::{log_progress, verdict};
 
 /// Memory limit of each node. With two replicas per entry the cluster holds 256 MiB of data, but
 /// only 192 MiB if every node holds the same amount.

@@ -11,7 +11,7 @@ use super::{
     BATCHES, IMBALANCE_MAX, LATENCY_CPU_QUOTA, LoadGenerator, P99_RATIO_MAX, Popularity,
     SAMPLE_TIME, SAMPLES, SETTLE, ThrottledCluster, imbalance,
 };
-use crate::record::{log_progress, median, verdict};
+use crate::report::{log_progress, median, verdict};
 
 /// Number of times that the hot keys change.
 const SHIFTS: usize = 5;

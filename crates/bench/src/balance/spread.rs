@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{CPU_QUOTA, Clients, KEYS, ThrottledCluster, VALUE_LEN, key};
 use crate::client::{Client, Protocol};
-use crate::record::{log_progress, median, verdict};
+use crate::report::{log_progress, median, verdict};
 
 const HOT_KEY: &[u8] = b"hot";
 /// Minimum throughput of three nodes, as a multiple of one node's.

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::{cpu_time_us, trio};
-use crate::record::{log_progress, median, verdict, with_spread};
+use crate::report::{log_progress, median, verdict, with_spread};
 
 /// Pairs of value length in bytes and entry count. A quarter of the replicas moves to the fourth
 /// node.

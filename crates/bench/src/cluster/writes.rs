@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{cpu_time_us, trio};
 use crate::client::{Client, Protocol};
-use crate::record::{log_progress, median, stdout_of, verdict, with_spread};
+use crate::report::{log_progress, median, stdout_of, verdict, with_spread};
 use crate::servers::{Server, free_port, require};
 
 /// Number of writes per round.

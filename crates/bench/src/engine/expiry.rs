@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::{COPIED_MAX, EVACUATIONS_MAX, MaxWork, VALUE_LEN, key, ns};
 use crate::clock::thread_time;
-use crate::record::{log_progress, verdict};
+use crate::report::{log_progress, verdict};
 use crate::shards::{NS, START, Shards};
 
 const LIMIT: u64 = 1 << 30;

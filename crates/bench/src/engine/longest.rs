@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{COPIED_MAX, EVACUATIONS_MAX, KEY_LEN, MaxWork, TABLE_MOVES_MAX, key, ns};
 use crate::clock;
 use crate::hit_ratio::requests::{VALUE_LEN_CUT, Zipf, value_len};
-use crate::record::{log_progress, verdict};
+use crate::report::{log_progress, verdict};
 use crate::shards::{NS, START, Shards, put_of};
 
 const LIMIT: u64 = 1 << 30;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{KEY_LEN, VALUE_LEN, key, ns};
 use crate::clock::thread_time;
-use crate::record::{log_progress, median, verdict};
+use crate::report::{log_progress, median, verdict};
 use crate::shards::{NS, START, Shards};
 
 const ENTRIES: [u32; 2] = [1_000_000, 10_000_000];

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{VALUE_LEN, key, ns};
 use crate::clock::thread_time;
-use crate::record::{log_progress, median, verdict};
+use crate::report::{log_progress, median, verdict};
 use crate::shards::{NS, START, Shards};
 
 /// Total number of entries in each case. The scanned slot holds the same entries in both, spread

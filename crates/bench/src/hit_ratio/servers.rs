@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::Ratio;
 use super::requests::{KEY_LEN, Replay, Requests, value_len};
 use crate::client::Client;
-use crate::record::{self, log_progress, verdict};
+use crate::report::{self, log_progress, verdict};
 use crate::servers::{Program, build};
 
 const PROGRAMS: [Program; 4] =
@@ -152,7 +152,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
     );
     let budgets: Vec<String> = plan.budgets_mib.iter().map(|mib| format!("-{mib}")).collect();
     let topic = format!("hit-ratio-servers-{of}{}", budgets.concat());
-    record::write(root, (&topic, "Hit ratio of servers"), &command, &text, &json!(figures))
+    report::write(root, (&topic, "Hit ratio of servers"), &command, &text, &json!(figures))
 }
 
 /// Calls `run` for every program in parallel.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{THREADS, as_u64};
 use crate::client::{Client, Protocol};
-use crate::record::{log_progress, verdict};
+use crate::report::{log_progress, verdict};
 use crate::servers::Program;
 
 /// Values of `--memory` to test, in MiB.

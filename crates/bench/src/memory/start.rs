@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, Protocol};
 use crate::clock;
-use crate::record::{log_progress, median, verdict};
+use crate::report::{log_progress, median, verdict};
 use crate::servers::{Server, free_port};
 
 const STARTS: usize = 5;

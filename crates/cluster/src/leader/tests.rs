@@ -544,7 +544,7 @@ fn failure_timer_starts_at_registration() {
 }
 
 #[test]
-fn partitioned_leader_does_not_grant_its_own_takeover() {
+fn isolated_leader_does_not_grant_its_own_takeover() {
     let mut fixture = Fixture::of(5);
     fixture.settle(&(1..=5).map(member).collect::<Vec<_>>());
     // The leader cannot reach nodes 2 and 3, but the other nodes can.
@@ -659,7 +659,7 @@ fn each_rule_has_its_history() {
     fails_without(Rule::RightToAccuse, node_that_cannot_receive_does_not_take_over_slots);
     fails_without(Rule::Arbitration, failure_report_is_granted_when_more_nodes_share_it);
     fails_without(Rule::AccusationLapse, failure_report_is_granted_when_more_nodes_share_it);
-    fails_without(Rule::LeaderHold, partitioned_leader_does_not_grant_its_own_takeover);
+    fails_without(Rule::LeaderHold, isolated_leader_does_not_grant_its_own_takeover);
     fails_without(Rule::ElectionHold, new_leader_waits_for_heartbeats_before_granting_a_report);
     fails_without(Rule::Abdication, suspected_leader_transfers_to_a_less_suspected_voter);
     fails_without(Rule::ManySilent, mass_failure_is_left_to_an_operator);

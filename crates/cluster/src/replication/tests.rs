@@ -1,16 +1,16 @@
 //! Randomized tests of the replication protocol. A few nodes run in virtual time with toy stores,
 //! and a single infallible map service stands in for Raft.
 
-mod answers;
-mod burdened;
 mod counters;
+mod degraded_backups;
+mod fault_profiles;
 mod histories;
-mod loans;
+mod hot_key_leases;
+mod replies;
 mod stage;
-mod weather;
 mod world;
 
-use weather::Profile;
+use fault_profiles::Profile;
 use world::World;
 
 #[test]

@@ -1,7 +1,7 @@
 //! Handlers for HTTP requests on keys.
 
-mod answer;
 mod lease;
+mod response;
 mod verbs;
 
 use ringhold_store::entry::Lookup;
@@ -13,7 +13,7 @@ use ringhold_wire::http::decode::{Decoder, Method, PlainRequest, Refusal, Reques
 use ringhold_wire::http::encode::{Comparison, matches_version};
 use ringhold_wire::http::routes::decode_name;
 
-use answer::ResponseWriter;
+use response::ResponseWriter;
 
 use super::entry::{EntryError, Target, ValueType};
 use super::ops::{self, DeleteResult, NewValue, NotStored, Stored, TtlOptions};

@@ -26,11 +26,11 @@ use crate::commands::{http, unwatch_all};
 use crate::error::Fault;
 use crate::forward_frame::ticket;
 use crate::routing::split::{self, Scope};
+use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{
     self, Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue, Resume, Scatter,
 };
 use crate::session::resp::ReplyMode;
-use crate::session::waiting::SessionFormatter;
 use crate::session::{ForwardedOrigin, HotKeyLease, ProtocolState, Session};
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::{Key, ShardState};

@@ -48,12 +48,12 @@ impl fmt::Debug for Secret {
 
 /// The error for a secret that is too short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SecretTooShort {
+pub struct TooShort {
     /// Actual length, in bytes.
     pub len: usize,
 }
 
-impl fmt::Display for SecretTooShort {
+impl fmt::Display for TooShort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -64,18 +64,18 @@ impl fmt::Display for SecretTooShort {
     }
 }
 
-impl std::error::Error for SecretTooShort {}
+impl std::error::Error for TooShort {}
 
 impl Secret {
     /// Parses the contents of a secret file, ignoring surrounding whitespace.
     ///
     /// # Errors
     ///
-    /// [`SecretTooShort`] if the secret has fewer than [`SECRET_LEN_MIN`] bytes.
-    pub fn parse(text: &str) -> Result<Self, SecretTooShort> {
+    /// [`TooShort`] if the secret has fewer than [`SECRET_LEN_MIN`] bytes.
+    pub fn parse(text: &str) -> Result<Self, TooShort> {
         let text = text.trim();
         if text.len() < SECRET_LEN_MIN {
-            return Err(SecretTooShort { len: text.len() });
+            return Err(TooShort { len: text.len() });
         }
         // Hash the secret so that the HMAC key fits into one block.
         Ok(Self(Sha256::digest(text).to_vec()))

@@ -2,25 +2,25 @@
 //! tests of the I/O-free core cannot reach.
 #![cfg(not(shuttle))]
 
-mod answers;
-mod bodies;
 mod client;
 mod cluster;
 mod commands;
-mod control;
-mod crowd;
-mod fill;
+mod fill_leases;
+mod get_or_load;
 mod http;
-mod load;
-mod loads;
-mod near;
+mod http_api;
+mod large_replies;
+mod lifecycle;
+mod load_stats;
+mod many_clients;
+mod memory_pressure;
+mod multi_step;
+mod near_cache;
 mod operations;
-mod pressure;
+mod peer_versions;
+mod request_bodies;
 mod resp;
-mod rounds;
 mod routing;
-mod start;
-mod versions;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

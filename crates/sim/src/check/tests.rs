@@ -6,7 +6,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 use crate::check::per_key::{KeyOp, TimedOp, generations, split};
 use crate::check::relaxed::Serving;
 use crate::check::search::{Verdict, linearizable};
-use crate::check::{Anomaly, brute, check};
+use crate::check::{Anomaly, brute_force, check};
 use crate::history::{CacheHit, CallId, History, Key, Operation, Outcome, Reply, Value};
 use crate::machine::HostId;
 use crate::time::{MILLISECOND, Moment};
@@ -25,7 +25,7 @@ fn vanishing(invoked: u64, returned: u64, value: u64, from: u64) -> TimedOp {
 fn assert_verdict(ops: &[TimedOp], expected: bool) {
     let found = linearizable(ops, 1_000_000);
     assert_eq!(found, if expected { Verdict::Yes } else { Verdict::No }, "{ops:?}");
-    assert_eq!(brute::linearizable(ops), expected, "{ops:?}");
+    assert_eq!(brute_force::linearizable(ops), expected, "{ops:?}");
 }
 
 fn read(value: u64) -> KeyOp {
@@ -157,7 +157,7 @@ fn search_agrees_with_brute_force() {
     let (mut yes, mut no) = (0, 0);
     for seed in 0..20_000 {
         let ops = random_ops(&mut Prng::new(seed));
-        let expected = brute::linearizable(&ops);
+        let expected = brute_force::linearizable(&ops);
         let found = linearizable(&ops, 10_000_000);
         let expected_verdict = if expected { Verdict::Yes } else { Verdict::No };
         assert_eq!(found, expected_verdict, "seed {seed}: {ops:#?}");

@@ -7,7 +7,7 @@
 //! [`ringhold_node::client_policy`], as the client library does.
 
 mod http;
-mod near;
+mod near_cache;
 mod resp;
 
 use std::rc::Rc;
@@ -20,7 +20,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant, Now};
 
-use crate::cluster::client::near::NearCache;
+use crate::cluster::client::near_cache::NearCache;
 use crate::cluster::conditions::Conditions;
 use crate::cluster::node::{PORT_HTTP, PORT_RESP, PORT_RESP_CLUSTER};
 use crate::cluster::slot_of;

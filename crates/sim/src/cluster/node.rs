@@ -31,7 +31,7 @@ use crate::cluster::memory::Memory;
 use crate::cluster::operator::Order;
 use crate::cluster::shards::{Shards, Staggered};
 use crate::cluster::worker::{Protocol, Worker};
-use crate::cluster::{changes, trace};
+use crate::cluster::{map_changes, trace};
 use crate::machine::{
     Address, ConnId, DiskId, Factory, Framing, HostId, Input, Machine, Output, Outputs,
     StartContext,
@@ -267,7 +267,7 @@ impl Node {
         if self.controller().map().idx != before.idx {
             out.note(|| trace::changes(&before, self.controller().map()));
         }
-        changes::report(&before, self.controller().map(), out);
+        map_changes::report(&before, self.controller().map(), out);
         self.apply_outputs(member_outputs, out);
         self.run_until_idle(now, out);
     }

@@ -96,10 +96,13 @@ pub(super) fn plan(world: &World, context: &FaultContext, prng: &mut Prng) -> Op
         }
     };
     let mut deaths = vec![Action::RecordMap];
-    deaths
-        .extend(lost.iter().map(|&host| {
-            if prng.chance(1, 2) { Action::Kill(host) } else { Action::Vanish(host) }
-        }));
+    deaths.extend(
+        lost.iter().map(
+            |&host| {
+                if prng.chance(1, 2) { Action::Kill(host) } else { Action::Vanish(host) }
+            },
+        ),
+    );
     let operator_delay = Duration::from_millis(
         OPERATOR_DELAY_MS[0] + prng.below(OPERATOR_DELAY_MS[1] - OPERATOR_DELAY_MS[0]),
     );

@@ -9,8 +9,8 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
-use super::twin::Content;
-use super::world::{CallKind, Harness, KIB, Key, bytes_of};
+use super::harness::{CallKind, Harness, KIB, Key, bytes_of};
+use super::reference_model::Content;
 use crate::budget::{EngineConfig, Geometry};
 use crate::entry::Decision;
 use crate::shard::{EVACUATIONS_MAX, WorkCounters};

@@ -15,8 +15,8 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
-use super::twin::Content;
-use super::world::{CallKind, Harness, Key, SMALL, bytes_of};
+use super::harness::{CallKind, Harness, Key, SMALL, bytes_of};
+use super::reference_model::Content;
 use crate::entry::{Decision, Outcome, Role};
 
 /// Creates a harness with `left` bytes of free memory.

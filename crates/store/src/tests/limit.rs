@@ -10,7 +10,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
-use super::world::{KIB, SMALL, bytes_of};
+use super::harness::{KIB, SMALL, bytes_of};
 use super::{NS, START, VersionLog};
 use crate::budget::{Budget, BudgetClass};
 use crate::entry::{Decision, Put, Role, UpdateError, Value};

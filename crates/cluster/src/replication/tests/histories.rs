@@ -36,7 +36,7 @@ fn take_over_unnoticed(stage: &mut Stage) {
 }
 
 #[test]
-fn partitioned_primary_stops_before_its_successor_serves() {
+fn isolated_primary_stops_before_its_successor_serves() {
     let mut stage = Stage::of(2);
     // Models a firewall that refuses connections, so the takeover commits before the old primary's
     // leases expire.
@@ -404,8 +404,8 @@ fn peer_that_sends_but_never_replies_is_suspected() {
 fn each_rule_has_its_history() {
     use crate::testing::mutants::{Rule, fails_without};
 
-    fails_without(Rule::Fence, partitioned_primary_stops_before_its_successor_serves);
-    fails_without(Rule::ReadLease, partitioned_primary_stops_before_its_successor_serves);
+    fails_without(Rule::Fence, isolated_primary_stops_before_its_successor_serves);
+    fails_without(Rule::ReadLease, isolated_primary_stops_before_its_successor_serves);
     fails_without(Rule::LeaseIdx, old_primary_with_heartbeats_but_a_stale_map_stops_serving);
     fails_without(
         Rule::PendingAdditions,

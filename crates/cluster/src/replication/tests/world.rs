@@ -20,9 +20,9 @@ use super::super::{
     Additions, Event, Executed, MigrationStep, Outbox, Phase, Proposal, Proposals, Release,
     Replicas, Role, Ticket,
 };
-use super::answers::{Replies, Reply, check_generations, check_order};
 use super::counters::{Counters, KEYS, effect};
-use super::weather::{FaultRates, Profile};
+use super::fault_profiles::{FaultRates, Profile};
+use super::replies::{Replies, Reply, check_generations, check_order};
 use crate::failover::detector::{HeartbeatMessage, Heartbeats, Reaction};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName};

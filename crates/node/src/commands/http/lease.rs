@@ -8,7 +8,7 @@ use ringhold_store::entry::Lookup;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::Request;
 
-use super::answer::ResponseWriter;
+use super::response::ResponseWriter;
 use crate::commands::entry::{EntryError, ValueType};
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::fill_leases::{Claim, Grant};

@@ -8,7 +8,7 @@ use ringhold_wire::http::decode::{Method, Request};
 use super::super::entry::{self, EntryError, Target, ValueType};
 use super::super::ops::{self, Increment, NotAdded};
 use super::super::ranges::{Segment, rewrite};
-use super::answer::{ResponseWriter, to_u64};
+use super::response::{ResponseWriter, to_u64};
 use super::{preconditions_hold, ttl_options_of};
 use crate::args::LargeArg;
 use crate::shard::Key;

@@ -1,6 +1,6 @@
 //! Scripted tests of the controller.
 
-mod sick;
+mod partial_failure;
 
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::prng::Prng;
 
-use super::super::weather::Fault;
+use super::super::fault_profiles::Fault;
 use super::{MS, Profile, SimEvent, World, announced, slots};
 use crate::map::command::Command;
 

@@ -10,7 +10,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
 use super::bounds;
-use super::twin::{Content, Model, Scan};
+use super::reference_model::{Content, Model, Scan};
 use crate::budget::{Budget, Geometry};
 use crate::entry::{
     Decision, EntryRef, Log, Lookup, Outcome, Put, Role, UpdateError, Value, ValueRef,

@@ -9,7 +9,7 @@ use ringhold::settings::Settings;
 
 use crate::Client;
 use crate::cluster::{await_all, named, replicated, start};
-use crate::rounds::{check, keys_of};
+use crate::multi_step::{check, keys_of};
 use crate::routing::resp;
 
 /// Length of a large value in bytes. Eight such values fit within the reply size limit; nine exceed

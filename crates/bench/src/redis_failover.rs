@@ -14,7 +14,7 @@ use ringhold_types::slot::Slot;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::record::{self, log_progress, median, stdout_of};
+use crate::report::{self, log_progress, median, stdout_of};
 use crate::servers::{Server, build, free_port, require};
 
 /// Number of primaries, each with one replica. Each primary is failed once.
@@ -59,7 +59,7 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
          {PRIMARIES} nodes, with the minimum and maximum. They include the run time of \
          `redis-cli`.\n\n| | killed | frozen |\n|---|--:|--:|\n{rows}\n"
     );
-    record::write(
+    report::write(
         root,
         ("beside", "Failover compared with Redis Cluster"),
         "cargo xtask bench beside",
