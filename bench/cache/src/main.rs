@@ -2,7 +2,8 @@
 //! `foyer-memory`.
 //!
 //! ```text
-//! cargo run --release --manifest-path bench/cache/Cargo.toml -- [--traces FOLDER] [--quick] [speed] [hits] [memory]
+//! cargo run --release --manifest-path bench/cache/Cargo.toml -- \
+//!     [--traces FOLDER] [--quick] [speed] [hits] [memory]
 //! ```
 //!
 //! It measures the cost of a request ([`speed`]), the hit ratio at an equal limit ([`hits`]), and

@@ -39,8 +39,8 @@ const HOT_KEYS: usize = 30;
 const BATCHES: u32 = 500;
 /// Time from a load change to the measurement.
 const SETTLE: Duration = Duration::from_secs(55);
-/// Number of latency samples, each lasting `SAMPLE_TIME`. The p99 of one sample depends on a few batches,
-/// and a single disturbance slows many, so the median of several samples is used.
+/// Number of latency samples, each lasting `SAMPLE_TIME`. The p99 of one sample depends on a few
+/// batches, and a single disturbance slows many, so the median of several samples is used.
 const SAMPLES: usize = 10;
 const SAMPLE_TIME: Duration = Duration::from_secs(3);
 /// Number of rounds in which two loads are compared. In each round they alternate `TURNS` times,
@@ -281,7 +281,8 @@ impl<'c> LoadGenerator<'c> {
         self.nodes = (0..KEYS).map(|number| self.clients.node_of(&key(number))).collect();
     }
 
-    /// Returns the key numbers in order of popularity, with the first `HOT_KEYS` keys all on `node`.
+    /// Returns the key numbers in order of popularity, with the first `HOT_KEYS` keys all on
+    /// `node`.
     fn ranked(&self, node: usize) -> Vec<usize> {
         let its = (0..KEYS).filter(|number| self.nodes[*number] == node).take(HOT_KEYS);
         let mut ranked: Vec<usize> = its.collect();
@@ -290,7 +291,8 @@ impl<'c> LoadGenerator<'c> {
         ranked
     }
 
-    /// Calls [`LoadGenerator::run`] [`SAMPLES`] times, for [`SAMPLE_TIME`] each, and returns the median p99.
+    /// Calls [`LoadGenerator::run`] [`SAMPLES`] times, for [`SAMPLE_TIME`] each, and returns the
+    /// median p99.
     fn median_p99(&mut self, popularity: &Popularity, keys: &[usize]) -> anyhow::Result<f64> {
         let looks = (0..SAMPLES).map(|_| self.run(popularity, keys, SAMPLE_TIME));
         Ok(median(&looks.collect::<anyhow::Result<Vec<_>>>()?))

@@ -24,7 +24,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// The server's allocator, so that the engine is measured with the memory layout it has in production.
+/// The server's allocator, so that the engine is measured with the memory layout it has in
+/// production.
 #[global_allocator]
 static ALLOCATOR: ringhold::memory::BlockAllocator = ringhold::memory::BlockAllocator;
 

@@ -60,7 +60,8 @@ pub struct LeaderOutput {
     pub commands: Vec<Command>,
     /// Orders to send to primaries. They are repeated until they have been carried out.
     pub orders: Vec<MigrationOrder>,
-    /// Members to probe with a new connection. Call [`Leader::on_connection_refused`] if the connection is refused.
+    /// Members to probe with a new connection. Call [`Leader::on_connection_refused`] if the
+    /// connection is refused.
     pub probes: BTreeSet<Member>,
     /// The voter to transfer leadership to.
     pub transfer_to: Option<Member>,

@@ -6,8 +6,8 @@
 //! history share one configuration (see `table`).
 //!
 //! Invariants for every slot: no member appears twice in `isr`; no member is in both `isr` and
-//! `transfer_targets`; `ver` ≤ `idx`; a serving primary is in `isr`. Epoch, generation and `ver` never
-//! decrease. Within one log, two configurations of a slot with the same `ver` are equal.
+//! `transfer_targets`; `ver` ≤ `idx`; a serving primary is in `isr`. Epoch, generation and `ver`
+//! never decrease. Within one log, two configurations of a slot with the same `ver` are equal.
 
 pub mod balancing;
 pub mod command;

@@ -1,11 +1,14 @@
 //! The metadata log: a Raft log of commands, and the map that results from applying them.
 //!
-//! [`MetaLog`] wraps the `raft` crate (from `TiKV`, with pre-vote, check-quorum, leader transfer, read-index, learners and joint consensus) in a narrow interface without I/O. Each call takes one input (a message, a 10 ms tick, or commands) and appends its results to the caller's [`MetaOut`]: messages to send, records to persist, and entries that were committed and applied.
+//! [`MetaLog`] wraps the `raft` crate (from `TiKV`, with pre-vote, check-quorum, leader transfer,
+//! read-index, learners and joint consensus) in a narrow interface without I/O. Each call takes one
+//! input (a message, a 10 ms tick, or commands) and appends its results to the caller's
+//! [`MetaOut`]: messages to send, records to persist, and entries that were committed and applied.
 //!
 //! ```text
 //! Idle ── step, tick, propose, … ──▶ out ──▶ Idle            nothing to be kept
 //!                                     │
-//!                                     └────▶ Persisting ── persisted() ──▶ out ──▶ Idle or Persisting
+//!                                     └────▶ Persisting ── persisted() ──▶ out ─▶ Idle/Persisting
 //! ```
 //!
 //! The log must not be stepped while records are being written ([`MetaOut::persist`]). The caller
@@ -144,8 +147,8 @@ impl MetaLog {
         Self::bootstrap_at_term((raft_id, GENESIS_TERM), seed, durability, map)
     }
 
-    /// Like [`MetaLog::bootstrap`], but replaces an earlier log of the same cluster whose terms are all
-    /// below `term`.
+    /// Like [`MetaLog::bootstrap`], but replaces an earlier log of the same cluster whose terms are
+    /// all below `term`.
     ///
     /// # Panics
     ///

@@ -631,8 +631,8 @@ impl Replicas {
         one.into_iter().chain(by_map.into_iter().flatten())
     }
 
-    /// Collects [`Replicas::required_members`] into a list, for callers that modify the slot while they
-    /// iterate.
+    /// Collects [`Replicas::required_members`] into a list, for callers that modify the slot while
+    /// they iterate.
     #[must_use]
     pub(crate) fn required(&self, slot: Slot) -> Required {
         let mut required = Required::new();

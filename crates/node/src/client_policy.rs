@@ -1,9 +1,9 @@
 //! Client-side routing and retry policy, without I/O.
 //!
-//! [`RoutingTable`] is the client's copy of the cluster map. A [`Call`] is one user request, including all
-//! its attempts. The transport picks a node with [`Call::target`], passes the outcome to
-//! [`Call::decide`], and acts on the decision. [`Call::accept_if_final`] is a fast path for the common case of
-//! a final response.
+//! [`RoutingTable`] is the client's copy of the cluster map. A [`Call`] is one user request,
+//! including all its attempts. The transport picks a node with [`Call::target`], passes the outcome
+//! to [`Call::decide`], and acts on the decision. [`Call::accept_if_final`] is a fast path for the
+//! common case of a final response.
 //!
 //! ```text
 //! target ──► attempt ──► outcome ──► return the response to the user

@@ -1,16 +1,17 @@
 //! Processes the requests of many connections as one batch, in three phases.
 //!
 //! 1. The worker reads each ready connection into the batch's input buffer
-//!    ([`RequestBatch::read_buffer`], [`RequestBatch::received`]), and every complete request is decoded.
+//!    ([`RequestBatch::read_buffer`], [`RequestBatch::received`]), and every complete request is
+//!    decoded.
 //! 2. [`RequestBatch::execute`] runs the requests in order, in blocks. It prefetches the memory for
 //!    all keys of a block together, so that the cache misses overlap.
 //! 3. The worker sends the replies, which are stored consecutively in one output buffer
 //!    ([`RequestBatch::output_of`]).
 //!
 //! Limits: a batch reads at most [`READ_LEN`] bytes from a connection. It produces at most
-//! `CONNECTION_OUTPUT_LEN_MAX` bytes plus one more reply for that connection, whose remaining requests wait
-//! until that output has been sent. Expensive requests also make the remaining ones wait for a
-//! later batch.
+//! `CONNECTION_OUTPUT_LEN_MAX` bytes plus one more reply for that connection, whose remaining
+//! requests wait until that output has been sent. Expensive requests also make the remaining ones
+//! wait for a later batch.
 
 mod backpressure;
 mod decode;
@@ -307,8 +308,8 @@ impl RequestBatch {
         &mut self.input[from..from + READ_LEN]
     }
 
-    /// Records that `len` bytes were read into [`RequestBatch::read_buffer`], and decodes all complete
-    /// requests.
+    /// Records that `len` bytes were read into [`RequestBatch::read_buffer`], and decodes all
+    /// complete requests.
     pub fn received(
         &mut self,
         node: &NodeState,

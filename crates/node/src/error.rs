@@ -104,7 +104,8 @@ impl From<UpdateError> for Failure {
 pub(crate) enum Fault {
     /// The request was executed, at least in part, but may not survive a failover.
     InDoubt,
-    /// Not executed: no node could serve the slot within [`crate::session::reply_queue::HOLD_TIMEOUT`].
+    /// Not executed: no node could serve the slot within
+    /// [`crate::session::reply_queue::HOLD_TIMEOUT`].
     NotServed,
     /// Not executed: a quorum of voters is unreachable, so no primary can be assigned.
     Down,

@@ -156,8 +156,8 @@ impl SlotStats {
         self.at = now.max(self.at);
     }
 
-    /// Returns the rates at `now` for a node started at `started_at`, extrapolating windows that are not
-    /// yet full.
+    /// Returns the rates at `now` for a node started at `started_at`, extrapolating windows that
+    /// are not yet full.
     fn rates_at(mut self, now: Instant, started_at: Instant) -> [Amounts; WINDOWS.len()] {
         self.decay(now);
         let seen = seen(now.since(started_at.max(self.since)));

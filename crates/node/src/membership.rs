@@ -104,8 +104,9 @@ pub enum Input<'a> {
     SendQueueFull { connection: u64, frame: Vec<u8> },
     /// The host's clocks have diverged since the last input.
     ClockJumped,
-    /// A member sent replication messages on a connection read elsewhere ([`Output::ReplicationOpen`]).
-    /// Report this once with the next tick, regardless of the number of messages.
+    /// A member sent replication messages on a connection read elsewhere
+    /// ([`Output::ReplicationOpen`]). Report this once with the next tick, regardless of the number
+    /// of messages.
     Heard { from: Member },
     /// A member sent frames on an [`Output::RequestsOpen`] connection. This shows that the link is
     /// up but, unlike replication messages, does not clear a suspicion.
@@ -228,8 +229,8 @@ pub struct MemberMachine {
 
 impl MemberMachine {
     /// Creates the machine for a process that enters its cluster as `origin` specifies, using
-    /// `seeds` if needed. Outbound connections get ids from `outbound_id_first` upward, so the ids of
-    /// accepted connections must be lower.
+    /// `seeds` if needed. Outbound connections get ids from `outbound_id_first` upward, so the ids
+    /// of accepted connections must be lower.
     #[must_use]
     pub fn new(
         now: Now,

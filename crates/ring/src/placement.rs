@@ -11,8 +11,8 @@
 //!   are proportional to weight, after any part that the node and zone limits exclude has been
 //!   redistributed;
 //! - within these constraints, as few replicas as possible move, and then few primaries change
-//!   ([`ChangeCount`] reports both with a lower bound, and docs/design/placement.md shows how close they
-//!   come);
+//!   ([`ChangeCount`] reports both with a lower bound, and docs/design/placement.md shows how close
+//!   they come);
 //! - the result depends on names, weights, zones, current owners and overrides, but not on the
 //!   order of the nodes.
 //!

@@ -19,8 +19,8 @@ pub enum Need {
 /// reachable and has not already failed this request.
 ///
 /// Owners are tried first, in order, because a backup that has taken over or has a newer map saves
-/// a hop. Any node that responds can forward the request. Calls `is_available` once per node considered
-/// and does not allocate.
+/// a hop. Any node that responds can forward the request. Calls `is_available` once per node
+/// considered and does not allocate.
 #[must_use]
 pub fn route(
     owners: &[NodeIdx],

@@ -107,7 +107,7 @@ const LONG_POLL_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 ///
 /// use ringhold::Client;
 ///
-/// let client = Client::connect([address]).await?;     // any node of the cluster, for example "127.0.0.1:7380"
+/// let client = Client::connect([address]).await?; // any node, for example "127.0.0.1:7380"
 /// client.set("greeting", "hello").ttl(Duration::from_secs(30)).await?;
 /// assert_eq!(client.get("greeting").await?.as_deref(), Some(&b"hello"[..]));
 ///

@@ -36,6 +36,7 @@
 //!
 //! This crate is the I/O layer: it owns the sockets, threads, locks, clocks and files, and drives
 //! the deterministic core crates. It does not depend on the command line.
+#![warn(missing_docs, rustdoc::private_intra_doc_links)]
 
 mod cache;
 pub mod client;

@@ -75,7 +75,8 @@ enum Pages {
     /// Small pages, until the chunk is full. With a huge page, the next access would make released
     /// blocks resident again.
     Small,
-    /// Small pages, and the chunk has released memory since [`Blocks::restore_huge_pages`] last examined it.
+    /// Small pages, and the chunk has released memory since [`Blocks::restore_huge_pages`] last
+    /// examined it.
     Shrinking,
 }
 

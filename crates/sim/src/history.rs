@@ -32,8 +32,8 @@ impl Value {
     pub const CLASSES: u64 = 4;
     const CLASS_SHIFT: u32 = 28;
 
-    /// Builds a unique value. `client` must be unique in the run, and `write_count` among that client's
-    /// writes.
+    /// Builds a unique value. `client` must be unique in the run, and `write_count` among that
+    /// client's writes.
     #[must_use]
     pub fn unique(client: u32, write_count: u32, class: u64) -> Self {
         Self(

@@ -413,8 +413,8 @@ impl NamespaceStore {
         }
     }
 
-    /// Copies the item that `table_entry` points to into the open segment of `queue` and updates the table
-    /// entry.
+    /// Copies the item that `table_entry` points to into the open segment of `queue` and updates
+    /// the table entry.
     #[expect(clippy::too_many_arguments, reason = "internal helper that takes its caller's locals")]
     fn copy_item(
         &mut self,

@@ -58,8 +58,8 @@ impl TickBudget {
 impl NamespaceStore {
     /// Reclaims expired segments, resuming where the previous sweep stopped.
     ///
-    /// `work` bounds the sweep, and `scanned_bytes` accumulates the bytes of segments whose deadlines
-    /// this tick has scanned. Returns true if the pass over the segments is unfinished.
+    /// `work` bounds the sweep, and `scanned_bytes` accumulates the bytes of segments whose
+    /// deadlines this tick has scanned. Returns true if the pass over the segments is unfinished.
     pub(crate) fn sweep(
         &mut self,
         context: &mut ShardContext,
@@ -290,7 +290,8 @@ impl NamespaceStore {
         handled
     }
 
-    /// Prefetches the header of the item that `table_entry` pointed to, if its segment still exists.
+    /// Prefetches the header of the item that `table_entry` pointed to, if its segment still
+    /// exists.
     fn prefetch_header(&self, table_entry: TableEntry) {
         let location = table_entry.location();
         self.bufs[location.seg()].get(location.offset()).into_iter().for_each(prefetch);

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! flags u16 · klen u8 · vlen u16 (u32 if WIDE) · version u56
-//! [klen u16 if LONGKEY] [hard u40 if TTL] [soft u40 if SOFT] [client flags u32 if META] [type u16 if TYPE]
+//! [klen u16 if LONGKEY] [hard u40 if TTL] [soft u40 if SOFT]
+//! [client flags u32 if META] [type u16 if TYPE]
 //! key · value · [length u8 · text if type is 0xFFFF] · zeros to a multiple of 4
 //! ```
 //!

@@ -136,8 +136,8 @@ impl ShardContext {
         self.may_copy(self.seg_bytes())
     }
 
-    /// Returns whether the current call may move another `table_entries` table entries to shrink a table.
-    /// Growth is never refused for this reason.
+    /// Returns whether the current call may move another `table_entries` table entries to shrink a
+    /// table. Growth is never refused for this reason.
     pub(crate) fn may_move(&self, table_entries: usize) -> bool {
         let moved = self.work.table_entries_moved - self.work_at_call_start.table_entries_moved
             + self.growth_moves;

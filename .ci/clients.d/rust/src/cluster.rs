@@ -1,4 +1,5 @@
-//! Cluster clients on three nodes, of which one may be killed: what they have written is read as before.
+//! Cluster clients on three nodes, of which one may be killed: what they have written is read as
+//! before.
 
 use std::time::{Duration, Instant};
 
@@ -63,7 +64,8 @@ pub async fn fred(port: u16, victim: Option<&String>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Errors of the server that a client may see while a node is gone: nothing was done, or nobody can say.
+/// Errors of the server that a client may see while a node is gone: nothing was done, or nobody can
+/// say.
 const ALLOWED: [&str; 4] = ["TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "INDOUBT"];
 
 /// What is known of a key.
@@ -124,7 +126,8 @@ pub async fn redis_rs(port: u16, victim: Option<&String>) -> Result<(), Failure>
     if victim.is_some() {
         await_whole(port)?;
     }
-    // Its blocking client asks where slots are only when it is told MOVED: nobody says so of those of a node that is gone.
+    // Its blocking client asks where slots are only when it is told MOVED: nobody says so of those
+    // of a node that is gone.
     let client = ClusterClient::new([format!("redis://127.0.0.1:{port}")])?;
     let mut connection = client.get_async_connection().await?;
     let _: () = connection.mset(&[("{rs}:a", 1), ("{rs}:b", 2)]).await?;

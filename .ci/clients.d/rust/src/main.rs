@@ -1,5 +1,6 @@
-//! redis-rs and fred doing their ordinary work against the node whose RESP port is the first argument. With the cluster view's
-//! port and the name of one of them, that one on a cluster; if the number of a process follows, it is killed meanwhile.
+//! redis-rs and fred doing their ordinary work against the node whose RESP port is the first
+//! argument. With the cluster view's port and the name of one of them, that one on a cluster; if
+//! the number of a process follows, it is killed meanwhile.
 
 mod cluster;
 

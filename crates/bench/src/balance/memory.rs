@@ -14,8 +14,8 @@ use crate::report::{log_progress, verdict};
 /// only 192 MiB if every node holds the same amount.
 const NODES: [&str; 3] = ["128MiB", "128MiB", "256MiB"];
 const VALUE_LEN: usize = 1000;
-/// Number of entries written at full speed. The rest, up to `ENTRIES_TOTAL`, are written at `RATE` per
-/// second.
+/// Number of entries written at full speed. The rest, up to `ENTRIES_TOTAL`, are written at `RATE`
+/// per second.
 const ENTRIES_INITIAL: usize = 160_000;
 const ENTRIES_TOTAL: usize = 200_000;
 const RATE: usize = 500;

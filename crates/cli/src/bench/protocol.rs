@@ -1,8 +1,8 @@
 //! Request encoding and reply verification for RESP, HTTP and memcached.
 //!
-//! [`Codec::request`] appends one request to a connection's batch. [`Codec::consume_replies`] consumes all
-//! complete replies in a buffer and records the outcome of each. RESP and HTTP use the codecs of
-//! the `wire` crate. The memcached text protocol is parsed here.
+//! [`Codec::request`] appends one request to a connection's batch. [`Codec::consume_replies`]
+//! consumes all complete replies in a buffer and records the outcome of each. RESP and HTTP use the
+//! codecs of the `wire` crate. The memcached text protocol is parsed here.
 
 mod http;
 mod memcached;

@@ -33,8 +33,8 @@ fn bytes(text: &str) -> Vec<u8> {
     text.chars().map(|char| u8::try_from(u32::from(char)).unwrap()).collect()
 }
 
-/// Encodes `operations` and feeds `replies` to the codec in chunks of every size. Returns the counts
-/// `[hits, misses, stored, wrong, errors]`, or the protocol error.
+/// Encodes `operations` and feeds `replies` to the codec in chunks of every size. Returns the
+/// counts `[hits, misses, stored, wrong, errors]`, or the protocol error.
 fn check(
     name: ProtocolName,
     operations: &[(u64, Operation)],

@@ -29,8 +29,8 @@ pub(crate) enum Lengths {
         /// Maximum length.
         max: usize,
     },
-    /// Facebook's ETC pool: generalized Pareto with scale 214.476 and shape 0.348238 (Atikoglu et al.,
-    /// "Workload analysis of a large-scale key-value store", SIGMETRICS 2012, section 5).
+    /// Facebook's ETC pool: generalized Pareto with scale 214.476 and shape 0.348238 (Atikoglu et
+    /// al., "Workload analysis of a large-scale key-value store", SIGMETRICS 2012, section 5).
     Etc,
 }
 

@@ -38,15 +38,15 @@ pub struct FailoverProposer {
 struct Suspect {
     since: Instant,
     reported_at: Option<Instant>,
-    /// Cached commands against the suspect, with the map index and the number of elapsed [`RANK_DELAY`]
-    /// intervals for which they were built.
+    /// Cached commands against the suspect, with the map index and the number of elapsed
+    /// [`RANK_DELAY`] intervals for which they were built.
     cached: Option<(MapIdx, u128, Vec<Command>)>,
 }
 
 impl FailoverProposer {
     /// Returns the commands that `me` should propose now, each paired with the member that it
-    /// reports. Members in `suspects` are reported only before `may_report_until`. Members that the map
-    /// shows as dead are reported at any time.
+    /// reports. Members in `suspects` are reported only before `may_report_until`. Members that the
+    /// map shows as dead are reported at any time.
     pub fn report_failures(
         &mut self,
         now: Instant,

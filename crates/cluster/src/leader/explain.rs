@@ -24,7 +24,8 @@ pub fn ring_owners(map: &Map, slot: Slot) -> Vec<Member> {
     data_nodes.map(|(id, record)| record.member(*id)).collect()
 }
 
-/// Returns a human-readable explanation of the placement of `slot`, given its [`ring_owners`] owners.
+/// Returns a human-readable explanation of the placement of `slot`, given its [`ring_owners`]
+/// owners.
 #[must_use]
 pub fn reason(map: &Map, slot: Slot, ring_owners: &[Member]) -> String {
     let config = map.slot(slot);

@@ -7,8 +7,8 @@
 //! trailing slots share is stored once.
 //!
 //! Invariants: every slot's row exists; a row's count equals its number of slots, and rows with a
-//! count of zero are on the free list; `row_indices` consists of whole blocks, and all slots beyond it
-//! use row `rest`.
+//! count of zero are on the free list; `row_indices` consists of whole blocks, and all slots beyond
+//! it use row `rest`.
 
 #[cfg(test)]
 mod tests;

@@ -39,8 +39,8 @@ impl View {
         !self.map.settings.is_auto_reset || now < self.leases.meta_until()
     }
 
-    /// Returns whether a leader backed by a quorum replied to this node within [`LEADER_TIMEOUT`], so
-    /// that map changes can be committed.
+    /// Returns whether a leader backed by a quorum replied to this node within [`LEADER_TIMEOUT`],
+    /// so that map changes can be committed.
     #[must_use]
     pub fn has_leader(&self, now: Instant) -> bool {
         now.after(META_LEASE - LEADER_TIMEOUT) < self.leases.meta_until()

@@ -32,7 +32,8 @@ pub(super) struct Pending {
 
 impl MetaLog {
     /// Appends all pending actions to `out`. Every method that takes an input calls this itself.
-    /// Call it directly once after [`MetaLog::bootstrap`], [`MetaLog::join`] or [`MetaLog::recover`].
+    /// Call it directly once after [`MetaLog::bootstrap`], [`MetaLog::join`] or
+    /// [`MetaLog::recover`].
     ///
     /// # Panics
     ///

@@ -142,7 +142,8 @@ pub(super) struct Follower {
     pub(super) replied_at: Instant,
     /// The unacknowledged operation whose latency is being sampled, and its send time.
     pub(super) latency_sample: Option<(Seq, Instant)>,
-    /// While `latency_sample` is set, a lower bound on the send time of every unacknowledged operation.
+    /// While `latency_sample` is set, a lower bound on the send time of every unacknowledged
+    /// operation.
     pub(super) unacked_since: Instant,
 }
 

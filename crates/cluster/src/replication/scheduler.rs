@@ -191,7 +191,8 @@ impl Scheduler {
     }
 }
 
-/// Returns the mask of the slots in word `at` whose index modulo [`POLL_PERIOD_TICKS`] equals `tick`.
+/// Returns the mask of the slots in word `at` whose index modulo [`POLL_PERIOD_TICKS`] equals
+/// `tick`.
 fn poll_mask(at: usize, tick: usize) -> u64 {
     // Every fifth bit, starting with the lowest.
     const FIFTH: u64 = 0x1084_2108_4210_8421;

@@ -108,8 +108,8 @@ impl Freshness {
         (!is_changed).then(|| now.since(confirmed.min(stamp.deadline).max(stamp.sent)))
     }
 
-    /// Applies a node's reply to the poll sent at `polled_at`. Replies from one node must be applied in
-    /// order, since each poll refers to the previous one.
+    /// Applies a node's reply to the poll sent at `polled_at`. Replies from one node must be
+    /// applied in order, since each poll refers to the previous one.
     pub fn apply_invalidations(&self, polled_at: Instant, invalidations: &Invalidations) {
         for (slot, parts) in &invalidations.changed {
             let first = slot.index() * PARTS;

@@ -78,7 +78,8 @@ fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>) -> [u64; 2] {
     [&process.cpu_user_us, &process.cpu_system_us].map(|gauge| gauge.load(Relaxed))
 }
 
-/// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]`
+/// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS
+/// count slot [slot ...]]`
 fn start<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let plan = plan(call)?;
     if !call.node.load.tracking().start(plan, call.now, cpu(call)) {

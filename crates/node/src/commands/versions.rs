@@ -154,7 +154,8 @@ impl Options {
     }
 }
 
-/// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [STALEFOR ms] [WITHVERSION]`
+/// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [STALEFOR
+/// ms] [WITHVERSION]`
 ///
 /// Replies null if `NX` or `XX` fails. `VER` is ignored for a missing key; add `XX` to avoid
 /// creating it.
@@ -195,7 +196,8 @@ pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
     Ok(())
 }
 
-/// `EXINCRBY key increment [DEF first] [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms] [KEEPTTL] [WITHVERSION]`
+/// `EXINCRBY key increment [DEF first] [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms]
+/// [KEEPTTL] [WITHVERSION]`
 ///
 /// A missing counter is set to the `DEF` value without adding the increment, or to the increment if
 /// there is no `DEF`. The command's TTL replaces any existing TTL. With `KEEPTTL`, it applies only

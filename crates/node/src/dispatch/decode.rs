@@ -176,7 +176,8 @@ fn push_inline(
 /// Decodes the HTTP requests in the range `bytes` of the input. Returns the offset of the first
 /// undecoded byte.
 ///
-/// If `is_body_streamed`, the body of the first request was already streamed into the store's pages.
+/// If `is_body_streamed`, the body of the first request was already streamed into the store's
+/// pages.
 pub(super) fn decode_http(
     batch: &mut RequestBatch,
     node: &NodeState,

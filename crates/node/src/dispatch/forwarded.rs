@@ -1,8 +1,8 @@
 //! Executes requests that other members forward on behalf of their clients.
 //!
 //! Each forwarded request gets a `PeerSession`, which runs in the same batches as client sessions
-//! and is dropped once its reply is complete. Peer session indexes start at [`PEER_SESSION_FIRST`], so
-//! they never collide with connection indexes.
+//! and is dropped once its reply is complete. Peer session indexes start at [`PEER_SESSION_FIRST`],
+//! so they never collide with connection indexes.
 
 use std::sync::Arc;
 

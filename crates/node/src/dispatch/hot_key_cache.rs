@@ -25,7 +25,8 @@ pub(super) const LEASED_REPLY_LEN_MAX: usize = 64 * 1024;
 pub(super) struct HotKeyCache {
     /// Entries indexed by key hash. Allocated on the first request.
     entries: Vec<CacheEntry>,
-    /// Number of clock faults on this node when the cache was last cleared ([`Leases::clock_faults`]).
+    /// Number of clock faults on this node when the cache was last cleared
+    /// ([`Leases::clock_faults`]).
     ///
     /// [`Leases::clock_faults`]: ringhold_cluster::map::view::Leases::distrusts
     clock_faults: u64,

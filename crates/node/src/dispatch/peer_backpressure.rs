@@ -21,8 +21,8 @@ use crate::routing::split::{self, Kind};
 use crate::session::{PeerReplyState, ProtocolState, Session};
 use crate::shard::access::ShardLocks;
 
-/// Maximum bytes of queued replies per member and [`SizeClass`] class. An acknowledgment may have to
-/// wait behind this much data, which takes a seventh of a second at 1 Gbit/s.
+/// Maximum bytes of queued replies per member and [`SizeClass`] class. An acknowledgment may have
+/// to wait behind this much data, which takes a seventh of a second at 1 Gbit/s.
 const UNDELIVERED_LEN_MAX: usize = 16 * 1024 * 1024;
 
 /// Tracks long replies that have been produced but not delivered.

@@ -503,7 +503,8 @@ impl RequestBatch {
         }
     }
 
-    /// Puts a request on hold until it can be executed. After [`HOLD_TIMEOUT`], rejects it with `fault`.
+    /// Puts a request on hold until it can be executed. After [`HOLD_TIMEOUT`], rejects it with
+    /// `fault`.
     fn hold<C: ShardLocks>(
         &mut self,
         idx: usize,

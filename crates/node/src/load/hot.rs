@@ -2,9 +2,9 @@
 //!
 //! This is the Space-Saving algorithm (Metwally, Agrawal, El Abbadi: Efficient computation of
 //! frequent and top-k elements in data streams, ICDT 2005), applied with decaying counts to the
-//! samples of [`super::Load`]. It keeps counters for [`COUNTER_COUNT`] keys. A new key replaces the key with
-//! the smallest count and inherits that count as its error bound. Any key with more than 1/[`COUNTER_COUNT`]
-//! of the recent samples is guaranteed to be tracked.
+//! samples of [`super::Load`]. It keeps counters for [`COUNTER_COUNT`] keys. A new key replaces the
+//! key with the smallest count and inherits that count as its error bound. Any key with more than
+//! 1/[`COUNTER_COUNT`] of the recent samples is guaranteed to be tracked.
 
 use std::collections::BTreeSet;
 
@@ -40,8 +40,8 @@ pub(super) struct HotKeys {
     /// The [`fingerprint`] of each row's key, paired with the row index.
     index: BTreeSet<(u64, usize)>,
     /// Tournament tree for finding the minimum (Knuth, "The Art of Computer Programming", volume 3,
-    /// section 5.4.1), built once all [`COUNTER_COUNT`] rows are in use. Node `n` holds the index of the row
-    /// with the lowest rate under nodes `2n` and `2n + 1`. Row `r` is leaf `ROWS + r`.
+    /// section 5.4.1), built once all [`COUNTER_COUNT`] rows are in use. Node `n` holds the index
+    /// of the row with the lowest rate under nodes `2n` and `2n + 1`. Row `r` is leaf `ROWS + r`.
     min_tree: Vec<usize>,
 }
 

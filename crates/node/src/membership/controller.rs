@@ -581,7 +581,8 @@ impl Controller {
         is_match.then_some(RaftId(record.announced.raft_id))
     }
 
-    /// Sends the shards' proposals to the leader, each kind at most once per [`PROPOSAL_RETRY_INTERVAL`].
+    /// Sends the shards' proposals to the leader, each kind at most once per
+    /// [`PROPOSAL_RETRY_INTERVAL`].
     fn propose(
         &mut self,
         now: Instant,

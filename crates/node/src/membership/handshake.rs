@@ -171,8 +171,8 @@ impl Handshake {
     ///
     /// # Errors
     ///
-    /// [`HandshakeError`] if authentication fails. The caller must send the accompanying bytes and close
-    /// the connection.
+    /// [`HandshakeError`] if authentication fails. The caller must send the accompanying bytes and
+    /// close the connection.
     pub fn step(&mut self, input: &mut Vec<u8>) -> Result<Step, (HandshakeError, Vec<u8>)> {
         match (self.side, self.other) {
             (Side::Listener, _) => {

@@ -305,7 +305,8 @@ impl Peers {
         }
     }
 
-    /// Sends a [`crate::forward_frame`] frame, or emits [`PeerOutput::Unsent`] if that is impossible.
+    /// Sends a [`crate::forward_frame`] frame, or emits [`PeerOutput::Unsent`] if that is
+    /// impossible.
     pub fn send_request(
         &mut self,
         now: Instant,

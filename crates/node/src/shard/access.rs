@@ -118,8 +118,8 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         self.slot_walk.take()
     }
 
-    /// Creates an access that keeps `shard_idxs` locked until it is dropped, so that its operations are
-    /// atomic. `shard_idxs` may be in any order and contain duplicates.
+    /// Creates an access that keeps `shard_idxs` locked until it is dropped, so that its operations
+    /// are atomic. `shard_idxs` may be in any order and contain duplicates.
     pub fn holding(shards: &'c C, mut shard_idxs: Vec<usize>) -> Self {
         shard_idxs.sort_unstable();
         shard_idxs.dedup();

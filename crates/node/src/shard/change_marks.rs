@@ -6,8 +6,8 @@ use super::{OrderingMode, ShardState};
 use crate::shard::invalidation::{ChangeMarks, Invalidations};
 
 impl ShardState {
-    /// Records poll `number` and adds to `invalidations` the changes since poll `since` and the slots that
-    /// are readable here.
+    /// Records poll `number` and adds to `invalidations` the changes since poll `since` and the
+    /// slots that are readable here.
     pub(crate) fn collect_invalidations(
         &mut self,
         (since, number): (u64, u64),

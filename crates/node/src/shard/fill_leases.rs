@@ -107,8 +107,8 @@ impl Leases {
         self.rows.len()
     }
 
-    /// Grants the caller the lease on a key for the duration `duration`, unless another caller holds
-    /// it.
+    /// Grants the caller the lease on a key for the duration `duration`, unless another caller
+    /// holds it.
     pub fn claim(
         &mut self,
         (namespace, at): (NamespaceId, KeyHash),

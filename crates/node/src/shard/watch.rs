@@ -6,8 +6,8 @@
 //! which is allowed, but a change is never missed.
 //!
 //! A watch on behalf of another member's client is *detached*, because no local session owns it. It
-//! ends with its transaction, after [`DETACHED_TIMEOUT`], or when there are too many. A key that was
-//! not watched continuously counts as changed.
+//! ends with its transaction, after [`DETACHED_TIMEOUT`], or when there are too many. A key that
+//! was not watched continuously counts as changed.
 //!
 //! Invariant: a key has a row if and only if it is being watched.
 

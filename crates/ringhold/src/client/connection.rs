@@ -6,8 +6,8 @@
 //! place in the queue. Its response is read and discarded, so it is never matched to another
 //! request.
 //!
-//! The connection uses HTTP or RESP: [`WireProtocol`] encodes requests and [`ResponseDecoder`] decodes
-//! responses.
+//! The connection uses HTTP or RESP: [`WireProtocol`] encodes requests and [`ResponseDecoder`]
+//! decodes responses.
 //!
 //! When the connection closes, each pending request learns whether the node may have processed it.
 //! The node cannot have done so if none of the request's bytes were sent, or if an earlier response

@@ -157,8 +157,8 @@ impl NearCache {
         }
     }
 
-    /// Returns the cached value on a hit. On a miss, returns the token to pass to [`NearCache::insert`]
-    /// with the fetched value, or `None` if the key is not cacheable.
+    /// Returns the cached value on a hit. On a miss, returns the token to pass to
+    /// [`NearCache::insert`] with the fetched value, or `None` if the key is not cacheable.
     pub(super) fn get(
         &self,
         (path, key): (&str, &[u8]),
@@ -229,8 +229,8 @@ impl NearCache {
         self.is_idle.store(true, Ordering::Release);
     }
 
-    /// Applies the response to a poll that was sent at `sent_at`. `is_first` marks the first response
-    /// from that node.
+    /// Applies the response to a poll that was sent at `sent_at`. `is_first` marks the first
+    /// response from that node.
     pub(super) fn apply_invalidations(
         &self,
         sent_at: Instant,

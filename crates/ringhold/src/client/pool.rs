@@ -97,8 +97,8 @@ impl Pool {
         if self.is_up() { None } else { self.reachability.why.lock().clone() }
     }
 
-    /// Sends a request whose response counts as late after `late_after`. Uses a shared connection, or
-    /// a dedicated one if the node may hold the request open.
+    /// Sends a request whose response counts as late after `late_after`. Uses a shared connection,
+    /// or a dedicated one if the node may hold the request open.
     ///
     /// # Errors
     ///

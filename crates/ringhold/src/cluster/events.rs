@@ -5,8 +5,8 @@
 //! map index. A client that reconnects in the middle of a batch therefore receives the whole batch
 //! again and misses nothing.
 //!
-//! The newest [`RETAINED_LEN_MAX`] bytes of batches are retained, and there is no per-client state. This
-//! node's own notices appear between batches. They have no id, and no other node reports them.
+//! The newest [`RETAINED_LEN_MAX`] bytes of batches are retained, and there is no per-client state.
+//! This node's own notices appear between batches. They have no id, and no other node reports them.
 
 use std::collections::{BTreeMap, VecDeque};
 

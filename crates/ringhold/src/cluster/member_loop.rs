@@ -543,8 +543,8 @@ impl MemberLoop {
     }
 }
 
-/// Returns whether the condition `condition` has held continuously for [`QUORUM_WARN_AFTER`]. `since` tracks
-/// when it started.
+/// Returns whether the condition `condition` has held continuously for [`QUORUM_WARN_AFTER`].
+/// `since` tracks when it started.
 fn has_lasted(since: &mut Option<Instant>, now: Instant, condition: bool) -> bool {
     *since = condition.then(|| since.unwrap_or(now));
     since.is_some_and(|since| now.since(since) >= QUORUM_WARN_AFTER)

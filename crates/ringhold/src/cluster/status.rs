@@ -126,7 +126,8 @@ struct WaitState {
 /// Minimum interval between two reported notices of the same kind.
 const NOTICE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// The rate limit for one kind of notice, which is reported at most once per [`NOTICE_INTERVAL_MIN`].
+/// The rate limit for one kind of notice, which is reported at most once per
+/// [`NOTICE_INTERVAL_MIN`].
 #[derive(Debug)]
 struct RateLimitedNotice {
     kind: Discriminant<Notice>,

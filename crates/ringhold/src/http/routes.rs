@@ -1,5 +1,5 @@
-//! Request routing in the control plane. Key requests go to [`LocalDispatcher`], and all others to their API
-//! handler.
+//! Request routing in the control plane. Key requests go to [`LocalDispatcher`], and all others to
+//! their API handler.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -281,8 +281,8 @@ impl Connection {
             || idle_max.is_some_and(|most| idle > most)
     }
 
-    /// Charges the unsent output to `buffer_budget` and publishes the connection's buffer usage to the
-    /// client registry.
+    /// Charges the unsent output to `buffer_budget` and publishes the connection's buffer usage to
+    /// the client registry.
     pub(crate) fn charge(&mut self, buffer_budget: &BufferBudget, clients: &Clients) {
         let pieces = self.unsent.len();
         if self.unsent_len != self.charged_len || pieces != self.reported_pieces {

@@ -271,8 +271,8 @@ fn resp_client_sends_each_key_to_its_primary() {
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Increments this task's own counters until `should_stop` is set. Returns the lower and upper bounds
-/// of their sum: the acknowledged increments, and those plus the ones in doubt.
+/// Increments this task's own counters until `should_stop` is set. Returns the lower and upper
+/// bounds of their sum: the acknowledged increments, and those plus the ones in doubt.
 async fn increment_counters(client: Client, name: usize, should_stop: Arc<AtomicBool>) -> [i64; 2] {
     let [mut acknowledged, mut unknown] = [0; 2];
     for turn in 0.. {

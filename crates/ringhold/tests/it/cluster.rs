@@ -25,7 +25,8 @@ pub(crate) fn start(name: &str, join: &[&Node]) -> Node {
     Node::start(&named(name, join)).expect("the node starts")
 }
 
-/// Waits until `predicate` holds for every node's view of the cluster. Panics with `what` on timeout.
+/// Waits until `predicate` holds for every node's view of the cluster. Panics with `what` on
+/// timeout.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 pub(crate) fn await_all(nodes: &[&Node], what: &str, predicate: impl Fn(&ClusterSnapshot) -> bool) {

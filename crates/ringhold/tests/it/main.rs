@@ -14,6 +14,7 @@ mod lifecycle;
 mod load_stats;
 mod many_clients;
 mod memory_pressure;
+mod metrics;
 mod multi_step;
 mod near_cache;
 mod operations;

@@ -82,7 +82,7 @@ fn count_and_read(transport: Transport) {
 
 #[test]
 fn client_reads_its_own_writes() {
-    let node = crate::lifecycle();
+    let node = crate::start();
     for transport in TRANSPORTS {
         read_own_writes(&node, transport);
     }
@@ -239,9 +239,9 @@ async fn read_newest(client: &Client, newest: usize) {
 
 #[test]
 fn values_stay_cached_until_invalidated_or_polling_stalls() {
-    let (node, proxy) = (crate::lifecycle(), Arc::new(Proxy::default()));
+    let (node, proxy) = (crate::start(), Arc::new(Proxy::default()));
     // A standalone node serves every key, but knows nothing of the other node's writes.
-    let unrelated = crate::lifecycle();
+    let unrelated = crate::start();
     let addresses = [proxy.start(&node), unrelated.http()[0].to_string()];
     run(async {
         let writer = connect(std::slice::from_ref(&node)).await;
@@ -274,7 +274,7 @@ fn values_stay_cached_until_invalidated_or_polling_stalls() {
 #[test]
 fn cached_value_expires_with_its_ttl() {
     const TTL: Duration = Duration::from_secs(2);
-    let node = crate::lifecycle();
+    let node = crate::start();
     run(async {
         let (reader, writer) = (
             connect_near(Transport::Http, std::slice::from_ref(&node)).await,
@@ -301,7 +301,7 @@ fn cached_value_expires_with_its_ttl() {
 
 #[test]
 fn near_cache_covers_a_whole_namespace() {
-    let node = crate::lifecycle();
+    let node = crate::start();
     run(async {
         let address = node.http()[0].to_string();
         let builder = Client::builder().near_namespace("db1", DEADLINE);

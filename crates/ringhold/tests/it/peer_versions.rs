@@ -10,7 +10,7 @@ use ringhold_node::membership::peers::{PEER_VERSION, parse_version_mismatch};
 use ringhold_types::slot::SLOTS;
 
 use crate::cluster::{await_all, named, start};
-use crate::{DEADLINE, lifecycle as start_alone};
+use crate::{DEADLINE, start as start_alone};
 
 const OTHER_VERSION: u8 = PEER_VERSION + 1;
 

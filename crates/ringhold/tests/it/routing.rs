@@ -275,8 +275,8 @@ fn write_requires_the_minimum_of_in_sync_replicas() {
     first.stop();
 }
 
-/// Writes increasing numbers to `key` through `node` until `should_stop` is set, and returns the last
-/// acknowledged one. Rejected and in-doubt writes do not count.
+/// Writes increasing numbers to `key` through `node` until `should_stop` is set, and returns the
+/// last acknowledged one. Rejected and in-doubt writes do not count.
 fn count_up(node: &Node, key: &str, should_stop: &AtomicBool) -> u64 {
     let mut client = resp(node);
     let (mut acknowledged, mut next) = (0, 0);

@@ -7,8 +7,8 @@
 //!   return the state as of the failover.
 //!
 //! Replies do not identify the primary that sent them, so nodes report their [`Tenures`].
-//! [`apply_exceptions`] removes exactly these two exceptions from a history, and the rest is checked as for
-//! a strict namespace. Neither exception applies to a hand-over.
+//! [`apply_exceptions`] removes exactly these two exceptions from a history, and the rest is
+//! checked as for a strict namespace. Neither exception applies to a hand-over.
 
 use std::collections::BTreeMap;
 

@@ -91,7 +91,8 @@ pub struct Node {
     leaving: Option<admin::Leaving>,
     /// The voters last seen in this node's metadata log.
     voters: Vec<RaftId>,
-    /// See [`NodeConfig::is_staggered`]. Client input then waits for a map change or for the next step.
+    /// See [`NodeConfig::is_staggered`]. Client input then waits for a map change or for the next
+    /// step.
     is_staggered: bool,
     has_exited: bool,
     /// Reusable buffer for the outputs of the member machine. It is empty between steps.

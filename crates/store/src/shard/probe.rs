@@ -4,8 +4,8 @@
 //! Prefetching", ICDE 2004). See "Batched lookups" in docs/design/engine.md.
 //!
 //! Each stage reads prefetched memory and computes the address that the next stage needs.
-//! [`Search::prefetch`] and [`Probe::prefetch`] prefetch that address. The caller holds the locks of all
-//! shards involved and runs each stage for all of its keys before it starts the next.
+//! [`Search::prefetch`] and [`Probe::prefetch`] prefetch that address. The caller holds the locks
+//! of all shards involved and runs each stage for all of its keys before it starts the next.
 
 use ringhold_types::id::NamespaceId;
 use ringhold_types::prefetch::{PrefetchHint, prefetch};

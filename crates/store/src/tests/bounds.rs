@@ -22,8 +22,8 @@ const COPIED_MAX: u64 = 64 * 1024;
 
 /// Asserts that one call stayed within its work limits.
 ///
-/// `has_unremovable` means that some entries may not be removed. Those are always copied, and an evacuation
-/// may run out of memory and be followed by one in another namespace.
+/// `has_unremovable` means that some entries may not be removed. Those are always copied, and an
+/// evacuation may run out of memory and be followed by one in another namespace.
 pub(super) fn check(
     geometry: &Geometry,
     call: CallKind,

@@ -16,7 +16,8 @@ fn member(node: u32) -> Member {
     Member { node: NodeId(node), ..A }
 }
 
-/// Kills the primary, promotes `successor`, and asserts that the write survived if it was acknowledged.
+/// Kills the primary, promotes `successor`, and asserts that the write survived if it was
+/// acknowledged.
 fn assert_survives_failover(stage: &mut Stage, (ticket, value): (Ticket, u64), successor: Member) {
     let is_acknowledged = stage.reply(ticket) == Some(Release::Done);
     stage.kill(A);
@@ -49,8 +50,8 @@ fn old_primary_with_heartbeats_but_a_stale_map_stops_serving() {
     take_over_unnoticed(&mut Stage::of(2));
 }
 
-/// Ticks and delivers the messages that `is_delivered` selects until the primary proposes adding a synced
-/// member. Returns that command.
+/// Ticks and delivers the messages that `is_delivered` selects until the primary proposes adding a
+/// synced member. Returns that command.
 fn addition(stage: &mut Stage, is_delivered: impl Fn(Member, Member) -> bool) -> Command {
     loop {
         stage.tick();

@@ -248,8 +248,8 @@ impl Stage {
         }
     }
 
-    /// Delivers the messages that `is_delivered` selects, including those sent in response, until none is
-    /// left.
+    /// Delivers the messages that `is_delivered` selects, including those sent in response, until
+    /// none is left.
     pub(super) fn deliver(&mut self, is_delivered: impl Fn(Member, Member, &Body) -> bool) {
         loop {
             let is_next = |(from, to, message): &(Member, Member, Message)| {

@@ -72,8 +72,8 @@ pub(super) fn fill_lease<C: ShardLocks>(
     });
 }
 
-/// Responds with the key's value if it exists and, when `fresh_for` is set, stays fresh for that long.
-/// Returns whether a response was written.
+/// Responds with the key's value if it exists and, when `fresh_for` is set, stays fresh for that
+/// long. Returns whether a response was written.
 fn respond_with_value(
     shard: &ShardState,
     key: Key<'_>,

@@ -120,7 +120,8 @@ pub(super) struct Candidate<'a> {
 /// A node's liveness, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
-    /// Declared dead, refusing connections, or unresponsive to this leader for [`UNRESPONSIVE_TIMEOUT`].
+    /// Declared dead, refusing connections, or unresponsive to this leader for
+    /// [`UNRESPONSIVE_TIMEOUT`].
     Gone,
     /// Unresponsive, but not for long enough to lose its current role.
     Unresponsive,
@@ -128,8 +129,8 @@ pub(super) enum Liveness {
     Responsive,
 }
 
-/// Returns the next changes toward the desired voter set. `configured_count` is the configured number of voters,
-/// or 0 for automatic.
+/// Returns the next changes toward the desired voter set. `configured_count` is the configured
+/// number of voters, or 0 for automatic.
 ///
 /// A lost voter stays until a replacement has caught up. It may return, and a leader that can reach
 /// only a few nodes must not make itself the only voter. Only nodes that leave deliberately, and
@@ -208,8 +209,8 @@ fn overrepresented_voter(voters: &[RaftId], candidates: &[Candidate<'_>]) -> Opt
     voting.into_iter().max_by_key(zone_peers).filter(|it| zone_peers(it) > fewest).map(|it| it.id)
 }
 
-/// Returns the desired number of voters, given that there are `voters` now. `configured_count` is the configured
-/// number, or 0 for automatic.
+/// Returns the desired number of voters, given that there are `voters` now. `configured_count` is
+/// the configured number, or 0 for automatic.
 ///
 /// Only responsive nodes count toward growing to five. The names of dead and replaced nodes are
 /// candidates too, and would soon be the majority.

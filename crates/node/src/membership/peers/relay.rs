@@ -1,13 +1,13 @@
 //! Relaying around a cut link: two members that cannot reach each other communicate through a third
 //! that reaches both.
 //!
-//! A member that has sent nothing directly for [`DOUBT_AFTER`] may be dead, slow, or behind a cut link.
-//! Heartbeats and other control messages to it are then *also* relayed through a third member on
-//! [`Lane::Relay`], and the recipient does the same in return. A live member's messages normally
+//! A member that has sent nothing directly for [`DOUBT_AFTER`] may be dead, slow, or behind a cut
+//! link. Heartbeats and other control messages to it are then *also* relayed through a third member
+//! on [`Lane::Relay`], and the recipient does the same in return. A live member's messages normally
 //! arrive on both paths, and a dead or slow member's on neither. If only relayed messages arrive
-//! for [`CUT_AFTER`], the link is considered cut ([`LinkState::Cut`]). Once either end reports this,
-//! replication and client traffic is relayed too, until both ends have received direct traffic for
-//! [`DOUBT_AFTER`].
+//! for [`CUT_AFTER`], the link is considered cut ([`LinkState::Cut`]). Once either end reports
+//! this, replication and client traffic is relayed too, until both ends have received direct
+//! traffic for [`DOUBT_AFTER`].
 //!
 //! Relayed client requests and replies are numbered, kept until acknowledged, and retransmitted.
 //! None is lost, duplicated or reordered when relaying starts or stops. Only those that were in
@@ -100,7 +100,8 @@ pub(super) struct Contacts {
 
 #[derive(Debug, Default)]
 struct Contact {
-    /// Time of the last direct traffic, and the time since which it has had no gap of [`DOUBT_AFTER`].
+    /// Time of the last direct traffic, and the time since which it has had no gap of
+    /// [`DOUBT_AFTER`].
     heard_at: Instant,
     heard_since: Instant,
     link_state: LinkState,

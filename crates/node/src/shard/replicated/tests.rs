@@ -8,7 +8,9 @@ use ringhold_cluster::map::{
     AckMode, BootstrapParams, ClusterId, FIRST_MEMBER, Map, NamespaceRecord, Settings,
 };
 use ringhold_cluster::replication::Admission;
+use ringhold_cluster::replication::{ApplyError, SlotStore as _, StoreRole};
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
+use ringhold_store::entry::{Decision, Put, Role, Value};
 use ringhold_store::entry::{Lookup, Outcome, UpdateError, ValueRef};
 use ringhold_store::shard::Probe;
 use ringhold_types::entry::{ContentType, Deadlines};
@@ -18,8 +20,10 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
 
 use super::super::Key;
+use super::slot_store::{PART_LEN, SCAN_STEP_LEN};
 use super::*;
 use crate::shard::content_types::OwnedContentType;
+use crate::shard::effect::{self, Effect};
 use crate::shard::invalidation::Invalidations;
 
 const SEED: u64 = 5;

@@ -278,7 +278,8 @@ fn request_map(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
     }
 }
 
-/// Appends the next bytes from `stream` to `input`. `timeout_message` is the error message for a timeout.
+/// Appends the next bytes from `stream` to `input`. `timeout_message` is the error message for a
+/// timeout.
 fn read(
     stream: &mut TcpStream,
     input: &mut Vec<u8>,

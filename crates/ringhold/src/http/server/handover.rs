@@ -1,8 +1,8 @@
 //! A connection handed from a worker to the control plane: the socket and the bytes already read
 //! from it.
 //!
-//! On HTTP/1.1, hyper receives one message at a time ([`Framer`]). A head that the codec rejects, or
-//! that arrives too slowly, ends the connection. The error response is written once all earlier
+//! On HTTP/1.1, hyper receives one message at a time ([`Framer`]). A head that the codec rejects,
+//! or that arrives too slowly, ends the connection. The error response is written once all earlier
 //! responses are flushed. Further input is then discarded for a while, because closing a socket
 //! with unread bytes resets the connection and the client could lose the response (RFC 9112, 9.6).
 

@@ -8,8 +8,8 @@
 //! - Once a response is ready, the client must keep reading. If it reads nothing, the connection is
 //!   closed after the stall timeout or the idle timeout, whichever is shorter.
 //!
-//! On HTTP/2 only requests and response frames count as activity ([`FrameScanner`]), because both sides
-//! send pings on an idle connection.
+//! On HTTP/2 only requests and response frames count as activity ([`FrameScanner`]), because both
+//! sides send pings on an idle connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};

@@ -184,8 +184,8 @@ impl BodyReader {
         Self { body, began: now, last_read: now, len: 0, len_max, stall_timeout }
     }
 
-    /// Grows `reservation` to cover the bytes received. Time spent waiting for memory does not count
-    /// against the client.
+    /// Grows `reservation` to cover the bytes received. Time spent waiting for memory does not
+    /// count against the client.
     async fn reserve(&mut self, reservation: &mut Reservation<'_>) -> Result<(), BodyError> {
         let before = Instant::now();
         reservation.grow(self.len, self.stall_timeout).await?;

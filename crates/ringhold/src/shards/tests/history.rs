@@ -28,8 +28,8 @@ pub(super) struct Event {
 }
 
 /// Returns whether the events on `key` have a valid sequential order in which each takes effect
-/// between its call and its return. An entry may disappear at a [`Operation::Reclaim`], or at any time
-/// if `may_vanish` is set.
+/// between its call and its return. An entry may disappear at a [`Operation::Reclaim`], or at any
+/// time if `may_vanish` is set.
 pub(super) fn is_linearizable(events: &[Event], key: usize, may_vanish: bool) -> bool {
     let events: Vec<Event> = events.iter().copied().filter(|event| event.key == key).collect();
     assert!(events.len() <= 64, "a set of events fits in a u64 bitmask");

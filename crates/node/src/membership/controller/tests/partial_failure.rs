@@ -290,7 +290,8 @@ impl World {
         }
     }
 
-    /// Kills a host. If `is_process_only`, only its process ends, so peers see their connections refused.
+    /// Kills a host. If `is_process_only`, only its process ends, so peers see their connections
+    /// refused.
     fn kill(&mut self, victim: usize, is_process_only: bool) {
         self.hosts[victim].is_alive = false;
         self.waiting.clear();
