@@ -179,7 +179,7 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the cluster was started without one.
-    pub fn network(&self) -> anyhow::Result<&Network> {
+    pub(crate) fn network(&self) -> anyhow::Result<&Network> {
         self.network.as_ref().context("cutting links requires a virtual network")
     }
 
@@ -300,7 +300,7 @@ impl Cluster {
     /// # Errors
     ///
     /// Fails if the node does not exit within a minute.
-    pub fn await_exit(&mut self, number: usize) -> anyhow::Result<()> {
+    pub(crate) fn await_exit(&mut self, number: usize) -> anyhow::Result<()> {
         let process = &mut self.nodes[number].process;
         let ended = self.clock.wait_for(RECOVERY_TIMEOUT, || process.try_wait().ok().flatten());
         ended.with_context(|| format!("timed out waiting for n{number} to exit"))?;

@@ -14,7 +14,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// The value that represents a missing key.
-pub const ABSENT: u64 = 0;
+pub(crate) const ABSENT: u64 = 0;
 
 /// The type of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub enum Kind {
 
 /// An operation as observed by its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Operation {
+pub(crate) struct Operation {
     /// Read or write.
     pub kind: Kind,
     /// The value that was read or written.
@@ -47,7 +47,7 @@ impl Operation {
 
 /// A set of operations that violates linearizability.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Anomaly {
+pub(crate) struct Anomaly {
     /// Description of the violation.
     pub description: &'static str,
     /// All operations on the values involved.
@@ -78,7 +78,7 @@ struct Zone {
 
 /// The recorded history of one key.
 #[derive(Clone, Debug)]
-pub struct Register {
+pub(crate) struct Register {
     operations: Vec<Operation>,
 }
 
@@ -92,7 +92,7 @@ impl Default for Register {
 
 impl Register {
     /// Adds operations to the history, in any order.
-    pub fn extend(&mut self, operations: impl IntoIterator<Item = Operation>) {
+    pub(crate) fn extend(&mut self, operations: impl IntoIterator<Item = Operation>) {
         self.operations.extend(operations);
     }
 
@@ -101,7 +101,7 @@ impl Register {
     /// # Errors
     ///
     /// Returns the conflicting operations if the history is not linearizable.
-    pub fn check(&mut self) -> Result<(), Anomaly> {
+    pub(crate) fn check(&mut self) -> Result<(), Anomaly> {
         self.operations.sort_unstable_by_key(|it| (it.value, it.kind, it.start));
         let (mut forward, mut backward) = (Vec::new(), Vec::new());
         for of_value in self.operations.chunk_by(|one, other| one.value == other.value) {
@@ -131,7 +131,7 @@ impl Register {
 
     /// Prunes the history after `last` was read with no write in progress. Keeps the operations on
     /// `last`, and the in-doubt writes that may still take effect.
-    pub fn prune(&mut self, last: u64) {
+    pub(crate) fn prune(&mut self, last: u64) {
         self.operations.sort_unstable_by_key(|it| (it.value, it.kind, it.start));
         let chunks = self.operations.chunk_by(|one, other| one.value == other.value);
         let is_left = |chunk: &&[Operation]| {

@@ -84,7 +84,7 @@ impl Network {
 
     /// Returns a host's IP address.
     #[must_use]
-    pub fn address(&self, host: usize) -> Ipv4Addr {
+    pub(crate) fn address(&self, host: usize) -> Ipv4Addr {
         self.hosts[host]
     }
 
@@ -102,7 +102,7 @@ impl Network {
     /// # Errors
     ///
     /// Fails if the packet filter cannot be changed.
-    pub fn block_traffic(&self, target: usize, source: usize) -> anyhow::Result<()> {
+    pub(crate) fn block_traffic(&self, target: usize, source: usize) -> anyhow::Result<()> {
         let element = format!("add element ip cut unheard {{ {} }}", self.hosts[source]);
         run("ip", &["netns", "exec", &self.namespace(target), "nft", &element])
     }
@@ -112,7 +112,7 @@ impl Network {
     /// # Errors
     ///
     /// Fails if the link cannot be changed.
-    pub fn set_link(&self, host: usize, state: Link) -> anyhow::Result<()> {
+    pub(crate) fn set_link(&self, host: usize, state: Link) -> anyhow::Result<()> {
         let state = if state == Link::Up { "up" } else { "down" };
         run("ip", &["-n", &self.name, "link", "set", &Self::link(host), state])
     }
@@ -122,7 +122,7 @@ impl Network {
     /// # Errors
     ///
     /// Fails if a filter or link cannot be changed.
-    pub fn heal(&self) -> anyhow::Result<()> {
+    pub(crate) fn heal(&self) -> anyhow::Result<()> {
         for host in 0..self.hosts.len() {
             run(
                 "ip",
@@ -136,7 +136,7 @@ impl Network {
 
 /// The state of a host's link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Link {
+pub(crate) enum Link {
     /// The link carries traffic.
     Up,
     /// The link carries no traffic.

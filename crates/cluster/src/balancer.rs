@@ -49,7 +49,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Balancer state for one metadata leader.
 #[derive(Debug)]
-pub struct Balancer {
+pub(crate) struct Balancer {
     reports: BTreeMap<Member, (Instant, LoadReport)>,
     /// The map at the last poll.
     map: Map,
@@ -67,7 +67,7 @@ pub struct Balancer {
 impl Balancer {
     /// Creates the balancer of a leader elected at `now`, with no load reports yet.
     #[must_use]
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             reports: BTreeMap::new(),
             map: Map::unknown(),
@@ -81,7 +81,7 @@ impl Balancer {
 
     /// Records a member's load report. An implausible report is dropped along with the member's
     /// previous one.
-    pub fn record_report(&mut self, now: Instant, member: Member, report: LoadReport) {
+    pub(crate) fn record_report(&mut self, now: Instant, member: Member, report: LoadReport) {
         if report.is_plausible() {
             self.reports.insert(member, (now, report));
         } else {
@@ -91,7 +91,7 @@ impl Balancer {
 
     /// Evaluates the reports if the poll interval has passed, and appends any decision or outcome
     /// to `out`.
-    pub fn poll(&mut self, now: Instant, map: &Map, out: &mut Vec<Command>) {
+    pub(crate) fn poll(&mut self, now: Instant, map: &Map, out: &mut Vec<Command>) {
         if now.since(self.polled_at) < POLL_INTERVAL {
             return;
         }

@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
     /// Returns the shared buffer and the reader's offset in it, or `None` if the input is not in a
     /// shared buffer.
     #[must_use]
-    pub const fn shared_position(&self) -> Option<(&'a Arc<Vec<u8>>, usize)> {
+    pub(crate) const fn shared_position(&self) -> Option<(&'a Arc<Vec<u8>>, usize)> {
         match self.buffer {
             Some((buffer, end)) => Some((buffer, end - self.rest.len())),
             None => None,
@@ -200,14 +200,14 @@ impl<'a> Reader<'a> {
     /// # Errors
     ///
     /// [`Malformed`] if the length or an element is invalid.
-    pub fn list<T: Decode>(&mut self) -> Result<Vec<T>, Malformed> {
+    pub(crate) fn list<T: Decode>(&mut self) -> Result<Vec<T>, Malformed> {
         let count = self.count()?;
         (0..count).map(|_| T::decode(self)).collect()
     }
 }
 
 /// Appends a length-prefixed list.
-pub fn encode_list<'a, T: Encode + 'a>(
+pub(crate) fn encode_list<'a, T: Encode + 'a>(
     elements: impl ExactSizeIterator<Item = &'a T>,
     out: &mut Vec<u8>,
 ) {

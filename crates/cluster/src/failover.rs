@@ -1,6 +1,6 @@
 //! Failure detection and failover.
 
-pub mod arbiter;
+pub(crate) mod arbiter;
 pub(crate) mod dead_nodes;
 pub mod detector;
 pub mod neighbors;

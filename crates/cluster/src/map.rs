@@ -32,11 +32,11 @@ use crate::map::slot_set::SlotSet;
 use table::Table;
 
 /// Maximum size of an in-sync set: the regular replicas plus their replacements during migration.
-pub const ISR_MAX: usize = 12;
+pub(crate) const ISR_MAX: usize = 12;
 /// Maximum number of members that sync one slot at the same time.
-pub const TRANSFER_TARGETS_MAX: usize = 4;
+pub(crate) const TRANSFER_TARGETS_MAX: usize = 4;
 /// Maximum length of a namespace name, in bytes.
-pub const NAMESPACE_NAME_LEN_MAX: usize = 128;
+pub(crate) const NAMESPACE_NAME_LEN_MAX: usize = 128;
 
 /// Base-2 logarithm of the maximum number of entries in one log. Reaching it would take a thousand
 /// years.
@@ -339,7 +339,7 @@ impl Map {
 
     /// Like [`Map::changed_since`], but only for one shard's slots: every 2^`log2`-th slot,
     /// starting at `first`.
-    pub fn changed_in_shard<'m>(
+    pub(crate) fn changed_in_shard<'m>(
         &'m self,
         older: &'m Self,
         (first, log2): (usize, u32),
@@ -402,7 +402,7 @@ impl Map {
     /// Returns whether a newer process has registered under the member's name, which proves that
     /// the member's data is gone.
     #[must_use]
-    pub fn is_proven_dead(&self, member: Member) -> bool {
+    pub(crate) fn is_proven_dead(&self, member: Member) -> bool {
         self.node(member.node).is_some_and(|node| node.incarnation > member.incarnation)
     }
 

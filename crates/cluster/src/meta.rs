@@ -38,7 +38,7 @@ pub mod observers;
 pub mod output;
 mod ready;
 mod requests;
-pub mod store;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 
@@ -64,27 +64,27 @@ use crate::codec::Encode;
 use crate::map::Map;
 
 /// Range of the election timeout, in ticks. A follower picks a new value in each term.
-pub const ELECTION_TICKS: std::ops::Range<usize> = 25..50;
+pub(crate) const ELECTION_TICKS: std::ops::Range<usize> = 25..50;
 /// Interval between a leader's heartbeats, in ticks.
-pub const HEARTBEAT_TICKS: usize = 5;
+pub(crate) const HEARTBEAT_TICKS: usize = 5;
 /// Duration of a tick, in milliseconds.
 pub const TICK_MS: u64 = 10;
 /// Maximum size of the commands in one entry, in bytes. Larger proposals are rejected, and the
 /// caller must split them.
-pub const ENTRY_LEN_MAX: usize = 1 << 20;
+pub(crate) const ENTRY_LEN_MAX: usize = 1 << 20;
 /// Size limit of an append message, in bytes. A message always carries at least one entry.
-pub const APPEND_LEN_MAX: usize = 1 << 20;
+pub(crate) const APPEND_LEN_MAX: usize = 1 << 20;
 /// Maximum size of a leader's uncommitted entries, in bytes. Further proposals fail with
 /// [`error::ProposeError::Busy`].
-pub const UNCOMMITTED_LEN_MAX: usize = 16 << 20;
+pub(crate) const UNCOMMITTED_LEN_MAX: usize = 16 << 20;
 /// Maximum number of unacknowledged append messages per follower.
-pub const INFLIGHT_MAX: usize = 256;
+pub(crate) const INFLIGHT_MAX: usize = 256;
 /// Maximum size of the map in a snapshot, in bytes.
-pub const SNAPSHOT_LEN_MAX: usize = 16 << 20;
+pub(crate) const SNAPSHOT_LEN_MAX: usize = 16 << 20;
 /// Maximum number of ids accepted by [`MetaLog::admit`].
-pub const ADMITTED_MAX: usize = NODES_MAX;
+pub(crate) const ADMITTED_MAX: usize = NODES_MAX;
 /// Number of ticks after which an unacknowledged snapshot is considered lost and is resent.
-pub const SNAPSHOT_TICKS_MAX: u32 = 500;
+pub(crate) const SNAPSHOT_TICKS_MAX: u32 = 500;
 /// The term of a log's initial map.
 const GENESIS_TERM: u64 = 1;
 
@@ -303,7 +303,7 @@ impl MetaLog {
 
     /// Returns the highest index that this node knows to be committed.
     #[must_use]
-    pub fn commit_idx(&self) -> u64 {
+    pub(crate) fn commit_idx(&self) -> u64 {
         self.raw.raft.raft_log.committed
     }
 

@@ -25,7 +25,7 @@ mod admission;
 mod backup;
 pub mod effect_buffer;
 mod eviction;
-pub mod hot_key_leases;
+pub(crate) mod hot_key_leases;
 mod log;
 pub mod message;
 mod primary;
@@ -33,7 +33,7 @@ mod propose;
 mod queue;
 mod replica;
 mod scheduler;
-pub mod slow_backups;
+pub(crate) mod slow_backups;
 mod transfer;
 
 #[cfg(test)]
@@ -62,23 +62,23 @@ use scheduler::{NextCheck, Scheduler, SlotBitset};
 use slow_backups::AckLatencies;
 
 /// Timeout after which unacknowledged operations are sent again.
-pub const RESEND_AFTER: Duration = Duration::from_millis(60);
+pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(60);
 /// Delay before a transfer restarts because its target ran out of memory or did not acknowledge the
 /// end of the transfer.
-pub const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(1500);
+pub(crate) const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(1500);
 /// A backup gives up a slot after it has lacked memory for the next operation for this long.
-pub const OUT_OF_MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const OUT_OF_MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of operations in a slot's log. Writes wait while the log is full.
-pub const LOG_COUNT_MAX: usize = 4096;
+pub(crate) const LOG_COUNT_MAX: usize = 4096;
 /// Maximum size of a slot's log in bytes. A single larger operation is admitted when the log is
 /// empty.
-pub const LOG_LEN_MAX: usize = 4 << 20;
+pub(crate) const LOG_LEN_MAX: usize = 4 << 20;
 
 /// Maximum age of an unacknowledged write in relaxed mode. Beyond it, replies wait for the commit.
-pub const LAG_MAX: Duration = Duration::from_millis(10);
+pub(crate) const LAG_MAX: Duration = Duration::from_millis(10);
 /// Maximum bytes of unacknowledged writes per slot in relaxed mode. Beyond it, replies wait for the
 /// commit.
-pub const LAG_LEN_MAX: usize = 1 << 20;
+pub(crate) const LAG_LEN_MAX: usize = 1 << 20;
 
 /// The members whose acknowledgments and read leases a primary needs.
 pub(crate) type Required = ArrayVec<Member, { ISR_MAX + TRANSFER_TARGETS_MAX }>;

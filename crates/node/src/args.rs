@@ -8,7 +8,7 @@ use ringhold_wire::resp::table::Command;
 
 /// The arguments of one command. Argument 0 is the command name.
 #[derive(Clone, Copy, Debug)]
-pub struct Args<'a> {
+pub(crate) struct Args<'a> {
     /// The read buffer.
     pub input: &'a [u8],
     /// The position of each argument in `input`.
@@ -17,7 +17,7 @@ pub struct Args<'a> {
 
 /// An argument that was streamed directly into the store's pages. Its range in [`Args`] is empty.
 #[derive(Debug)]
-pub struct LargeArg {
+pub(crate) struct LargeArg {
     /// Index of the argument in the command.
     pub idx: usize,
     /// The pages that hold the argument. `None` once the command has taken them, or if they could
@@ -31,20 +31,14 @@ impl<'a> Args<'a> {
     /// Returns the number of arguments, including the command name.
     #[inline]
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.ranges.len()
-    }
-
-    /// Returns whether there are no arguments, not even a command name.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.ranges.is_empty()
     }
 
     /// Returns argument `idx`, or an empty slice if `idx` is out of range.
     #[inline]
     #[must_use]
-    pub fn get(&self, idx: usize) -> &'a [u8] {
+    pub(crate) fn get(&self, idx: usize) -> &'a [u8] {
         self.ranges.get(idx).and_then(|range| self.input.get(range.clone())).unwrap_or_default()
     }
 
@@ -63,13 +57,13 @@ impl<'a> Args<'a> {
 
     /// Returns the arguments starting at index `idx`.
     #[must_use]
-    pub fn from(&self, idx: usize) -> Self {
+    pub(crate) fn from(&self, idx: usize) -> Self {
         Self { input: self.input, ranges: self.ranges.get(idx..).unwrap_or_default() }
     }
 
     /// Returns whether argument `idx` equals `keyword`, ignoring ASCII case.
     #[must_use]
-    pub fn is(&self, idx: usize, keyword: &str) -> bool {
+    pub(crate) fn is(&self, idx: usize, keyword: &str) -> bool {
         idx < self.len() && self.get(idx).eq_ignore_ascii_case(keyword.as_bytes())
     }
 }

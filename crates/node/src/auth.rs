@@ -12,10 +12,10 @@ use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
 /// Maximum number of passwords in a file.
-pub const PASSWORDS_MAX: usize = 64;
+pub(crate) const PASSWORDS_MAX: usize = 64;
 
 /// The only valid user name in `AUTH username password`.
-pub const DEFAULT_USER: &[u8] = b"default";
+pub(crate) const DEFAULT_USER: &[u8] = b"default";
 
 /// The passwords that clients may authenticate with. An empty set disables authentication.
 #[derive(Clone, Default)]

@@ -39,7 +39,7 @@ pub struct BufferBudget {
 
 /// The progress count that a waiting connection last saw, and the time at which it first saw it.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     progress_count: u64,
     since: Instant,
 }
@@ -97,7 +97,7 @@ impl BufferBudget {
     /// Returns whether connections that need more than their free allowance must wait.
     #[inline]
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes() >= self.len_max
     }
 
@@ -105,14 +105,14 @@ impl BufferBudget {
     /// same batch.
     #[inline]
     #[must_use]
-    pub fn has_capacity(&self, len: usize, before: usize) -> bool {
+    pub(crate) fn has_capacity(&self, len: usize, before: usize) -> bool {
         let others = self.bytes().saturating_add(before);
         len <= FREE_LEN_MAX || others == 0 || others.saturating_add(len) <= self.len_max
     }
 
     /// Returns whether the reserve for replies that cannot be deferred is also used up.
     #[must_use]
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.bytes() >= self.len_max.saturating_add(RESERVE_LEN)
     }
 

@@ -61,7 +61,7 @@ const WAIT_FAILED: u8 = 3;
 
 /// Whether and how `CLIENT UNBLOCK` ended a blocked command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unblocked {
+pub(crate) enum Unblocked {
     /// The command was not unblocked.
     No,
     /// The command ends as if it had timed out.
@@ -89,7 +89,7 @@ struct Buffers {
 
 /// Memory that a connection uses to buffer requests, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Input {
+pub(crate) struct Input {
     /// Input that was received but not executed.
     pub len: usize,
     /// Spare capacity of the input buffer.
@@ -198,7 +198,7 @@ impl ClientRecord {
     }
 
     /// Records the memory that the connection uses to buffer requests.
-    pub fn set_input(&self, input: Input) {
+    pub(crate) fn set_input(&self, input: Input) {
         self.buffers.input.store(input.len, Ordering::Relaxed);
         self.buffers.input_free.store(input.free, Ordering::Relaxed);
         self.buffers.args.store(input.args, Ordering::Relaxed);
@@ -214,19 +214,19 @@ impl ClientRecord {
 
     /// Returns the bytes of unsent replies in the connection's own buffer.
     #[must_use]
-    pub fn output_len(&self) -> usize {
+    pub(crate) fn output_len(&self) -> usize {
         self.buffers.output.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes of input that have not been executed.
     #[must_use]
-    pub fn input_len(&self) -> usize {
+    pub(crate) fn input_len(&self) -> usize {
         self.buffers.input.load(Ordering::Relaxed)
     }
 
     /// Returns the total memory that the connection owns, in bytes.
     #[must_use]
-    pub fn memory_len(&self) -> usize {
+    pub(crate) fn memory_len(&self) -> usize {
         let held = &self.buffers;
         let parts = [&held.input, &held.input_free, &held.args, &held.queue, &held.output];
         let held: usize = parts.iter().map(|part| part.load(Ordering::Relaxed)).sum();
@@ -244,19 +244,19 @@ impl ClientRecord {
 
     /// Returns whether the client is blocked in a command.
     #[must_use]
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.wait.load(Ordering::Relaxed) == WAIT_ON
     }
 
     /// Returns whether the client is blocked in a command that has a timeout.
     #[must_use]
-    pub fn is_wait_timed(&self) -> bool {
+    pub(crate) fn is_wait_timed(&self) -> bool {
         self.is_waiting() && self.is_wait_timed.load(Ordering::Relaxed)
     }
 
     /// Returns whether `CLIENT UNBLOCK` has ended the client's wait.
     #[must_use]
-    pub fn is_unblocked(&self) -> bool {
+    pub(crate) fn is_unblocked(&self) -> bool {
         self.wait.load(Ordering::Relaxed) > WAIT_ON
     }
 
@@ -294,7 +294,7 @@ impl ClientRecord {
     }
 
     /// Sets the `CLIENT NO-EVICT` flag, which is reported but has no effect.
-    pub fn set_no_evict(&self, is_no_evict: bool) {
+    pub(crate) fn set_no_evict(&self, is_no_evict: bool) {
         self.is_no_evict.store(is_no_evict, Ordering::Relaxed);
     }
 
@@ -311,7 +311,7 @@ impl ClientRecord {
     }
 
     /// Appends the client's `CLIENT LIST` line in the Redis 7.2 format, without a line break.
-    pub fn describe(&self, now: Now, line: &mut String) {
+    pub(crate) fn describe(&self, now: Now, line: &mut String) {
         let names = self.names();
         let seconds = |then: u64| now.unix().as_millis().saturating_sub(then) / 1000;
         let queued = self.queued.load(Ordering::Relaxed);
@@ -357,7 +357,7 @@ impl ClientRecord {
 
     /// Returns the age of the connection, in seconds.
     #[must_use]
-    pub fn age_s(&self, now: Now) -> u64 {
+    pub(crate) fn age_s(&self, now: Now) -> u64 {
         now.unix().as_millis().saturating_sub(self.connected_at.as_millis()) / 1000
     }
 }
@@ -405,7 +405,7 @@ impl Clients {
     }
 
     /// Calls `visit` for every client, in ascending order of id.
-    pub fn each(&self, mut visit: impl FnMut(&ClientRecord)) {
+    pub(crate) fn each(&self, mut visit: impl FnMut(&ClientRecord)) {
         lock(&self.all).values().for_each(|record| visit(record));
     }
 
@@ -418,7 +418,7 @@ impl Clients {
     /// Returns the largest input and output buffer of any client during the current and the
     /// previous period, in bytes.
     #[must_use]
-    pub fn buffers_max(&self) -> (usize, usize) {
+    pub(crate) fn buffers_max(&self) -> (usize, usize) {
         let most = |both: &[AtomicUsize; 2]| {
             both.iter().map(|len| len.load(Ordering::Relaxed)).max().unwrap_or(0)
         };
@@ -469,7 +469,7 @@ impl Clients {
 
     /// Pauses commands until `until`, for `CLIENT PAUSE`. A new pause never shortens an active one,
     /// and never reduces a pause of all commands to a pause of writes.
-    pub fn pause(&self, until: UnixTime, pauses_all: bool, now: Now) {
+    pub(crate) fn pause(&self, until: UnixTime, pauses_all: bool, now: Now) {
         let is_active = self.pause_at(now) != Pause::Off;
         let before = self.pause_until.load(Ordering::Relaxed);
         let is_stronger = pauses_all || (is_active && self.is_all_paused.load(Ordering::Relaxed));

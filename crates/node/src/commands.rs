@@ -53,7 +53,7 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
-pub use deferral::Deferred;
+pub(crate) use deferral::Deferred;
 pub(crate) use keys::copy_options;
 pub use load::{load_report, load_text};
 pub(crate) use strings::{reply_to_get, set_plain};
@@ -64,7 +64,7 @@ pub use transactions::unwatch_all;
 const ECHO_LEN_MAX: usize = 128;
 
 /// The execution context of one command.
-pub struct Call<'a, 'c, C: ShardLocks> {
+pub(crate) struct Call<'a, 'c, C: ShardLocks> {
     /// Node-wide state.
     pub node: &'a NodeState,
     /// The session of the client that sent the command.
@@ -92,7 +92,7 @@ impl<C: ShardLocks> std::fmt::Debug for Call<'_, '_, C> {
 }
 
 /// The result of a command handler.
-pub type CommandResult = Result<(), Failure>;
+pub(crate) type CommandResult = Result<(), Failure>;
 
 /// Executes one command, appends its reply, and returns whether the connection stays open.
 ///
@@ -101,7 +101,7 @@ pub type CommandResult = Result<(), Failure>;
 /// # Errors
 ///
 /// [`Deferred`] if the command must be executed again later.
-pub fn command<C: ShardLocks>(
+pub(crate) fn command<C: ShardLocks>(
     id: Option<CommandId>,
     mut call: Call<'_, '_, C>,
 ) -> Result<Disposition, Deferred> {
@@ -322,7 +322,7 @@ pub(crate) fn write_error(text: &str, counts: &mut Counts, out: &mut Output) {
 }
 
 /// Appends the error reply for input that could not be decoded.
-pub fn write_decode_error(error: DecodeError, counts: &mut Counts, out: &mut Output) {
+pub(crate) fn write_decode_error(error: DecodeError, counts: &mut Counts, out: &mut Output) {
     let text = error.to_string();
     counts.error(&text);
     Encoder::new(&mut out.bytes, Protocol::Two).error(&text);
@@ -345,13 +345,13 @@ pub(crate) fn write_fault(fault: Fault, out: &mut Output) {
 }
 
 /// Appends the error reply for a command whose bytes arrived too slowly.
-pub fn write_too_slow(out: &mut Output) {
+pub(crate) fn write_too_slow(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two)
         .error("ERR the command comes too slowly: timed out reading it, send it without pauses");
 }
 
 /// Appends the error reply for a command that timed out while the buffer budget was exhausted.
-pub fn write_overloaded(out: &mut Output) {
+pub(crate) fn write_overloaded(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two)
         .error("TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry");
 }
@@ -359,13 +359,13 @@ pub fn write_overloaded(out: &mut Output) {
 impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
     /// Returns an encoder for the reply, in the client's protocol version.
     #[inline]
-    pub fn reply(&mut self) -> Encoder<'_> {
+    pub(crate) fn reply(&mut self) -> Encoder<'_> {
         Encoder::new(&mut self.out.bytes, self.session.protocol)
     }
 
     /// Returns argument `idx` as a key in the client's selected database.
     #[inline]
-    pub fn key(&self, idx: usize) -> Key<'a> {
+    pub(crate) fn key(&self, idx: usize) -> Key<'a> {
         let bytes = self.args.get(idx);
         Key { namespace: self.session.namespace, bytes, at: self.node.hash_seed.key(bytes) }
     }
@@ -375,7 +375,7 @@ impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
     /// # Errors
     ///
     /// [`Failure::NOT_INTEGER`] if the argument is not a 64-bit integer.
-    pub fn integer(&self, idx: usize) -> Result<i64, Failure> {
+    pub(crate) fn integer(&self, idx: usize) -> Result<i64, Failure> {
         number::parse_i64(self.args.get(idx)).ok_or(Failure::NOT_INTEGER)
     }
 }

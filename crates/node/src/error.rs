@@ -13,23 +13,24 @@ pub struct Failure(pub Cow<'static, str>);
 
 impl Failure {
     /// The command does not accept this combination of arguments.
-    pub const SYNTAX: Self = Self::text("ERR syntax error");
+    pub(crate) const SYNTAX: Self = Self::text("ERR syntax error");
     /// An argument or a stored value is not a signed 64-bit integer.
-    pub const NOT_INTEGER: Self = Self::text("ERR value is not an integer or out of range");
+    pub(crate) const NOT_INTEGER: Self = Self::text("ERR value is not an integer or out of range");
     /// The key holds a value of a type that the command does not work on.
-    pub const WRONG_TYPE: Self =
+    pub(crate) const WRONG_TYPE: Self =
         Self::text("WRONGTYPE Operation against a key holding the wrong kind of value");
     /// A counter would overflow 64 bits.
-    pub const OVERFLOW: Self = Self::text("ERR increment or decrement would overflow");
+    pub(crate) const OVERFLOW: Self = Self::text("ERR increment or decrement would overflow");
     /// A timeout is not an integer or is too large.
-    pub const BAD_TIMEOUT: Self = Self::text("ERR timeout is not an integer or out of range");
+    pub(crate) const BAD_TIMEOUT: Self =
+        Self::text("ERR timeout is not an integer or out of range");
     /// A timeout is negative.
-    pub const NEGATIVE_TIMEOUT: Self = Self::text("ERR timeout is negative");
+    pub(crate) const NEGATIVE_TIMEOUT: Self = Self::text("ERR timeout is negative");
     /// Memory is full and no entry can be evicted.
-    pub const OUT_OF_MEMORY: Self =
+    pub(crate) const OUT_OF_MEMORY: Self =
         Self::text("OOM command not allowed when used memory > 'maxmemory'.");
     /// Memory is temporarily full. A retry may succeed.
-    pub const TRY_AGAIN: Self =
+    pub(crate) const TRY_AGAIN: Self =
         Self::text("TRYAGAIN there is no room yet: out of memory while eviction catches up, retry");
 
     /// A connection would exceed the limit on watched keys.
@@ -58,7 +59,7 @@ impl Failure {
 
     /// Creates a failure from a formatted message.
     #[must_use]
-    pub const fn owned(text: String) -> Self {
+    pub(crate) const fn owned(text: String) -> Self {
         Self(Cow::Owned(text))
     }
 
@@ -70,7 +71,7 @@ impl Failure {
 
     /// Creates the Redis error for a TTL that is not positive or is too large.
     #[must_use]
-    pub fn invalid_expire(command: &str) -> Self {
+    pub(crate) fn invalid_expire(command: &str) -> Self {
         Self::owned(format!("ERR invalid expire time in '{command}' command"))
     }
 }

@@ -32,7 +32,7 @@ const HEADER_LEN_MAX: usize = 1 + 8 + 8 + 1 + 5 + 10;
 
 /// Maximum size in bytes of a short reply. Neither node reserves memory for a short reply, since it
 /// is about as large as the pending request.
-pub const SHORT_LEN_MAX: usize = 1024;
+pub(crate) const SHORT_LEN_MAX: usize = 1024;
 
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;

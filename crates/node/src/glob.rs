@@ -9,15 +9,15 @@
 //! number of stars. [`PATTERN_LEN_MAX`] keeps that product small.
 
 /// Maximum pattern length in bytes. It is limited because a pattern is matched against every key.
-pub const PATTERN_LEN_MAX: usize = 4 * 1024;
+pub(crate) const PATTERN_LEN_MAX: usize = 4 * 1024;
 
 /// A glob pattern of valid length.
 #[derive(Clone, Copy, Debug)]
-pub struct Pattern<'p>(&'p [u8]);
+pub(crate) struct Pattern<'p>(&'p [u8]);
 
 /// The error for a pattern longer than [`PATTERN_LEN_MAX`] bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PatternTooLong {
+pub(crate) struct PatternTooLong {
     /// Actual length, in bytes.
     pub len: usize,
     /// Maximum length, in bytes.
@@ -30,7 +30,7 @@ impl<'p> Pattern<'p> {
     /// # Errors
     ///
     /// [`PatternTooLong`] if `text` exceeds [`PATTERN_LEN_MAX`] bytes.
-    pub const fn new(text: &'p [u8]) -> Result<Self, PatternTooLong> {
+    pub(crate) const fn new(text: &'p [u8]) -> Result<Self, PatternTooLong> {
         if text.len() > PATTERN_LEN_MAX {
             return Err(PatternTooLong { len: text.len(), max: PATTERN_LEN_MAX });
         }
@@ -39,7 +39,7 @@ impl<'p> Pattern<'p> {
 
     /// Returns whether the pattern matches the whole of `text`.
     #[must_use]
-    pub fn matches(self, text: &[u8]) -> bool {
+    pub(crate) fn matches(self, text: &[u8]) -> bool {
         matches(self.0, text)
     }
 }

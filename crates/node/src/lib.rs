@@ -9,7 +9,7 @@
 //! This crate does not use sockets, threads, clocks or files. The server's I/O layer does the
 //! reading, locking and writing, and the simulator does the same with simulated devices.
 
-pub mod args;
+mod args;
 pub mod auth;
 pub mod buffer_budget;
 pub mod client_policy;
@@ -19,7 +19,7 @@ pub mod dispatch;
 pub mod error;
 pub mod forward_frame;
 pub mod fuzzing;
-pub mod glob;
+mod glob;
 pub mod limits;
 pub mod load;
 pub mod membership;

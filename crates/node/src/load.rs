@@ -127,7 +127,7 @@ struct SlotStats {
 
 /// The load of one slot.
 #[derive(Clone, Copy, Debug)]
-pub struct SlotLoad {
+pub(crate) struct SlotLoad {
     /// The slot, or `None` for keyless requests and costs that belong to no slot.
     pub slot: Option<Slot>,
     /// Rates per second, averaged over each of [`WINDOWS`].
@@ -295,7 +295,7 @@ impl Load {
 
     /// Returns the load of every slot that has received requests since the node started.
     #[must_use]
-    pub fn slots(&self, now: Instant) -> Vec<SlotLoad> {
+    pub(crate) fn slots(&self, now: Instant) -> Vec<SlotLoad> {
         let mut reported = Vec::new();
         self.for_each_row(
             |slot, row| {

@@ -17,7 +17,7 @@ use ringhold_wire::http::decode::database;
 use crate::shard::access::{ShardLocks, with_eviction};
 
 /// Maximum length of a namespace name, in bytes.
-pub const NAME_LEN_MAX: usize = 64;
+pub(crate) const NAME_LEN_MAX: usize = 64;
 
 /// The configurable policy of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,7 +155,7 @@ impl Namespaces {
     /// Returns the time to live for writes to this namespace that do not specify one.
     #[inline]
     #[must_use]
-    pub fn default_ttl(&self, id: NamespaceId) -> Option<Duration> {
+    pub(crate) fn default_ttl(&self, id: NamespaceId) -> Option<Duration> {
         if let Some(millis) = self.database_ttl_ms.get(usize::from(id.0)) {
             let millis = millis.load(Ordering::Relaxed);
             return (millis > 0).then(|| Duration::from_millis(millis));
@@ -235,7 +235,7 @@ impl Namespaces {
 
     /// Enables or disables eviction for a namespace without changing the rest of its policy.
     /// Returns the updated namespace, or `None` if it does not exist or already had this setting.
-    pub fn set_evicted(&self, id: NamespaceId, is_evicted: bool) -> Option<Namespace> {
+    pub(crate) fn set_evicted(&self, id: NamespaceId, is_evicted: bool) -> Option<Namespace> {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let namespace = table
             .all

@@ -26,7 +26,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 
 /// Parses an unsigned decimal integer.
 #[must_use]
-pub fn parse_u64(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_u64(text: &[u8]) -> Option<u64> {
     if text.is_empty() || text.len() > 20 {
         return None;
     }
@@ -40,7 +40,7 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
 /// Parses a decimal or hexadecimal floating-point number as C does. Returns `None` for invalid
 /// input and for NaN.
 #[must_use]
-pub fn parse_f64(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse_f64(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     if text.is_empty()
         || text.starts_with(char::is_whitespace)
@@ -92,7 +92,7 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
 /// Formats a number as `INCRBYFLOAT` stores it: decimal, without an exponent or trailing zeros, and
 /// with at most 17 fractional digits.
 #[must_use]
-pub fn format_f64(number: f64) -> String {
+pub(crate) fn format_f64(number: f64) -> String {
     let mut text = format!("{number:.17}");
     if text.contains('.') {
         text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());

@@ -71,7 +71,7 @@ impl Output {
 
     /// Sets the date of subsequent responses.
     #[inline]
-    pub fn set_time(&mut self, now: Now) {
+    pub(crate) fn set_time(&mut self, now: Now) {
         let second = now.unix_micros / 1_000_000;
         if second != self.date.second {
             self.date.write(second);

@@ -1,6 +1,6 @@
 //! The state of a client connection: negotiated options, unexecuted input and pending replies.
 
-pub mod http;
+pub(crate) mod http;
 pub mod large_value;
 pub(crate) mod partial;
 pub(crate) mod pending;
@@ -281,7 +281,7 @@ impl Session {
 
     /// Returns the deadline of the blocked command, if it has one.
     #[must_use]
-    pub fn wait_deadline(&self) -> Option<Instant> {
+    pub(crate) fn wait_deadline(&self) -> Option<Instant> {
         match &self.protocol {
             ProtocolState::Resp(resp) => resp.wait.and_then(|wait| wait.until),
             ProtocolState::Http(_) => None,

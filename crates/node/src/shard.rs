@@ -10,12 +10,12 @@
 pub mod access;
 mod change_marks;
 pub mod content_types;
-pub mod effect;
-pub mod fill_leases;
+pub(crate) mod effect;
+pub(crate) mod fill_leases;
 pub mod invalidation;
 mod replicated;
 pub(crate) mod slot_walk;
-pub mod watch;
+pub(crate) mod watch;
 mod watches;
 
 use std::sync::Arc;
@@ -286,7 +286,7 @@ impl ShardState {
     /// Returns expiry statistics for the entries that [`Self::entries`] counts. They are an
     /// estimate if the shard also holds backups.
     #[must_use]
-    pub fn expiring(&self, namespace: NamespaceId) -> TtlStats {
+    pub(crate) fn expiring(&self, namespace: NamespaceId) -> TtlStats {
         let all = self.store.ttl_stats(namespace);
         if self.is_standalone() {
             return all;
@@ -348,7 +348,7 @@ impl ShardState {
     /// Looks up `key` without counting a hit.
     #[inline]
     #[must_use]
-    pub fn peek(&self, key: Key<'_>, now: Now) -> Lookup<'_> {
+    pub(crate) fn peek(&self, key: Key<'_>, now: Now) -> Lookup<'_> {
         self.store.peek(key.namespace, key.bytes, key.at, self.log.clock(key.at.slot, now))
     }
 
@@ -422,7 +422,7 @@ impl ShardState {
     /// member or wait for a commit.
     #[inline]
     #[must_use]
-    pub fn finish(&self, probe: &Probe, key: &[u8], now: Now) -> Option<Lookup<'_>> {
+    pub(crate) fn finish(&self, probe: &Probe, key: &[u8], now: Now) -> Option<Lookup<'_>> {
         Some(self.store.finish(probe, key, self.read_clock(probe, now)?))
     }
 
@@ -430,7 +430,7 @@ impl ShardState {
     /// served immediately and needs no further checks.
     #[inline(always)]
     #[must_use]
-    pub fn finish_plain(&self, probe: &Probe, key: &[u8], now: Now) -> Option<&[u8]> {
+    pub(crate) fn finish_plain(&self, probe: &Probe, key: &[u8], now: Now) -> Option<&[u8]> {
         self.store.finish_plain(probe, key, self.read_clock(probe, now)?)
     }
 
@@ -452,7 +452,7 @@ impl ShardState {
 
     /// Overwrites the probed entry with a plain value without deadlines. See [`Shard::replace`].
     #[inline]
-    pub fn replace(
+    pub(crate) fn replace(
         &mut self,
         probe: &Probe,
         key: Key<'_>,
@@ -465,7 +465,7 @@ impl ShardState {
 
     /// Grants the fill lease for `key` to the caller for the duration `within`, unless another
     /// client holds it.
-    pub fn claim_lease(
+    pub(crate) fn claim_lease(
         &mut self,
         key: Key<'_>,
         now: Now,
@@ -483,7 +483,7 @@ impl ShardState {
 
     /// Releases fill lease `number` for `key`, if it exists, because its holder will not fill the
     /// key.
-    pub fn release_lease(&mut self, key: Key<'_>, number: u64, now: Now) {
+    pub(crate) fn release_lease(&mut self, key: Key<'_>, number: u64, now: Now) {
         self.log.begin(now);
         let now = self.log.now_of(key.at.slot, now);
         let place = (key.namespace, key.at);
@@ -507,7 +507,7 @@ impl ShardState {
     /// # Errors
     ///
     /// [`LeaseLost`] if the lease has ended.
-    pub fn lease_ttl(
+    pub(crate) fn lease_ttl(
         &self,
         key: Key<'_>,
         number: u64,
@@ -542,7 +542,7 @@ impl ShardState {
     }
 
     /// Removes all entries and fill leases of a namespace from this shard.
-    pub fn drop_namespace(&mut self, namespace: NamespaceId) {
+    pub(crate) fn drop_namespace(&mut self, namespace: NamespaceId) {
         self.log.leases.end_namespace(namespace);
         if let Some(marks) = &mut self.log.marks {
             marks.mark_all();
@@ -577,7 +577,7 @@ impl ShardState {
     ///
     /// [`UpdateError`] if memory is exhausted or the value is too large. The writer is then
     /// unchanged.
-    pub fn grow_large(
+    pub(crate) fn grow_large(
         &mut self,
         namespace: NamespaceId,
         writer: &mut LargeWriter,
@@ -605,7 +605,7 @@ impl ShardState {
 
     /// Returns whether any key in `namespace` has a fill lease.
     #[must_use]
-    pub fn has_fill_leases(&self, namespace: NamespaceId) -> bool {
+    pub(crate) fn has_fill_leases(&self, namespace: NamespaceId) -> bool {
         self.log.leases.has(namespace)
     }
 
@@ -618,7 +618,7 @@ impl ShardState {
 
     /// Evicts one of this shard's segments to free memory for its own next write. Returns false if
     /// nothing could be evicted.
-    pub fn free_memory(&mut self, now: Now) -> bool {
+    pub(crate) fn free_memory(&mut self, now: Now) -> bool {
         self.log.begin(now);
         self.store.free_memory(now.unix(), &mut self.log)
     }

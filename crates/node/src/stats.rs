@@ -152,13 +152,13 @@ impl Default for Counts {
 impl Counts {
     /// Adds `count` to a counter.
     #[inline]
-    pub fn add(&mut self, counter: Counter, count: u64) {
+    pub(crate) fn add(&mut self, counter: Counter, count: u64) {
         self.counters[counter as usize] += count;
     }
 
     /// Counts `count` calls of a command.
     #[inline]
-    pub fn call(&mut self, CallId(idx): CallId, count: u64) {
+    pub(crate) fn call(&mut self, CallId(idx): CallId, count: u64) {
         self.calls[idx] += count;
     }
 
@@ -198,7 +198,7 @@ impl Counts {
 
     /// Counts a command that was rejected before execution, for example for missing arguments or
     /// authentication.
-    pub fn rejected(&mut self, CallId(idx): CallId) {
+    pub(crate) fn rejected(&mut self, CallId(idx): CallId) {
         self.has_errors = true;
         self.error_counts.rejected[idx] += 1;
     }
@@ -212,7 +212,7 @@ impl Counts {
 
 /// Call statistics of one command or subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CallStats {
+pub(crate) struct CallStats {
     /// The command name. A subcommand includes its parent, as in `client|list`.
     pub name: &'static str,
     /// Number of executions, including failed ones.
@@ -336,7 +336,7 @@ impl Stats {
 
     /// Returns the statistics of every command that was called or rejected since the start or the
     /// last reset.
-    pub fn calls(&self) -> impl Iterator<Item = CallStats> {
+    pub(crate) fn calls(&self) -> impl Iterator<Item = CallStats> {
         CallId::all().filter_map(|(idx, name)| {
             let since = |of: fn(&WorkerCounters) -> &[AtomicU64; CALLS]| {
                 let base = of(&self.base)[idx].load(Ordering::Relaxed);
@@ -349,7 +349,7 @@ impl Stats {
     }
 
     /// Returns each error code seen since the start or the last reset, with its count.
-    pub fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub(crate) fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
         ERROR_CODES.iter().enumerate().filter_map(|(idx, code)| {
             let base = self.base.error_counts.errors[idx].load(Ordering::Relaxed);
             let count = self.sum_errors(idx).saturating_sub(base);
@@ -389,13 +389,13 @@ impl Stats {
 
     /// Returns the recent rate of bytes received from clients per second.
     #[must_use]
-    pub fn bytes_in_per_second(&self) -> u64 {
+    pub(crate) fn bytes_in_per_second(&self) -> u64 {
         self.bytes_in.mean()
     }
 
     /// Returns the recent rate of bytes sent to clients per second.
     #[must_use]
-    pub fn bytes_out_per_second(&self) -> u64 {
+    pub(crate) fn bytes_out_per_second(&self) -> u64 {
         self.bytes_out.mean()
     }
 

@@ -6,7 +6,7 @@ use core::ops::Deref;
 use ringhold_types::limits::REPLICAS_MAX;
 
 /// Maximum length of an owner list. A migrating slot has its old and new owners at the same time.
-pub const OWNERS_MAX: usize = 2 * REPLICAS_MAX as usize;
+pub(crate) const OWNERS_MAX: usize = 2 * REPLICAS_MAX as usize;
 
 /// A node's index in the list of nodes that the caller passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -26,14 +26,14 @@ use crate::node::{self, Candidates, Node};
 use crate::owners::{NodeIdx, Owners};
 
 /// Number of points of a node with weight 1, before any halving.
-pub const POINTS_PER_WEIGHT: u64 = 64;
+pub(crate) const POINTS_PER_WEIGHT: u64 = 64;
 /// Maximum total number of points, unless one point per node exceeds it. Sorting this many takes a
 /// few milliseconds.
-pub const POINTS_MAX: u64 = 1 << 16;
+pub(crate) const POINTS_MAX: u64 = 1 << 16;
 
 /// Minimum number of slot runs per node. When a node dies, about this many others take over its
 /// slots.
-pub const RUNS_PER_NODE: usize = 8;
+pub(crate) const RUNS_PER_NODE: usize = 8;
 
 /// A ring position and the rank of the node that owns it.
 type Point = (u64, NodeIdx);
@@ -81,7 +81,7 @@ impl Points {
 
 /// Returns the ring position of the run that starts at `slot`.
 #[must_use]
-pub fn position(slot: Slot) -> u64 {
+pub(crate) fn position(slot: Slot) -> u64 {
     Prng::new(u64::from(slot.number())).next_u64()
 }
 

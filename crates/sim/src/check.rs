@@ -19,7 +19,7 @@ pub mod near_cache;
 pub mod order;
 pub mod per_key;
 pub mod relaxed;
-pub mod search;
+pub(crate) mod search;
 
 #[cfg(test)]
 mod brute_force;
@@ -42,7 +42,7 @@ pub struct Anomaly {
 }
 
 /// Maximum number of search steps per key and generation before the search gives up.
-pub const STEPS_MAX: u64 = 20_000_000;
+pub(crate) const STEPS_MAX: u64 = 20_000_000;
 /// Maximum number of completed operations printed for a history that is not linearizable.
 const SHOWN_MAX: usize = 16;
 

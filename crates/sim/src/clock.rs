@@ -13,13 +13,13 @@ use crate::machine::HostId;
 use crate::time::{Moment, SECOND};
 
 /// Maximum clock drift that the protocols assume, in parts per million.
-pub const RATE_MAX_PPM: u32 = 40_000;
+pub(crate) const RATE_MAX_PPM: u32 = 40_000;
 
 const PER_MILLION: u64 = 1_000_000;
 
 /// The monotonic clock and wall clock of one host.
 #[derive(Clone, Debug)]
-pub struct HostClock {
+pub(crate) struct HostClock {
     /// True time of the last rate change. `base_local` is the local time at that point.
     base: Moment,
     base_local: u64,
@@ -34,7 +34,8 @@ pub struct HostClock {
 impl HostClock {
     /// Creates a clock without drift that starts at local time 0 and wall time `wall_micros`.
     #[must_use]
-    pub fn exact(wall_micros: u64) -> Self {
+    #[cfg(test)]
+    pub(crate) fn exact(wall_micros: u64) -> Self {
         Self {
             base: Moment::ZERO,
             base_local: 0,
@@ -47,7 +48,7 @@ impl HostClock {
     /// Creates a clock with a random uptime of up to 30 days and a wall time within 100 ms of the
     /// start of 2026.
     #[must_use]
-    pub fn random(prng: &mut Prng) -> Self {
+    pub(crate) fn random(prng: &mut Prng) -> Self {
         let base_local = prng.below(30 * 86_400 * SECOND);
         let wall = 1_767_225_600_000_000 + prng.below(100_000);
         let wall_offset = wall - base_local / 1000;
@@ -59,7 +60,7 @@ impl HostClock {
     /// # Panics
     ///
     /// Panics if the drift is more than twice [`RATE_MAX_PPM`].
-    pub fn set_rate(&mut self, at: Moment, rate_ppm: u32) {
+    pub(crate) fn set_rate(&mut self, at: Moment, rate_ppm: u32) {
         assert!(rate_ppm.abs_diff(1_000_000) <= 2 * RATE_MAX_PPM, "clock rate is out of range");
         self.base_local = self.local(at).0;
         self.base = at;
@@ -67,18 +68,18 @@ impl HostClock {
     }
 
     /// Steps the wall clock by `micros`. The monotonic clock is unaffected.
-    pub fn jump_wall(&mut self, micros: i64) {
+    pub(crate) fn jump_wall(&mut self, micros: i64) {
         self.wall_offset = self.wall_offset.saturating_add_signed(micros);
     }
 
     /// Resets the process clock, so that a new process starts from the host's current wall time.
-    pub fn process_started(&mut self) {
+    pub(crate) fn process_started(&mut self) {
         self.node = None;
     }
 
     /// Returns the monotonic time at `at`, which must not precede the last rate change.
     #[must_use]
-    pub fn local(&self, at: Moment) -> Instant {
+    pub(crate) fn local(&self, at: Moment) -> Instant {
         let passed = at.0 - self.base.0;
         // Scale whole millions and the remainder separately to avoid overflow and loss of
         // precision.
@@ -87,7 +88,7 @@ impl HostClock {
     }
 
     /// Reads both clocks as the process sees them.
-    pub fn read(&mut self, at: Moment) -> Now {
+    pub(crate) fn read(&mut self, at: Moment) -> Now {
         let boot_nanos = self.local(at).0;
         let wall_nanos = self.wall_offset * 1000 + boot_nanos;
         let node = self.node.get_or_insert_with(|| NodeClock::new(boot_nanos, wall_nanos));
@@ -97,7 +98,7 @@ impl HostClock {
     /// Returns the first true time at which the monotonic clock reaches `local` at its current
     /// rate. The result never precedes the last rate change.
     #[must_use]
-    pub fn when(&self, local: Instant) -> Moment {
+    pub(crate) fn when(&self, local: Instant) -> Moment {
         let ahead = local.0.saturating_sub(self.base_local);
         let (whole, rest) = (ahead / self.rate, ahead % self.rate);
         let rest = (rest * PER_MILLION).div_ceil(self.rate);
@@ -123,7 +124,7 @@ pub struct ClockSkew {
 
 impl ClockSkew {
     /// Records a reading of a node's clock.
-    pub fn record(&mut self, node: HostId, at: Moment, now: Now) {
+    pub(crate) fn record(&mut self, node: HostId, at: Moment, now: Now) {
         let ahead = now.unix_micros.cast_signed() - (at.0 / 1000).cast_signed();
         if self.nodes.len() <= node.idx() {
             self.nodes.resize(node.idx() + 1, None);

@@ -8,18 +8,18 @@ pub mod balance;
 pub mod client;
 pub mod conditions;
 pub mod coverage;
-pub mod faults;
-pub mod invariants;
+pub(crate) mod faults;
+pub(crate) mod invariants;
 pub mod journal;
-pub mod map_changes;
+pub(crate) mod map_changes;
 pub mod memory;
 pub mod node;
-pub mod operator;
-pub mod replicas;
+pub(crate) mod operator;
+pub(crate) mod replicas;
 pub mod shards;
-pub mod takeover;
+pub(crate) mod takeover;
 pub mod trace;
-pub mod worker;
+pub(crate) mod worker;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -57,13 +57,13 @@ use crate::workload::{GROUP_LEN, Weights, Workload};
 use crate::world::World;
 
 /// Number of slots that hold keys in a run. All other slots stay empty.
-pub const GROUPS: u32 = 32;
+pub(crate) const GROUPS: u32 = 32;
 /// Maximum number of keys in a run.
-pub const KEYS_MAX: u32 = 256;
+pub(crate) const KEYS_MAX: u32 = 256;
 
 /// Number of slots in most runs, starting at slot 0. The cost of simulating a fault grows with the
 /// number of slots, and all slots behave alike.
-pub const SLOTS_FEW: u16 = 256;
+pub(crate) const SLOTS_FEW: u16 = 256;
 /// One seed in this many uses the full number of slots.
 const SEEDS_PER_FULL: u64 = 64;
 /// With one fault at a time, one seed in this many replaces each dead process with a new node.
@@ -90,7 +90,7 @@ fn tag_of(key: u32) -> (u32, Slot) {
 
 /// Returns the name of a numbered key.
 #[must_use]
-pub fn name_of(key: u32) -> &'static KeyName {
+pub(crate) fn name_of(key: u32) -> &'static KeyName {
     static NAMES: LazyLock<Vec<KeyName>> = LazyLock::new(|| {
         (0..KEYS_MAX).map(|key| KeyName(format!("{{{}}}{key}", tag_of(key).0))).collect()
     });
@@ -99,19 +99,19 @@ pub fn name_of(key: u32) -> &'static KeyName {
 
 /// The name of a key as sent to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyName(String);
+pub(crate) struct KeyName(String);
 
 impl KeyName {
     /// Returns the name as bytes.
     #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 }
 
 /// Returns the slot of a numbered key.
 #[must_use]
-pub fn slot_of(key: u32) -> Slot {
+pub(crate) fn slot_of(key: u32) -> Slot {
     tag_of(key).1
 }
 

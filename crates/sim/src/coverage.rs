@@ -15,7 +15,7 @@ impl Coverage {
     }
 
     /// Counts `times` occurrences of an event.
-    pub fn add(&mut self, event: &'static str, times: u64) {
+    pub(crate) fn add(&mut self, event: &'static str, times: u64) {
         *self.counts.entry(event).or_default() += times;
     }
 

@@ -17,12 +17,12 @@ impl Digest {
     }
 
     /// Hashes a number.
-    pub fn add(&mut self, number: u64) {
+    pub(crate) fn add(&mut self, number: u64) {
         self.0 = mix_bits(self.0 ^ number);
     }
 
     /// Hashes a byte string and its length.
-    pub fn add_bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn add_bytes(&mut self, bytes: &[u8]) {
         self.add(bytes.len() as u64);
         // Four independent lanes let the CPU overlap the multiplications.
         let (blocks, bytes) = bytes.as_chunks::<32>();

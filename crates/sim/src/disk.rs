@@ -45,7 +45,7 @@ pub struct DiskFaults {
 }
 
 /// Factor by which a slow disk lengthens a sync.
-pub const SLOW_FACTOR: u32 = 100;
+pub(crate) const SLOW_FACTOR: u32 = 100;
 
 /// The error returned by a read from an unreadable disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct Disk {
 
 /// A sync in flight: the file and the length that it will make durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SyncMark {
+pub(crate) struct SyncMark {
     file: &'static str,
     len: usize,
 }
@@ -96,14 +96,14 @@ impl Disk {
 
     /// Starts a sync that covers the file's current contents.
     #[must_use]
-    pub fn sync_started(&mut self, file: &'static str) -> SyncMark {
+    pub(crate) fn sync_started(&mut self, file: &'static str) -> SyncMark {
         let len = self.files.entry(file).or_default().bytes.len();
         SyncMark { file, len }
     }
 
     /// Completes a sync. Returns false if it failed.
     #[must_use]
-    pub fn sync_ended(&mut self, mark: SyncMark) -> bool {
+    pub(crate) fn sync_ended(&mut self, mark: SyncMark) -> bool {
         let entry = self.files.entry(mark.file).or_default();
         if entry.is_broken {
             return false;
@@ -113,14 +113,14 @@ impl Disk {
     }
 
     /// Starts replacing a file, superseding any replacement in flight.
-    pub fn replace_started(&mut self, file: &'static str, bytes: Vec<u8>) {
+    pub(crate) fn replace_started(&mut self, file: &'static str, bytes: Vec<u8>) {
         self.files.entry(file).or_default().replacement = Some(bytes);
     }
 
     /// Completes a replacement. Returns false if the disk is full. Appends made since the
     /// replacement started are lost with the old file.
     #[must_use]
-    pub fn replace_ended(&mut self, file: &'static str) -> bool {
+    pub(crate) fn replace_ended(&mut self, file: &'static str) -> bool {
         let entry = self.files.entry(file).or_default();
         let Some(bytes) = entry.replacement.take() else { return false };
         if self.faults.is_full {
@@ -132,7 +132,7 @@ impl Disk {
     }
 
     /// Simulates a process crash, which keeps an arbitrary prefix of the unsynced bytes.
-    pub fn process_died(&mut self, prng: &mut Prng) {
+    pub(crate) fn process_died(&mut self, prng: &mut Prng) {
         for file in self.files.values_mut() {
             file.settle_replacement(prng);
             if prng.chance(1, 2) {
@@ -142,7 +142,7 @@ impl Disk {
     }
 
     /// Simulates a host crash: like [`Self::process_died`], but the tail may also be torn.
-    pub fn host_died(&mut self, prng: &mut Prng) {
+    pub(crate) fn host_died(&mut self, prng: &mut Prng) {
         for file in self.files.values_mut() {
             file.settle_replacement(prng);
             let written = file.bytes.len();
@@ -160,7 +160,7 @@ impl Disk {
 
     /// Returns the duration of a sync that takes `base` on a healthy disk.
     #[must_use]
-    pub fn sync_time(&self, base: Duration) -> Duration {
+    pub(crate) fn sync_time(&self, base: Duration) -> Duration {
         if self.faults.is_slow { base * SLOW_FACTOR } else { base }
     }
 }

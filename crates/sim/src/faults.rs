@@ -92,7 +92,7 @@ impl FaultKind {
     /// Returns the name of the coverage event. Without the `fault.` prefix, this is the
     /// command-line name.
     #[must_use]
-    pub fn event(self) -> &'static str {
+    pub(crate) fn event(self) -> &'static str {
         match self {
             Self::Kill => "fault.kill",
             Self::Vanish => "fault.vanish",
@@ -124,7 +124,7 @@ impl FaultKind {
 
     /// Looks up a kind by its command-line name.
     #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
@@ -135,7 +135,7 @@ pub struct KindSet(u32);
 
 impl KindSet {
     /// Every kind except [`FaultKind::Own`].
-    pub const COMMON: Self = Self((1 << (FaultKind::ALL.len() - 1)) - 1);
+    pub(crate) const COMMON: Self = Self((1 << (FaultKind::ALL.len() - 1)) - 1);
 
     /// Creates a set of the given kinds.
     #[must_use]
@@ -145,7 +145,7 @@ impl KindSet {
 
     /// Returns whether the set contains `kind`.
     #[must_use]
-    pub fn has(self, kind: FaultKind) -> bool {
+    pub(crate) fn has(self, kind: FaultKind) -> bool {
         self.0 & 1 << kind as u32 != 0
     }
 
@@ -157,7 +157,7 @@ impl KindSet {
 
     /// Returns this set with `kind` added.
     #[must_use]
-    pub fn with(self, kind: FaultKind) -> Self {
+    pub(crate) fn with(self, kind: FaultKind) -> Self {
         Self(self.0 | 1 << kind as u32)
     }
 
@@ -191,7 +191,7 @@ struct Active {
 
 /// Chooses, injects and repairs the faults of one run.
 #[derive(Debug)]
-pub struct Injector {
+pub(crate) struct Injector {
     prng: Prng,
     mode: Mode,
     kinds: Vec<FaultKind>,
@@ -208,12 +208,12 @@ pub struct Injector {
 
 /// The system did not heal in time after all faults were repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotHealed;
+pub(crate) struct NotHealed;
 
 impl Injector {
     /// Creates an injector for the faults in `mix`.
     #[must_use]
-    pub fn new(mix: &Mix, seed: u64) -> Self {
+    pub(crate) fn new(mix: &Mix, seed: u64) -> Self {
         Self {
             prng: Prng::new(seed),
             mode: mix.mode,
@@ -230,7 +230,7 @@ impl Injector {
 
     /// Returns the time at which [`Self::act`] next has work to do.
     #[must_use]
-    pub fn due(&self) -> Moment {
+    pub(crate) fn due(&self) -> Moment {
         let repair = self.active.iter().map(|one| one.until).min().unwrap_or(Moment::NEVER);
         repair.min(self.next)
     }
@@ -240,7 +240,11 @@ impl Injector {
     /// # Errors
     ///
     /// Returns [`NotHealed`] if, in one-at-a-time mode, the system does not heal in time.
-    pub fn act(&mut self, world: &mut World, system: &mut dyn System) -> Result<(), NotHealed> {
+    pub(crate) fn act(
+        &mut self,
+        world: &mut World,
+        system: &mut dyn System,
+    ) -> Result<(), NotHealed> {
         let now = world.now();
         self.repair(world, system, now);
         if self.next > now {
@@ -288,12 +292,12 @@ impl Injector {
     }
 
     /// Returns whether no fault has been active since the previous call.
-    pub fn take_calm(&mut self) -> bool {
+    pub(crate) fn take_calm(&mut self) -> bool {
         core::mem::replace(&mut self.is_calm, self.active.is_empty())
     }
 
     /// Repairs all active faults and stops injecting new ones.
-    pub fn repair_all(&mut self, world: &mut World, system: &mut dyn System) {
+    pub(crate) fn repair_all(&mut self, world: &mut World, system: &mut dyn System) {
         self.repair(world, system, Moment::NEVER);
         self.next = Moment::NEVER;
     }

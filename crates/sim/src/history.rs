@@ -27,15 +27,15 @@ pub struct Value(pub u64);
 
 impl Value {
     /// Stands for a missing key.
-    pub const ABSENT: Self = Self(0);
+    pub(crate) const ABSENT: Self = Self(0);
     /// Number of value length classes.
-    pub const CLASSES: u64 = 4;
+    pub(crate) const CLASSES: u64 = 4;
     const CLASS_SHIFT: u32 = 28;
 
     /// Builds a unique value. `client` must be unique in the run, and `write_count` among that
     /// client's writes.
     #[must_use]
-    pub fn unique(client: u32, write_count: u32, class: u64) -> Self {
+    pub(crate) fn unique(client: u32, write_count: u32, class: u64) -> Self {
         Self(
             u64::from(client) << 32
                 | (class % Self::CLASSES) << Self::CLASS_SHIFT
@@ -46,7 +46,7 @@ impl Value {
     /// Returns the number of padding bytes after the value's number. Most values have none; the
     /// others exceed a page or the size of one read.
     #[must_use]
-    pub fn padding_len(self) -> usize {
+    pub(crate) fn padding_len(self) -> usize {
         [0, 5_000, 13_000, 70_000][(self.0 >> Self::CLASS_SHIFT & (Self::CLASSES - 1)) as usize]
     }
 }
@@ -128,7 +128,7 @@ pub enum Outcome {
 
 /// One operation in the history.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub(crate) struct Record {
     /// Host of the client that issued the operation.
     pub client: HostId,
     pub operation: Operation,
@@ -144,7 +144,7 @@ pub struct Record {
 
 /// A near-cache hit: a client reused a value from an earlier read.
 #[derive(Clone, Copy, Debug)]
-pub struct CacheHit {
+pub(crate) struct CacheHit {
     pub key: Key,
     pub value: Value,
     /// Time of the hit.
@@ -179,7 +179,13 @@ impl History {
     /// # Panics
     ///
     /// Panics if the client already has an open call with this ID.
-    pub fn invoked(&mut self, client: HostId, call: CallId, operation: Operation, at: Moment) {
+    pub(crate) fn invoked(
+        &mut self,
+        client: HostId,
+        call: CallId,
+        operation: Operation,
+        at: Moment,
+    ) {
         let before = self.open.insert((client, call), self.records.len());
         assert!(before.is_none(), "the call ID is already in use");
         let outcome = Outcome::Unknown;
@@ -198,7 +204,7 @@ impl History {
     /// # Panics
     ///
     /// Panics if the call is not open.
-    pub fn record_values(&mut self, client: HostId, call: CallId, values: Vec<Value>) {
+    pub(crate) fn record_values(&mut self, client: HostId, call: CallId, values: Vec<Value>) {
         self.records[self.open[&(client, call)]].values = values;
     }
 
@@ -207,7 +213,7 @@ impl History {
     /// # Panics
     ///
     /// Panics if the call was never invoked or has already returned.
-    pub fn returned(&mut self, client: HostId, call: CallId, outcome: Outcome, at: Moment) {
+    pub(crate) fn returned(&mut self, client: HostId, call: CallId, outcome: Outcome, at: Moment) {
         let idx = self.open.remove(&(client, call)).expect("an outcome belongs to an open call");
         let record = &mut self.records[idx];
         record.outcome = outcome;
@@ -217,18 +223,18 @@ impl History {
     }
 
     /// Records a near-cache hit on the value that `call` read.
-    pub fn record_cache_hit(&mut self, client: HostId, call: CallId, hit: CacheHit) {
+    pub(crate) fn record_cache_hit(&mut self, client: HostId, call: CallId, hit: CacheHit) {
         self.cache_hits.insert((client, call), hit);
     }
 
     /// Returns the last hit on each cached value.
-    pub fn cache_hits(&self) -> impl Iterator<Item = &CacheHit> {
+    pub(crate) fn cache_hits(&self) -> impl Iterator<Item = &CacheHit> {
         self.cache_hits.values()
     }
 
     /// Allows `key` to be evicted at any time from `from` on. Only a write brings an evicted key
     /// back. Later calls for the same key are ignored.
-    pub fn may_evict(&mut self, key: Key, from: Moment) {
+    pub(crate) fn may_evict(&mut self, key: Key, from: Moment) {
         self.evictable.entry(key).or_insert(from);
     }
 
@@ -240,24 +246,24 @@ impl History {
     /// Returns the time of the first slot reset that can discard a write invoked at `at`, or
     /// [`Moment::NEVER`] if there is none.
     #[must_use]
-    pub fn next_reset(&self, key: Key, at: Moment) -> Moment {
+    pub(crate) fn next_reset(&self, key: Key, at: Moment) -> Moment {
         self.resets(key).find(|&reset| reset >= at).unwrap_or(Moment::NEVER)
     }
 
     /// Returns the times at which a key's slot was reset, in order.
-    pub fn resets(&self, key: Key) -> impl Iterator<Item = Moment> {
+    pub(crate) fn resets(&self, key: Key) -> impl Iterator<Item = Moment> {
         self.resets.range((key, 0)..=(key, u64::MAX)).map(|reset| *reset.1)
     }
 
     /// Returns the time from which a key may be evicted, or [`Moment::NEVER`] if it may not.
     #[must_use]
-    pub fn evictable_from(&self, key: Key) -> Moment {
+    pub(crate) fn evictable_from(&self, key: Key) -> Moment {
         self.evictable.get(&key).copied().unwrap_or(Moment::NEVER)
     }
 
     /// Returns all operations in invocation order.
     #[must_use]
-    pub fn records(&self) -> &[Record] {
+    pub(crate) fn records(&self) -> &[Record] {
         &self.records
     }
 
@@ -267,7 +273,7 @@ impl History {
 
     /// Returns the number of operations that are known to have been executed.
     #[must_use]
-    pub fn done_count(&self) -> usize {
+    pub(crate) fn done_count(&self) -> usize {
         self.records.iter().filter(|record| matches!(record.outcome, Outcome::Done(_))).count()
     }
 }

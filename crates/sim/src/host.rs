@@ -25,7 +25,7 @@ use crate::time::Moment;
 
 /// The role of a host in the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HostKind {
+pub(crate) enum HostKind {
     /// Part of the system under test. All faults apply to it.
     Node,
     /// A client. Only link faults affect it.
@@ -105,7 +105,7 @@ impl Delivery {
 
 /// The point at which a process is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PauseKind {
+pub(crate) enum PauseKind {
     /// Between two steps.
     Between,
     /// Within the next step, after the clock is read. The step's outputs take effect only after the
@@ -123,7 +123,7 @@ pub(crate) struct Pause {
 }
 
 /// A simulated host.
-pub struct Host {
+pub(crate) struct Host {
     pub(crate) id: HostId,
     pub(crate) kind: HostKind,
     pub(crate) factory: Factory,
@@ -163,49 +163,44 @@ impl core::fmt::Debug for Host {
 impl Host {
     /// Returns the host's ID.
     #[must_use]
-    pub fn id(&self) -> HostId {
+    pub(crate) fn id(&self) -> HostId {
         self.id
     }
 
     /// Returns the host's role.
     #[must_use]
-    pub fn kind(&self) -> HostKind {
+    pub(crate) fn kind(&self) -> HostKind {
         self.kind
     }
 
     /// Returns whether the host has a running or paused process.
     #[must_use]
-    pub fn has_process(&self) -> bool {
+    pub(crate) fn has_process(&self) -> bool {
         self.machine.is_some()
     }
 
     /// Returns whether the process is paused.
     #[must_use]
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.pause.is_some()
     }
 
     /// Returns the machine as type `M`, or `None` if there is no process or it has another type.
     #[must_use]
-    pub fn machine<M: Machine>(&self) -> Option<&M> {
+    pub(crate) fn machine<M: Machine>(&self) -> Option<&M> {
         self.machine.as_deref().and_then(|machine| machine.downcast())
     }
 
     /// Returns the host's monotonic time at true time `at`.
     #[must_use]
-    pub fn local(&self, at: Moment) -> Instant {
+    pub(crate) fn local(&self, at: Moment) -> Instant {
         self.clock.local(at)
-    }
-
-    /// Returns the host's disk.
-    #[must_use]
-    pub fn disk(&self) -> &Disk {
-        &self.disk
     }
 
     /// Returns the number of processes that ran on this host before the current one.
     #[must_use]
-    pub fn incarnation(&self) -> u32 {
+    #[cfg(test)]
+    pub(crate) fn incarnation(&self) -> u32 {
         self.started.saturating_sub(1)
     }
 

@@ -49,13 +49,13 @@ pub mod digest;
 pub mod disk;
 pub mod faults;
 pub mod history;
-pub mod host;
+mod host;
 pub mod machine;
 pub mod minimize;
 #[cfg(ringhold_mutants)]
 pub mod mutants;
 pub mod network;
-pub mod queue;
+mod queue;
 pub mod runner;
 pub mod scale;
 pub mod seeds;

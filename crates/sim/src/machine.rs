@@ -54,7 +54,7 @@ pub struct ConnId(pub u32);
 
 impl ConnId {
     /// First ID that the I/O layer assigns to accepted connections.
-    pub const ACCEPTED_FROM: u32 = 1 << 31;
+    pub(crate) const ACCEPTED_FROM: u32 = 1 << 31;
 }
 
 /// Identifies a disk request. Chosen by the machine.
@@ -194,7 +194,7 @@ pub enum Output {
 
 /// Collects the outputs of one step. The I/O layer owns and reuses it.
 #[derive(Debug, Default)]
-pub struct Outputs {
+pub(crate) struct Outputs {
     pub(crate) list: Vec<Output>,
     pub(crate) spare: Vec<Vec<u8>>,
     pub(crate) is_traced: bool,
@@ -207,40 +207,34 @@ const SPARE_LEN_MAX: usize = 64 * 1024;
 
 impl Outputs {
     /// Adds an output. Outputs are executed in order after the step.
-    pub fn push(&mut self, output: Output) {
+    pub(crate) fn push(&mut self, output: Output) {
         self.list.push(output);
     }
 
     /// Returns an empty buffer for a frame or an append, recycled from delivered frames if
     /// possible.
     #[must_use]
-    pub fn buffer(&mut self) -> Vec<u8> {
+    pub(crate) fn buffer(&mut self) -> Vec<u8> {
         self.spare.pop().unwrap_or_default()
     }
 
     /// Adds an [`Output::Send`].
-    pub fn send(&mut self, conn: ConnId, bytes: Vec<u8>) {
+    pub(crate) fn send(&mut self, conn: ConnId, bytes: Vec<u8>) {
         self.list.push(Output::Send { conn, bytes });
     }
 
     /// Adds an [`Output::Connect`].
-    pub fn connect(&mut self, conn: ConnId, address: Address) {
+    pub(crate) fn connect(&mut self, conn: ConnId, address: Address) {
         self.list.push(Output::Connect { conn, address });
     }
 
     /// Adds an [`Output::Cover`].
-    pub fn cover(&mut self, event: &'static str) {
+    pub(crate) fn cover(&mut self, event: &'static str) {
         self.list.push(Output::Cover(event));
     }
 
-    /// Returns whether tracing is enabled. If not, there is no need to build notes.
-    #[must_use]
-    pub fn is_traced(&self) -> bool {
-        self.is_traced
-    }
-
     /// Adds a line to the trace. `line` is called only if tracing is enabled.
-    pub fn note(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
         if self.is_traced {
             self.list.push(Output::Note(line()));
         }
@@ -255,7 +249,7 @@ impl Outputs {
 }
 
 /// A deterministic state machine.
-pub trait Machine: Any {
+pub(crate) trait Machine: Any {
     /// Applies one input. `now` is read after the input arrives and never decreases within one
     /// process.
     fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs);
@@ -270,7 +264,7 @@ pub trait Machine: Any {
 impl dyn Machine {
     /// Returns the machine as its concrete type, so that a system can inspect it.
     #[must_use]
-    pub fn downcast<M: Machine>(&self) -> Option<&M> {
+    pub(crate) fn downcast<M: Machine>(&self) -> Option<&M> {
         (self as &dyn Any).downcast_ref()
     }
 }
@@ -294,4 +288,4 @@ pub struct StartContext<'a> {
 }
 
 /// Creates a host's machine each time its process starts.
-pub type Factory = Box<dyn Fn(&StartContext<'_>) -> Box<dyn Machine>>;
+pub(crate) type Factory = Box<dyn Fn(&StartContext<'_>) -> Box<dyn Machine>>;

@@ -23,7 +23,7 @@ use crate::machine::{ConnId, Framing, HostId};
 use crate::time::{MILLISECOND, Moment, nanos};
 
 /// Maximum time from the healing of a link until waiting data is retransmitted.
-pub const RETRANSMIT_MAX: Duration = Duration::from_millis(200);
+pub(crate) const RETRANSMIT_MAX: Duration = Duration::from_millis(200);
 /// Maximum loopback delay, in nanoseconds.
 const LOOPBACK_NANOS_MAX: u64 = MILLISECOND / 20;
 
@@ -55,7 +55,7 @@ pub struct NetworkProfile {
 impl NetworkProfile {
     /// Returns the profile of a healthy local network.
     #[must_use]
-    pub fn calm() -> Self {
+    pub(crate) fn calm() -> Self {
         Self {
             delay_min: Duration::from_micros(50),
             delay_max: Duration::from_micros(500),
@@ -216,7 +216,7 @@ impl Network {
 
     /// Returns whether the link from one host to another is cut.
     #[must_use]
-    pub fn is_cut(&self, from: HostId, to: HostId) -> bool {
+    pub(crate) fn is_cut(&self, from: HostId, to: HostId) -> bool {
         from != to && self.links[from.idx() * self.hosts + to.idx()].cuts > 0
     }
 

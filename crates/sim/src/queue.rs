@@ -18,7 +18,7 @@ const INDEX_BITS: u32 = 24;
 
 /// A priority queue of events ordered by time, with ties in the order of [`Queue::push`].
 #[derive(Debug)]
-pub struct Queue<E> {
+pub(crate) struct Queue<E> {
     heap: BinaryHeap<Reverse<HeapKey>>,
     slab: Vec<Option<E>>,
     free: Vec<usize>,
@@ -28,12 +28,12 @@ pub struct Queue<E> {
 impl<E> Queue<E> {
     /// Creates an empty queue.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { heap: BinaryHeap::new(), slab: Vec::new(), free: Vec::new(), pushed: 0 }
     }
 
     /// Schedules an event at time `at`, in O(log n).
-    pub fn push(&mut self, at: Moment, event: E) {
+    pub(crate) fn push(&mut self, at: Moment, event: E) {
         let idx = self.free.pop().unwrap_or(self.slab.len());
         if idx == self.slab.len() {
             self.slab.push(Some(event));
@@ -47,7 +47,7 @@ impl<E> Queue<E> {
     }
 
     /// Removes and returns the next event if it is due at or before `end`, in O(log n).
-    pub fn pop_until(&mut self, end: Moment) -> Option<(Moment, E)> {
+    pub(crate) fn pop_until(&mut self, end: Moment) -> Option<(Moment, E)> {
         let &Reverse(key) = self.heap.peek()?;
         let [order, at] = halves(key);
         let at = Moment(at);
@@ -63,13 +63,15 @@ impl<E> Queue<E> {
 
     /// Returns the number of pending events.
     #[must_use]
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.heap.len()
     }
 
     /// Returns whether no event is pending.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.heap.is_empty()
     }
 }

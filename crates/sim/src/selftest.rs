@@ -45,7 +45,7 @@ pub enum Flaw {
 
 /// A replicated register as a system under test.
 #[derive(Debug)]
-pub struct Register {
+pub(crate) struct Register {
     flaw: Flaw,
 }
 

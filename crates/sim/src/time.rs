@@ -3,9 +3,9 @@
 use ringhold_types::time::Duration;
 
 /// One millisecond, in nanoseconds.
-pub const MILLISECOND: u64 = 1_000_000;
+pub(crate) const MILLISECOND: u64 = 1_000_000;
 /// One second, in nanoseconds.
-pub const SECOND: u64 = 1000 * MILLISECOND;
+pub(crate) const SECOND: u64 = 1000 * MILLISECOND;
 
 /// A point in true time, in nanoseconds since the start of the simulation.
 ///
@@ -17,7 +17,7 @@ impl Moment {
     /// The start of the simulation.
     pub const ZERO: Self = Self(0);
     /// A time later than any event.
-    pub const NEVER: Self = Self(u64::MAX);
+    pub(crate) const NEVER: Self = Self(u64::MAX);
 
     /// Adds `duration`, saturating at [`Self::NEVER`].
     #[must_use]

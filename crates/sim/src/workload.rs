@@ -11,7 +11,7 @@ use ringhold_types::time::Duration;
 use crate::history::{Key, Operation, Reply, Value};
 
 /// Number of keys in a group.
-pub const GROUP_LEN: u32 = 8;
+pub(crate) const GROUP_LEN: u32 = 8;
 
 /// The hot key.
 const HOT: Key = Key(0);
@@ -80,12 +80,12 @@ impl Workload {
     }
 
     /// Sets the share of long values in future writes, per mille.
-    pub fn set_long(&mut self, per_mille: u64) {
+    pub(crate) fn set_long(&mut self, per_mille: u64) {
         self.long_per_mille = per_mille;
     }
 
     /// Returns the next operation and, for a `Cas`, the expected version (otherwise 0).
-    pub fn next_operation(&mut self) -> (Operation, u64) {
+    pub(crate) fn next_operation(&mut self) -> (Operation, u64) {
         let hot_percent = self.weights.hot_percent;
         if hot_percent > 0 && self.prng.chance(hot_percent, 100) {
             return (Operation::Get(HOT), 0);
@@ -136,7 +136,7 @@ impl Workload {
     }
 
     /// Records the value and version from a reply, for use in a later `Cas`.
-    pub fn record_reply(&mut self, operation: &Operation, reply: &Reply) {
+    pub(crate) fn record_reply(&mut self, operation: &Operation, reply: &Reply) {
         let (key, value) = match operation {
             Operation::Get(key) => (key, reply.value),
             Operation::Set(key, value) | Operation::SetFor(key, value, _) => (key, *value),
@@ -184,7 +184,7 @@ impl Workload {
 impl Weights {
     /// Returns these weights with all writes disabled.
     #[must_use]
-    pub fn reads_only(self) -> Self {
+    pub(crate) fn reads_only(self) -> Self {
         Self { set: 0, set_for: 0, delete: 0, cas: 0, set_many: 0, ..self }
     }
 

@@ -43,7 +43,7 @@ pub struct WorldProfile {
 impl WorldProfile {
     /// Returns a profile with a healthy network, 10 ms ticks and syncs of 0.1 to 2 ms.
     #[must_use]
-    pub fn calm() -> Self {
+    pub(crate) fn calm() -> Self {
         Self {
             network: NetworkProfile::calm(),
             tick: Duration::from_millis(10),
@@ -172,13 +172,13 @@ impl World {
     }
 
     /// Enables tracing, which records a line of text for every event.
-    pub fn enable_trace(&mut self) {
+    pub(crate) fn enable_trace(&mut self) {
         self.trace = Some(Vec::new());
         self.outputs.is_traced = true;
     }
 
     /// Adds a host with an empty disk and its own clock. Its process starts immediately.
-    pub fn add_host(&mut self, kind: HostKind, factory: Factory) -> HostId {
+    pub(crate) fn add_host(&mut self, kind: HostKind, factory: Factory) -> HostId {
         let id = HostId(u32::try_from(self.hosts.len()).expect("the host count fits in a u32"));
         let mut prng = Prng::new(self.prng.next_u64());
         self.network.host_added();
@@ -215,18 +215,18 @@ impl World {
 
     /// Returns all hosts, indexed by ID.
     #[must_use]
-    pub fn hosts(&self) -> &[Host] {
+    pub(crate) fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
     /// Returns the host with this ID.
     #[must_use]
-    pub fn host(&self, host: HostId) -> &Host {
+    pub(crate) fn host(&self, host: HostId) -> &Host {
         &self.hosts[host.idx()]
     }
 
     /// Returns the IDs of all hosts of one kind, in order.
-    pub fn of_kind(&self, kind: HostKind) -> impl Iterator<Item = HostId> {
+    pub(crate) fn of_kind(&self, kind: HostKind) -> impl Iterator<Item = HostId> {
         self.hosts.iter().filter(move |host| host.kind == kind).map(|host| host.id)
     }
 
@@ -238,25 +238,25 @@ impl World {
 
     /// Returns the history of client operations.
     #[must_use]
-    pub fn history(&self) -> &History {
+    pub(crate) fn history(&self) -> &History {
         &self.history
     }
 
     /// Returns the history for modification, so that a system can mark keys as evictable or
     /// unchecked.
-    pub fn history_mut(&mut self) -> &mut History {
+    pub(crate) fn history_mut(&mut self) -> &mut History {
         &mut self.history
     }
 
     /// Returns the coverage events counted so far.
     #[must_use]
-    pub fn coverage(&self) -> &Coverage {
+    pub(crate) fn coverage(&self) -> &Coverage {
         &self.coverage
     }
 
     /// Returns a host's machine, so that a fault can modify it. Returns `None` if there is no
     /// process or it has another type.
-    pub fn machine_mut<M: Machine>(&mut self, host: HostId) -> Option<&mut M> {
+    pub(crate) fn machine_mut<M: Machine>(&mut self, host: HostId) -> Option<&mut M> {
         let machine: &mut dyn core::any::Any = self.hosts[host.idx()].machine.as_deref_mut()?;
         machine.downcast_mut()
     }
@@ -267,30 +267,30 @@ impl World {
     }
 
     /// Counts a named coverage event.
-    pub fn cover(&mut self, event: &'static str) {
+    pub(crate) fn cover(&mut self, event: &'static str) {
         self.coverage.count(event);
     }
 
     /// Returns the digest of all events so far.
     #[must_use]
-    pub fn digest(&self) -> Digest {
+    pub(crate) fn digest(&self) -> Digest {
         self.digest
     }
 
     /// Returns the activity counters.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         self.counts
     }
 
     /// Returns the trace, which is empty unless tracing is enabled.
     #[must_use]
-    pub fn trace(&self) -> &[String] {
+    pub(crate) fn trace(&self) -> &[String] {
         self.trace.as_deref().unwrap_or(&[])
     }
 
     /// Adds a line to the trace. `text` is called only if tracing is enabled.
-    pub fn note(&mut self, text: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{} {}", self.now, text()));
         }
@@ -298,7 +298,7 @@ impl World {
 
     /// Processes the next event that is due by `end` and returns the hosts it stepped. If there is
     /// none, advances time to `end` and returns `None`.
-    pub fn process_next(&mut self, end: Moment) -> Option<&[HostId]> {
+    pub(crate) fn process_next(&mut self, end: Moment) -> Option<&[HostId]> {
         self.stepped.clear();
         let Some((at, event)) = self.queue.pop_until(end) else {
             self.now = end;
@@ -313,7 +313,7 @@ impl World {
 
     /// Returns the hosts stepped since the last call of [`World::process_next`] began.
     #[must_use]
-    pub fn stepped(&self) -> &[HostId] {
+    pub(crate) fn stepped(&self) -> &[HostId] {
         &self.stepped
     }
 

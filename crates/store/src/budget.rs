@@ -163,7 +163,7 @@ impl Geometry {
 
     /// Returns the number of slots in each shard.
     #[must_use]
-    pub fn slots_per_shard(&self) -> usize {
+    pub(crate) fn slots_per_shard(&self) -> usize {
         usize::from(SLOTS) / self.shards
     }
 

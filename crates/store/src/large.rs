@@ -21,7 +21,7 @@ use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use crate::budget::Budget;
 
 /// Page size, in bytes.
-pub const PAGE_LEN: usize = 64 * 1024;
+pub(crate) const PAGE_LEN: usize = 64 * 1024;
 /// The last page of a value is rounded up to a multiple of this many bytes.
 const PAGE_STEP: usize = 4 * 1024;
 /// Bytes charged per value for its `Arc` and allocator overhead.
@@ -199,7 +199,7 @@ impl LargeWriter {
 
     /// Returns the number of bytes that have not been written yet.
     #[must_use]
-    pub fn remaining(&self) -> usize {
+    pub(crate) fn remaining(&self) -> usize {
         self.len() - self.filled
     }
 

@@ -35,7 +35,7 @@ pub use probe::{Probe, Search};
 
 /// Maximum number of segments that one call evacuates. A call that writes a large value may
 /// evacuate three more for every two that the value fills.
-pub const EVACUATIONS_MAX: u64 = 4;
+pub(crate) const EVACUATIONS_MAX: u64 = 4;
 /// Prefetch distance of a scan, in entries.
 const SCAN_PREFETCH_DISTANCE: usize = 16;
 /// A shard with fewer segments than this uses only three TTL classes.

@@ -12,7 +12,7 @@ use crate::time::{Instant, Now};
 
 /// Maximum rate at which the node's wall time converges on the system's, in thousandths of the
 /// elapsed time.
-pub const SLEW_PER_MILLE: u64 = 10;
+pub(crate) const SLEW_PER_MILLE: u64 = 10;
 
 /// Divergence of the two system clocks between readings, in nanoseconds, above which one of them is
 /// assumed to have been paused or set.

@@ -53,7 +53,7 @@ impl Slot {
 /// Returns the bytes of `key` that determine its slot: those between the first `{` and the next `}`
 /// if there is at least one, and otherwise the whole key.
 #[must_use]
-pub fn hash_tag(key: &[u8]) -> &[u8] {
+pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
     let Some((_, rest)) = key.split_at_checked(open + 1) else { return key };
     match rest.iter().position(|&byte| byte == b'}') {
@@ -71,7 +71,7 @@ fn crc16_of_tag(key: &[u8]) -> u16 {
 
 /// Computes CRC-16/XMODEM: polynomial 0x1021, initial value 0, no reflection.
 #[must_use]
-pub fn crc16(bytes: &[u8]) -> u16 {
+pub(crate) fn crc16(bytes: &[u8]) -> u16 {
     checksum(bytes).0
 }
 

@@ -253,7 +253,7 @@ impl LoadModel {
 
     /// Returns the highest load level or memory level of any node, depending on `cause`.
     #[must_use]
-    pub fn level_by(&self, cause: Cause) -> Level {
+    pub(crate) fn level_by(&self, cause: Cause) -> Level {
         (0..self.nodes.len()).map(|idx| self.level_of_node(cause, idx)).max().unwrap_or_default()
     }
 

@@ -20,7 +20,7 @@ encoded_struct!(Cost { cpu, bytes, operations });
 impl Cost {
     /// Returns the saturating sum of two costs.
     #[must_use]
-    pub fn plus(self, other: Self) -> Self {
+    pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             cpu: self.cpu.saturating_add(other.cpu),
             bytes: self.bytes.saturating_add(other.bytes),

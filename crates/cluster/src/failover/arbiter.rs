@@ -36,13 +36,13 @@ use crate::testing::mutants::{Rule, without};
 use crate::timing::HEARTBEAT_PERIOD;
 
 /// How long the leader holds a failure report before it decides.
-pub const HOLD: Duration = Duration::from_millis(250);
+pub(crate) const HOLD: Duration = Duration::from_millis(250);
 /// The leader considers a member responsive for this long after its last metadata heartbeat.
-pub const FRESH: Duration = HEARTBEAT_PERIOD.saturating_mul(5);
+pub(crate) const FRESH: Duration = HEARTBEAT_PERIOD.saturating_mul(5);
 
 /// The leader's record of member heartbeats and of the failure reports awaiting a decision.
 #[derive(Debug)]
-pub struct Arbiter {
+pub(crate) struct Arbiter {
     /// The leader's own member.
     own: Member,
     elected_at: Instant,
@@ -83,7 +83,7 @@ impl Hold {
 
 /// The arbiter's immediate decision on a failure report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// The leader should propose the command.
     Grant(Box<Command>),
     /// The report is held until it is decided or [`Arbiter::refused`] is called.
@@ -93,37 +93,37 @@ pub enum Decision {
 impl Arbiter {
     /// Creates the arbiter of the member `own`, which was elected leader at `now`.
     #[must_use]
-    pub fn new(own: Member, now: Instant) -> Self {
+    pub(crate) fn new(own: Member, now: Instant) -> Self {
         Self { own, elected_at: now, reported: BTreeMap::new(), holds: BTreeMap::new() }
     }
 
     /// Returns the time at which this leader was elected.
     #[must_use]
-    pub fn elected_at(&self) -> Instant {
+    pub(crate) fn elected_at(&self) -> Instant {
         self.elected_at
     }
 
     /// Returns the time of `member`'s last heartbeat, or `None` if none arrived since the election.
     #[must_use]
-    pub fn heard_at(&self, member: Member) -> Option<Instant> {
+    pub(crate) fn heard_at(&self, member: Member) -> Option<Instant> {
         self.reported.get(&member).map(|reported| reported.at)
     }
 
     /// Returns whether any failure report awaits a decision.
     #[must_use]
-    pub fn has_pending_reports(&self) -> bool {
+    pub(crate) fn has_pending_reports(&self) -> bool {
         !self.holds.is_empty()
     }
 
     /// Returns whether a heartbeat from `member` arrived within the last [`FRESH`].
     #[must_use]
-    pub fn is_fresh(&self, now: Instant, member: Member) -> bool {
+    pub(crate) fn is_fresh(&self, now: Instant, member: Member) -> bool {
         self.heard_at(member).is_some_and(|at| now.since(at) < FRESH)
     }
 
     /// Records a metadata heartbeat and decides the reports that are due. Appends accepted commands
     /// to `granted`.
-    pub fn on_heartbeat(
+    pub(crate) fn on_heartbeat(
         &mut self,
         now: Instant,
         (member, suspicions): (Member, Suspicions),
@@ -157,7 +157,7 @@ impl Arbiter {
     }
 
     /// Handles a failure report: `by` proposes `command` because it suspects `suspect`.
-    pub fn report_failure(
+    pub(crate) fn report_failure(
         &mut self,
         now: Instant,
         (by, suspect): (Member, Member),
@@ -203,7 +203,7 @@ impl Arbiter {
     }
 
     /// Accepts all held reports about `suspect`, whose process is gone: it refused a connection.
-    pub fn refused(&mut self, suspect: Member, granted: &mut Vec<Command>) {
+    pub(crate) fn refused(&mut self, suspect: Member, granted: &mut Vec<Command>) {
         let pairs: Vec<_> = self.holds.keys().filter(|pair| pair.1 == suspect).copied().collect();
         for pair in pairs {
             mark("accusation.of-refused");
@@ -213,7 +213,7 @@ impl Arbiter {
 
     /// Accepts reports about dead members, drops lapsed reports and decides seconded ones. Appends
     /// accepted commands to `granted`.
-    pub fn tick(&mut self, now: Instant, map: &Map, granted: &mut Vec<Command>) {
+    pub(crate) fn tick(&mut self, now: Instant, map: &Map, granted: &mut Vec<Command>) {
         let dead: Vec<_> =
             self.holds.keys().filter(|pair| !map.is_alive(pair.1)).copied().collect();
         dead.into_iter().for_each(|pair| self.grant(pair, granted));
@@ -230,7 +230,7 @@ impl Arbiter {
 
     /// Returns the number of members that count as having lost contact with `member`.
     #[must_use]
-    pub fn lost_contact_count(&self, now: Instant, member: Member, map: &Map) -> usize {
+    pub(crate) fn lost_contact_count(&self, now: Instant, member: Member, map: &Map) -> usize {
         let fresh = |other: Member| {
             self.reported.get(&other).filter(|reported| now.since(reported.at) < FRESH)
         };

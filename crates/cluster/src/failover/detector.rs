@@ -21,7 +21,7 @@ use crate::timing::{DRIFT_THOUSANDTHS, HEARTBEAT_PERIOD};
 /// Duration of a read lease on the holder's clock.
 pub const LEASE: Duration = Duration::from_millis(250);
 /// Duration of a read lease on the grantor's clock.
-pub const GRANT: Duration = Duration::from_millis(275);
+pub(crate) const GRANT: Duration = Duration::from_millis(275);
 /// A peer from which nothing arrives for this long is suspected.
 pub const DETECT: Duration = Duration::from_millis(500);
 /// Number of recent heartbeats whose send time is kept. Replies to older ones are ignored.

@@ -23,7 +23,7 @@ pub const REPORT_WINDOW: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
 pub const PROPOSAL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Before it proposes a takeover, a backup waits this long for each backup that precedes it in the
 /// in-sync set.
-pub const RANK_DELAY: Duration = Duration::from_millis(60);
+pub(crate) const RANK_DELAY: Duration = Duration::from_millis(60);
 
 /// One member's state for reporting failed peers.
 #[derive(Debug, Default)]

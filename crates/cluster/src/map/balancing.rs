@@ -10,12 +10,12 @@ use crate::map::slot_set::SlotSet;
 use crate::timing::HOT_KEY_LEASE_MAX;
 
 /// Maximum number of decisions kept. The oldest is dropped first.
-pub const DECISIONS_MAX: usize = 64;
+pub(crate) const DECISIONS_MAX: usize = 64;
 /// Maximum number of overrides, one per distinct owner list. Beyond it, the override with the
 /// fewest slots is dropped.
 const OVERRIDES_MAX: usize = 1024;
 /// Maximum number of nodes, moves or alternatives listed in one decision.
-pub const DECISION_ITEMS_MAX: usize = 64;
+pub(crate) const DECISION_ITEMS_MAX: usize = 64;
 
 /// A node's load in thousandths of its fair share, so that 1000 is exactly fair.
 pub type Level = u32;
@@ -290,14 +290,14 @@ impl Balancing {
     /// Returns the overriding owners of `slot`, primary first, or an empty slice if placement
     /// decides.
     #[must_use]
-    pub fn owners_of(&self, slot: Slot) -> &[NodeId] {
+    pub(crate) fn owners_of(&self, slot: Slot) -> &[NodeId] {
         let entry = self.overrides.iter().find(|entry| entry.slots.contains(slot));
         entry.map_or(&[], |entry| &entry.owners)
     }
 
     /// Returns the slots whose override differs from `older`.
     #[must_use]
-    pub fn changed_since(&self, older: &Self) -> SlotSet {
+    pub(crate) fn changed_since(&self, older: &Self) -> SlotSet {
         let mut changed = SlotSet::default();
         for (one, other) in [(self, older), (older, self)] {
             for entry in &one.overrides {

@@ -181,7 +181,7 @@ impl Announcement {
     /// Returns whether all fields are within their limits. The leader proposes only valid
     /// announcements.
     #[must_use]
-    pub fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.zone.len() <= ZONE_LEN_MAX
             && !self.peer.0.is_empty()
             && self.versions.min <= self.versions.max
@@ -236,7 +236,7 @@ impl NodeRecord {
 
     /// Returns whether the node is configured to hold slots, regardless of whether it is alive.
     #[must_use]
-    pub fn is_data_node(&self) -> bool {
+    pub(crate) fn is_data_node(&self) -> bool {
         self.state == NodeState::Active && !self.announced.is_witness
     }
 

@@ -149,14 +149,14 @@ impl Leases {
 
     /// Returns the latest expiry time of any read lease that this node has granted.
     #[must_use]
-    pub fn granted_until_max(&self) -> Instant {
+    pub(crate) fn granted_until_max(&self) -> Instant {
         let all = self.peers.values().map(|peer| peer.granted_until.get());
         all.max().unwrap_or_default()
     }
 
     /// Returns whether `member` has reported that it is nearly out of memory for replicas.
     #[must_use]
-    pub fn is_low_on_memory(&self, member: Member) -> bool {
+    pub(crate) fn is_low_on_memory(&self, member: Member) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
         peer.is_some_and(|peer| peer.is_low_on_memory.load(Ordering::Relaxed))
     }
@@ -176,7 +176,7 @@ impl Leases {
     }
 
     /// Records that `member` has applied this map index.
-    pub fn note_applied(&self, member: Member, MapIdx(idx): MapIdx) {
+    pub(crate) fn note_applied(&self, member: Member, MapIdx(idx): MapIdx) {
         if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
             peer.applied.fetch_max(idx, Ordering::Relaxed);
         }
@@ -185,7 +185,7 @@ impl Leases {
     /// Returns the expiry time of the metadata lease.
     #[inline]
     #[must_use]
-    pub fn meta_until(&self) -> Instant {
+    pub(crate) fn meta_until(&self) -> Instant {
         self.meta_until.get()
     }
 
@@ -208,7 +208,7 @@ impl Leases {
     /// Records a read lease granted to `member` up to `until`. Returns false, and grants nothing,
     /// if the member is not in the map.
     #[must_use]
-    pub fn grant(&self, member: Member, until: Instant) -> bool {
+    pub(crate) fn grant(&self, member: Member, until: Instant) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
         peer.inspect(|peer| peer.granted_until.extend(until)).is_some()
     }

@@ -21,13 +21,13 @@ use crate::map::Map;
 
 /// Maximum amount by which a message's term may exceed the local term. Terms grow by one per
 /// election, so a correct peer never comes close.
-pub const TERM_JUMP_MAX: u64 = 1 << 32;
+pub(crate) const TERM_JUMP_MAX: u64 = 1 << 32;
 /// Maximum map index and maximum term on disk. No real log comes close, and the limit leaves `raft`
 /// headroom to keep counting.
-pub const NUMBER_MAX: u64 = 1 << 62;
+pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 /// Maximum number of reads waiting for the leader's confirmation. Further reads are dropped, and
 /// their senders retry.
-pub const READS_MAX: usize = 4096;
+pub(crate) const READS_MAX: usize = 4096;
 
 /// A protocol rule that a message breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

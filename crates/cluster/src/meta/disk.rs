@@ -31,22 +31,22 @@ use crate::codec::{Decode, Encode, Malformed, encoded_struct};
 use crate::map::{ClusterId, Map};
 
 /// The bytes at the start of a log file.
-pub const MAGIC: &[u8; 8] = b"RINGMETA";
+pub(crate) const MAGIC: &[u8; 8] = b"RINGMETA";
 /// The format version that this build writes. Versions are powers of two, so a single bit flip
 /// cannot turn one into another.
-pub const VERSION: u16 = 32;
+pub(crate) const VERSION: u16 = 32;
 /// The oldest format version that this build reads.
 ///
 /// Version 1 lacks [`crate::map::command::Command::SetZone`] and all later commands. Version 4
 /// added the balancer commands, version 8 [`crate::map::command::Command::SetMemory`], version 16
 /// [`crate::map::balancing::Outcome::Cancelled`], and version 32
 /// [`crate::map::command::Command::Leased`].
-pub const VERSION_MIN: u16 = 1;
+pub(crate) const VERSION_MIN: u16 = 1;
 /// The bytes at the start of each frame.
-pub const MARK: &[u8; 4] = b"\xF5rm1";
+pub(crate) const MARK: &[u8; 4] = b"\xF5rm1";
 /// Maximum payload size of a frame, in bytes. It covers a map plus the most that a leader may leave
 /// uncommitted, so a larger length indicates corruption.
-pub const FRAME_LEN_MAX: usize = 128 << 20;
+pub(crate) const FRAME_LEN_MAX: usize = 128 << 20;
 const FRAME_HEAD_LEN: usize = 12;
 const FILE_HEAD_LEN: usize = MAGIC.len() + 2;
 

@@ -11,10 +11,10 @@ use crate::codec::{
 };
 
 /// Maximum number of entries in one message. Further entries go in the next message.
-pub const ENTRIES_MAX: usize = 8192;
+pub(crate) const ENTRIES_MAX: usize = 8192;
 /// Maximum size of the commands in one message, in bytes: the append limit
 /// ([`super::APPEND_LEN_MAX`]) plus one entry.
-pub const ENTRIES_LEN_MAX: usize = super::APPEND_LEN_MAX + ENTRY_LEN_MAX;
+pub(crate) const ENTRIES_LEN_MAX: usize = super::APPEND_LEN_MAX + ENTRY_LEN_MAX;
 
 /// A snapshot of the map at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]

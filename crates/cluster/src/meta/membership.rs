@@ -9,7 +9,7 @@ use super::error::MembershipError;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
 
 /// Maximum number of voters and learners, counting both halves of a joint configuration.
-pub const MEMBERS_MAX: usize = 16;
+pub(crate) const MEMBERS_MAX: usize = 16;
 
 /// The identity of a voter or learner. It is never 0 and never reused: a node that restarts without
 /// its log gets a new id.
@@ -85,13 +85,13 @@ encoded_struct!(Membership { voters, learners, outgoing, learners_next });
 impl Membership {
     /// Creates a membership with a single voter.
     #[must_use]
-    pub fn single_voter(id: RaftId) -> Self {
+    pub(crate) fn single_voter(id: RaftId) -> Self {
         Self { voters: vec![id], ..Self::default() }
     }
 
     /// Returns whether this is the empty membership of a node that has not received the log yet.
     #[must_use]
-    pub fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.voters.is_empty()
     }
 
@@ -117,7 +117,7 @@ impl Membership {
     /// duplicates, no voter is also a learner, `learners_next` has only outgoing voters, and there
     /// are at most [`MEMBERS_MAX`] members.
     #[must_use]
-    pub fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let lists = [&self.voters, &self.learners, &self.outgoing, &self.learners_next];
         let is_ascending = |list: &[RaftId]| list.windows(2).all(|pair| pair[0] < pair[1]);
         let all: BTreeSet<RaftId> = lists.into_iter().flatten().copied().collect();

@@ -15,7 +15,7 @@ use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_stru
 
 /// Maximum size of a message, in bytes, which is enough for a snapshot. Longer input is rejected
 /// before decoding.
-pub const MESSAGE_LEN_MAX: usize = SNAPSHOT_LEN_MAX + 4096;
+pub(crate) const MESSAGE_LEN_MAX: usize = SNAPSHOT_LEN_MAX + 4096;
 /// The context that `raft` puts in a vote request caused by a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 

@@ -13,9 +13,9 @@ use crate::map::command::Command;
 
 /// Maximum number of committed entries kept for observers. An observer that is further behind gets
 /// the whole map.
-pub const HISTORY_ENTRIES_MAX: usize = 4096;
+pub(crate) const HISTORY_ENTRIES_MAX: usize = 4096;
 /// Maximum total size of the commands kept for observers, in bytes.
-pub const HISTORY_LEN_MAX: usize = 4 << 20;
+pub(crate) const HISTORY_LEN_MAX: usize = 4 << 20;
 
 /// A committed log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

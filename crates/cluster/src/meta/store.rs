@@ -16,14 +16,14 @@ use crate::codec::Encode;
 use crate::map::Map;
 
 /// Number of entries above which the log is compacted to [`RETAINED_ENTRIES`].
-pub const LOG_ENTRIES_MAX: usize = 8192;
+pub(crate) const LOG_ENTRIES_MAX: usize = 8192;
 /// Size in bytes above which the log is compacted to [`RETAINED_LEN`].
-pub const LOG_LEN_MAX: usize = 8 << 20;
+pub(crate) const LOG_LEN_MAX: usize = 8 << 20;
 /// Number of entries that compaction keeps for slow followers. A follower that is further behind
 /// gets a snapshot.
-pub const RETAINED_ENTRIES: usize = 2048;
+pub(crate) const RETAINED_ENTRIES: usize = 2048;
 /// Number of bytes that compaction keeps for slow followers.
-pub const RETAINED_LEN: usize = 2 << 20;
+pub(crate) const RETAINED_LEN: usize = 2 << 20;
 /// Maximum number of entries returned to `raft` per call. It calls again for the rest.
 const READ_ENTRIES_MAX: usize = 4096;
 /// Approximate memory overhead per entry, in bytes.

@@ -34,7 +34,7 @@ impl EffectBytes {
     /// Returns the same bytes, copied if they are only part of a larger buffer. Use this before
     /// retaining an effect, so that it does not keep a whole frame alive.
     #[must_use]
-    pub fn detached(&self) -> Self {
+    pub(crate) fn detached(&self) -> Self {
         if self.len() == self.buffer.len() { self.clone() } else { self[..].into() }
     }
 }
@@ -138,13 +138,13 @@ impl EffectBuffer {
 /// Finished effects whose buffers can be reused. Whether a buffer is still shared is checked only
 /// when it is taken, so its cache lines stay with the CPU that last wrote them until then.
 #[derive(Debug, Default)]
-pub struct BufferPool(Vec<EffectBytes>);
+pub(crate) struct BufferPool(Vec<EffectBytes>);
 
 impl BufferPool {
     /// Returns an empty buffer, reusing a pooled one if it is no longer shared.
     #[inline]
     #[must_use]
-    pub fn take(&mut self) -> EffectBuffer {
+    pub(crate) fn take(&mut self) -> EffectBuffer {
         while let Some(EffectBytes { buffer: mut shell, .. }) = self.0.pop() {
             if let Some(buffer) = Arc::get_mut(&mut shell) {
                 let mut bytes = std::mem::take(buffer);
@@ -171,7 +171,7 @@ impl BufferPool {
 
     /// Adds a finished effect's buffer to the pool, unless the buffer is large or the pool is full.
     #[inline]
-    pub fn recycle(&mut self, effect: EffectBytes) {
+    pub(crate) fn recycle(&mut self, effect: EffectBytes) {
         if self.0.len() < SPARES_MAX && effect.to <= SPARE_LEN_MAX {
             self.0.push(effect);
         }

@@ -36,13 +36,13 @@ encoded_struct!(Operation { epoch, effect });
 impl Operation {
     /// Returns a clone that does not keep the received frame alive. See [`EffectBytes::detached`].
     #[must_use]
-    pub fn detached(&self) -> Self {
+    pub(crate) fn detached(&self) -> Self {
         Self { epoch: self.epoch, effect: self.effect.detached() }
     }
 }
 
 /// Consecutive operations, usually just one.
-pub type Operations = SmallVec<[Operation; 1]>;
+pub(crate) type Operations = SmallVec<[Operation; 1]>;
 
 impl Encode for Operations {
     fn encode(&self, out: &mut Vec<u8>) {

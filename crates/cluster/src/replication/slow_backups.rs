@@ -14,11 +14,11 @@ use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
 /// An acknowledgment that takes longer than this is late.
-pub const LATE: Duration = Duration::from_millis(200);
+pub(crate) const LATE: Duration = Duration::from_millis(200);
 /// A backup is removed once all of its acknowledgments have been late for this long.
-pub const LATE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const LATE_MAX: Duration = Duration::from_secs(1);
 /// Minimum interval between two removals of the same backup for being slow.
-pub const REMOVAL_INTERVAL_MIN: Duration = Duration::from_secs(60);
+pub(crate) const REMOVAL_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// The acknowledgment latency state of each backup of a shard's slots.
 #[derive(Debug, Default)]

@@ -68,7 +68,7 @@ impl RoutingTable {
 
     /// Returns all nodes.
     #[must_use]
-    pub fn nodes(&self) -> &[NodeIdx] {
+    pub(crate) fn nodes(&self) -> &[NodeIdx] {
         &self.nodes
     }
 

@@ -12,7 +12,7 @@ use crate::shard::access::ShardLocks;
 /// Signals that a command must be executed again later, because it would exceed the buffer budget
 /// or has more work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Deferred;
+pub(crate) struct Deferred;
 
 impl<C: ShardLocks> Call<'_, '_, C> {
     /// Checks the length of the reply that starts at offset `start`.

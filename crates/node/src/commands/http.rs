@@ -38,7 +38,7 @@ pub struct RawRequest<'a> {
     /// Slot and hash of the request's key.
     pub at: KeyHash,
     /// The body, if it was streamed into the store's pages.
-    pub large: Option<LargeArg>,
+    pub(crate) large: Option<LargeArg>,
     /// Whether another member has already authorized the client.
     pub is_trusted: bool,
 }
@@ -46,7 +46,7 @@ pub struct RawRequest<'a> {
 /// Returns the error for a body over the value size limit. The connection closes because the body
 /// is not read.
 #[must_use]
-pub fn too_large() -> Refusal {
+pub(crate) fn too_large() -> Refusal {
     Refusal {
         status: 413,
         code: "value-too-large",
@@ -85,7 +85,7 @@ pub fn not_served() -> Refusal {
 /// Returns the error for a request whose slot is unavailable while there is no quorum to assign a
 /// primary.
 #[must_use]
-pub fn cluster_down() -> Refusal {
+pub(crate) fn cluster_down() -> Refusal {
     Refusal {
         code: "cluster-down",
         detail: "the key's slot is unavailable and the request was not executed: this node cannot \
@@ -96,7 +96,7 @@ pub fn cluster_down() -> Refusal {
 
 /// Returns the error for a write that was rejected because the slot has too few in-sync replicas.
 #[must_use]
-pub fn too_few_replicas() -> Refusal {
+pub(crate) fn too_few_replicas() -> Refusal {
     Refusal {
         status: 503,
         code: "too-few-copies",
@@ -204,7 +204,7 @@ pub fn plain<C: ShardLocks>(
 /// Returns `None` and appends nothing if the full handler has to run instead: an expired entry must
 /// be deleted through the log first, and a value of another type is an error.
 #[inline]
-pub fn respond_to_read(
+pub(crate) fn respond_to_read(
     lookup: Lookup<'_>,
     (plain, at): (&PlainRequest, KeyHash),
     (node, clock): (&NodeState, UnixTime),
@@ -285,7 +285,7 @@ pub fn write_refusal(refusal: &Refusal, node: &NodeState, out: &mut Output) -> D
 /// Returns whether the request is authorized, so that its body may be streamed into the store. The
 /// large body of an unauthorized request is discarded as it arrives, and the error follows it.
 #[must_use]
-pub fn is_authorized(request: &Request<'_>, node: &NodeState) -> bool {
+pub(crate) fn is_authorized(request: &Request<'_>, node: &NodeState) -> bool {
     access_error(request, node).is_none()
 }
 

@@ -69,7 +69,7 @@ impl Load {
     /// Measurement restarts for slots gained or lost since the previous call. `pause` is called
     /// periodically.
     #[must_use]
-    pub fn long_term(
+    pub(crate) fn long_term(
         &self,
         now: Instant,
         served_slots: &SlotSet,

@@ -227,7 +227,7 @@ impl Controller {
     /// Bootstraps a single-node cluster. The node immediately leads the metadata log and serves
     /// every slot.
     #[must_use]
-    pub fn bootstrap(
+    pub(crate) fn bootstrap(
         now: Instant,
         identity: Identity,
         bootstrap: BootstrapParams,
@@ -251,7 +251,7 @@ impl Controller {
     /// Creates the controller of a voter that restarts from its persisted log. The node registers
     /// again because its cached data is gone.
     #[must_use]
-    pub fn recover(
+    pub(crate) fn recover(
         now: Instant,
         identity: Identity,
         recovered: &Recovered,
@@ -318,13 +318,13 @@ impl Controller {
 
     /// Sets the members that this node reaches through a relay. The leader uses them as evidence
     /// when it identifies a faulty node.
-    pub fn set_relayed(&mut self, members: Vec<Member>) {
+    pub(crate) fn set_relayed(&mut self, members: Vec<Member>) {
         self.relayed = members;
     }
 
     /// Returns the view most recently published to the shards.
     #[must_use]
-    pub fn view(&self) -> &Arc<View> {
+    pub(crate) fn view(&self) -> &Arc<View> {
         &self.view
     }
 
@@ -342,7 +342,7 @@ impl Controller {
 
     /// Returns the members that this node exchanges heartbeats with.
     #[must_use]
-    pub fn peers(&self) -> BTreeSet<Member> {
+    pub(crate) fn peers(&self) -> BTreeSet<Member> {
         self.heartbeats.peers().collect()
     }
 

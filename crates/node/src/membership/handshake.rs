@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 /// Minimum length of a secret, in bytes. A random secret of this length cannot be guessed.
-pub const SECRET_LEN_MIN: usize = 16;
+pub(crate) const SECRET_LEN_MIN: usize = 16;
 /// The listener's first bytes, which identify the peer protocol.
 const GREETING: &[u8; 4] = b"RHP1";
 const NONCE_LEN: usize = 32;
@@ -34,7 +34,7 @@ const REFUSAL: [u8; PROOF_LEN] = [0; PROOF_LEN];
 const BLOCK_LEN: usize = 64;
 
 /// Random bytes that are used for only one connection.
-pub type Nonce = [u8; NONCE_LEN];
+pub(crate) type Nonce = [u8; NONCE_LEN];
 
 /// The secret shared by all nodes of a cluster.
 #[derive(Clone, Default)]

@@ -42,10 +42,10 @@ use relay::Contacts;
 
 /// Maximum number of frames queued while a connection opens. Does not apply to forwarded requests
 /// and replies.
-pub const QUEUE_MAX: usize = 1024;
+pub(crate) const QUEUE_MAX: usize = 1024;
 /// Maximum number of bytes queued for a connection. A larger frame is accepted if the queue is
 /// empty.
-pub const QUEUE_LEN_MAX: usize = 64 << 20;
+pub(crate) const QUEUE_LEN_MAX: usize = 64 << 20;
 /// Approximate memory overhead of a queued frame, in bytes.
 const FRAME_OVERHEAD: usize = 64;
 /// Delay before reconnecting after a failed attempt.
@@ -129,7 +129,7 @@ impl Link {
 
 /// An action requested by [`Peers`], or an event on one of its connections.
 #[derive(Debug)]
-pub enum PeerOutput {
+pub(crate) enum PeerOutput {
     /// Open a connection.
     Connect {
         /// Id of the new connection.
@@ -193,7 +193,7 @@ pub enum PeerOutput {
 /// The peer connections of one node. The caller assigns ids below `dialled_from` to inbound
 /// connections, and this type assigns ids from there upward to outbound ones.
 #[derive(Debug)]
-pub struct Peers {
+pub(crate) struct Peers {
     me: Option<Member>,
     nonce: u128,
     raft_id: RaftId,
@@ -220,7 +220,7 @@ impl Peers {
     /// Creates the connection state of a process with this `nonce`, `raft_id` (0 if it has none)
     /// and `seeds`. Outbound connections get ids from `outbound_id_first` upward.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         (nonce, raft_id): (u128, RaftId),
         seeds: Vec<Arc<str>>,
         outbound_id_first: u64,
@@ -243,7 +243,7 @@ impl Peers {
 
     /// Updates this process's member id and the cluster map. Closes the connections to dead
     /// members, and those to members and seeds that were opened before this process registered.
-    pub fn set_map(&mut self, me: Option<Member>, map: &Map, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn set_map(&mut self, me: Option<Member>, map: &Map, out: &mut Vec<PeerOutput>) {
         let is_new = self.me != me;
         self.me = me;
         self.cluster = map.cluster;
@@ -265,7 +265,7 @@ impl Peers {
     }
 
     /// Sends a control message, looking up addresses in `map`.
-    pub fn send_control(
+    pub(crate) fn send_control(
         &mut self,
         now: Instant,
         (to, control): (Destination, &Control),
@@ -293,7 +293,7 @@ impl Peers {
     }
 
     /// Sends replication messages.
-    pub fn send_data(
+    pub(crate) fn send_data(
         &mut self,
         now: Instant,
         messages: Frames,
@@ -307,7 +307,7 @@ impl Peers {
 
     /// Sends a [`crate::forward_frame`] frame, or emits [`PeerOutput::Unsent`] if that is
     /// impossible.
-    pub fn send_request(
+    pub(crate) fn send_request(
         &mut self,
         now: Instant,
         (to, frame): (Member, Vec<u8>),
@@ -325,7 +325,12 @@ impl Peers {
     }
 
     /// Handles a frame that the caller rejected because the connection's send queue is full.
-    pub fn on_send_queue_full(&self, connection: u64, frame: Vec<u8>, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn on_send_queue_full(
+        &self,
+        connection: u64,
+        frame: Vec<u8>,
+        out: &mut Vec<PeerOutput>,
+    ) {
         if let Some(&Target::Member(to, Lane::Requests)) = self.outbound.get(&connection) {
             out.push(PeerOutput::Unsent { to, frames: vec![frame] });
         }
@@ -333,7 +338,13 @@ impl Peers {
 
     /// Connects to a member's registered address on a separate connection, to identify the process
     /// there.
-    pub fn probe(&mut self, now: Instant, member: Member, map: &Map, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn probe(
+        &mut self,
+        now: Instant,
+        member: Member,
+        map: &Map,
+        out: &mut Vec<PeerOutput>,
+    ) {
         if self.probes.insert(member, now).is_none() {
             self.links.remove(&Target::Probe(member));
             self.dial(now, Target::Probe(member), map, out);
@@ -341,7 +352,13 @@ impl Peers {
     }
 
     /// Recalls a missing node, unless a recall is already in progress. See [`Recall`].
-    pub fn recall(&mut self, now: Instant, node: NodeId, map: &Map, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn recall(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        map: &Map,
+        out: &mut Vec<PeerOutput>,
+    ) {
         let target = Target::Recall(node);
         let link = self.links.get(&target);
         if link.is_some_and(|link| link.connection.is_some() || now < link.retry_at) {
@@ -438,7 +455,7 @@ impl Peers {
     }
 
     /// Runs the timers for relays, reconnects and probes. Call every 10 ms.
-    pub fn tick(&mut self, now: Instant, map: &Map, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn tick(&mut self, now: Instant, map: &Map, out: &mut Vec<PeerOutput>) {
         self.tick_relays(now, map, out);
         let waiting: Vec<Target> = self
             .links
@@ -469,7 +486,7 @@ impl Peers {
     }
 
     /// Handles an established outbound connection by sending the hello and the queued frames.
-    pub fn opened(&mut self, now: Instant, connection: u64, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn opened(&mut self, now: Instant, connection: u64, out: &mut Vec<PeerOutput>) {
         let Some(&target) = self.outbound.get(&connection) else {
             return out.push(PeerOutput::Close { connection });
         };
@@ -516,7 +533,7 @@ impl Peers {
     }
 
     /// Handles a refused outbound connection.
-    pub fn refused(&mut self, now: Instant, connection: u64, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn refused(&mut self, now: Instant, connection: u64, out: &mut Vec<PeerOutput>) {
         let Some(target) = self.outbound.remove(&connection) else { return };
         match target {
             Target::Member(member, _) => out.push(PeerOutput::Refused { member }),
@@ -533,7 +550,13 @@ impl Peers {
     }
 
     /// Handles a connection that was closed by the peer, was reset, or failed to open.
-    pub fn closed(&mut self, now: Instant, connection: u64, map: &Map, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn closed(
+        &mut self,
+        now: Instant,
+        connection: u64,
+        map: &Map,
+        out: &mut Vec<PeerOutput>,
+    ) {
         if let Some(Some(Accepted { from: Sender::Member(to), lane: Lane::Requests })) =
             self.accepted.remove(&connection)
         {
@@ -565,12 +588,12 @@ impl Peers {
     }
 
     /// Registers an inbound connection.
-    pub fn accepted(&mut self, connection: u64) {
+    pub(crate) fn accepted(&mut self, connection: u64) {
         self.accepted.insert(connection, None);
     }
 
     /// Handles a received frame. An invalid frame closes its connection.
-    pub fn received(
+    pub(crate) fn received(
         &mut self,
         now: Instant,
         connection: u64,
@@ -712,7 +735,7 @@ impl Peers {
     }
 
     /// Records traffic from a member that bypassed [`Peers::received`].
-    pub fn heard(&mut self, now: Instant, member: Member) {
+    pub(crate) fn heard(&mut self, now: Instant, member: Member) {
         self.contacts.heard(now, member);
     }
 }

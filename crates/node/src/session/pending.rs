@@ -25,7 +25,7 @@ impl Session {
     /// Creates the session for one request that member `from` forwarded. All such sessions share
     /// `record`.
     #[must_use]
-    pub fn for_peer(
+    pub(crate) fn for_peer(
         from: Member,
         request: &ForwardedRequest<'_>,
         record: Arc<ClientRecord>,
@@ -68,7 +68,7 @@ impl Session {
     /// Returns the outcome of a forwarded request, given the reply bytes written so far. Returns
     /// `None` if the request is not finished.
     #[must_use]
-    pub fn forwarded_outcome<'a>(&self, reply: &'a [u8]) -> Option<Outcome<'a>> {
+    pub(crate) fn forwarded_outcome<'a>(&self, reply: &'a [u8]) -> Option<Outcome<'a>> {
         let origin = self.forwarded?;
         match origin.redirect_map {
             Some(idx) => Some(Outcome::NotPrimary(idx)),

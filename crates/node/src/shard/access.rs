@@ -120,7 +120,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
 
     /// Creates an access that keeps `shard_idxs` locked until it is dropped, so that its operations
     /// are atomic. `shard_idxs` may be in any order and contain duplicates.
-    pub fn holding(shards: &'c C, mut shard_idxs: Vec<usize>) -> Self {
+    pub(crate) fn holding(shards: &'c C, mut shard_idxs: Vec<usize>) -> Self {
         shard_idxs.sort_unstable();
         shard_idxs.dedup();
         let held = shard_idxs.into_iter().map(|idx| (idx, shards.write(idx))).collect();
@@ -161,7 +161,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
 
     /// Returns whether the shards stay locked, which makes the command atomic.
     #[must_use]
-    pub fn is_holding(&self) -> bool {
+    pub(crate) fn is_holding(&self) -> bool {
         !self.held.is_empty()
     }
 
@@ -172,7 +172,11 @@ impl<'c, C: ShardLocks> Access<'c, C> {
 
     /// Like [`Self::read_each`], but calls `pause` after each shard, once any lock taken for it has
     /// been released.
-    pub fn read_each_with_pause(&self, mut read: impl FnMut(&ShardState), mut pause: impl FnMut()) {
+    pub(crate) fn read_each_with_pause(
+        &self,
+        mut read: impl FnMut(&ShardState),
+        mut pause: impl FnMut(),
+    ) {
         for idx in 0..self.shards.count() {
             match self.held.iter().find(|(held, _)| *held == idx) {
                 Some((_, shard)) => read(shard),
@@ -184,14 +188,18 @@ impl<'c, C: ShardLocks> Access<'c, C> {
 
     /// Returns whether a slot walk is active, so that each slot needs its own admission check.
     #[must_use]
-    pub fn has_slot_walk(&self) -> bool {
+    pub(crate) fn has_slot_walk(&self) -> bool {
         self.slot_walk.is_some()
     }
 
     /// Reads the shard of `slot` for a keyless command. Returns `None` if another member is the
     /// slot's primary or the slot cannot be served now.
     #[inline]
-    pub fn visit<R>(&mut self, slot: Slot, read: impl FnOnce(&ShardState) -> R) -> Option<R> {
+    pub(crate) fn visit<R>(
+        &mut self,
+        slot: Slot,
+        read: impl FnOnce(&ShardState) -> R,
+    ) -> Option<R> {
         let Some(mut slot_walk) = self.slot_walk.take() else {
             return self.read(slot, |shard| shard.is_primary(slot).then(|| read(shard)));
         };

@@ -13,10 +13,10 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use ringhold_types::entry::{ContentType, ContentTypeId};
 
 /// Maximum number of interned combinations of content type and content encoding on a node.
-pub const CONTENT_TYPES_MAX: usize = 4096;
+pub(crate) const CONTENT_TYPES_MAX: usize = 4096;
 /// Maximum combined length in bytes of a content type, its encoding, and the line feed between
 /// them.
-pub const CONTENT_TYPE_LEN_MAX: usize = ContentType::TEXT_LEN_MAX;
+pub(crate) const CONTENT_TYPE_LEN_MAX: usize = ContentType::TEXT_LEN_MAX;
 /// The content type assumed for a value that has none.
 const DEFAULT_CONTENT_TYPE: &[u8] = b"application/octet-stream";
 /// Content type of a negative cache entry: an empty entry with which the client library records
@@ -27,12 +27,12 @@ const SEPARATOR: u8 = b'\n';
 
 /// The error for a content type and encoding that together exceed [`CONTENT_TYPE_LEN_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ContentTypeTooLong;
+pub(crate) struct ContentTypeTooLong;
 
 /// A content type that is not borrowed from an entry, for example that of a pending write or an
 /// earlier read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OwnedContentType {
+pub(crate) enum OwnedContentType {
     /// An interned content type.
     Row(ContentTypeId),
     /// The content type, optionally followed by a line feed and the encoding.
@@ -41,11 +41,11 @@ pub enum OwnedContentType {
 
 impl OwnedContentType {
     /// No content type.
-    pub const NONE: Self = Self::Row(ContentTypeId::NONE);
+    pub(crate) const NONE: Self = Self::Row(ContentTypeId::NONE);
 
     /// Copies an entry's content type.
     #[must_use]
-    pub fn of(content_type: ContentType<'_>) -> Self {
+    pub(crate) fn of(content_type: ContentType<'_>) -> Self {
         match content_type {
             ContentType::Interned(id) => Self::Row(id),
             ContentType::Text(text) => Self::Text(text.into()),
@@ -54,7 +54,7 @@ impl OwnedContentType {
 
     /// Returns the borrowed form that the store accepts.
     #[must_use]
-    pub fn borrow(&self) -> ContentType<'_> {
+    pub(crate) fn borrow(&self) -> ContentType<'_> {
         match self {
             Self::Row(id) => ContentType::Interned(*id),
             Self::Text(text) => ContentType::Text(text),
@@ -83,7 +83,7 @@ impl ContentTypes {
     /// # Errors
     ///
     /// [`ContentTypeTooLong`] if together they exceed [`CONTENT_TYPE_LEN_MAX`].
-    pub fn intern(
+    pub(crate) fn intern(
         &self,
         content_type: Option<&[u8]>,
         encoding: Option<&[u8]>,
@@ -108,7 +108,7 @@ impl ContentTypes {
     /// node.
     #[must_use]
     #[inline]
-    pub fn intern_text(&self, text: &[u8]) -> OwnedContentType {
+    pub(crate) fn intern_text(&self, text: &[u8]) -> OwnedContentType {
         if text.is_empty() {
             return OwnedContentType::NONE;
         }
@@ -144,7 +144,7 @@ impl ContentTypes {
     /// there is no content type.
     #[inline]
     #[must_use]
-    pub fn fields(&self, content_type: ContentType<'_>) -> Option<Cow<'_, [u8]>> {
+    pub(crate) fn fields(&self, content_type: ContentType<'_>) -> Option<Cow<'_, [u8]>> {
         match content_type {
             ContentType::NONE => None,
             ContentType::Interned(id) => {
@@ -159,7 +159,7 @@ impl ContentTypes {
 /// Returns whether `text` is a valid result of [`ContentTypes::text`], and therefore safe to use in
 /// response headers.
 #[must_use]
-pub fn is_valid_text(text: &[u8]) -> bool {
+pub(crate) fn is_valid_text(text: &[u8]) -> bool {
     let is_value =
         |part: &[u8]| part.iter().all(|&byte| byte == b'\t' || byte >= b' ' && byte != 0x7F);
     text.len() <= CONTENT_TYPE_LEN_MAX && text.splitn(2, |&byte| byte == SEPARATOR).all(is_value)

@@ -42,7 +42,7 @@ use crate::shard::fill_leases::Grant;
 
 /// Highest version accepted from another member, so that a faulty peer cannot exhaust the version
 /// space.
-pub const VERSION_MAX: Version = Version(Version::MAX.0 / 2);
+pub(crate) const VERSION_MAX: Version = Version(Version::MAX.0 / 2);
 
 const PUT: u8 = 1;
 const TOUCH: u8 = 2;
@@ -60,7 +60,7 @@ const PLAIN_HEADER_LEN: usize = 17;
 
 /// Encodes the changes of one operation into an effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Writer {
+pub(crate) struct Writer {
     buffer: EffectBuffer,
     /// Offset of the first change.
     start: usize,
@@ -69,7 +69,7 @@ pub struct Writer {
 impl Writer {
     /// Starts an operation executed at slot time `clock`.
     #[must_use]
-    pub fn new(clock: UnixTime) -> Self {
+    pub(crate) fn new(clock: UnixTime) -> Self {
         Self::with_buffer(EffectBuffer::default(), clock)
     }
 
@@ -98,12 +98,12 @@ impl Writer {
 
     /// Returns whether the operation has no changes.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.buffer.bytes.len() == self.start
     }
 
     /// Appends a change. `version` is used only for puts.
-    pub fn change(
+    pub(crate) fn change(
         &mut self,
         namespace: NamespaceId,
         change: &Change<'_>,
@@ -144,7 +144,7 @@ impl Writer {
     }
 
     /// Appends the grant of a fill lease for the key with this hash.
-    pub fn lease(&mut self, namespace: NamespaceId, hash: u64, grant: Grant) {
+    pub(crate) fn lease(&mut self, namespace: NamespaceId, hash: u64, grant: Grant) {
         self.begin(LEASE, namespace);
         hash.encode(&mut self.buffer.bytes);
         grant.number.encode(&mut self.buffer.bytes);
@@ -161,7 +161,7 @@ impl Writer {
 
     /// Appends a put that reproduces an existing entry.
     #[inline]
-    pub fn entry(
+    pub(crate) fn entry(
         &mut self,
         namespace: NamespaceId,
         entry: &EntryRef<'_>,
@@ -184,7 +184,7 @@ impl Writer {
 
     /// Returns the encoded effect.
     #[must_use]
-    pub fn finish(self) -> EffectBytes {
+    pub(crate) fn finish(self) -> EffectBytes {
         self.buffer.finish()
     }
 
@@ -257,7 +257,7 @@ struct Put<'a> {
 
 /// One decoded change of an operation executed by another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect<'a> {
+pub(crate) enum Effect<'a> {
     /// Writes an entry.
     Put {
         namespace: NamespaceId,
@@ -299,7 +299,7 @@ pub enum Effect<'a> {
 impl Effect<'_> {
     /// Returns the changed key, or `None` if the change does not name a single key.
     #[must_use]
-    pub fn key(&self) -> Option<&[u8]> {
+    pub(crate) fn key(&self) -> Option<&[u8]> {
         match self {
             Self::Put { key, .. }
             | Self::Touch { key, .. }
@@ -311,14 +311,14 @@ impl Effect<'_> {
 }
 
 /// The changes of an operation. There is nearly always one, except in state transfers.
-pub type Effects<'a> = SmallVec<[Effect<'a>; 1]>;
+pub(crate) type Effects<'a> = SmallVec<[Effect<'a>; 1]>;
 
 /// Decodes an effect into the slot's clock at execution and the list of changes.
 ///
 /// # Errors
 ///
 /// [`Malformed`] if `bytes` is not a valid effect. Lengths are never trusted for allocation.
-pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
+pub(crate) fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
     let mut reader = Reader::new(bytes);
     let clock = UnixTime(u64::from_le_bytes(reader.array()?));
     let mut effects = Effects::new();

@@ -37,7 +37,7 @@ const LEASES_MAX: usize = 4096;
 
 /// The result of requesting a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claim {
+pub(crate) enum Claim {
     /// The caller holds the lease and should fill the key.
     Granted(Grant),
     /// Another caller holds the lease, at most until this time.
@@ -48,7 +48,7 @@ pub enum Claim {
 
 /// The replicated state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
+pub(crate) struct Grant {
     /// Token that identifies the holder.
     pub number: u64,
     /// Deadline of the lease.
@@ -59,7 +59,7 @@ pub struct Grant {
 
 /// The error for a lease that has expired or whose key was written or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseLost;
+pub(crate) struct LeaseLost;
 
 #[derive(Debug)]
 struct Lease {
@@ -70,7 +70,7 @@ struct Lease {
 
 /// The fill leases of a shard.
 #[derive(Debug)]
-pub struct Leases {
+pub(crate) struct Leases {
     rows: BTreeMap<(NamespaceId, u64), Lease>,
     /// The last token issued. Tokens follow the wall clock, so they are not reused after a restart.
     last: u64,
@@ -84,7 +84,7 @@ pub struct Leases {
 impl Leases {
     /// Creates an empty table whose leases are charged to `budget`.
     #[must_use]
-    pub fn new(budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self {
             rows: BTreeMap::new(),
             last: 0,
@@ -97,19 +97,13 @@ impl Leases {
     /// Returns whether there are no leases.
     #[inline]
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
-    }
-
-    /// Returns the number of leases, including expired ones that have not been removed yet.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.rows.len()
     }
 
     /// Grants the caller the lease on a key for the duration `duration`, unless another caller
     /// holds it.
-    pub fn claim(
+    pub(crate) fn claim(
         &mut self,
         (namespace, at): (NamespaceId, KeyHash),
         now: Now,
@@ -128,7 +122,7 @@ impl Leases {
 
     /// Stores a granted lease, replacing any other lease on the key. Returns false if there is no
     /// capacity, which leaves the key without a lease.
-    pub fn insert(&mut self, (namespace, at): (NamespaceId, KeyHash), grant: Grant) -> bool {
+    pub(crate) fn insert(&mut self, (namespace, at): (NamespaceId, KeyHash), grant: Grant) -> bool {
         self.remove((namespace, at.hash));
         if self.rows.len() >= LEASES_MAX || !self.budget.charge(LEASE_OVERHEAD) {
             return false;
@@ -142,12 +136,15 @@ impl Leases {
 
     /// Returns whether any key in `namespace` has a lease.
     #[must_use]
-    pub fn has(&self, namespace: NamespaceId) -> bool {
+    pub(crate) fn has(&self, namespace: NamespaceId) -> bool {
         self.rows.keys().any(|&(of, _)| of == namespace)
     }
 
     /// Returns the namespace, key hash and grant of every lease in `slot`.
-    pub fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (NamespaceId, u64, Grant)> + '_ {
+    pub(crate) fn of_slot(
+        &self,
+        slot: Slot,
+    ) -> impl Iterator<Item = (NamespaceId, u64, Grant)> + '_ {
         let rows = self.rows.iter().filter(move |(_, lease)| lease.slot == slot);
         rows.map(|(&(namespace, hash), lease)| (namespace, hash, lease.grant))
     }
@@ -157,7 +154,7 @@ impl Leases {
     /// # Errors
     ///
     /// [`LeaseLost`] if the lease has ended.
-    pub fn fill_ttl(
+    pub(crate) fn fill_ttl(
         &self,
         (namespace, at): (NamespaceId, KeyHash),
         number: u64,
@@ -173,7 +170,7 @@ impl Leases {
     ///
     /// That time is the lease's deadline, or sooner if there are too many waiters to register
     /// another. Returns `None` if the key has no lease.
-    pub fn wait(
+    pub(crate) fn wait(
         &mut self,
         (namespace, at): (NamespaceId, KeyHash),
         now: Now,
@@ -192,27 +189,27 @@ impl Leases {
     }
 
     /// Ends the lease on a key that was written or deleted. Returns whether there was one.
-    pub fn end(&mut self, namespace: NamespaceId, hash: u64) -> bool {
+    pub(crate) fn end(&mut self, namespace: NamespaceId, hash: u64) -> bool {
         self.remove((namespace, hash))
     }
 
     /// Ends a namespace's leases in a slot that was cleared.
-    pub fn end_slot(&mut self, namespace: NamespaceId, slot: Slot) {
+    pub(crate) fn end_slot(&mut self, namespace: NamespaceId, slot: Slot) {
         self.retain(|&(of, _), lease| of != namespace || lease.slot != slot);
     }
 
     /// Ends all leases of a slot whose local state is no longer valid.
-    pub fn invalidate_slot(&mut self, slot: Slot) {
+    pub(crate) fn invalidate_slot(&mut self, slot: Slot) {
         self.retain(|_, lease| lease.slot != slot);
     }
 
     /// Ends all leases of a namespace.
-    pub fn end_namespace(&mut self, namespace: NamespaceId) {
+    pub(crate) fn end_namespace(&mut self, namespace: NamespaceId) {
         self.retain(|&(of, _), _| of != namespace);
     }
 
     /// Removes expired leases.
-    pub fn tick(&mut self, now: Now) {
+    pub(crate) fn tick(&mut self, now: Now) {
         if self.earliest_deadline > now.unix() {
             return;
         }

@@ -31,9 +31,9 @@ use ringhold_types::time::{Duration, Instant, Now};
 use crate::shard::access::ShardLocks;
 
 /// Number of parts into which a slot's keys are divided. A set of parts fits in one byte.
-pub const PARTS: usize = 8;
+pub(crate) const PARTS: usize = 8;
 /// How long changes are tracked after the last poll.
-pub const TRACKING_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TRACKING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Format version, the first byte of an encoded reply.
 const FORMAT: u8 = 1;
 
@@ -41,7 +41,7 @@ const FORMAT: u8 = 1;
 /// hash.
 #[inline]
 #[must_use]
-pub fn part_of(key: &[u8]) -> usize {
+pub(crate) fn part_of(key: &[u8]) -> usize {
     let hash = key
         .iter()
         .fold(0x811C_9DC5_u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));

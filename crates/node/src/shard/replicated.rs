@@ -401,7 +401,7 @@ impl ShardState {
     }
 
     /// Begins a step. All changes to `slot` until [`ShardState::end_step`] form one operation.
-    pub fn begin_step(&mut self, slot: Slot) {
+    pub(crate) fn begin_step(&mut self, slot: Slot) {
         if let Some(replication) = self.replication_mut() {
             assert!(replication.step.is_none(), "steps must not be nested");
             let (touched, stamp) = (Touched::None, Stamp::default());
@@ -410,7 +410,7 @@ impl ShardState {
     }
 
     /// Ends the current step and appends its changes, if any, to the replication log.
-    pub fn end_step(&mut self) {
+    pub(crate) fn end_step(&mut self) {
         let Some(replication) = self.replication_mut() else { return };
         let Some(step) = replication.step.take() else { return };
         if let Some(writer) = step.writer {
@@ -457,7 +457,7 @@ impl ShardState {
 
     /// Runs the replication timers (see [`Replicas::tick`]). Returns the largest amount by which
     /// the clock of a slot that was taken over is ahead of the node's.
-    pub fn tick_replication(&mut self, now: Now) -> Duration {
+    pub(crate) fn tick_replication(&mut self, now: Now) -> Duration {
         self.with_replication(now, |replicas, store, out| replicas.tick(now.instant, store, out));
         self.request_evictions();
         let Some(replication) = self.replication_mut() else { return Duration::ZERO };
@@ -467,19 +467,19 @@ impl ShardState {
 
     /// Returns whether any slot is being transferred to another member. See [`Replicas::transfer`].
     #[must_use]
-    pub fn is_transferring(&self) -> bool {
+    pub(crate) fn is_transferring(&self) -> bool {
         self.replicas().is_some_and(Replicas::is_transferring)
     }
 
     /// Sends slot data to syncing replicas. See [`Replicas::transfer`].
-    pub fn transfer(&mut self, now: Now, len_left: &mut isize) {
+    pub(crate) fn transfer(&mut self, now: Now, len_left: &mut isize) {
         self.with_replication(now, |replicas, store, out| {
             replicas.transfer(now.instant, len_left, store, out);
         });
     }
 
     /// Adds this shard's pending metadata proposals to `proposals`. See [`Replicas::propose`].
-    pub fn propose(&mut self, now: Now, additions: Additions, proposals: &mut Proposals) {
+    pub(crate) fn propose(&mut self, now: Now, additions: Additions, proposals: &mut Proposals) {
         if let Some(replication) = self.replication_mut() {
             replication.replicas.propose(now.instant, additions, proposals);
         }
@@ -497,14 +497,14 @@ impl ShardState {
 
     /// Accepts a migration order from the metadata leader for version `ver` of a slot's
     /// configuration.
-    pub fn want(&mut self, slot: Slot, ver: MapIdx, want: MigrationStep) {
+    pub(crate) fn want(&mut self, slot: Slot, ver: MapIdx, want: MigrationStep) {
         if let Some(replication) = self.replication_mut() {
             replication.replicas.request_migration_step(slot, ver, want);
         }
     }
 
     /// Handles the replacement of a broken connection to `member`.
-    pub fn reconnected(&mut self, now: Now, member: Member) {
+    pub(crate) fn reconnected(&mut self, now: Now, member: Member) {
         if let Some(replication) = self.replication_mut() {
             replication.replicas.reconnected(now.instant, member, &mut replication.out);
         }

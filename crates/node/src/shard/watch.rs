@@ -20,16 +20,16 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 /// Time after which a detached watch expires, since its client may be gone.
-pub const DETACHED_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const DETACHED_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of detached watches per node, divided evenly among the shards. Beyond that, the
 /// oldest is dropped. Each takes about 150 bytes.
-pub const DETACHED_MAX: usize = 1 << 18;
+pub(crate) const DETACHED_MAX: usize = 1 << 18;
 /// Minimum per-shard limit on detached watches, which is the most that one transaction may have.
-pub const DETACHED_MIN: usize = 1024;
+pub(crate) const DETACHED_MIN: usize = 1024;
 
 /// Identifies where and since when a key is watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Token {
+pub(crate) struct Token {
     pub(crate) namespace: NamespaceId,
     /// `None` on a standalone node.
     pub(crate) issuer: Option<Issuer>,
@@ -49,7 +49,7 @@ encoded_struct!(Issuer { member, epoch });
 
 /// The watched keys of a shard.
 #[derive(Debug, Default)]
-pub struct Watches {
+pub(crate) struct Watches {
     rows: BTreeMap<(NamespaceId, u64), WatchedKey>,
     /// The detached watches with their deadlines, keyed by stamp.
     detached: BTreeMap<u64, (NamespaceId, KeyHash, Instant)>,
@@ -71,13 +71,13 @@ impl Watches {
     /// Returns whether no key is watched.
     #[inline]
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
     /// Starts watching a key and returns the stamp for later change checks. `is_present` is whether
     /// the key has an entry.
-    pub fn add(&mut self, namespace: NamespaceId, at: KeyHash, is_present: bool) -> u64 {
+    pub(crate) fn add(&mut self, namespace: NamespaceId, at: KeyHash, is_present: bool) -> u64 {
         self.stamp += 1;
         let row = self.rows.entry((namespace, at.hash)).or_insert(WatchedKey {
             slot: at.slot,
@@ -92,7 +92,7 @@ impl Watches {
     }
 
     /// Ends a watch started by [`Watches::add`].
-    pub fn remove(&mut self, namespace: NamespaceId, at: KeyHash) {
+    pub(crate) fn remove(&mut self, namespace: NamespaceId, at: KeyHash) {
         if let Some(row) = self.rows.get_mut(&(namespace, at.hash)) {
             row.watchers -= 1;
             if row.watchers == 0 {
@@ -102,7 +102,7 @@ impl Watches {
     }
 
     /// Detaches a watch, and ends the oldest detached watch if there are now more than `count_max`.
-    pub fn detach(&mut self, at: KeyHash, token: Token, now: Instant, count_max: usize) {
+    pub(crate) fn detach(&mut self, at: KeyHash, token: Token, now: Instant, count_max: usize) {
         self.detached.insert(token.stamp, (token.namespace, at, now.after(DETACHED_TIMEOUT)));
         if self.detached.len() > count_max
             && let Some(&oldest) = self.detached.keys().next()
@@ -112,14 +112,14 @@ impl Watches {
     }
 
     /// Ends the detached watch that started at `stamp`, if it is still active.
-    pub fn end_detached(&mut self, stamp: u64) {
+    pub(crate) fn end_detached(&mut self, stamp: u64) {
         if let Some((namespace, at, _)) = self.detached.remove(&stamp) {
             self.remove(namespace, at);
         }
     }
 
     /// Ends the detached watches that have expired.
-    pub fn tick(&mut self, now: Instant) {
+    pub(crate) fn tick(&mut self, now: Instant) {
         while let Some((&stamp, &(.., end))) = self.detached.first_key_value()
             && end <= now
         {
@@ -129,12 +129,12 @@ impl Watches {
 
     /// Returns whether a watched key has changed since `stamp`.
     #[must_use]
-    pub fn is_changed(&self, namespace: NamespaceId, at: KeyHash, stamp: u64) -> bool {
+    pub(crate) fn is_changed(&self, namespace: NamespaceId, at: KeyHash, stamp: u64) -> bool {
         self.rows.get(&(namespace, at.hash)).is_none_or(|row| row.changed > stamp)
     }
 
     /// Records a change to a key. `is_present` is whether the key has an entry afterward.
-    pub fn note_change(&mut self, namespace: NamespaceId, hash: u64, is_present: bool) {
+    pub(crate) fn note_change(&mut self, namespace: NamespaceId, hash: u64, is_present: bool) {
         if let Some(row) = self.rows.get_mut(&(namespace, hash)) {
             self.stamp += 1;
             row.changed = self.stamp;
@@ -143,7 +143,7 @@ impl Watches {
     }
 
     /// Records that a slot was cleared. Keys that had no entry count as unchanged.
-    pub fn note_clear(&mut self, namespace: NamespaceId, slot: Slot) {
+    pub(crate) fn note_clear(&mut self, namespace: NamespaceId, slot: Slot) {
         self.stamp += 1;
         for ((row_namespace, _), row) in &mut self.rows {
             if *row_namespace == namespace && row.slot == slot && row.is_present {
@@ -155,7 +155,7 @@ impl Watches {
 
     /// Returns the number of watched keys.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
 }

@@ -1,7 +1,5 @@
 //! The `/metrics` endpoint.
 
-use std::io::Read as _;
-
 use crate::{Client, send, start};
 
 /// Splits a metric sample into its name and the label text between the braces.

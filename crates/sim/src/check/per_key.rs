@@ -130,7 +130,7 @@ fn expires(history: &History, record: &Record, ttl: Duration) -> Moment {
 /// Splits a history by key. Operations that were certainly not executed and reads without a reply
 /// carry no information and are dropped.
 #[must_use]
-pub fn split(history: &History) -> Vec<KeyHistory> {
+pub(crate) fn split(history: &History) -> Vec<KeyHistory> {
     let mut keys: BTreeMap<Key, Vec<KeyEvent>> = BTreeMap::new();
     for record in history.records() {
         let reply = match record.outcome {
@@ -203,7 +203,7 @@ fn entry(record: &Record, reply: Option<Reply>, op: KeyOp, vanishes_from: Moment
 /// # Errors
 ///
 /// Returns `value-in-two-generations` if a value survived a slot reset.
-pub fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<TimedOp>)>, Anomaly> {
+pub(crate) fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<TimedOp>)>, Anomaly> {
     let mut split: BTreeMap<u64, Vec<TimedOp>> = BTreeMap::new();
     for entry in &key.entries {
         if let Some(generation) = entry.generation {

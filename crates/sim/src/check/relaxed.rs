@@ -21,9 +21,9 @@ use crate::time::Moment;
 use crate::workload::GROUP_LEN;
 
 /// The guaranteed loss window of 10 ms, as measured by a clock that runs 4% slow.
-pub const LAG: Duration = Duration::from_micros(10_417);
+pub(crate) const LAG: Duration = Duration::from_micros(10_417);
 /// The guaranteed staleness bound of 10 s, as measured by a clock that runs 4% slow.
-pub const STALE: Duration = Duration::from_millis(10_417);
+pub(crate) const STALE: Duration = Duration::from_millis(10_417);
 
 /// The state of a serving primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,12 @@ impl Tenures {
 
     /// Records that a host started serving a key group or appended to its log. `None` records that
     /// it stopped serving.
-    pub fn note(&mut self, (host, group): (HostId, u32), serving: Option<Serving>, at: Moment) {
+    pub(crate) fn note(
+        &mut self,
+        (host, group): (HostId, u32),
+        serving: Option<Serving>,
+        at: Moment,
+    ) {
         for (_, tenure) in self.0.range_mut((group, 0)..(group + 1, 0)) {
             if tenure.host == host && serving.is_none_or(|it| it.epoch != tenure.first.epoch) {
                 tenure.until = tenure.until.min(at);
@@ -109,7 +114,7 @@ impl Tenures {
 /// Returns a copy of the history with the two exceptions applied. Writes that may be lost become in
 /// doubt, and reads that may be stale are extended back to the failover.
 #[must_use]
-pub fn apply_exceptions(history: &History) -> History {
+pub(crate) fn apply_exceptions(history: &History) -> History {
     let failovers = history.tenures.failovers();
     let mut adjusted = history.clone();
     for record in adjusted.records_mut() {

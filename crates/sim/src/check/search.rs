@@ -38,7 +38,7 @@ use crate::time::Moment;
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The history is linearizable.
     Yes,
     /// The history is not linearizable.
@@ -84,7 +84,7 @@ impl State {
 /// Searches for an order of the operations that is consistent with all replies. The key starts
 /// absent.
 #[must_use]
-pub fn linearizable(ops: &[TimedOp], steps_max: u64) -> Verdict {
+pub(crate) fn linearizable(ops: &[TimedOp], steps_max: u64) -> Verdict {
     Search::new(pruned(ops)).run(steps_max)
 }
 

@@ -219,14 +219,14 @@ impl Client {
 
     /// Turns this client into a probe; see [`Conditions`].
     #[must_use]
-    pub fn into_probe(self) -> Self {
+    pub(crate) fn into_probe(self) -> Self {
         Self { is_probe: true, timeout: PROBE_PERIOD, ..self }
     }
 
     /// Makes this client route and retry like the client library. Some such clients also get a near
     /// cache for the last few of the `keys` keys.
     #[must_use]
-    pub fn with_library_policy(mut self, keys: u32) -> Self {
+    pub(crate) fn with_library_policy(mut self, keys: u32) -> Self {
         let count = u16::try_from(self.nodes).expect("the node count fits in a u16");
         // Half of the clients of each protocol get a routing table.
         let is_mapped = self.number / 2 % 2 == 1;

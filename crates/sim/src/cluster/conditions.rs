@@ -16,7 +16,7 @@ use crate::time::SECOND;
 use crate::world::World;
 
 /// Target number of operations per simulated second.
-pub const RATE: u32 = 530;
+pub(crate) const RATE: u32 = 530;
 /// Deficit of operations above which probes start. A full-length run that ends with this deficit
 /// still counts.
 const DEFICIT_MAX: u64 = 800;
@@ -40,7 +40,7 @@ impl Conditions {
     /// Corrupts the epoch in a replication message, at most once per run for each slot with keys.
     ///
     /// The receiver is a backup for half of the slots and a new primary for the others.
-    pub fn corrupt(&self, to: Member, message: &mut Message) {
+    pub(crate) fn corrupt(&self, to: Member, message: &mut Message) {
         let Some((group, slot)) = groups().find(|it| it.1 == message.slot) else { return };
         let position = match (&mut message.body, group % 2) {
             (Body::Replicate { prev, .. }, 0) => prev,
@@ -55,25 +55,25 @@ impl Conditions {
 
     /// Returns whether member `to` received a corrupted message for `slot`.
     #[must_use]
-    pub fn was_corrupted(&self, slot: Slot, to: Option<Member>) -> bool {
+    pub(crate) fn was_corrupted(&self, slot: Slot, to: Option<Member>) -> bool {
         self.corrupted.borrow().get(&slot).is_some_and(|&it| Some(it) == to)
     }
 
     /// Updates the deficit from the number of operations invoked so far.
-    pub fn measure(&self, world: &World) {
+    pub(crate) fn measure(&self, world: &World) {
         let due = world.now().0 * u64::from(RATE) / SECOND;
         self.deficit.set(due.saturating_sub(world.history().records().len() as u64));
     }
 
     /// Returns whether the run is behind its target rate.
     #[must_use]
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.deficit.get() > 0
     }
 
     /// Returns whether probes should send requests.
     #[must_use]
-    pub fn needs_probes(&self) -> bool {
+    pub(crate) fn needs_probes(&self) -> bool {
         self.deficit.get() > DEFICIT_MAX || self.is_heavy.get()
     }
 }

@@ -47,7 +47,7 @@ const SETTLING: Duration = Duration::from_millis(500);
 
 /// A cluster-specific fault.
 #[derive(Clone, Copy, Debug)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// A node receives nothing from other nodes, then crashes.
     Deaf,
     /// A node loses contact with every node except the metadata leader, then crashes.
@@ -161,7 +161,7 @@ pub(super) type Phases = VecDeque<(Vec<Action>, Duration)>;
 
 /// The active cluster-specific faults.
 #[derive(Debug, Default)]
-pub struct Faults {
+pub(crate) struct Faults {
     active: BTreeMap<u32, Phases>,
     /// Duration of the latest fault's first phase, or `None` for a random duration.
     first_length: Option<Duration>,
@@ -172,7 +172,7 @@ pub struct Faults {
 
 /// The cluster state needed to choose the targets of a fault.
 #[derive(Clone, Debug)]
-pub struct FaultContext {
+pub(crate) struct FaultContext {
     /// Hosts whose node is running.
     pub nodes: Vec<HostId>,
     /// Host of the metadata leader.
@@ -204,7 +204,7 @@ impl FaultContext {
 impl Faults {
     /// Starts a random fault and returns its number, or `None` if the chosen fault is not possible
     /// now.
-    pub fn begin_any(
+    pub(crate) fn begin_any(
         &mut self,
         world: &mut World,
         context: &FaultContext,
@@ -215,7 +215,7 @@ impl Faults {
     }
 
     /// Starts `fault` and returns its number, or `None` if it is not possible now.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         world: &mut World,
         context: &FaultContext,
@@ -244,13 +244,13 @@ impl Faults {
 
     /// Returns the duration of the first phase of the fault that just started, or `None` for a
     /// random duration.
-    pub fn first_length(&self, fault: u32) -> Option<Duration> {
+    pub(crate) fn first_length(&self, fault: u32) -> Option<Duration> {
         self.first_length.filter(|_| fault == self.count)
     }
 
     /// Ends the current phase of a fault. Returns the duration of the next phase, or `None` if the
     /// fault is over.
-    pub fn advance(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
+    pub(crate) fn advance(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
         let phases = self.active.get_mut(&fault)?;
         let (actions, length) = phases.pop_front()?;
         let is_over = phases.is_empty();
@@ -343,13 +343,13 @@ fn inject(
 }
 
 /// Makes the checker accept the eviction of any key from now on.
-pub fn allow_eviction(world: &mut World) {
+pub(crate) fn allow_eviction(world: &mut World) {
     let now = world.now();
     (0..KEYS_MAX).for_each(|key| world.history_mut().may_evict(Key(key), now));
 }
 
 /// Puts all nodes under memory pressure.
-pub fn limit_memory(world: &mut World, conditions: &Conditions) {
+pub(crate) fn limit_memory(world: &mut World, conditions: &Conditions) {
     allow_eviction(world);
     conditions.is_tight.set(true);
 }

@@ -30,7 +30,7 @@ const SAMPLE_STRIDE: u32 = 4;
 
 /// State accumulated from earlier samples.
 #[derive(Debug, Default)]
-pub struct Invariants {
+pub(crate) struct Invariants {
     /// The newest map that any node has held.
     map: Option<Arc<Map>>,
     slots: [HighWaterMark; GROUPS as usize],
@@ -64,7 +64,7 @@ struct LiveMember<'a> {
 
 impl Invariants {
     /// Remembers `map` if it is the newest so far.
-    pub fn observe_map(&mut self, map: &Arc<Map>) {
+    pub(crate) fn observe_map(&mut self, map: &Arc<Map>) {
         if self.map.as_ref().is_none_or(|known| known.idx < map.idx) {
             self.map = Some(Arc::clone(map));
         }
@@ -76,7 +76,7 @@ impl Invariants {
     ///
     /// Returns `two-primaries` (S2), `commit-missing` (S3), `logs-differ` (S5) or `slow-recovery`
     /// (S7).
-    pub fn sample(&mut self, world: &World, is_calm: bool) -> Result<(), Anomaly> {
+    pub(crate) fn sample(&mut self, world: &World, is_calm: bool) -> Result<(), Anomaly> {
         let hosts = world.hosts().iter().filter(|host| host.kind() != HostKind::Client);
         let live: Vec<LiveMember<'_>> = hosts
             .filter_map(|host| {

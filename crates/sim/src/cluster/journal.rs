@@ -16,7 +16,7 @@ pub struct Journal {
 
 impl Journal {
     /// Records the changes made by one step of a shard.
-    pub fn record(&mut self, replicas: &Replicas) {
+    pub(crate) fn record(&mut self, replicas: &Replicas) {
         for (group, slot) in groups().filter(|&(_, slot)| replicas.has(slot)) {
             let config = replicas.view().map.slot(slot);
             let is_serving =
@@ -34,7 +34,7 @@ impl Journal {
     }
 
     /// Reports the recorded changes to the history.
-    pub fn report(&mut self, out: &mut Outputs) {
+    pub(crate) fn report(&mut self, out: &mut Outputs) {
         self.unreported.drain(..).for_each(|output| out.push(output));
     }
 }

@@ -9,7 +9,7 @@ use crate::workload::GROUP_LEN;
 
 /// Reports the slot changes between two maps. The keys of a slot that lost all replicas start a new
 /// history.
-pub fn report(before: &Map, after: &Map, out: &mut Outputs) {
+pub(crate) fn report(before: &Map, after: &Map, out: &mut Outputs) {
     if before.idx == after.idx {
         return;
     }

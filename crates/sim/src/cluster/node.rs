@@ -38,15 +38,15 @@ use crate::machine::{
 };
 
 /// Port for HTTP clients.
-pub const PORT_HTTP: u16 = 2;
+pub(crate) const PORT_HTTP: u16 = 2;
 /// Port for RESP clients.
-pub const PORT_RESP: u16 = 3;
+pub(crate) const PORT_RESP: u16 = 3;
 /// Port for operator orders.
-pub const PORT_OPERATOR: u16 = 4;
+pub(crate) const PORT_OPERATOR: u16 = 4;
 /// Port for Redis Cluster clients, which route requests themselves.
-pub const PORT_RESP_CLUSTER: u16 = 5;
+pub(crate) const PORT_RESP_CLUSTER: u16 = 5;
 /// Port on which near caches request invalidations.
-pub const PORT_INVALIDATIONS: u16 = 6;
+pub(crate) const PORT_INVALIDATIONS: u16 = 6;
 /// Interval in ticks at which shards reclaim expired entries, and the maximum number of entries per
 /// pass.
 const TICKS_PER_RECLAIM: u64 = 10;
@@ -58,7 +58,7 @@ const PORT_PEER: u16 = 1;
 /// Bytes of slot transfers that a node sends per tick.
 const TRANSFER_LEN: usize = 256 * 1024;
 /// Seed of the key hash.
-pub const HASH_SEED: u64 = 1;
+pub(crate) const HASH_SEED: u64 = 1;
 /// Cluster size at which each pair of hosts shares a zone. The initial voters then share a zone
 /// too, so one of them is replaced.
 const ZONED_HOSTS: u32 = 6;
@@ -135,7 +135,7 @@ pub struct NodeConfig {
 impl NodeConfig {
     /// Returns a factory for the processes of a host.
     #[must_use]
-    pub fn into_factory(self) -> Factory {
+    pub(crate) fn into_factory(self) -> Factory {
         Box::new(move |birth| Box::new(Node::new(birth, &self)))
     }
 }
@@ -216,20 +216,20 @@ impl Node {
 
     /// Returns whether the node is still in its startup delay.
     #[must_use]
-    pub fn is_start_delayed(&self) -> bool {
+    pub(crate) fn is_start_delayed(&self) -> bool {
         self.start_delay.is_some()
     }
 
     /// Returns the node's cluster controller.
     #[must_use]
-    pub fn controller(&self) -> &Controller {
+    pub(crate) fn controller(&self) -> &Controller {
         self.machine.controller()
     }
 
     /// Returns whether the direct links between this node and its heartbeat peers work in both
     /// directions.
     #[must_use]
-    pub fn has_all_direct_links(&self) -> bool {
+    pub(crate) fn has_all_direct_links(&self) -> bool {
         self.machine.are_all_links_direct()
     }
 

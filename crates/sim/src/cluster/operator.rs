@@ -18,7 +18,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An operator command, encoded as one byte for the kind and one for the argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub(crate) enum Order {
     /// Moves all data off this host's node.
     Drain(u8),
     /// Lets this host's node hold data again.
@@ -47,7 +47,7 @@ impl Order {
 
     /// Decodes a command.
     #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         match *bytes {
             [0, host] => Some(Self::Drain(host)),
             [1, host] => Some(Self::Activate(host)),
@@ -62,7 +62,7 @@ impl Order {
 
 /// The state machine of the simulated operator.
 #[derive(Debug)]
-pub struct Operator {
+pub(crate) struct Operator {
     prng: Prng,
     nodes: u8,
     has_modes: bool,
@@ -79,7 +79,7 @@ impl Operator {
     /// Creates an operator for a cluster of `nodes` nodes. With `has_modes` it also changes
     /// namespaces and the read confirmation mode.
     #[must_use]
-    pub fn new(seed: u64, nodes: u8, has_modes: bool) -> Self {
+    pub(crate) fn new(seed: u64, nodes: u8, has_modes: bool) -> Self {
         let prng = Prng::new(seed);
         Self {
             prng,

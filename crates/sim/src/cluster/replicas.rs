@@ -30,7 +30,7 @@ struct Entry {
 /// # Errors
 ///
 /// Returns `copies-differ` if two replicas at the same position differ.
-pub fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
+pub(crate) fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
     for slot in (0..GROUPS).map(|group| slot_of(group * GROUP_LEN)) {
         let is_in_sync = |node: &&&Node| {
             node.controller().me().is_some_and(|me| map.slot(slot).isr.contains(&me))

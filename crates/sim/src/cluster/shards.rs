@@ -129,7 +129,7 @@ impl Shards {
     }
 
     /// Sends the reply to a forwarded request to the requesting member, which may be this one.
-    pub fn send_reply(&self, to: Member, frame: Vec<u8>) {
+    pub(crate) fn send_reply(&self, to: Member, frame: Vec<u8>) {
         if self.routes.borrow().as_ref().is_some_and(|view| view.me == to) {
             self.send_to_self(to, frame);
         } else {
@@ -140,13 +140,13 @@ impl Shards {
     /// Returns the replication state of a slot's shard, or `None` if this node has always been the
     /// only member.
     #[must_use]
-    pub fn replicas(&self, slot: Slot) -> Option<Ref<'_, Replicas>> {
+    pub(crate) fn replicas(&self, slot: Slot) -> Option<Ref<'_, Replicas>> {
         Ref::filter_map(self.read(self.shard_of(slot)), ShardState::replicas).ok()
     }
 
     /// Returns whether this node's replica of a slot was ever invalidated.
     #[must_use]
-    pub fn was_invalidated(&self, slot: Slot) -> bool {
+    pub(crate) fn was_invalidated(&self, slot: Slot) -> bool {
         self.outbox.borrow().invalidated.iter().any(|it| it.0 == slot)
     }
 
@@ -171,7 +171,7 @@ impl Shards {
     }
 
     /// Reclaims expired entries and records coverage for expiry and eviction.
-    pub fn reclaim(&mut self, now: Now, items_max: u64) {
+    pub(crate) fn reclaim(&mut self, now: Now, items_max: u64) {
         let mut is_any = false;
         for shard in &self.states {
             let mut shard = shard.borrow_mut();
@@ -216,7 +216,7 @@ impl membership::Shards for Shards {
 /// Wraps a node's shards so that the worker serves clients while the shards adopt a new view one at
 /// a time.
 #[derive(Debug)]
-pub struct Staggered<'a> {
+pub(crate) struct Staggered<'a> {
     pub shards: &'a mut Shards,
     /// The worker to run after each shard is updated.
     pub worker: &'a mut Worker,

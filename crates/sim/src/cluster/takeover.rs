@@ -40,7 +40,7 @@ const NAME_OFFSET: u32 = 100;
 
 /// The state of the takeover scenario, including the slots that may be lost.
 #[derive(Debug, Default)]
-pub struct Takeover {
+pub(crate) struct Takeover {
     /// The newest map committed before the majority was lost.
     last: Option<Arc<Map>>,
     timed_cut: Option<TimedCut>,

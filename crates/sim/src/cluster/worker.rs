@@ -34,7 +34,7 @@ use crate::machine::{ConnId, Output, Outputs};
 
 /// The protocol of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     Http,
     /// Plain RESP, where the node forwards requests for keys that it does not own.
     Resp,
@@ -89,7 +89,7 @@ impl Sessions for AllSessions<'_> {
 
 /// The single worker of a simulated node.
 #[derive(Debug)]
-pub struct Worker {
+pub(crate) struct Worker {
     node: NodeState,
     batch: RequestBatch,
     connections: Connections,
@@ -103,7 +103,7 @@ pub struct Worker {
 impl Worker {
     /// Creates the worker of a starting node.
     #[must_use]
-    pub fn new(memory: &Memory, content_types: Arc<ContentTypes>) -> Self {
+    pub(crate) fn new(memory: &Memory, content_types: Arc<ContentTypes>) -> Self {
         let node = NodeState {
             name: "sim".to_owned(),
             http_fields: http_fields("sim"),
@@ -141,7 +141,7 @@ impl Worker {
     }
 
     /// Registers a new client connection.
-    pub fn accept(&mut self, now: Now, conn: ConnId, protocol: Protocol) {
+    pub(crate) fn accept(&mut self, now: Now, conn: ConnId, protocol: Protocol) {
         self.clients_seen += 1;
         let (id, address) = (self.clients_seen, || Box::from("client:1"));
         let record = || Arc::new(ClientRecord::new(id, address(), address(), now.unix()));
@@ -163,7 +163,7 @@ impl Worker {
     }
 
     /// Buffers bytes from a client. Returns false if `conn` is not a client connection.
-    pub fn received(&mut self, conn: ConnId, bytes: &[u8]) -> bool {
+    pub(crate) fn received(&mut self, conn: ConnId, bytes: &[u8]) -> bool {
         let Some(&idx) = self.connections.numbers.get(&conn) else { return false };
         if let Some(connection) = self.connections.get(idx) {
             connection.inbox.extend(bytes);
@@ -173,7 +173,7 @@ impl Worker {
     }
 
     /// Ends the session of a closed connection. Returns false if `conn` is not a client connection.
-    pub fn closed(&mut self, conn: ConnId, shards: &Shards) -> bool {
+    pub(crate) fn closed(&mut self, conn: ConnId, shards: &Shards) -> bool {
         let Some(idx) = self.connections.numbers.remove(&conn) else { return false };
         if let Some(mut connection) = self.connections.slab[idx].take() {
             connection.session.end(shards, &self.node);
@@ -183,13 +183,13 @@ impl Worker {
 
     /// Returns the load report for this node's slots.
     #[must_use]
-    pub fn load(&self, now: Now, shards: &Shards) -> Box<LoadReport> {
+    pub(crate) fn load(&self, now: Now, shards: &Shards) -> Box<LoadReport> {
         Box::new(load_report(&Access::each(shards), (&self.node, now), || {}))
     }
 
     /// Returns whether any session is ready to be served.
     #[must_use]
-    pub fn has_ready_sessions(&self) -> bool {
+    pub(crate) fn has_ready_sessions(&self) -> bool {
         !self.ready.is_empty()
     }
 
@@ -219,14 +219,14 @@ impl Worker {
     }
 
     /// Notifies the waiting sessions that these forwarded frames were never sent.
-    pub fn unsent(&mut self, frames: &[Vec<u8>]) {
+    pub(crate) fn unsent(&mut self, frames: &[Vec<u8>]) {
         for ticket in frames.iter().filter_map(|frame| ticket_of(frame)) {
             self.with_session(ticket, |session, number| session.on_send_failed(number));
         }
     }
 
     /// Notifies all client sessions that requests sent to member `to` may have been lost.
-    pub fn lost(&mut self, to: Member) {
+    pub(crate) fn lost(&mut self, to: Member) {
         for idx in 0..self.connections.slab.len() {
             if self.session(idx).is_some_and(|session| session.on_peer_lost(to)) {
                 self.enqueue(idx);
@@ -235,7 +235,7 @@ impl Worker {
     }
 
     /// Queues the waiting sessions whose timer is due.
-    pub fn tick(&mut self, now: Now) {
+    pub(crate) fn tick(&mut self, now: Now) {
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };
             if session.next_poll_at().is_some_and(|at| at <= now.instant) {
@@ -247,7 +247,7 @@ impl Worker {
     }
 
     /// Processes the shards' output for this node and serves sessions until none is ready.
-    pub fn serve(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
+    pub(crate) fn serve(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
         if let Some(view) = &*shards.routes()
             && view.map.idx.0 != self.node.latest_view.idx()
         {

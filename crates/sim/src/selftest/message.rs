@@ -7,7 +7,7 @@ use crate::selftest::state::{Effect, Stamp, State};
 
 /// A message between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerMessage {
+pub(crate) enum PeerMessage {
     /// A candidate requests a vote.
     RequestVote,
     /// Grants a vote and carries the voter's full state.
@@ -28,7 +28,7 @@ pub enum PeerMessage {
 
 /// A peer message with its sender and term.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Envelope {
+pub(crate) struct Envelope {
     /// ID of the sending node.
     pub from: u32,
     /// The sender's term.
@@ -78,7 +78,7 @@ impl Command {
 
 /// A response to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Response {
+pub(crate) struct Response {
     /// Call number of the request.
     pub call: u32,
     pub status: Status,
@@ -92,7 +92,7 @@ pub struct Response {
 
 /// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub(crate) enum Status {
     /// The command was executed.
     Done,
     /// The command was executed, but its condition was false.
@@ -136,7 +136,7 @@ impl Numbers<'_> {
 
 impl Envelope {
     /// Appends the encoded message to `out`.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put(out, &[u64::from(self.from), u64::from(self.term)]);
         match &self.message {
             PeerMessage::RequestVote => put(out, &[0]),
@@ -165,7 +165,7 @@ impl Envelope {
     ///
     /// Panics if `bytes` is malformed.
     #[must_use]
-    pub fn decode(bytes: &[u8]) -> Self {
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
         let mut numbers = Numbers(bytes);
         let (from, term) = (numbers.expect_u32(), numbers.expect_u32());
         let message = match numbers.expect_u64() {
@@ -246,7 +246,7 @@ impl Request {
 
 impl Response {
     /// Appends the response to `out` with a length prefix.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let status = match self.status {
             Status::Done => 0,
             Status::Refused => 1,
@@ -262,7 +262,7 @@ impl Response {
     ///
     /// Panics if `bytes` is malformed.
     #[must_use]
-    pub fn decode(bytes: &[u8]) -> Self {
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
         let mut numbers = Numbers(bytes);
         let call = numbers.expect_u32();
         let status = match numbers.expect_u64() {
@@ -279,7 +279,7 @@ impl Response {
 
 /// Removes the next complete message from `stream`. The length prefix counts 8-byte numbers.
 #[must_use]
-pub fn next_message(stream: &mut Vec<u8>) -> Option<Vec<u8>> {
+pub(crate) fn next_message(stream: &mut Vec<u8>) -> Option<Vec<u8>> {
     let numbers = Numbers(stream).next()?;
     let end = 8 + usize::try_from(numbers).ok()? * 8;
     if stream.len() < end {

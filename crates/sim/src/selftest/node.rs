@@ -34,16 +34,16 @@ use crate::selftest::message::{
 use crate::selftest::state::{Effect, LogRecord, Stamp, State};
 
 /// Port for operations and votes between nodes.
-pub const PORT_DATA: u16 = 1;
+pub(crate) const PORT_DATA: u16 = 1;
 /// Port for heartbeats, which are datagrams.
-pub const PORT_BEAT: u16 = 2;
+pub(crate) const PORT_BEAT: u16 = 2;
 /// Port for client requests.
-pub const PORT_CLIENT: u16 = 3;
+pub(crate) const PORT_CLIENT: u16 = 3;
 
 /// Time after a heartbeat during which a follower refuses to vote.
-pub const GRANT: Duration = Duration::from_millis(110);
+pub(crate) const GRANT: Duration = Duration::from_millis(110);
 /// Time after sending a heartbeat during which the leader may serve reads.
-pub const LEASE: Duration = Duration::from_millis(100);
+pub(crate) const LEASE: Duration = Duration::from_millis(100);
 /// Interval between heartbeats.
 const HEARTBEAT_PERIOD: Duration = Duration::from_millis(30);
 /// Minimum election timeout in nanoseconds. The actual timeout is random, up to twice this.
@@ -185,19 +185,19 @@ impl Node {
 
     /// Returns the node's current term.
     #[must_use]
-    pub fn term(&self) -> u32 {
+    pub(crate) fn term(&self) -> u32 {
         self.term
     }
 
     /// Returns whether the node has persisted its recovered state and takes part in the protocol.
     #[must_use]
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.is_ready
     }
 
     /// Returns whether the node is a leader whose initial state is committed on a majority.
     #[must_use]
-    pub fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.role == Role::Leader && self.commit >= Stamp::new(self.term, 0)
     }
 

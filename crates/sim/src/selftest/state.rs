@@ -20,14 +20,14 @@ impl Stamp {
 
     /// Returns the next stamp in the same term.
     #[must_use]
-    pub fn next(self) -> Self {
+    pub(crate) fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
 /// The change that an operation makes to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Effect {
+pub(crate) struct Effect {
     pub key: u32,
     /// The new value, or 0 to delete the key.
     pub value: u64,
@@ -35,7 +35,7 @@ pub struct Effect {
 
 impl Effect {
     /// Appends a list of effects to `out`, prefixed with their count.
-    pub fn encode(effects: &[Self], out: &mut Vec<u8>) {
+    pub(crate) fn encode(effects: &[Self], out: &mut Vec<u8>) {
         put(out, &[effects.len() as u64]);
         for effect in effects {
             put(out, &[u64::from(effect.key), effect.value]);
@@ -61,7 +61,7 @@ pub struct State {
 
 impl State {
     /// Applies an operation. Its stamp becomes the version of the keys that it writes.
-    pub fn apply(&mut self, stamp: Stamp, effects: &[Effect]) {
+    pub(crate) fn apply(&mut self, stamp: Stamp, effects: &[Effect]) {
         self.stamp = stamp;
         for effect in effects {
             if effect.value == 0 {
@@ -94,7 +94,7 @@ impl State {
 
 /// One record of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LogRecord {
+pub(crate) enum LogRecord {
     /// A promise to reject leaders of terms before this one.
     Term(u32),
     /// One applied operation.
@@ -108,7 +108,7 @@ const HEADER_WORDS: usize = 2;
 
 impl LogRecord {
     /// Appends the encoded record to `out`.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let mut body = Vec::new();
         match self {
             Self::Term(term) => put(&mut body, &[0, u64::from(*term)]),
@@ -127,7 +127,7 @@ impl LogRecord {
 
     /// Replays a log up to its end or torn tail. Returns the promised term and the state.
     #[must_use]
-    pub fn replay(mut log: &[u8]) -> (u32, State) {
+    pub(crate) fn replay(mut log: &[u8]) -> (u32, State) {
         let (mut term, mut state) = (0, State::default());
         while let Some(record) = Self::next(&mut log) {
             match record {

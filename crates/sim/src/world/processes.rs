@@ -67,7 +67,7 @@ impl World {
 
     /// Takes a host down as in a power failure, without notifying any peer. [`World::start`] brings
     /// it back.
-    pub fn vanish(&mut self, host: HostId) {
+    pub(crate) fn vanish(&mut self, host: HostId) {
         self.note(|| format!("{host} loses power"));
         let state = &mut self.hosts[host.idx()];
         state.is_up = false;
@@ -81,7 +81,7 @@ impl World {
 
     /// Replaces a host with one that has an empty disk and a new process factory, and starts its
     /// process.
-    pub fn replace_host(&mut self, host: HostId, factory: Factory) {
+    pub(crate) fn replace_host(&mut self, host: HostId, factory: Factory) {
         self.vanish(host);
         let state = &mut self.hosts[host.idx()];
         (state.disk, state.factory) = (Disk::default(), factory);
@@ -123,7 +123,7 @@ impl World {
 
     /// Pauses a process, as `SIGSTOP` does. Its kernel keeps accepting connections and receiving
     /// data. Does nothing if no process is running.
-    pub fn pause(&mut self, host: HostId, kind: PauseKind) {
+    pub(crate) fn pause(&mut self, host: HostId, kind: PauseKind) {
         let state = &mut self.hosts[host.idx()];
         if state.machine.is_none() || state.pause.is_some() {
             return;
@@ -140,7 +140,7 @@ impl World {
     ///
     /// The process finishes its interrupted step and then receives the queued inputs, one
     /// connection at a time in random order. A missed tick comes before or after them.
-    pub fn resume(&mut self, host: HostId) {
+    pub(crate) fn resume(&mut self, host: HostId) {
         let state = &mut self.hosts[host.idx()];
         let Some(pause) = state.pause.take() else { return };
         // Sockets become readable in any order. Order is preserved only within a connection.
@@ -169,19 +169,19 @@ impl World {
     }
 
     /// Sets the rate of a host's clock from now on. A rate of 1,000,000 means no drift.
-    pub fn set_clock_rate(&mut self, host: HostId, rate_ppm: u32) {
+    pub(crate) fn set_clock_rate(&mut self, host: HostId, rate_ppm: u32) {
         self.note(|| format!("{host} clock rate set to {rate_ppm} ppm"));
         self.hosts[host.idx()].clock.set_rate(self.now, rate_ppm);
     }
 
     /// Steps a host's wall clock by `micros`.
-    pub fn jump_wall(&mut self, host: HostId, micros: i64) {
+    pub(crate) fn jump_wall(&mut self, host: HostId, micros: i64) {
         self.note(|| format!("{host} wall clock jumps by {micros} us"));
         self.hosts[host.idx()].clock.jump_wall(micros);
     }
 
     /// Sets the maximum delay of a host's ticks. `None` restores the profile's value.
-    pub fn set_tick_lateness(&mut self, host: HostId, late_max: Option<Duration>) {
+    pub(crate) fn set_tick_lateness(&mut self, host: HostId, late_max: Option<Duration>) {
         self.note(|| format!("{host} maximum tick delay set to {late_max:?}"));
         let normal = self.profile.tick_late_max;
         self.hosts[host.idx()].tick_late_max = late_max.unwrap_or(normal);

@@ -8,7 +8,7 @@ use crate::world::{DiskWork, Event, World};
 
 impl World {
     /// Sets the active faults of a host's disk.
-    pub fn set_disk_faults(&mut self, host: HostId, faults: DiskFaults) {
+    pub(crate) fn set_disk_faults(&mut self, host: HostId, faults: DiskFaults) {
         self.note(|| format!("{host} has {faults:?}"));
         self.hosts[host.idx()].disk.faults = faults;
     }

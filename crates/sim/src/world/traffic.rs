@@ -11,13 +11,13 @@ use crate::world::{Event, World};
 impl World {
     /// Cuts the link from one host to another. Nothing arrives until every cut of the link is
     /// healed.
-    pub fn cut(&mut self, from: HostId, to: HostId) {
+    pub(crate) fn cut(&mut self, from: HostId, to: HostId) {
         self.note(|| format!("cut {from} to {to}"));
         self.network.cut(from, to);
     }
 
     /// Removes one cut from a link. Once none is left, waiting data is retransmitted.
-    pub fn heal(&mut self, from: HostId, to: HostId) {
+    pub(crate) fn heal(&mut self, from: HostId, to: HostId) {
         self.note(|| format!("heal {from} to {to}"));
         self.network.heal(from, to);
         for handle in self.network.between(from, to) {
@@ -26,7 +26,7 @@ impl World {
     }
 
     /// Sets the extra delay of every frame from one host to another.
-    pub fn slow(&mut self, from: HostId, to: HostId, by: Duration) {
+    pub(crate) fn slow(&mut self, from: HostId, to: HostId, by: Duration) {
         self.note(|| format!("slow {from} to {to} by {by:?}"));
         self.network.slow(from, to, by);
     }
@@ -35,7 +35,7 @@ impl World {
     ///
     /// Each end is notified at a different time. For one connection in four only one end is
     /// notified, as can happen with a middlebox.
-    pub fn reset_between(&mut self, one: HostId, other: HostId) {
+    pub(crate) fn reset_between(&mut self, one: HostId, other: HostId) {
         self.note(|| format!("reset {one} and {other}"));
         for handle in self.network.between(one, other) {
             let (resets_dialer, resets_acceptor) = match self.network.prng.below(8) {
@@ -53,7 +53,7 @@ impl World {
     }
 
     /// Sets the loss, duplication and reordering rates of all datagram ports, per mille.
-    pub fn set_datagram_faults(&mut self, per_mille: [u64; 3]) {
+    pub(crate) fn set_datagram_faults(&mut self, per_mille: [u64; 3]) {
         let [loss, double, reorder] = per_mille;
         let profile = &mut self.network.profile;
         profile.loss_per_mille = loss;
@@ -65,7 +65,7 @@ impl World {
     ///
     /// A lost frame is retransmitted within [`RETRANSMIT_MAX`]. Later frames on its connection wait
     /// for it, while other connections overtake it.
-    pub fn lose_segments(&mut self, per_mille: u64) {
+    pub(crate) fn lose_segments(&mut self, per_mille: u64) {
         self.note(|| format!("{per_mille} of 1000 segments are lost"));
         let (profile, normal) = (&mut self.network.profile, self.profile.network);
         profile.spike_per_mille = normal.spike_per_mille.max(per_mille);

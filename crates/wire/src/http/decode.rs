@@ -19,11 +19,11 @@ pub use super::target::{TTL_MAX, database, duration};
 
 /// Maximum length of a request line in bytes: the longest key with every byte percent-encoded, plus
 /// the rest of the line.
-pub const REQUEST_LINE_LEN_MAX: usize = 3 * KEY_LEN_MAX + 1024;
+pub(crate) const REQUEST_LINE_LEN_MAX: usize = 3 * KEY_LEN_MAX + 1024;
 /// Maximum total size of the header fields, in bytes.
-pub const FIELDS_LEN_MAX: usize = 16 * 1024;
+pub(crate) const FIELDS_LEN_MAX: usize = 16 * 1024;
 /// Maximum number of header fields.
-pub const FIELDS_MAX: usize = 64;
+pub(crate) const FIELDS_MAX: usize = 64;
 
 /// The operation to perform on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

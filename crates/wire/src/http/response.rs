@@ -15,11 +15,11 @@ use core::mem::MaybeUninit;
 /// Maximum length of a head, in bytes.
 pub const HEAD_LEN_MAX: usize = 64 * 1024;
 /// Maximum number of header fields.
-pub const FIELDS_MAX: usize = 64;
+pub(crate) const FIELDS_MAX: usize = 64;
 /// Maximum length of a chunk size line including its extensions, in bytes.
-pub const CHUNK_LINE_LEN_MAX: usize = 1024;
+pub(crate) const CHUNK_LINE_LEN_MAX: usize = 1024;
 /// Maximum total size of the trailers, in bytes.
-pub const TRAILERS_LEN_MAX: usize = 16 * 1024;
+pub(crate) const TRAILERS_LEN_MAX: usize = 16 * 1024;
 /// The prefix of every supported response.
 const START: &[u8] = b"HTTP/1.";
 

@@ -11,16 +11,16 @@ use core::fmt;
 use core::ops::Range;
 
 /// Maximum number of arguments in a command, as in Redis.
-pub const ARGS_MAX: usize = 1024 * 1024;
+pub(crate) const ARGS_MAX: usize = 1024 * 1024;
 /// Maximum length of an inline command in bytes, as in Redis.
-pub const LINE_LEN_MAX: usize = 64 * 1024;
+pub(crate) const LINE_LEN_MAX: usize = 64 * 1024;
 /// Maximum length of a length or count line, in bytes. Redis allows 64 KiB, but no valid number is
 /// that long, and the lower limit avoids rescanning a long line each time more input arrives.
-pub const LENGTH_LINE_LEN_MAX: usize = 64;
+pub(crate) const LENGTH_LINE_LEN_MAX: usize = 64;
 /// Maximum number of arguments from an unauthenticated client, as in Redis.
-pub const ARGS_MAX_UNAUTHENTICATED: usize = 10;
+pub(crate) const ARGS_MAX_UNAUTHENTICATED: usize = 10;
 /// Maximum argument length from an unauthenticated client in bytes, as in Redis.
-pub const ARG_LEN_MAX_UNAUTHENTICATED: usize = 16 * 1024;
+pub(crate) const ARG_LEN_MAX_UNAUTHENTICATED: usize = 16 * 1024;
 
 /// The limits that currently apply to a connection's commands.
 #[derive(Clone, Copy, Debug)]

@@ -15,11 +15,11 @@ mod tests;
 use core::fmt;
 
 /// Maximum length of a text line (simple string, error or big number), in bytes without CRLF.
-pub const LINE_LEN_MAX: usize = 64 * 1024;
+pub(crate) const LINE_LEN_MAX: usize = 64 * 1024;
 /// Maximum length of a number line, in bytes without CRLF. A double can have many digits.
-pub const NUMBER_LEN_MAX: usize = 512;
+pub(crate) const NUMBER_LEN_MAX: usize = 512;
 /// Maximum nesting depth of aggregates. Redis 7.2 replies reach a depth of 7.
-pub const DEPTH_MAX: usize = 32;
+pub(crate) const DEPTH_MAX: usize = 32;
 /// Length of a verbatim string's prefix: three format characters and a colon.
 const FORMAT_LEN: usize = 4;
 

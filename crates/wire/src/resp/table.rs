@@ -75,7 +75,7 @@ pub struct Command {
 
 impl Command {
     /// The values of the fields that a row omits. A row must set the name, arity and summary.
-    pub const DEFAULT: Self = Self {
+    pub(crate) const DEFAULT: Self = Self {
         id: CommandId::Get,
         name: "",
         arity: 0,

@@ -59,7 +59,7 @@ impl Controller {
 
     /// Returns whether the recall is for this process, which is already joining and has no log.
     #[must_use]
-    pub fn is_already_joining(&self, recall: &Recall) -> bool {
+    pub(crate) fn is_already_joining(&self, recall: &Recall) -> bool {
         self.me.is_none() && self.log.is_none() && recall.name == self.identity.name
     }
 
@@ -67,7 +67,7 @@ impl Controller {
     /// bootstrapped its own cluster, which has no other nodes and no namespace definitions. The
     /// caller must also check that the shards are empty.
     #[must_use]
-    pub fn may_accept_recall(&self, recall: &Recall) -> bool {
+    pub(crate) fn may_accept_recall(&self, recall: &Recall) -> bool {
         self.me == Some(FIRST_MEMBER)
             && recall.name == self.identity.name
             && recall.cluster != self.map.cluster

@@ -106,7 +106,7 @@ impl Frames {
     }
 
     /// Returns all frames, in message order within each channel.
-    pub fn into_frames(self) -> impl Iterator<Item = (Channel, Vec<u8>)> {
+    pub(crate) fn into_frames(self) -> impl Iterator<Item = (Channel, Vec<u8>)> {
         self.full.into_iter().chain(self.open)
     }
 }

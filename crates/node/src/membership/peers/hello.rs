@@ -104,7 +104,7 @@ pub fn map_request() -> [Vec<u8>; 2] {
 impl Peers {
     /// Closes all inbound connections from `from` after a protocol violation. A correct peer
     /// reconnects and starts over.
-    pub fn disconnect(&mut self, from: Sender, out: &mut Vec<PeerOutput>) {
+    pub(crate) fn disconnect(&mut self, from: Sender, out: &mut Vec<PeerOutput>) {
         let is_from_sender = |_: &u64, accepted: &mut Option<Accepted>| {
             accepted.is_some_and(|accepted| accepted.from == from)
         };

@@ -291,7 +291,7 @@ impl Contacts {
 
 impl Peers {
     /// Sets the heartbeat peers. Relaying is available only for these members.
-    pub fn set_contacts(
+    pub(crate) fn set_contacts(
         &mut self,
         now: Instant,
         (members, map): (&BTreeSet<Member>, &Map),
@@ -311,12 +311,12 @@ impl Peers {
 
     /// Returns whether the direct links to all heartbeat peers work in both directions.
     #[must_use]
-    pub fn are_all_links_direct(&self) -> bool {
+    pub(crate) fn are_all_links_direct(&self) -> bool {
         self.contacts.members.values().all(|it| !it.is_relayed && !it.is_link_in_doubt())
     }
 
     /// Returns the members whose traffic is entirely relayed.
-    pub fn relayed_members(&self) -> impl Iterator<Item = Member> + '_ {
+    pub(crate) fn relayed_members(&self) -> impl Iterator<Item = Member> + '_ {
         self.contacts.members.iter().filter(|(_, contact)| contact.is_relayed).map(|(it, _)| *it)
     }
 
@@ -545,7 +545,7 @@ impl Peers {
     }
 
     /// Relays a frame from another member to `to`.
-    pub fn relay(
+    pub(crate) fn relay(
         &mut self,
         now: Instant,
         (to, frame): (Member, Vec<u8>),

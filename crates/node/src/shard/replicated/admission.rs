@@ -60,7 +60,7 @@ impl ShardState {
     ///
     /// [`Admission`], which gives the reason and how to proceed.
     #[inline]
-    pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
+    pub(crate) fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
         self.replication()
             .map_or(Ok(()), |replication| replication.replicas.may_write(slot, now.instant))
     }
@@ -72,7 +72,7 @@ impl ShardState {
     ///
     /// [`Admission`], which gives the reason and how to proceed.
     #[inline]
-    pub fn may_read(
+    pub(crate) fn may_read(
         &self,
         slot: Slot,
         namespace: Option<NamespaceId>,
@@ -94,7 +94,7 @@ impl ShardState {
     /// there is just one.
     #[inline]
     #[must_use]
-    pub fn gate(
+    pub(crate) fn gate(
         &self,
         slot: Slot,
         namespace: Option<NamespaceId>,
@@ -118,7 +118,12 @@ impl ShardState {
 
     /// In confirm mode, makes the other replicas of `slot` confirm that this member is still the
     /// primary after a read. Returns the operation that they must acknowledge.
-    pub fn confirm(&mut self, slot: Slot, namespace: Option<NamespaceId>, now: Now) -> Option<Seq> {
+    pub(crate) fn confirm(
+        &mut self,
+        slot: Slot,
+        namespace: Option<NamespaceId>,
+        now: Now,
+    ) -> Option<Seq> {
         self.log.begin(now);
         let clock_us = self.log.now_of(slot, now).unix_micros;
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
@@ -145,20 +150,20 @@ impl ShardState {
 
     /// Grants a hot-key lease on a read of `slot`. See
     /// [`ringhold_cluster::replication::Replicas::grant_hot_key_lease`].
-    pub fn grant_hot_key_lease(&mut self, slot: Slot, now: Now) -> Option<Duration> {
+    pub(crate) fn grant_hot_key_lease(&mut self, slot: Slot, now: Now) -> Option<Duration> {
         self.replication_mut()?.replicas.grant_hot_key_lease(slot, now.instant)
     }
 
     /// Records that a write is waiting for hot-key leases to end. See
     /// [`ringhold_cluster::replication::Replicas::recall_hot_key_leases`].
-    pub fn recall(&mut self, slot: Slot, now: Now, is_new: bool) {
+    pub(crate) fn recall(&mut self, slot: Slot, now: Now, is_new: bool) {
         if let Some(replication) = self.replication_mut() {
             replication.replicas.recall_hot_key_leases(slot, now.instant, is_new);
         }
     }
 
     /// Stops granting hot-key leases while a command walks all slots.
-    pub fn suspend_hot_key_leases(&mut self, now: Now) {
+    pub(crate) fn suspend_hot_key_leases(&mut self, now: Now) {
         if let Some(replication) = self.replication_mut() {
             replication.replicas.suspend_hot_key_leases(now.instant);
         }

@@ -133,7 +133,7 @@ impl Node {
 
     /// Simulates an operator who runs `cluster force-takeover` on this node, and then
     /// `node remove --dead` for each member in `lost`.
-    pub fn force_takeover(&mut self, lost: Vec<Member>) {
+    pub(crate) fn force_takeover(&mut self, lost: Vec<Member>) {
         self.takeover_lost = Some(lost);
     }
 

@@ -102,7 +102,7 @@ pub struct Traits(u8);
 
 impl Traits {
     /// The empty set.
-    pub const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
     /// Runs immediately inside `MULTI` instead of being queued.
     pub const NOT_QUEUED: Self = Self(1);
     /// May touch any shard, so a transaction that contains it locks all of them.

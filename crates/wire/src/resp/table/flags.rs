@@ -31,47 +31,47 @@ const FLAG_NAMES: [(Flags, &str); 19] = [
 
 impl Flags {
     /// The empty set.
-    pub const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
     /// The command may modify data.
-    pub const WRITE: Self = Self(1);
+    pub(crate) const WRITE: Self = Self(1);
     /// The command only reads data.
-    pub const READONLY: Self = Self(1 << 1);
+    pub(crate) const READONLY: Self = Self(1 << 1);
     /// The command may increase memory use.
-    pub const DENYOOM: Self = Self(1 << 2);
+    pub(crate) const DENYOOM: Self = Self(1 << 2);
     /// The command is administrative.
-    pub const ADMIN: Self = Self(1 << 3);
+    pub(crate) const ADMIN: Self = Self(1 << 3);
     /// The command is part of publish/subscribe.
-    pub const PUBSUB: Self = Self(1 << 4);
+    pub(crate) const PUBSUB: Self = Self(1 << 4);
     /// The command is not allowed in scripts.
-    pub const NOSCRIPT: Self = Self(1 << 5);
+    pub(crate) const NOSCRIPT: Self = Self(1 << 5);
     /// The command may block the client.
-    pub const BLOCKING: Self = Self(1 << 6);
+    pub(crate) const BLOCKING: Self = Self(1 << 6);
     /// The command is allowed while data is loading.
-    pub const LOADING: Self = Self(1 << 7);
+    pub(crate) const LOADING: Self = Self(1 << 7);
     /// The command is allowed on a replica that has lost its primary.
-    pub const STALE: Self = Self(1 << 8);
+    pub(crate) const STALE: Self = Self(1 << 8);
     /// The command is hidden from `MONITOR`.
-    pub const SKIP_MONITOR: Self = Self(1 << 9);
+    pub(crate) const SKIP_MONITOR: Self = Self(1 << 9);
     /// The command is excluded from the slow log.
-    pub const SKIP_SLOWLOG: Self = Self(1 << 10);
+    pub(crate) const SKIP_SLOWLOG: Self = Self(1 << 10);
     /// The command's cost does not grow with the amount of data.
-    pub const FAST: Self = Self(1 << 11);
+    pub(crate) const FAST: Self = Self(1 << 11);
     /// The command is allowed before authentication.
     pub const NO_AUTH: Self = Self(1 << 12);
     /// The command's key positions depend on its arguments.
-    pub const MOVABLE_KEYS: Self = Self(1 << 13);
+    pub(crate) const MOVABLE_KEYS: Self = Self(1 << 13);
     /// The command is not allowed inside `MULTI`.
-    pub const NO_MULTI: Self = Self(1 << 14);
+    pub(crate) const NO_MULTI: Self = Self(1 << 14);
     /// The command is allowed while a script is running.
-    pub const ALLOW_BUSY: Self = Self(1 << 15);
+    pub(crate) const ALLOW_BUSY: Self = Self(1 << 15);
     /// The command is in the ACL category `@dangerous`. Not listed as a flag.
-    pub const DANGEROUS: Self = Self(1 << 16);
+    pub(crate) const DANGEROUS: Self = Self(1 << 16);
     /// The command is in the ACL category `@admin` without having the `ADMIN` flag. Not listed as a
     /// flag.
-    pub const ADMIN_CATEGORY: Self = Self(1 << 17);
+    pub(crate) const ADMIN_CATEGORY: Self = Self(1 << 17);
     /// The command is in the ACL category `@connection`, regardless of its group. Not listed as a
     /// flag.
-    pub const CONNECTION_CATEGORY: Self = Self(1 << 18);
+    pub(crate) const CONNECTION_CATEGORY: Self = Self(1 << 18);
 
     /// Returns the union of both sets.
     #[must_use]
