@@ -1,5 +1,5 @@
-//! Cluster clients on three nodes, of which one may be killed: what they have written is read as
-//! before.
+//! Runs cluster clients against three nodes, one of which may be killed, and checks that every
+//! acknowledged write is read back.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use redis::cluster_async::ClusterConnection;
 
 use super::Failure;
 
-/// How long the cluster and its clients may take to get over something.
+/// Time limit for the cluster and its clients to recover from a fault.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Waits until three nodes have two copies of everything, and nothing moves.
+/// Waits until the three nodes hold two replicas of every slot and no migration is running.
 fn await_whole(port: u16) -> Result<(), Failure> {
     let mut node = redis::Client::open(format!("redis://127.0.0.1:{port}"))?.get_connection()?;
     let (start, mut last, mut looks_at_rest) = (Instant::now(), String::new(), 0);
@@ -64,20 +64,19 @@ pub async fn fred(port: u16, victim: Option<&String>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Errors of the server that a client may see while a node is gone: nothing was done, or nobody can
-/// say.
+/// The errors that a client may get during a failover: not executed, or outcome unknown.
 const ALLOWED: [&str; 4] = ["TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "INDOUBT"];
 
-/// What is known of a key.
+/// The values that a key may have.
 #[derive(Default)]
 struct Key {
     /// The last number whose write was acknowledged.
     acked: i64,
-    /// Numbers written since without an answer: each may be there.
+    /// Later writes whose outcome is unknown. Each may have been applied.
     in_doubt: Vec<i64>,
 }
 
-/// What came of a command; `None`: an error that is allowed.
+/// Returns the result of a command, or `None` for an allowed error.
 fn allowed<T>(result: redis::RedisResult<T>) -> Result<Option<T>, Failure> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -90,7 +89,7 @@ fn allowed<T>(result: redis::RedisResult<T>) -> Result<Option<T>, Failure> {
     }
 }
 
-/// Writes each key and reads it back; how many commands failed.
+/// Writes each key and reads it back. Returns the number of failed commands.
 async fn round(
     connection: &mut ClusterConnection,
     keys: &mut [(String, Key)],
@@ -126,8 +125,7 @@ pub async fn redis_rs(port: u16, victim: Option<&String>) -> Result<(), Failure>
     if victim.is_some() {
         await_whole(port)?;
     }
-    // Its blocking client asks where slots are only when it is told MOVED: nobody says so of those
-    // of a node that is gone.
+    // The blocking client refreshes its slot map only on `MOVED`, which a dead node never sends.
     let client = ClusterClient::new([format!("redis://127.0.0.1:{port}")])?;
     let mut connection = client.get_async_connection().await?;
     let _: () = connection.mset(&[("{rs}:a", 1), ("{rs}:b", 2)]).await?;

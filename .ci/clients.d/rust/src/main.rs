@@ -1,6 +1,7 @@
-//! redis-rs and fred doing their ordinary work against the node whose RESP port is the first
-//! argument. With the cluster view's port and the name of one of them, that one on a cluster; if
-//! the number of a process follows, it is killed meanwhile.
+//! Tests redis-rs and fred against the node whose RESP port is the first argument.
+//!
+//! With the cluster port and a client name, tests that client against a cluster. If a process id
+//! follows, that process is killed during the test.
 
 mod cluster;
 
