@@ -220,7 +220,8 @@ impl Call {
     pub fn decide(
         &mut self,
         outcome: AttemptOutcome,
-        (node, table): (NodeIdx, &RoutingTable),
+        node: NodeIdx,
+        table: &RoutingTable,
         when: impl FnOnce() -> (Duration, u64),
         budget: &RetryBudget,
     ) -> RetryDecision {

@@ -163,14 +163,15 @@ impl ClientRecord {
         local_address: Box<str>,
         connected_at: UnixTime,
     ) -> Self {
-        Self::with_descriptor(id, (address, local_address), connected_at, -1)
+        Self::with_descriptor(id, address, local_address, connected_at, -1)
     }
 
     /// Like [`Self::new`], but also records the socket's file descriptor.
     #[must_use]
     pub fn with_descriptor(
         id: u64,
-        (address, local_address): (Box<str>, Box<str>),
+        address: Box<str>,
+        local_address: Box<str>,
         connected_at: UnixTime,
         descriptor: i32,
     ) -> Self {

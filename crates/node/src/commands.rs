@@ -56,12 +56,27 @@ use crate::stats::{CallId, Counter, Counts};
 pub(crate) use deferral::Deferred;
 pub(crate) use keys::copy_options;
 pub use load::{load_report, load_text};
-pub(crate) use strings::{reply_to_get, set_plain};
+pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
 pub(crate) use transactions::detach_watched;
 pub use transactions::unwatch_all;
 
 /// Maximum number of bytes of client input that an error message quotes, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
+
+/// The shards, node state and time with which a batch of requests is executed.
+pub(crate) struct BatchContext<'a, C: ShardLocks> {
+    pub(crate) shards: &'a C,
+    pub(crate) node: &'a NodeState,
+    pub(crate) now: Now,
+}
+
+impl<C: ShardLocks> Clone for BatchContext<'_, C> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<C: ShardLocks> Copy for BatchContext<'_, C> {}
 
 /// The execution context of one command.
 pub(crate) struct Call<'a, 'c, C: ShardLocks> {
@@ -295,7 +310,8 @@ fn unknown_subcommand(command: &Command, arg: &[u8]) -> Failure {
 
 /// Appends the reply to a finished `WAIT`: the number of `backups`, or the `UNBLOCKED` error.
 pub(crate) fn write_wait_reply(
-    (ended, backups): (Unblocked, i64),
+    ended: Unblocked,
+    backups: i64,
     is_reply_enabled: bool,
     counts: &mut Counts,
     out: &mut Output,

@@ -43,7 +43,7 @@ use ringhold_wire::resp::table::CommandId;
 use crate::dispatch::prefetch::{KeyLocation, ShardSet};
 use crate::forward_frame::Outcome;
 use crate::load::Sampler;
-use crate::output::{Insert, Output};
+use crate::output::{Insert, Output, OutputPosition};
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
@@ -102,7 +102,7 @@ pub struct RequestBatch {
     /// Replies of the current connection that cannot be sent with this batch.
     waiting: Vec<PendingOutput>,
     /// Output position (bytes, inserts) up to which the current connection's replies are final.
-    released_end: (usize, usize),
+    released_end: OutputPosition,
     /// The next ticket number that this worker will issue.
     ticket_next: u32,
     /// Shards that may have pending replication messages or notifications.
@@ -258,7 +258,7 @@ impl RequestBatch {
             value_len_max: node.geometry.value_len_max,
             worker,
             waiting: Vec::new(),
-            released_end: (0, 0),
+            released_end: OutputPosition::default(),
             ticket_next: 0,
             dirty: ShardSet::default(),
             held_requests: Vec::new(),

@@ -215,10 +215,9 @@ fn cluster() -> (Map, Member) {
 
 /// Returns the peer state of `member`, with one accepted inbound connection.
 fn peers_of(member: Member, number: u8, map: &Map) -> Peers {
-    let identity = (u128::from(number), RaftId(u64::from(number)));
-    let mut peers = Peers::new(identity, Vec::new(), 1 << 32);
+    let mut peers = Peers::new(u128::from(number), RaftId(u64::from(number)), Vec::new(), 1 << 32);
     peers.set_map(Some(member), map, &mut Vec::new());
-    peers.set_contacts(Instant(1), (&BTreeSet::from([RELAYED_MEMBER]), map), &mut Vec::new());
+    peers.set_contacts(Instant(1), &BTreeSet::from([RELAYED_MEMBER]), map, &mut Vec::new());
     peers.accepted(CONNECTION);
     peers
 }
@@ -228,8 +227,8 @@ fn hello_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
     let (mut peers, mut out, now) = (peers_of(other, 2, map), Vec::new(), Instant(1));
     match lane % 5 {
         0 => {
-            let what = (Destination::Member(FIRST_MEMBER), &Control::LeaderQuery);
-            peers.send_control(now, what, map, &mut out);
+            let target = Destination::Member(FIRST_MEMBER);
+            peers.send_control(now, target, &Control::LeaderQuery, map, &mut out);
         }
         1 => {
             let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
@@ -237,11 +236,11 @@ fn hello_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
             messages.push(FIRST_MEMBER, &message);
             peers.send_data(now, messages, map, &mut out);
         }
-        2 => peers.send_request(now, (FIRST_MEMBER, Vec::new()), map, &mut out),
-        3 => peers.relay(now, (FIRST_MEMBER, Vec::new()), map, &mut out),
+        2 => peers.send_request(now, FIRST_MEMBER, Vec::new(), map, &mut out),
+        3 => peers.relay(now, FIRST_MEMBER, Vec::new(), map, &mut out),
         _ => {
-            let what = (Destination::Voter(RaftId(1)), &Control::LeaderQuery);
-            peers.send_control(now, what, map, &mut out);
+            let target = Destination::Voter(RaftId(1));
+            peers.send_control(now, target, &Control::LeaderQuery, map, &mut out);
         }
     }
     let Some(PeerOutput::Connect { connection, .. }) = out.pop() else {

@@ -236,9 +236,9 @@ impl Load {
         let mut hot = self.hot.lock().unwrap_or_else(PoisonError::into_inner);
         for (hot, by) in hot.iter_mut().zip(RANKINGS) {
             hot.decay(now);
-            for (key, amounts) in keys.iter() {
+            for (namespace, key, amounts) in keys.iter() {
                 let sum: f64 = by.iter().map(|&measure| amounts[measure as usize]).sum();
-                hot.add(key, sum / WINDOWS[0].as_secs_f64());
+                hot.add(namespace, key, sum / WINDOWS[0].as_secs_f64());
             }
         }
     }
@@ -456,7 +456,7 @@ impl Sampler {
         if begun.is_forwarded {
             of_key.swap(Measure::Reads as usize, Measure::Elsewhere as usize);
         }
-        begun.keys.iter().for_each(|(key, _)| self.keys.push(key, of_key));
+        begun.keys.iter().for_each(|(namespace, key, _)| self.keys.push(namespace, key, of_key));
         if slots.is_empty() {
             self.sample.push((None, part));
         }
@@ -713,7 +713,7 @@ mod tests {
                 (amounts[Measure::Reads as usize], amounts[Measure::Writes as usize]) =
                     (reads, writes);
                 let mut keys = SampledKeys::default();
-                keys.push((NamespaceId::DEFAULT, b"k"), amounts);
+                keys.push(NamespaceId::DEFAULT, b"k", amounts);
                 load.add_keys(at(second), &keys);
                 load.update_hot_key_hints(at(second), seed, [3000.0, 700.0]);
                 second += 1;

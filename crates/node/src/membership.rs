@@ -236,7 +236,8 @@ impl MemberMachine {
         now: Now,
         identity: Identity,
         origin: &Origin<'_>,
-        (seeds, outbound_id_first): (Vec<Arc<str>>, u64),
+        seeds: Vec<Arc<str>>,
+        outbound_id_first: u64,
     ) -> Self {
         let (nonce, raft_id) = (identity.announced.nonce, RaftId(identity.announced.raft_id));
         let mut initial_outputs = Vec::new();
@@ -253,7 +254,7 @@ impl MemberMachine {
         };
         Self {
             controller,
-            peers: Peers::new((nonce, raft_id), seeds, outbound_id_first),
+            peers: Peers::new(nonce, raft_id, seeds, outbound_id_first),
             header: Header { raft_id, cluster, nonce },
             is_stopped: false,
             initial_outputs,
@@ -357,7 +358,7 @@ impl MemberMachine {
                 self.peers.send_data(now.instant, messages, self.controller.map(), &mut peer);
             }
             Input::Request { to, frame } => {
-                self.peers.send_request(now.instant, (to, frame), self.controller.map(), &mut peer);
+                self.peers.send_request(now.instant, to, frame, self.controller.map(), &mut peer);
             }
         }
         self.handle_peer_outputs(now, peer, shards, out);
@@ -390,15 +391,16 @@ impl MemberMachine {
                 CoreOutput::Send { to, control } => {
                     self.peers.send_control(
                         now.instant,
-                        (to, &control),
+                        to,
+                        &control,
                         self.controller.map(),
                         &mut peer,
                     );
                 }
                 CoreOutput::Publish { view } => {
                     self.peers.set_map(Some(view.me), &view.map, &mut peer);
-                    let contacts = (&self.controller.peers(), &*view.map);
-                    self.peers.set_contacts(now.instant, contacts, &mut peer);
+                    let contacts = self.controller.peers();
+                    self.peers.set_contacts(now.instant, &contacts, &view.map, &mut peer);
                     shards.publish(now, &view);
                     let mut more = Vec::new();
                     let applied = CoreInput::Applied { idx: view.map.idx };
@@ -473,7 +475,7 @@ impl MemberMachine {
                     out.push(Output::Connect { connection, address });
                 }
                 PeerOutput::Send { connection, frame } => {
-                    out.push(Output::Send { connection, frame })
+                    out.push(Output::Send { connection, frame });
                 }
                 PeerOutput::Close { connection } => out.push(Output::Close { connection }),
                 PeerOutput::Control { from, control } => {
@@ -485,7 +487,7 @@ impl MemberMachine {
                 }
                 PeerOutput::Relay { to, frame } => {
                     let mut more = Vec::new();
-                    self.peers.relay(now.instant, (to, frame), self.controller.map(), &mut more);
+                    self.peers.relay(now.instant, to, frame, self.controller.map(), &mut more);
                     self.handle_peer_outputs(now, more, shards, out);
                 }
                 PeerOutput::Request { from, frame } => out.push(Output::Request { from, frame }),
@@ -532,8 +534,13 @@ impl MemberMachine {
             }
         }
         drop(outputs);
-        if all.capacity() <= SPARE_MAX {
-            self.spare = all;
+        self.recycle(all);
+    }
+
+    /// Keeps an empty output buffer for reuse, unless it has grown too large.
+    fn recycle(&mut self, buffer: Vec<PeerOutput>) {
+        if buffer.capacity() <= SPARE_MAX {
+            self.spare = buffer;
         }
     }
 

@@ -10,6 +10,15 @@ use ringhold_types::time::{Duration, Now};
 /// Maximum capacity in bytes that a cleared buffer retains.
 const RETAINED_CAPACITY_MAX: usize = 4 * 1024 * 1024;
 
+/// A position in an [`Output`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OutputPosition {
+    /// Offset in [`Output::bytes`].
+    pub(crate) bytes: usize,
+    /// Index in [`Output::inserts`].
+    pub(crate) inserts: usize,
+}
+
 /// The replies of one batch, in order. Large values are not copied: an [`Insert`] marks the
 /// position of each.
 #[derive(Debug, Default)]
@@ -88,6 +97,12 @@ impl Output {
     /// Appends a reference to `len` bytes of a large value, starting at `start`.
     pub fn insert(&mut self, value: &Arc<Large>, start: usize, len: usize) {
         self.inserts.push(Insert { at: self.bytes.len(), value: Arc::clone(value), start, len });
+    }
+
+    /// Returns the position at which the next reply starts.
+    #[inline]
+    pub(crate) fn position(&self) -> OutputPosition {
+        OutputPosition { bytes: self.bytes.len(), inserts: self.inserts.len() }
     }
 
     /// Truncates the buffer to `bytes_len` bytes and `inserts_len` inserts.

@@ -139,7 +139,7 @@ impl Log for ShardLog {
         let version = *last;
         if let OrderingMode::Replicated(replication) = &mut self.mode {
             let stamp = Stamp { clock_us: micros, version: version.0 };
-            replication.append((namespace, slot), &change, (version, stamp), self.seed);
+            replication.append(namespace, slot, &change, stamp, self.seed);
         }
         match &change {
             Change::Expire { .. } => self.removed.expired += 1,
@@ -474,7 +474,7 @@ impl ShardState {
     ) -> Claim {
         self.log.begin(now);
         let now = self.log.now_of(key.at.slot, now);
-        let claim = self.log.leases.claim((key.namespace, key.at), now, within, ttl);
+        let claim = self.log.leases.claim(key.namespace, key.at, now, within, ttl);
         if let Claim::Granted(grant) = claim {
             self.replicate_lease(key, grant, now);
         }
@@ -486,8 +486,7 @@ impl ShardState {
     pub(crate) fn release_lease(&mut self, key: Key<'_>, number: u64, now: Now) {
         self.log.begin(now);
         let now = self.log.now_of(key.at.slot, now);
-        let place = (key.namespace, key.at);
-        let Ok(ttl) = self.log.leases.fill_ttl(place, number, now) else { return };
+        let Ok(ttl) = self.log.leases.fill_ttl(key.namespace, key.at, number, now) else { return };
         self.log.leases.end(key.namespace, key.at.hash);
         // Replicate the release as a lease that has already expired.
         self.replicate_lease(key, Grant { number, end: UnixTime(0), ttl }, now);
@@ -498,7 +497,7 @@ impl ShardState {
         let version = self.log.versions[key.at.slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: now.unix_micros, version };
         if let OrderingMode::Replicated(replication) = &mut self.log.mode {
-            replication.append_lease((key.namespace, key.at), grant, stamp);
+            replication.append_lease(key.namespace, key.at, grant, stamp);
         }
     }
 
@@ -514,14 +513,14 @@ impl ShardState {
         now: Now,
     ) -> Result<Option<Duration>, LeaseLost> {
         let now = self.log.now_of(key.at.slot, now);
-        self.log.leases.fill_ttl((key.namespace, key.at), number, now)
+        self.log.leases.fill_ttl(key.namespace, key.at, number, now)
     }
 
     /// Registers `waker` to be woken if the fill lease for `key` ends before it expires. Returns
     /// the time at which the caller must check again regardless, or `None` if there is no lease.
     pub fn await_lease(&mut self, key: Key<'_>, now: Now, waker: &Waker) -> Option<UnixTime> {
         let now = self.log.now_of(key.at.slot, now);
-        self.log.leases.wait((key.namespace, key.at), now, waker)
+        self.log.leases.wait(key.namespace, key.at, now, waker)
     }
 
     /// Sets a namespace's quota in this shard, in bytes, and whether its entries can be evicted.
@@ -564,7 +563,8 @@ impl ShardState {
     pub fn begin_large(
         &mut self,
         namespace: NamespaceId,
-        (len, coming): (usize, Arrival),
+        len: usize,
+        coming: Arrival,
         now: Now,
     ) -> Result<LargeWriter, UpdateError> {
         self.log.begin(now);
@@ -581,7 +581,8 @@ impl ShardState {
         &mut self,
         namespace: NamespaceId,
         writer: &mut LargeWriter,
-        (len, coming): (usize, Arrival),
+        len: usize,
+        coming: Arrival,
         now: Now,
     ) -> Result<(), UpdateError> {
         self.log.begin(now);

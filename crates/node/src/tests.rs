@@ -462,7 +462,8 @@ fn appended_data_is_streamed_into_pages() {
         let rest = world.node.geometry.value_len_max - 1_100_000;
         let other = world.shards.0[0].borrow_mut().begin_large(
             NamespaceId(0),
-            (rest, Arrival::Streamed),
+            rest,
+            Arrival::Streamed,
             world.now,
         );
         assert_eq!(send_all(&mut world, format!("{}\r\n", &added[900_000..]).as_bytes()), reply);
@@ -490,7 +491,8 @@ fn appended_data_is_buffered_when_pages_are_unavailable() {
         let len = world.node.geometry.value_len_max;
         let other = world.shards.0[0].borrow_mut().begin_large(
             NamespaceId(0),
-            (len, Arrival::Streamed),
+            len,
+            Arrival::Streamed,
             world.now,
         );
         let start = if is_http {

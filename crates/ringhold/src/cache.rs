@@ -129,7 +129,7 @@ impl Cache {
     /// Returns [`CacheError::Entry`] if the key exceeds 64 KiB, or the value exceeds 8 MiB or one
     /// eighth of the cache, whichever is less.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), CacheError> {
-        self.store((key.as_ref(), value.as_ref()), None)
+        self.store(key.as_ref(), value.as_ref(), None)
     }
 
     /// Stores a value that expires after `ttl`. It may be evicted earlier.
@@ -143,10 +143,10 @@ impl Cache {
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<(), CacheError> {
-        self.store((key.as_ref(), value.as_ref()), Some(ttl))
+        self.store(key.as_ref(), value.as_ref(), Some(ttl))
     }
 
-    fn store(&self, (key, value): (&[u8], &[u8]), ttl: Option<Duration>) -> Result<(), CacheError> {
+    fn store(&self, key: &[u8], value: &[u8], ttl: Option<Duration>) -> Result<(), CacheError> {
         let put = |hard| {
             let deadlines = Deadlines { hard, soft: None };
             let (value, content_type) = (Value::Bytes(value), ContentType::NONE);

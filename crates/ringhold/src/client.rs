@@ -355,7 +355,7 @@ impl Inner {
             }
             // Box the slow path, to keep the future of the common case small.
             event @ (Event::Done(_) | Event::Late) => {
-                Box::pin(self.retry_loop(call, request, (attempt, event), start_time)).await
+                Box::pin(self.retry_loop(call, request, attempt, event, start_time)).await
             }
         }
     }
@@ -373,39 +373,36 @@ impl Inner {
         &self,
         call: &mut Call,
         request: &Request<'_>,
-        (mut attempt, mut event): (Attempt, Event),
+        mut attempt: Attempt,
+        mut event: Event,
         start_time: CoarseInstant,
     ) -> Result<Response, ClientError> {
         loop {
-            let Attempt { routes, node, sent } = attempt;
+            let routes = Arc::clone(&attempt.routes);
             let outcome = match event {
                 Event::Done(result) => {
-                    routes.endpoints[node.index()].release(sent.connection);
-                    AttemptResult::of(node, result)
+                    routes.endpoints[attempt.node.index()].release(attempt.sent.connection);
+                    AttemptResult::of(attempt.node, result)
                 }
-                Event::Late => {
-                    self.wait_and_hedge(call, request, (&routes, node, sent), start_time).await
-                }
+                Event::Late => self.wait_and_hedge(call, request, attempt, start_time).await,
             };
-            let AttemptResult { node, heard, response, why } = outcome;
+            let (node, heard) = (outcome.node, outcome.heard);
             if heard == AttemptOutcome::NotSent
                 && self.local.as_deref().is_some_and(local::is_stopped)
             {
                 // A stopped in-process node never returns, so do not retry.
-                let when = (heard, start_time.elapsed());
-                return Err(not_done(request, (&routes, node), (response, why), when));
+                return Err(not_done(request, &routes, outcome, start_time.elapsed()));
             }
             let when = || (start_time.elapsed(), random_number());
-            let after = match call.decide(heard, (node, &routes.table), when, &self.budget) {
-                RetryDecision::Accept if let Some(response) = response => {
+            let after = match call.decide(heard, node, &routes.table, when, &self.budget) {
+                RetryDecision::Accept if let Some(response) = outcome.response => {
                     self.record_hot_key(request, &response);
                     return Ok(response);
                 }
                 RetryDecision::Retry { after } => after,
-                RetryDecision::Unknown => return Err(unknown(&routes, node, (response, why))),
+                RetryDecision::Unknown => return Err(unknown(&routes, outcome)),
                 RetryDecision::Accept | RetryDecision::NotExecuted => {
-                    let when = (heard, start_time.elapsed());
-                    return Err(not_done(request, (&routes, node), (response, why), when));
+                    return Err(not_done(request, &routes, outcome, start_time.elapsed()));
                 }
             };
             self.map_refresh.notify_one();
@@ -428,7 +425,7 @@ impl Inner {
         &self,
         call: &mut Call,
         request: &Request<'_>,
-        (routes, node, sent): (&Routes, NodeIdx, Sent),
+        Attempt { routes, node, sent }: Attempt,
         start_time: CoarseInstant,
     ) -> AttemptResult {
         let Sent { reply, connection: _pipe } = sent;
@@ -497,8 +494,7 @@ fn path_of(namespace: &str) -> String {
 /// Builds the error for a write whose outcome is unknown.
 fn unknown(
     routes: &Routes,
-    node: NodeIdx,
-    (response, why): (Option<Response>, Option<Arc<str>>),
+    AttemptResult { node, response, why, .. }: AttemptResult,
 ) -> ClientError {
     let node = routes.endpoints[node.index()].authority.to_string();
     let detail = response.map(|response| response.problem().detail);
@@ -509,15 +505,15 @@ fn unknown(
 /// Builds the error for a request that was definitely not applied.
 fn not_done(
     request: &Request<'_>,
-    (routes, node): (&Routes, NodeIdx),
-    (response, why): (Option<Response>, Option<Arc<str>>),
-    (heard, past): (AttemptOutcome, Duration),
+    routes: &Routes,
+    AttemptResult { node, heard, response, why }: AttemptResult,
+    elapsed: Duration,
 ) -> ClientError {
     if let Some(response) = response {
         return refused(&response);
     }
     if heard == AttemptOutcome::NoResponse {
-        return ClientError::TimedOut { after: past };
+        return ClientError::TimedOut { after: elapsed };
     }
     routes.unreachable(request, |endpoint| {
         why.clone().filter(|_| Arc::ptr_eq(endpoint, &routes.endpoints[node.index()]))

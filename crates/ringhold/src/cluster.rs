@@ -251,7 +251,8 @@ impl Startup {
     /// unreachable or conflicts with the settings.
     pub(crate) fn prepare(
         settings: &Settings,
-        (listener, peer): (TcpListener, SocketAddr),
+        listener: TcpListener,
+        peer: SocketAddr,
     ) -> Result<Self, ClusterError> {
         let deadline = Clock::start().now().instant.after(JOIN_TIMEOUT);
         let secret = read_secret(settings.secret_file.as_deref())?;
@@ -404,7 +405,8 @@ impl Startup {
         self,
         settings: &Settings,
         listen_addresses: &ListenAddresses,
-        (shared, shards): (&Arc<Shared>, MemberShards),
+        shared: &Arc<Shared>,
+        shards: MemberShards,
     ) -> Result<Cluster, ClusterError> {
         let identity = self.identity(settings, listen_addresses)?;
         let replicas = settings.replicas.unwrap_or(ClusterSettings::DEFAULT.replicas);
@@ -423,7 +425,7 @@ impl Startup {
         let seeds = self.found.iter().flat_map(|found| &found.seeds);
         let seeds = seeds.map(|seed| Arc::from(seed.to_string())).collect();
         let now = Clock::start().now();
-        let machine = MemberMachine::new(now, identity, &origin, (seeds, DIALED_FROM));
+        let machine = MemberMachine::new(now, identity, &origin, seeds, DIALED_FROM);
         let is_ended = Arc::new(AtomicBool::new(false));
         let begin = MemberLoopInit {
             shared: Arc::clone(shared),

@@ -80,7 +80,7 @@ impl ControlPlane {
         let (thread_mailbox, state) =
             (Arc::clone(&mailbox), State::new(Arc::clone(&local), BODIES_LEN_MAX));
         let thread =
-            thread.spawn(move || runtime.block_on(serve(state, (receiver, thread_mailbox))))?;
+            thread.spawn(move || runtime.block_on(serve(state, receiver, thread_mailbox)))?;
         Ok((Self { sender, mailbox, local }, thread))
     }
 
@@ -103,7 +103,7 @@ impl ControlPlane {
     }
 }
 
-async fn serve(state: State, (mut receiver, mailbox): (mpsc::Receiver<HandedOver>, Arc<Mailbox>)) {
+async fn serve(state: State, mut receiver: mpsc::Receiver<HandedOver>, mailbox: Arc<Mailbox>) {
     let drain_timeout = state.shared.drain_timeout;
     let state = Arc::new(state);
     let reader = Arc::clone(&state);

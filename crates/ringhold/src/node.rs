@@ -168,9 +168,9 @@ impl Node {
         let http = bind_all(&settings.http, settings.threads)?;
         let resp = bind_all(&settings.resp, settings.threads)?;
         let resp_cluster = bind_all(&settings.resp_cluster, settings.threads)?;
-        let peer = bind_peer(&settings.peer).map_err(StartError::Peer)?;
-        let entry = Startup::prepare(settings, peer).map_err(StartError::Cluster)?;
-        let state = state(settings, (passwords, geometry), (port_of(&resp), entry.hash_seed));
+        let (peer_listener, peer) = bind_peer(&settings.peer).map_err(StartError::Peer)?;
+        let entry = Startup::prepare(settings, peer_listener, peer).map_err(StartError::Cluster)?;
+        let state = state(settings, passwords, geometry, port_of(&resp), entry.hash_seed);
         let mut shared = shared(settings, state.map_err(StartError::System)?);
         shared.unix_listeners = [&http, &resp, &resp_cluster].map(|bound| unix_of(bound));
         let shared = Arc::new(shared);
@@ -180,8 +180,8 @@ impl Node {
             (ListenerProtocol::Resp, resp),
             (ListenerProtocol::RespCluster, resp_cluster),
         ];
-        let mut node = Self::run(bound, (entry.peer, &shared)).map_err(StartError::System)?;
-        match entry.enter(settings, &node.addresses, (&shared, shards)) {
+        let mut node = Self::run(bound, entry.peer, &shared).map_err(StartError::System)?;
+        match entry.enter(settings, &node.addresses, &shared, shards) {
             Ok(cluster) => {
                 node.cluster = Some(cluster);
                 Ok(node)
@@ -195,7 +195,8 @@ impl Node {
 
     fn run(
         bound: [(ListenerProtocol, Vec<Bound>); 3],
-        (peer, shared): (SocketAddr, &Arc<Shared>),
+        peer: SocketAddr,
+        shared: &Arc<Shared>,
     ) -> io::Result<Self> {
         let (control, thread) = ControlPlane::start(Arc::clone(shared))?;
         let mut node = Self {
@@ -227,8 +228,14 @@ impl Node {
         for (idx, listeners) in listeners.into_iter().enumerate() {
             let poll = Poll::new()?;
             let mailbox = Arc::new(Mailbox::new(&poll)?);
-            let doors = (Arc::clone(&mailbox), control.clone());
-            let worker = Worker::new(idx, poll, listeners, doors, Arc::clone(shared))?;
+            let worker = Worker::new(
+                idx,
+                poll,
+                listeners,
+                Arc::clone(&mailbox),
+                control.clone(),
+                Arc::clone(shared),
+            )?;
             let thread = std::thread::Builder::new().name(format!("worker-{idx}"));
             node.workers.push(thread.spawn(move || worker.run())?);
             node.mailboxes.push(mailbox);
@@ -414,8 +421,10 @@ impl Drop for Node {
 /// Builds the state shared by the node's sessions.
 fn state(
     settings: &Settings,
-    (passwords, geometry): (Passwords, Geometry),
-    (resp_port, hash_seed): (u16, u64),
+    passwords: Passwords,
+    geometry: Geometry,
+    resp_port: u16,
+    hash_seed: u64,
 ) -> io::Result<NodeState> {
     let process = Process::default();
     process.id.store(u64::from(std::process::id()), Ordering::Relaxed);

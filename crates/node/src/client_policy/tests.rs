@@ -33,7 +33,7 @@ fn tries_primary_then_backup_then_other_nodes() {
         let node = call.target(&table, slot(7), |_| true).expect("the table has nodes");
         assert_eq!(node, NodeIdx(expected));
         let next =
-            call.decide(AttemptOutcome::NotSent, (node, &table), || (Duration::ZERO, 1), &budget);
+            call.decide(AttemptOutcome::NotSent, node, &table, || (Duration::ZERO, 1), &budget);
         assert!(matches!(next, RetryDecision::Retry { .. }), "{next:?}");
     }
     let mut call = Call::new(Effect::Read, TIMEOUT);
@@ -60,7 +60,7 @@ fn hot_key_reads_go_to_any_node_until_the_hint_expires() {
         let node = call.target(&table, slot(7), |_| true).expect("the table has nodes");
         assert_eq!(node, NodeIdx(expected));
         let next =
-            call.decide(AttemptOutcome::NotSent, (node, &table), || (Duration::ZERO, 1), &budget);
+            call.decide(AttemptOutcome::NotSent, node, &table, || (Duration::ZERO, 1), &budget);
         assert!(matches!(next, RetryDecision::Retry { .. }), "{next:?}");
         let second = if expected == 1 { 0 } else { 1 };
         assert_eq!(
@@ -89,7 +89,7 @@ fn write_is_retried_only_if_not_executed() {
         for (effect, last) in [(Effect::Read, read), (Effect::Write, write)] {
             let decide_after = |elapsed| {
                 let mut call = Call::new(effect, TIMEOUT);
-                call.decide(outcome, (NodeIdx(0), &table), || (elapsed, 3), &budget)
+                call.decide(outcome, NodeIdx(0), &table, || (elapsed, 3), &budget)
             };
             let (first, late) = (decide_after(Duration::ZERO), decide_after(TIMEOUT));
             assert_eq!(late, last, "{outcome:?} {effect:?}");
@@ -109,7 +109,7 @@ fn backoff_grows_and_is_maximal_when_the_budget_is_empty() {
     let mut call = Call::new(Effect::Write, Duration::MAX);
     let mut wait = |random| {
         let outcome = AttemptOutcome::Status(503);
-        match call.decide(outcome, (NodeIdx(0), &table), || (Duration::ZERO, random), &budget) {
+        match call.decide(outcome, NodeIdx(0), &table, || (Duration::ZERO, random), &budget) {
             RetryDecision::Retry { after } => after,
             next
             @ (RetryDecision::Accept | RetryDecision::NotExecuted | RetryDecision::Unknown) => {
@@ -125,20 +125,11 @@ fn backoff_grows_and_is_maximal_when_the_budget_is_empty() {
     let mut other = Call::new(Effect::Read, TIMEOUT);
     let taken = |budget| {
         let mut call = Call::new(Effect::Read, TIMEOUT);
-        call.decide(
-            AttemptOutcome::Status(200),
-            (NodeIdx(0), &table),
-            || (Duration::ZERO, 0),
-            budget,
-        )
+        call.decide(AttemptOutcome::Status(200), NodeIdx(0), &table, || (Duration::ZERO, 0), budget)
     };
     assert_eq!(taken(&budget), RetryDecision::Accept);
-    let next = other.decide(
-        AttemptOutcome::NotSent,
-        (NodeIdx(0), &table),
-        || (Duration::ZERO, 0),
-        &budget,
-    );
+    let next =
+        other.decide(AttemptOutcome::NotSent, NodeIdx(0), &table, || (Duration::ZERO, 0), &budget);
     assert_eq!(next, RetryDecision::Retry { after: Duration::ZERO }, "a response earns one retry");
 }
 

@@ -28,6 +28,31 @@ use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 use ringhold_store::entry::EntryRef;
 
+/// The node state and time for a request, and the destinations of its counters and response.
+pub(crate) struct RequestContext<'a> {
+    pub(crate) node: &'a NodeState,
+    pub(crate) now: Now,
+    pub(crate) counts: &'a mut Counts,
+    pub(crate) out: &'a mut Output,
+}
+
+/// The result of looking up the key of a plain read.
+pub(crate) struct KeyLookup<'a> {
+    pub(crate) lookup: Lookup<'a>,
+    /// Slot and hash of the key.
+    pub(crate) at: KeyHash,
+    /// The slot time at which the lookup was made.
+    pub(crate) clock: UnixTime,
+}
+
+/// The body of a request.
+struct Body<'a> {
+    /// The buffered bytes.
+    bytes: &'a [u8],
+    /// The body, if it was streamed into the store's pages.
+    large: Option<&'a mut LargeArg>,
+}
+
 /// The raw bytes of one request, with the results of routing it.
 #[derive(Debug)]
 pub struct RawRequest<'a> {
@@ -143,12 +168,10 @@ pub fn too_many_connections() -> Refusal {
 }
 
 /// Decodes, authorizes and executes one request. Returns whether the connection stays open.
-pub fn request<C: ShardLocks>(
+pub(crate) fn request<C: ShardLocks>(
     raw: RawRequest<'_>,
     access: &mut Access<'_, C>,
-    (node, now): (&NodeState, Now),
-    counts: &mut Counts,
-    out: &mut Output,
+    RequestContext { node, now, counts, out }: RequestContext<'_>,
 ) -> Disposition {
     counts.add(Counter::Requests, 1);
     let request = match Decoder::new().decode(raw.head) {
@@ -172,7 +195,8 @@ pub fn request<C: ShardLocks>(
         );
         return response.disposition;
     };
-    serve(&Request { namespace, ..request }, raw, access, (node, now), counts, out)
+    let ctx = RequestContext { node, now, counts, out };
+    serve(&Request { namespace, ..request }, raw, access, ctx)
 }
 
 /// Returns the ID of the request's namespace, or `None` if the namespace does not exist.
@@ -185,17 +209,15 @@ pub fn namespace_of(request: &Request<'_>, node: &NodeState) -> Option<Namespace
 
 /// Executes a request that was already validated during decoding. Returns whether the connection
 /// stays open.
-pub fn plain<C: ShardLocks>(
+pub(crate) fn plain<C: ShardLocks>(
     plain: &PlainRequest,
     raw: RawRequest<'_>,
     access: &mut Access<'_, C>,
-    (node, now): (&NodeState, Now),
-    counts: &mut Counts,
-    out: &mut Output,
+    ctx: RequestContext<'_>,
 ) -> Disposition {
-    counts.add(Counter::Requests, 1);
+    ctx.counts.add(Counter::Requests, 1);
     let request = plain.request(raw.head);
-    serve(&request, raw, access, (node, now), counts, out)
+    serve(&request, raw, access, ctx)
 }
 
 /// Appends the response to a plain `GET` or `HEAD`, given the result of a lookup made at slot time
@@ -205,9 +227,9 @@ pub fn plain<C: ShardLocks>(
 /// be deleted through the log first, and a value of another type is an error.
 #[inline]
 pub(crate) fn respond_to_read(
-    lookup: Lookup<'_>,
-    (plain, at): (&PlainRequest, KeyHash),
-    (node, clock): (&NodeState, UnixTime),
+    plain: &PlainRequest,
+    KeyLookup { lookup, at, clock }: KeyLookup<'_>,
+    node: &NodeState,
     counts: &mut Counts,
     out: &mut Output,
 ) -> Option<Disposition> {
@@ -240,13 +262,11 @@ fn serve<C: ShardLocks>(
     request: &Request<'_>,
     mut raw: RawRequest<'_>,
     access: &mut Access<'_, C>,
-    (node, now): (&NodeState, Now),
-    counts: &mut Counts,
-    out: &mut Output,
+    RequestContext { node, now, counts, out }: RequestContext<'_>,
 ) -> Disposition {
     let mut response = ResponseWriter::to(request, raw.at, node, out);
     let key = Key { namespace: request.namespace, bytes: &request.key, at: raw.at };
-    let body = (raw.body, raw.large.as_mut());
+    let body = Body { bytes: raw.body, large: raw.large.as_mut() };
     match request.method {
         Method::Get | Method::Head => read(request, key, access, now, &mut response),
         Method::Put => put(request, key, body, access, now, &mut response),
@@ -440,7 +460,7 @@ fn content_type_of(
 fn put<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
-    (bytes, large): (&[u8], Option<&mut LargeArg>),
+    Body { bytes, large }: Body<'_>,
     access: &mut Access<'_, C>,
     now: Now,
     response: &mut ResponseWriter<'_>,

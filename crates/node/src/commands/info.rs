@@ -312,7 +312,7 @@ fn keyspace<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
         if keys > 0 {
             let mut expiring = TtlStats::default();
             call.access.read_each(|shard| {
-                expiring = expiring.merge(shard.expiring(NamespaceId(database)))
+                expiring = expiring.merge(shard.expiring(NamespaceId(database)));
             });
             let (expires, ttl) = (expiring.count, expiring.ttl_mean(call.now.unix()).as_millis());
             lines.add(

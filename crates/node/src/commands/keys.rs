@@ -215,7 +215,7 @@ fn write_content(
 ) -> Result<Outcome, UpdateError> {
     let mut writer: Option<LargeWriter> = None;
     if let OwnedValue::Large(large) = &content.value {
-        let mut pages = shard.begin_large(key.namespace, (large.len(), Arrival::Whole), now)?;
+        let mut pages = shard.begin_large(key.namespace, large.len(), Arrival::Whole, now)?;
         large.chunks().for_each(|chunk| pages.write(chunk));
         writer = Some(pages);
     }

@@ -41,7 +41,8 @@ struct SlotUsage {
 /// `None` stands for requests without a key.
 fn rows<C: ShardLocks>(
     access: &Access<'_, C>,
-    (node, now): (&NodeState, Now),
+    node: &NodeState,
+    now: Now,
 ) -> BTreeMap<Option<Slot>, SlotUsage> {
     let mut rows: BTreeMap<Option<Slot>, SlotUsage> = BTreeMap::new();
     access.read_each(|state| {
@@ -67,7 +68,7 @@ fn rows<C: ShardLocks>(
 /// can be concatenated.
 pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
-    let text = load_text(call.access, (call.node, call.now), count);
+    let text = load_text(call.access, call.node, call.now, count);
     let mut reply = call.reply();
     reply.array(1);
     reply.bulk(text.as_bytes());
@@ -81,16 +82,18 @@ pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandRes
 /// totals over all slots. The rest are this node's `count` slots with the most CPU time.
 pub fn load_text<C: ShardLocks>(
     access: &Access<'_, C>,
-    (node, now): (&NodeState, Now),
+    node: &NodeState,
+    now: Now,
     count: usize,
 ) -> String {
-    let rows = rows(access, (node, now));
-    let mut sum = ([[0.0; MEASURES]; WINDOWS.len()], 0, 0);
+    let rows = rows(access, node, now);
+    let mut total = SlotUsage::default();
+    let mut total_rates = [[0.0; MEASURES]; WINDOWS.len()];
     for row in rows.values() {
-        sum.1 += row.entries;
-        sum.2 += row.bytes;
+        total.entries += row.entries;
+        total.bytes += row.bytes;
         let rates = row.load.iter().flat_map(|load| load.rates).enumerate();
-        rates.for_each(|(window, rates)| add(&mut sum.0[window], &rates));
+        rates.for_each(|(window, rates)| add(&mut total_rates[window], &rates));
     }
     let mut busiest: Vec<(Option<Slot>, SlotUsage)> =
         rows.into_iter().filter(|(_, row)| row.is_ours && row.load.is_some()).collect();
@@ -98,10 +101,10 @@ pub fn load_text<C: ShardLocks>(
         |row: &SlotUsage| row.load.map_or(0.0, |load| load.rates[0][Measure::CpuNanos as usize]);
     busiest.sort_by(|(_, one), (_, other)| cpu(other).total_cmp(&cpu(one)));
     let mut text = format!("{}\n", node.name);
-    line(&mut text, None, (sum.1, sum.2), &sum.0);
+    line(&mut text, None, total, &total_rates);
     for (slot, row) in busiest.into_iter().take(count) {
         let rates = row.load.map_or([[0.0; MEASURES]; WINDOWS.len()], |load| load.rates);
-        line(&mut text, slot, (row.entries, row.bytes), &rates);
+        line(&mut text, slot, row, &rates);
     }
     text
 }
@@ -109,7 +112,7 @@ pub fn load_text<C: ShardLocks>(
 fn line(
     text: &mut String,
     slot: Option<Slot>,
-    (entries, bytes): (u64, u64),
+    SlotUsage { entries, bytes, .. }: SlotUsage,
     rates: &[Amounts; WINDOWS.len()],
 ) {
     let slot = slot.map_or_else(|| "-".to_owned(), |slot| slot.number().to_string());
@@ -127,7 +130,8 @@ fn line(
 /// The report covers thousands of slots, so `pause` is called periodically, with no lock held.
 pub fn load_report<C: ShardLocks>(
     access: &Access<'_, C>,
-    (node, now): (&NodeState, Now),
+    node: &NodeState,
+    now: Now,
     mut pause: impl FnMut(),
 ) -> LoadReport {
     let (mut ours, mut slots) = (SlotSet::default(), BTreeMap::new());
@@ -184,7 +188,7 @@ fn cost_of(rates: &Amounts) -> Cost {
 pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let me = call.node.latest_view.get().map(|view| view.me).unwrap_or_default();
     let mut bytes = me.to_bytes();
-    load_report(call.access, (call.node, call.now), || {}).encode(&mut bytes);
+    load_report(call.access, call.node, call.now, || {}).encode(&mut bytes);
     let mut reply = call.reply();
     reply.array(1);
     reply.bulk(&bytes);
@@ -239,7 +243,7 @@ pub(super) fn slot_stats<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandRe
             to_integer(total(Measure::BytesOut)),
         ]
     };
-    let ours = rows(call.access, (call.node, call.now)).into_iter().filter(|(_, row)| row.is_ours);
+    let ours = rows(call.access, call.node, call.now).into_iter().filter(|(_, row)| row.is_ours);
     let mut rows: Vec<(Slot, [i64; FIELDS.len()])> =
         ours.filter_map(|(slot, row)| Some((slot?, field_values(row)))).collect();
     if call.args.is(2, "slotsrange") && call.args.len() == 5 {

@@ -29,7 +29,7 @@ impl TtlOptions {
 
     /// Returns the entry's deadlines after a write at slot time `clock`.
     pub(super) fn deadlines(&self, old: Option<&EntryRef<'_>>, clock: UnixTime) -> Deadlines {
-        let deadlines = self.expiry.deadlines(old, (clock, self.default_ttl));
+        let deadlines = self.expiry.deadlines(old, clock, self.default_ttl);
         match (deadlines.hard, self.stale_for) {
             (Some(soft), Some(stale_for)) => {
                 let hard = soft.after(stale_for).as_millis().min(DEADLINE_MAX_MILLIS);

@@ -42,7 +42,8 @@ impl Expiry {
     pub(super) fn deadlines(
         self,
         old: Option<&EntryRef<'_>>,
-        (clock, default_ttl): (UnixTime, Option<Duration>),
+        clock: UnixTime,
+        default_ttl: Option<Duration>,
     ) -> Deadlines {
         let fresh = Deadlines { hard: default_ttl.map(|ttl| clock.after(ttl)), soft: None };
         match self {

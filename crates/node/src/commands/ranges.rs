@@ -205,7 +205,7 @@ fn compose<'p, C: ShardLocks>(
         Some(parts)
     };
     let streamed = call.large.first_mut().map(|large| &mut large.writer);
-    rewrite(call.access, key, now, default_ttl, (streamed, parts)).map_err(failure_of)?;
+    rewrite(call.access, key, now, default_ttl, streamed, parts).map_err(failure_of)?;
     Ok(new_len)
 }
 
@@ -223,10 +223,8 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
     key: Key<'_>,
     now: Now,
     default_ttl: Option<Duration>,
-    (mut streamed, mut parts): (
-        Option<&mut Option<LargeWriter>>,
-        impl FnMut(usize, Option<Version>) -> Option<Vec<Segment<'p>>>,
-    ),
+    mut streamed: Option<&mut Option<LargeWriter>>,
+    mut parts: impl FnMut(usize, Option<Version>) -> Option<Vec<Segment<'p>>>,
 ) -> Result<Outcome, EntryError> {
     let (mut copied, mut is_wrong_type) = (0, false);
     let outcome = access.write(key.at.slot, |shard, shards| {
@@ -249,24 +247,25 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
                     (value, entry.deadlines())
                 }
                 Lookup::Miss | Lookup::Expired => {
-                    (Old::Bytes(Vec::new()), Expiry::Default.deadlines(None, (clock, default_ttl)))
+                    (Old::Bytes(Vec::new()), Expiry::Default.deadlines(None, clock, default_ttl))
                 }
             };
             let Some(parts) = parts(old.len(), version) else { return Ok(Outcome::Kept) };
             let len = parts.iter().map(Segment::len).sum();
             copied += len;
-            let kept = (deadlines, content_type.borrow());
+            let content_type = content_type.borrow();
             let Some(writer) = streamed.as_deref_mut().filter(|writer| writer.is_some()) else {
-                return write_parts(shard, key, now, (&old, &parts, len), kept);
+                let value = SegmentedValue { old: &old, parts: &parts, len };
+                return write_parts(shard, key, now, value, deadlines, content_type);
             };
             if let Some(writer) = writer {
-                shard.grow_large(key.namespace, writer, (len, Arrival::Whole), now)?;
+                shard.grow_large(key.namespace, writer, len, Arrival::Whole, now)?;
                 write_around(writer, &old, &parts);
             }
             // Release the old value before allocating memory for the new entry.
             drop(old);
             with_eviction(shards, shard, now, |shard| {
-                shard.update(key, now, |_| put_as(Value::Large(writer), kept.0, kept.1))
+                shard.update(key, now, |_| put_as(Value::Large(writer), deadlines, content_type))
             })
         })
     });
@@ -274,12 +273,22 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
     if is_wrong_type { Err(EntryError::WrongType) } else { Ok(outcome?) }
 }
 
+/// A new value, described as segments that may refer to the old value.
+#[derive(Clone, Copy)]
+struct SegmentedValue<'a> {
+    old: &'a Old,
+    parts: &'a [Segment<'a>],
+    /// The total length of `parts`, in bytes.
+    len: usize,
+}
+
 fn write_parts(
     shard: &mut ShardState,
     key: Key<'_>,
     now: Now,
-    (old, parts, len): (&Old, &[Segment<'_>], usize),
-    (deadlines, content_type): (Deadlines, ContentType<'_>),
+    SegmentedValue { old, parts, len }: SegmentedValue<'_>,
+    deadlines: Deadlines,
+    content_type: ContentType<'_>,
 ) -> Result<Outcome, UpdateError> {
     if len <= BUFFERED_LEN_MAX {
         let mut bytes = Vec::with_capacity(len);
@@ -287,7 +296,7 @@ fn write_parts(
         return shard.update(key, now, |_| put_as(Value::Bytes(&bytes), deadlines, content_type));
     }
     let mut writer: Option<LargeWriter> =
-        Some(shard.begin_large(key.namespace, (len, Arrival::Whole), now)?);
+        Some(shard.begin_large(key.namespace, len, Arrival::Whole, now)?);
     if let Some(writer) = &mut writer {
         each_piece(old, parts, |piece| writer.write(piece));
     }

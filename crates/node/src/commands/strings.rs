@@ -3,7 +3,7 @@
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Value, ValueRef};
 use ringhold_store::shard::Probe;
 use ringhold_types::entry::{ContentType, Deadlines};
-use ringhold_types::time::{Now, UnixTime};
+use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
@@ -12,14 +12,22 @@ use super::atomic::LockScope;
 use super::entry::{self, ValueType};
 use super::ops::{self, NewValue, TtlOptions, put_as};
 use super::options::{Base, Expiry, ExpiryOption, Unit};
-use super::{Call, CommandResult};
+use super::{BatchContext, Call, CommandResult};
 use crate::args::{Args, LargeArg};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::shard::access::{ShardLocks, with_eviction};
 use crate::shard::{Key, ShardState};
-use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
+
+/// A `SET key value` command without options.
+#[derive(Clone, Copy)]
+pub(crate) struct PlainSet<'a> {
+    pub(crate) key: Key<'a>,
+    pub(crate) value: &'a [u8],
+    /// The result of prefetching the key.
+    pub(crate) probe: Probe,
+}
 
 /// The condition under which `SET` writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,10 +138,9 @@ pub(super) fn read_as<C: ShardLocks>(
 /// the key's shard.
 #[inline]
 pub(crate) fn set_plain<C: ShardLocks>(
-    key: Key<'_>,
-    value: &[u8],
-    probe: Probe,
-    (shard, shards, node, now): (&mut ShardState, &C, &NodeState, Now),
+    PlainSet { key, value, probe }: PlainSet<'_>,
+    shard: &mut ShardState,
+    BatchContext { shards, node, now }: BatchContext<'_, C>,
     counts: &mut Counts,
     out: &mut Output,
 ) {
@@ -141,7 +148,7 @@ pub(crate) fn set_plain<C: ShardLocks>(
     let is_replaced = default_ttl.is_none() && shard.replace(&probe, key, now, value).is_some();
     if !is_replaced {
         let clock = shard.clock(key.at.slot, now);
-        let deadlines = Expiry::Default.deadlines(None, (clock, default_ttl));
+        let deadlines = Expiry::Default.deadlines(None, clock, default_ttl);
         let written = with_eviction(shards, shard, now, |shard| {
             shard.update(key, now, |_| put_as(Value::Bytes(value), deadlines, ContentType::NONE))
         });
@@ -208,7 +215,7 @@ fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Fail
         match arg.as_slice() {
             b"nx" if is_compatible(Condition::IfAbsent) => options.condition = Condition::IfAbsent,
             b"xx" if is_compatible(Condition::IfPresent) => {
-                options.condition = Condition::IfPresent
+                options.condition = Condition::IfPresent;
             }
             b"ifeq" if is_compatible(Condition::Always) && idx + 1 < call.args.len() => {
                 options.condition = Condition::IfEqual(idx + 1);

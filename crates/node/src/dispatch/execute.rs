@@ -10,7 +10,7 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::backpressure::charge;
-use super::route::{RouteContext, RouteOutcome, is_admitted};
+use super::route::{ExecutedWrite, RouteContext, RouteOutcome, is_admitted};
 use super::{
     CONNECTION_OUTPUT_LEN_MAX, ConnectionInput, OutputRange, RequestBatch, RequestKind,
     SHARED_LEFTOVER_MAX, Sessions, WORK_MAX,
@@ -19,7 +19,7 @@ use crate::args::Args;
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::client_registry::Pause;
 use crate::commands;
-use crate::commands::{Deferred, http};
+use crate::commands::{BatchContext, Deferred, PlainSet, http};
 use crate::dispatch::prefetch::Block;
 use crate::limits::COMMAND_LEN_MAX;
 use crate::routing::split;
@@ -35,6 +35,13 @@ use crate::shard::Key;
 use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter};
+
+/// Consecutive requests of one connection that may take the fast path.
+struct Run {
+    requests: Range<usize>,
+    /// The output length in bytes above which the run stops.
+    out_len_max: usize,
+}
 
 impl RequestBatch {
     /// Executes the decoded requests in order.
@@ -52,10 +59,11 @@ impl RequestBatch {
         if ctx.is_some() {
             self.undelivered.begin_batch(sessions);
         }
+        let batch = BatchContext { shards, node, now };
         let mut block = Block::empty();
         for read in &reads {
             let Some(session) = sessions.session(read.connection) else { continue };
-            let from = (self.output.bytes.len(), self.output.inserts.len());
+            let from = self.output.position();
             self.released_end = from;
             if let Some(ctx) = ctx.filter(|_| session.reply_queue.is_some()) {
                 // First process the peer replies and commits that have arrived since the last
@@ -68,7 +76,7 @@ impl RequestBatch {
             if !read.requests.is_empty() {
                 self.sampler.record_batch();
             }
-            let consumed = self.execute_read((read, session), &mut block, (shards, node, now), ctx);
+            let consumed = self.execute_read(read, session, &mut block, batch, ctx);
             if !session.is_paused {
                 session.budget_wait = None;
             }
@@ -78,7 +86,7 @@ impl RequestBatch {
             if session.disposition == Disposition::Open && consumed < read.bytes.end {
                 block.release();
             }
-            self.save_leftover(session, read, consumed, (shards, node, now));
+            self.save_leftover(session, read, consumed, batch);
             if let Some(ctx) = ctx {
                 if session.forwarded.is_some() {
                     self.limit_peer_reply(read.connection, session, ctx);
@@ -95,8 +103,8 @@ impl RequestBatch {
             }
             self.output_ranges.push(OutputRange {
                 connection: read.connection,
-                bytes: from.0..self.output.bytes.len(),
-                inserts: from.1..self.output.inserts.len(),
+                bytes: from.bytes..self.output.bytes.len(),
+                inserts: from.inserts..self.output.inserts.len(),
             });
         }
         block.release();
@@ -110,11 +118,13 @@ impl RequestBatch {
     /// Executes the requests of one connection. Returns the offset of its first unconsumed byte.
     fn execute_read<'c, C: ShardLocks>(
         &mut self,
-        (read, session): (&ConnectionInput, &mut Session),
+        read: &ConnectionInput,
+        session: &mut Session,
         block: &mut Block<'c, C>,
-        (shards, node, now): (&'c C, &NodeState, Now),
+        batch: BatchContext<'c, C>,
         ctx: Option<RouteContext<'_, C>>,
     ) -> usize {
+        let BatchContext { shards, node, now } = batch;
         let (out_len_max, work_max) = self.limits(session, node);
         let mut consumed = read.decoded;
         if session.has_wait() && !self.end_wait(session, node, now) {
@@ -125,20 +135,15 @@ impl RequestBatch {
         while next < end && !session.is_paused {
             let idx = next;
             if idx >= block.end() {
-                block.open(
-                    shards,
-                    idx,
-                    self.requests[idx..].iter().map(|request| request.location),
-                );
+                let locations = self.requests[idx..].iter().map(|request| request.location);
+                block.open(shards, idx, locations);
             }
             if session.disposition != Disposition::Open {
                 consumed = read.bytes.end;
                 break;
             }
             if matches!(self.requests[idx].kind, RequestKind::HandOver) {
-                session.disposition = Disposition::HandOver;
-                let rest = self.requests[idx].start..read.bytes.end;
-                session.leftover = self.input[rest].to_vec();
+                self.hand_over(idx, read, session);
                 break;
             }
             if self.output.bytes.len() > out_len_max || self.work > work_max {
@@ -156,26 +161,27 @@ impl RequestBatch {
             }
             // A sampled request runs on its own, so that its cost can be measured.
             let run_end = self.run_end(idx..end, session, node);
-            next = self.execute_plain_reads(idx..run_end, session, block, (node, now, out_len_max));
+            let run = Run { requests: idx..run_end, out_len_max };
+            next = self.execute_plain_reads(run, session, block, node, now);
             if next == idx {
                 block.release();
                 // Only a standalone node executes writes in runs. In a cluster many slots belong to
                 // other members, and retrying a write that ended a run would take its lock twice.
-                let rest = idx..if ctx.is_some() { idx + 1 } else { run_end };
-                let to = (read.connection, &mut *session);
-                next = self.execute_plain_writes(rest, to, block, (shards, node, now, out_len_max));
+                let requests = idx..if ctx.is_some() { idx + 1 } else { run_end };
+                let run = Run { requests, out_len_max };
+                next = self.execute_plain_writes(run, read.connection, session, block, batch);
             }
             if next > idx {
-                self.record_executed(idx..next, read, (node, now), ctx);
+                self.record_executed(idx..next, read, node, now, ctx);
                 continue;
             }
             next = idx + 1;
             let step = match ctx {
                 None => {
-                    self.execute_one(idx, session, &mut Access::each(shards), (node, now));
+                    self.execute_one(idx, session, &mut Access::each(shards), node, now);
                     RouteOutcome::Done
                 }
-                Some(ctx) => self.execute_routed(idx, (read, session), ctx),
+                Some(ctx) => self.execute_routed(idx, read, session, ctx),
             };
             if step == RouteOutcome::Held {
                 (consumed, session.is_paused) = (self.requests[idx].start, true);
@@ -186,12 +192,18 @@ impl RequestBatch {
                 consumed = self.requests[idx].start;
                 break;
             }
-            self.record_executed(idx..next, read, (node, now), ctx);
+            self.record_executed(idx..next, read, node, now, ctx);
             if session.has_wait() {
                 (consumed, session.is_paused) = (self.start_after(idx, read), true);
             }
         }
         consumed
+    }
+
+    /// Marks the session for handover, and saves its input from request `idx` on.
+    fn hand_over(&self, idx: usize, read: &ConnectionInput, session: &mut Session) {
+        session.disposition = Disposition::HandOver;
+        session.leftover = self.input[self.requests[idx].start..read.bytes.end].to_vec();
     }
 
     /// Returns the output length and the amount of work above which the session executes no more
@@ -202,9 +214,9 @@ impl RequestBatch {
             // must reach its `EXEC`.
             return (usize::MAX, u64::MAX);
         }
-        let answer_len_max =
+        let reply_len_max =
             if node.buffer_budget.is_full() { FREE_LEN_MAX } else { CONNECTION_OUTPUT_LEN_MAX };
-        (self.output.bytes.len() + answer_len_max, self.work.max(WORK_MAX))
+        (self.output.bytes.len() + reply_len_max, self.work.max(WORK_MAX))
     }
 
     /// Adds the batch's counters to the node's statistics.
@@ -229,8 +241,14 @@ impl RequestBatch {
         let ProtocolState::Resp(resp) = &mut session.protocol else { return true };
         let ended = resp.record.end_wait();
         if let Some(wait) = resp.wait.take() {
-            let ended = (ended, node.latest_view.backups());
-            commands::write_wait_reply(ended, wait.has_reply, &mut self.counts, &mut self.output);
+            let backups = node.latest_view.backups();
+            commands::write_wait_reply(
+                ended,
+                backups,
+                wait.has_reply,
+                &mut self.counts,
+                &mut self.output,
+            );
         }
         true
     }
@@ -241,7 +259,7 @@ impl RequestBatch {
         session: &mut Session,
         read: &ConnectionInput,
         consumed: usize,
-        (shards, node, now): (&C, &NodeState, Now),
+        batch: BatchContext<'_, C>,
     ) {
         let is_interrupted = consumed < read.decoded;
         if session.disposition != Disposition::Open {
@@ -255,7 +273,7 @@ impl RequestBatch {
             && !session.is_paused
             && !rest.is_empty()
             && let Some((incoming, head)) =
-                begin_streaming(session, rest, self.value_len_max, (shards, node, now))
+                begin_streaming(session, rest, self.value_len_max, batch)
         {
             // Keep the earlier large values of the same command in front of this one.
             let incoming = match session.incoming.take() {
@@ -305,10 +323,11 @@ impl RequestBatch {
     #[inline]
     fn execute_plain_reads<C: ShardLocks>(
         &mut self,
-        requests: Range<usize>,
+        Run { requests, out_len_max }: Run,
         session: &mut Session,
         block: &Block<'_, C>,
-        (node, now, out_len_max): (&NodeState, Now, usize),
+        node: &NodeState,
+        now: Now,
     ) -> usize {
         let start = requests.start;
         // An earlier request of this connection may have to complete on another node first.
@@ -322,11 +341,11 @@ impl RequestBatch {
         }
         match &mut session.protocol {
             ProtocolState::Resp(resp) if resp.is_plain() && self.requests[start].is_get() => {
-                start + self.execute_gets(requests, resp, block, (now, out_len_max))
+                start + self.execute_gets(requests, resp, block, now, out_len_max)
             }
             ProtocolState::Resp(_) => start,
             ProtocolState::Http(_) => {
-                let disposition = self.execute_http_read(start, block, (node, now));
+                let disposition = self.execute_http_read(start, block, node, now);
                 session.disposition = disposition.unwrap_or(session.disposition);
                 start + usize::from(disposition.is_some())
             }
@@ -343,7 +362,8 @@ impl RequestBatch {
         requests: Range<usize>,
         resp: &mut RespSession,
         block: &Block<'_, C>,
-        (now, out_len_max): (Now, usize),
+        now: Now,
+        out_len_max: usize,
     ) -> usize {
         let probes = block.probes(requests.start);
         let out = &mut self.output;
@@ -391,7 +411,8 @@ impl RequestBatch {
         &mut self,
         idx: usize,
         block: &Block<'_, C>,
-        (node, now): (&NodeState, Now),
+        node: &NodeState,
+        now: Now,
     ) -> Option<Disposition> {
         let RequestKind::Http { head, key: at, plain: Some(plain), .. } = &self.requests[idx].kind
         else {
@@ -404,7 +425,7 @@ impl RequestBatch {
         let lookup = block.lookup(idx, key, now)?;
         let clock = block.clock(idx, at.slot, now);
         let (counts, out) = (&mut self.counts, &mut self.output);
-        http::respond_to_read(lookup, (plain, *at), (node, clock), counts, out)
+        http::respond_to_read(plain, http::KeyLookup { lookup, at: *at, clock }, node, counts, out)
     }
 
     /// Executes the plain `SET` commands at the start of `requests`. Stops at the end of the block,
@@ -413,16 +434,17 @@ impl RequestBatch {
     #[inline]
     fn execute_plain_writes<C: ShardLocks>(
         &mut self,
-        requests: Range<usize>,
-        (connection, session): (usize, &mut Session),
+        Run { requests, out_len_max }: Run,
+        connection: usize,
+        session: &mut Session,
         block: &Block<'_, C>,
-        (shards, node, now, out_len_max): (&C, &NodeState, Now, usize),
+        batch: BatchContext<'_, C>,
     ) -> usize {
         let (mut next, end) = (requests.start, requests.end.min(block.end()));
         while next < end
             && self.output.bytes.len() <= out_len_max
-            && node.clients.pause_at(now) == Pause::Off
-            && self.execute_set(next, (connection, session), block.probe(next), (shards, node, now))
+            && batch.node.clients.pause_at(batch.now) == Pause::Off
+            && self.execute_set(next, block.probe(next), connection, session, batch)
         {
             next += 1;
         }
@@ -435,10 +457,12 @@ impl RequestBatch {
     fn execute_set<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (connection, session): (usize, &mut Session),
         probe: Probe,
-        (shards, node, now): (&C, &NodeState, Now),
+        connection: usize,
+        session: &mut Session,
+        batch: BatchContext<'_, C>,
     ) -> bool {
+        let BatchContext { shards, now, .. } = batch;
         let (
             RequestKind::Resp {
                 args,
@@ -467,18 +491,14 @@ impl RequestBatch {
         }
         (resp.command, resp.subcommand) = (CommandId::Set as u16, u8::MAX);
         let (counts, out) = (&mut self.counts, &mut self.output);
-        let from = (out.bytes.len(), out.inserts.len());
-        commands::set_plain(key, value, probe, (&mut shard, shards, node, now), counts, out);
+        let from = out.position();
+        commands::set_plain(PlainSet { key, value, probe }, &mut shard, batch, counts, out);
         counts.add(Counter::Commands, 1);
         counts.call(CallId::plain(CommandId::Set), 1);
         if !is_standalone {
             let gate = shard.gate(at.slot, Some(key.namespace), &[key]);
-            self.finish_write(
-                connection,
-                (from, at.slot, gate),
-                &mut shard,
-                shards.shard_of(at.slot),
-            );
+            let write = ExecutedWrite { from, slot: at.slot, gate };
+            self.finish_write(connection, write, &mut shard, shards.shard_of(at.slot));
         }
         true
     }
@@ -488,7 +508,8 @@ impl RequestBatch {
         idx: usize,
         session: &mut Session,
         access: &mut Access<'_, C>,
-        (node, now): (&NodeState, Now),
+        node: &NodeState,
+        now: Now,
     ) {
         let input = &self.input;
         match (&self.requests[idx].kind, &mut session.protocol) {
@@ -531,9 +552,10 @@ impl RequestBatch {
                     is_trusted: http.is_trusted,
                 };
                 let (counts, out) = (&mut self.counts, &mut self.output);
+                let ctx = http::RequestContext { node, now, counts, out };
                 session.disposition = match plain {
-                    Some(plain) => http::plain(plain, parts, access, (node, now), counts, out),
-                    None => http::request(parts, access, (node, now), counts, out),
+                    Some(plain) => http::plain(plain, parts, access, ctx),
+                    None => http::request(parts, access, ctx),
                 };
             }
             (RequestKind::HttpRejected(refusal), ProtocolState::Http(_)) => {
@@ -566,7 +588,7 @@ fn begin_streaming<C: ShardLocks>(
     session: &mut Session,
     rest: &[u8],
     value_len_max: usize,
-    (shards, node, now): (&C, &NodeState, Now),
+    BatchContext { shards, node, now }: BatchContext<'_, C>,
 ) -> Option<(StreamedValue, Vec<u8>)> {
     match &mut session.protocol {
         ProtocolState::Resp(resp) if resp.is_authenticated && resp.queue.is_none() => {

@@ -44,24 +44,26 @@ impl RequestBatch {
     pub(super) fn forward_or_redirect<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
-        (Footprint { scope, is_write }, is_behind): (Footprint<'_>, bool),
+        read: &ConnectionInput,
+        session: &mut Session,
+        footprint: Footprint<'_>,
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
+        let Footprint { scope, is_write } = footprint;
         if let Some(origin) = &mut session.forwarded {
             origin.redirect_map = Some(ctx.view.map.idx);
             return RouteOutcome::Done;
         }
         let is_single_slot = matches!(scope, Scope::Slot(_));
         let has_forwarded = session.reply_queue.as_ref().is_some_and(|queue| queue.has_forwarded());
-        if is_behind || !is_single_slot && has_forwarded {
+        if !is_single_slot && has_forwarded {
             // The request must not overtake requests in flight, which may still be rerouted.
             return RouteOutcome::Held;
         }
-        if self.begin_multi_step(idx, (read.connection, session), scope.slots(), ctx) {
+        if self.begin_multi_step(idx, read.connection, session, scope.slots(), ctx) {
             return RouteOutcome::Done;
         }
-        let wants_lease = match self.read_hot_key(idx, (read, session), is_write, ctx) {
+        let wants_lease = match self.read_hot_key(idx, read, session, is_write, ctx) {
             Ok(wants_lease) => wants_lease,
             Err(CacheHit) => return RouteOutcome::Done,
         };
@@ -80,14 +82,14 @@ impl RequestBatch {
                 _ => cluster::CROSS_SLOT,
             })
         } else {
-            self.split_request_parts(idx, (read, session), scope, ctx)
+            self.split_request_parts(idx, read, session, scope, ctx)
         };
         match split_result {
             Ok(split_request) => {
                 session.held_since = None;
-                let touched = Footprint { scope, is_write };
+
                 let first =
-                    self.forward(read.connection, session, (split_request, touched), wants_lease);
+                    self.forward(read.connection, session, split_request, footprint, wants_lease);
                 if let Some(at) = self.requests[idx].key().filter(|_| wants_lease) {
                     self.hot_keys.record_lease_request(at.hash, first, ctx.now.instant);
                 }
@@ -106,7 +108,7 @@ impl RequestBatch {
         Failure(text): &Failure,
         ctx: RouteContext<'_, C>,
     ) {
-        let from = (self.output.bytes.len(), self.output.inserts.len());
+        let from = self.output.position();
         commands::write_error(text, &mut self.counts, &mut self.output);
         self.finish_rejected(idx, session, from, ctx);
     }
@@ -115,11 +117,14 @@ impl RequestBatch {
     fn split_request_parts<C: ShardLocks>(
         &self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
+        read: &ConnectionInput,
+        session: &mut Session,
         scope: &Scope,
         ctx: RouteContext<'_, C>,
     ) -> Result<SplitRequest, Failure> {
-        let whole = |slot, bytes, merge| Ok((vec![(Route::Slot(slot), bytes)], merge, Vec::new()));
+        let whole = |slot, bytes, merge| {
+            Ok(SplitRequest { parts: vec![(Route::Slot(slot), bytes)], merge, kinds: Vec::new() })
+        };
         let (
             RequestKind::Resp { args, command: Some(id), is_inline, .. },
             ProtocolState::Resp(resp),
@@ -136,12 +141,15 @@ impl RequestBatch {
         let nodes = map.nodes().filter(|(_, record)| record.is_alive);
         let data_nodes = nodes.filter(|(_, record)| !record.announced.is_witness);
         let members: Vec<Member> = data_nodes.map(|(node, record)| record.member(node)).collect();
-        let topology = (ctx.node.hash_seed, &members[..]);
+        let seed = ctx.node.hash_seed;
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         let Some(queue) = resp.queue.take().filter(|_| *id == CommandId::Exec) else {
-            return split::split(*id, args, topology)
-                .map(|(parts, merge)| (parts, merge, Vec::new()));
+            return split::split(*id, args, seed, &members).map(|(parts, merge)| SplitRequest {
+                parts,
+                merge,
+                kinds: Vec::new(),
+            });
         };
         let mut primaries = scope.slots().iter().map(|slot| map.slot(*slot).primary);
         let first = primaries.next();
@@ -150,7 +158,7 @@ impl RequestBatch {
         {
             return whole(*slot, split::encode_transaction(&queue), Merge::Last);
         }
-        split::split_queue(&queue, topology)
+        split::split_queue(&queue, seed, &members)
     }
 
     /// Returns the connection's disposition after request `idx` has been forwarded.
@@ -198,7 +206,8 @@ impl RequestBatch {
         &mut self,
         connection: usize,
         session: &mut Session,
-        ((parts, merge, kinds), Footprint { scope, is_write }): (SplitRequest, Footprint<'_>),
+        SplitRequest { parts, merge, kinds }: SplitRequest,
+        Footprint { scope, is_write }: Footprint<'_>,
         wants_lease: bool,
     ) -> Ticket {
         let client = ClientContext::of(session);
@@ -210,7 +219,7 @@ impl RequestBatch {
         let first = self.take_tickets(parts.tickets());
         let first_ticket = ticket(self.worker, connection, first);
         parts.set_tickets(first_ticket);
-        let at = (self.output.bytes.len(), self.output.inserts.len());
+        let at = self.output.position();
         self.wait(at, first, Dependency::Peers(parts));
         if let (ProtocolState::Resp(resp), Some(waiting)) =
             (&mut session.protocol, self.waiting.last_mut())
@@ -228,7 +237,8 @@ impl RequestBatch {
     fn read_hot_key<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
+        read: &ConnectionInput,
+        session: &mut Session,
         is_write: bool,
         ctx: RouteContext<'_, C>,
     ) -> Result<bool, CacheHit> {
@@ -246,13 +256,11 @@ impl RequestBatch {
         let Some(at) = self.requests[idx].key().filter(|_| is_cacheable && !is_write) else {
             return Ok(false);
         };
-        let request = (
-            ClientContext::of(session),
-            &self.input[self.requests[idx].start..self.start_after(idx, read)],
-        );
+        let client = ClientContext::of(session);
+        let request = &self.input[self.requests[idx].start..self.start_after(idx, read)];
         let hot_rate_min = ctx.view.map.balancing.tuning.hot_key_reads_min;
         self.hot_keys.clear_on_clock_fault(ctx.view.leases.clock_faults());
-        match self.hot_keys.lookup(at.hash, request, (ctx.now.instant, hot_rate_min)) {
+        match self.hot_keys.lookup(at.hash, client, request, ctx.now.instant, hot_rate_min) {
             CacheDecision::Hit(reply) => {
                 self.output.bytes.extend_from_slice(reply);
                 self.counts.add(Counter::LeasedReads, 1);

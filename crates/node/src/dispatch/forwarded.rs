@@ -77,8 +77,10 @@ impl PeerSessions {
     /// frame. Returns `None` otherwise.
     pub fn take_reply<C: ShardLocks>(
         &mut self,
-        (batch, number): (&RequestBatch, usize),
-        (shards, node): (&C, &NodeState),
+        batch: &RequestBatch,
+        number: usize,
+        shards: &C,
+        node: &NodeState,
     ) -> Option<(Member, Vec<u8>)> {
         let reply = batch.output_of(number);
         let idx = reply.connection;

@@ -66,8 +66,10 @@ impl HotKeyCache {
     pub(super) fn lookup(
         &mut self,
         hash: u64,
-        (client, request): (ClientContext, &[u8]),
-        (now, hot_rate_min): (Instant, u32),
+        client: ClientContext,
+        request: &[u8],
+        now: Instant,
+        hot_rate_min: u32,
     ) -> CacheDecision<'_> {
         if hot_rate_min == 0 || request.len() > LEASED_REPLY_LEN_MAX {
             return CacheDecision::Miss;
@@ -160,7 +162,7 @@ mod tests {
         let mut cache = HotKeyCache::default();
         let at = |micros| Instant(0).after(Duration::from_secs(1) + Duration::from_micros(micros));
         let lookup = |cache: &mut HotKeyCache, micros, request: &str| {
-            let found = cache.lookup(7, (CLIENT, request.as_bytes()), (at(micros), 100));
+            let found = cache.lookup(7, CLIENT, request.as_bytes(), at(micros), 100);
             if let CacheDecision::Hit(reply) = found {
                 Err(reply.to_vec())
             } else {

@@ -17,7 +17,8 @@ impl RequestBatch {
     pub(super) fn execute_keyless<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
+        read: &ConnectionInput,
+        session: &mut Session,
         is_write: bool,
         ctx: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
@@ -29,7 +30,7 @@ impl RequestBatch {
             self.requests[idx].kind,
             RequestKind::Resp { command: Some(CommandId::Exec), .. }
         ) {
-            return self.execute_keyless_transaction(idx, (read, session), is_write, ctx);
+            return self.execute_keyless_transaction(idx, read, session, is_write, ctx);
         }
         if is_write {
             // Check all slots first, so that a write that cannot complete is never started.
@@ -37,16 +38,16 @@ impl RequestBatch {
             Access::each(shards).read_each(|shard| slot_walk.check_shard(shard));
             slot_walk.refused.map_or(Ok(()), Err)?;
         }
-        let from = (self.output.bytes.len(), self.output.inserts.len());
+        let from = self.output.position();
         let mut access = Access::with_slot_walk(shards, SlotWalk::new(view, now, is_write));
-        self.execute_one(idx, session, &mut access, (node, now));
+        self.execute_one(idx, session, &mut access, node, now);
         let Some(SlotWalk { refused, gates, .. }) = access.take_slot_walk() else { return Ok(()) };
         // A client that has turned replies off gets no error for a partial result either.
-        let has_reply = from != (self.output.bytes.len(), self.output.inserts.len());
+        let has_reply = from != self.output.position();
         let gates = match refused.filter(|_| has_reply) {
             None => gates,
             Some(admission) => {
-                self.output.truncate(from.0, from.1);
+                self.output.truncate(from.bytes, from.inserts);
                 if !is_write {
                     return Err(admission);
                 }
@@ -66,7 +67,8 @@ impl RequestBatch {
     fn execute_keyless_transaction<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
+        read: &ConnectionInput,
+        session: &mut Session,
         is_write: bool,
         ctx: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
@@ -75,8 +77,8 @@ impl RequestBatch {
         let mut slot_walk = SlotWalk::new(view, now, is_write);
         access.read_each(|shard| slot_walk.check_shard(shard));
         slot_walk.refused.map_or(Ok(()), Err)?;
-        let from = (self.output.bytes.len(), self.output.inserts.len());
-        self.execute_one(idx, session, &mut access, (node, now));
+        let from = self.output.position();
+        self.execute_one(idx, session, &mut access, node, now);
         let is_mine = |slot: &Slot| slot_walk.includes(*slot);
         let gate =
             |slot| access.read(slot, |shard| shard.gate(slot, None, &[])).map(|gate| (slot, gate));

@@ -73,11 +73,12 @@ impl RequestBatch {
         &mut self,
         requests: Range<usize>,
         read: &ConnectionInput,
-        (node, now): (&NodeState, Now),
+        node: &NodeState,
+        now: Now,
         ctx: Option<RouteContext<'_, C>>,
     ) {
         if self.sampler.left() == 0 {
-            self.end_sample(requests.start, read, (node, now), ctx);
+            self.end_sample(requests.start, read, node, now, ctx);
         } else {
             self.sampler.skip_requests(requests.len());
         }
@@ -116,7 +117,7 @@ impl RequestBatch {
     ) -> usize {
         let mut add = |namespace, key: &[u8]| {
             if key.len() <= KEY_LEN_MAX {
-                keys.push((namespace, key), [0.0; MEASURES]);
+                keys.push(namespace, key, [0.0; MEASURES]);
             }
         };
         match (&self.requests[idx].kind, &session.protocol) {
@@ -151,7 +152,8 @@ impl RequestBatch {
         &mut self,
         idx: usize,
         read: &ConnectionInput,
-        (node, now): (&NodeState, Now),
+        node: &NodeState,
+        now: Now,
         ctx: Option<RouteContext<'_, C>>,
     ) {
         let Some((mut sample, cpu)) = self.sampler.end(&node.load) else { return };

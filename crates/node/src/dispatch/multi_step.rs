@@ -37,7 +37,7 @@ impl RequestBatch {
     ) {
         let routes = shards.routes();
         let Some(view) = routes.as_deref() else { return };
-        self.released_end = (self.output.bytes.len(), self.output.inserts.len());
+        self.released_end = self.output.position();
         self.advance(session, Resume::Last, RouteContext { shards, node, now, view });
         session.schedule_poll(now);
         charge(session, node);
@@ -48,7 +48,8 @@ impl RequestBatch {
     pub(super) fn begin_multi_step<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (connection, session): (usize, &mut Session),
+        connection: usize,
+        session: &mut Session,
         slots: &[Slot],
         ctx: RouteContext<'_, C>,
     ) -> bool {
@@ -70,7 +71,7 @@ impl RequestBatch {
         let started = if *id == CommandId::Watch && is_over_budget {
             Err(Failure::TRY_AGAIN)
         } else {
-            MultiStepCommand::begin((*id, args), resp, placement)
+            MultiStepCommand::begin(*id, args, resp, placement)
         };
         session.held_since = None;
         let (command, next) = match started {
@@ -127,7 +128,7 @@ impl RequestBatch {
         let mut parts = Scatter::of_step(requests.into_iter().map(part).collect(), running);
         let first = self.take_tickets(parts.tickets());
         parts.set_tickets(ticket(self.worker, connection, first));
-        let at = (self.output.bytes.len(), self.output.inserts.len());
+        let at = self.output.position();
         self.wait(at, first, Dependency::Peers(Box::new(parts)));
     }
 }

@@ -48,7 +48,8 @@ impl Undelivered {
     /// I/O layer at most once per batch.
     fn total<C: ShardLocks>(
         &mut self,
-        (to, class): (Member, SizeClass),
+        to: Member,
+        class: SizeClass,
         ctx: RouteContext<'_, C>,
     ) -> &mut usize {
         let at = self.totals.iter().position(|(of, _)| *of == (to, class)).unwrap_or_else(|| {
@@ -76,7 +77,7 @@ impl RequestBatch {
         };
         // The reply length is unknown, so both classes need capacity. Medium replies exceed their
         // limit only through such writes, and only slightly unless there are many.
-        let is_free = |(class, limit)| *self.undelivered.total((origin.from, class), ctx) < limit;
+        let is_free = |(class, limit)| *self.undelivered.total(origin.from, class, ctx) < limit;
         let limits =
             [(SizeClass::Medium, 2 * UNDELIVERED_LEN_MAX), (SizeClass::Large, UNDELIVERED_LEN_MAX)];
         let has_capacity = kind == Kind::Write || limits.into_iter().all(is_free);
@@ -119,12 +120,13 @@ impl RequestBatch {
         ctx: RouteContext<'_, C>,
     ) {
         let from = self.released_end;
-        let inserted: usize = self.output.inserts[from.1..].iter().map(|insert| insert.len).sum();
-        let len = self.output.bytes.len() - from.0 + inserted;
+        let inserted: usize =
+            self.output.inserts[from.inserts..].iter().map(|insert| insert.len).sum();
+        let len = self.output.bytes.len() - from.bytes + inserted;
         let Some(origin) = session.forwarded.as_mut().filter(|_| len > SHORT_LEN_MAX) else {
             return;
         };
-        let total = self.undelivered.total((origin.from, SizeClass::of(len)), ctx);
+        let total = self.undelivered.total(origin.from, SizeClass::of(len), ctx);
         let is_kept = match origin.reply_state {
             PeerReplyState::Repeatable => *total < UNDELIVERED_LEN_MAX,
             PeerReplyState::Final | PeerReplyState::Counted => true,
@@ -137,7 +139,7 @@ impl RequestBatch {
         }
         mark("answer.put-off");
         origin.reply_state = PeerReplyState::Deferred;
-        self.output.truncate(from.0, from.1);
+        self.output.truncate(from.bytes, from.inserts);
         self.waiting.clear();
         self.held_requests.retain(|held| held.1 != connection);
     }

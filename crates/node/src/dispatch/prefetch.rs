@@ -46,7 +46,7 @@ pub fn probe_messages<C: ShardLocks>(
     for chunk in messages.chunks(BLOCK_LEN) {
         let locations: ArrayVec<_, BLOCK_LEN> = chunk.iter().map(location).collect();
         block.open(shards, 0, locations.iter().copied());
-        probes.extend(block.probes(0).iter().map(|(_, probe)| *probe));
+        probes.extend(block.probes(0).iter().map(|LockedProbe { probe, .. }| *probe));
     }
     probes
 }
@@ -74,7 +74,16 @@ impl KeyLocation {
 }
 
 /// The index of a request's shard lock, and the result of its probe.
-type LockedProbe = (u8, Probe);
+#[derive(Clone, Copy)]
+pub(crate) struct LockedProbe {
+    lock: u8,
+    probe: Probe,
+}
+
+impl LockedProbe {
+    /// The entry for a request that has no key.
+    const NONE: Self = Self { lock: NO_LOCK, probe: Probe::NONE };
+}
 
 /// A block of requests and the read locks of their shards.
 pub(crate) struct Block<'c, C: ShardLocks> {
@@ -99,7 +108,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
     pub(crate) fn empty() -> Self {
         Self {
             first: 0,
-            probes: [(NO_LOCK, Probe::NONE); BLOCK_LEN],
+            probes: [LockedProbe::NONE; BLOCK_LEN],
             len: 0,
             locks: ArrayVec::new(),
             lock_of: [NO_LOCK; SHARDS_MAX as usize],
@@ -133,20 +142,20 @@ impl<'c, C: ShardLocks> Block<'c, C> {
         let (locks, lock_of) = (&self.locks, &self.lock_of);
         let mut searches = ArrayVec::<_, BLOCK_LEN>::new();
         searches.extend(self.probes.iter_mut().zip(locations.clone()).map(|(entry, location)| {
-            *entry = (NO_LOCK, Probe::NONE);
+            *entry = LockedProbe::NONE;
             let KeyLocation { hash, slot, namespace, may_write } = location?;
             let lock = lock_of[shards.shard_of(slot)];
             let shard = locks.get(usize::from(lock))?;
             shard.prefetch_replication(slot, may_write);
             let (probe, search) = shard.store().search(namespace, KeyHash { slot, hash });
-            *entry = (lock, probe);
+            *entry = LockedProbe { lock, probe };
             search
         }));
         (self.first, self.len) = (first, searches.len());
         let probes = &mut self.probes[..searches.len()];
         // Either all shards of a node are replicated or none is.
         if locks.first().is_some_and(|shard| !shard.is_standalone()) {
-            for ((lock, _), location) in probes.iter().zip(locations) {
+            for (LockedProbe { lock, .. }, location) in probes.iter().zip(locations) {
                 if let Some(KeyLocation { slot, may_write: true, .. }) = location
                     && let Some(shard) = locks.get(usize::from(*lock))
                 {
@@ -156,18 +165,18 @@ impl<'c, C: ShardLocks> Block<'c, C> {
         }
         searches.iter_mut().flatten().for_each(Search::locate_run);
         searches.iter().flatten().for_each(Search::prefetch);
-        for ((_, probe), search) in probes.iter_mut().zip(&searches) {
+        for (LockedProbe { probe, .. }, search) in probes.iter_mut().zip(&searches) {
             if let Some(search) = search {
                 search.find(probe);
             }
         }
-        probes.iter().for_each(|(_, probe)| probe.prefetch());
+        probes.iter().for_each(|entry| entry.probe.prefetch());
     }
 
     /// Returns the shard of request `idx`, if its lock is held.
     #[inline]
     fn shard(&self, idx: usize) -> Option<&ShardState> {
-        let (lock, _) = self.probes(idx).first()?;
+        let LockedProbe { lock, .. } = self.probes(idx).first()?;
         self.locks.get(usize::from(*lock)).map(|shard| &**shard)
     }
 
@@ -195,7 +204,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
     #[inline(always)]
     pub(crate) fn finish_plain(
         &self,
-        (lock, probe): &LockedProbe,
+        LockedProbe { lock, probe }: &LockedProbe,
         key: &[u8],
         now: Now,
     ) -> Option<&[u8]> {
@@ -206,7 +215,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
     #[inline]
     pub(crate) fn finish(
         &self,
-        (lock, probe): &LockedProbe,
+        LockedProbe { lock, probe }: &LockedProbe,
         key: &[u8],
         now: Now,
     ) -> Option<Lookup<'_>> {
@@ -217,7 +226,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
     /// not be held.
     #[inline]
     pub(crate) fn probe(&self, idx: usize) -> Probe {
-        self.probes(idx).first().map_or(Probe::NONE, |entry| entry.1)
+        self.probes(idx).first().map_or(Probe::NONE, |entry| entry.probe)
     }
 
     /// Releases the read locks.

@@ -25,6 +25,7 @@ use crate::args::Args;
 use crate::commands::{http, unwatch_all};
 use crate::error::Fault;
 use crate::forward_frame::ticket;
+use crate::output::OutputPosition;
 use crate::routing::split::{self, Scope};
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{
@@ -91,19 +92,30 @@ pub(super) struct Gated {
     pub(super) retry: Option<(Vec<u8>, Slot)>,
 }
 
+/// A plain write that has been executed on a replicated shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ExecutedWrite {
+    /// The start of the write's reply in the output.
+    pub(super) from: OutputPosition,
+    pub(super) slot: Slot,
+    /// The operation that must commit before the reply is sent, if any.
+    pub(super) gate: Option<Seq>,
+}
+
 impl RequestBatch {
     /// Executes request `idx` locally, forwards it, or puts it on hold.
     pub(super) fn execute_routed<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
+        read: &ConnectionInput,
+        session: &mut Session,
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
         if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier() || it.is_full()) {
             return RouteOutcome::Held;
         }
         let before = self.waiting.len();
-        let step = self.execute_in_order(idx, (read, session), ctx);
+        let step = self.execute_in_order(idx, read, session, ctx);
         let is_head = self.is_head(idx);
         let mut has_forwarded = false;
         for waiting in &mut self.waiting[before..] {
@@ -123,20 +135,21 @@ impl RequestBatch {
     fn execute_in_order<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
+        read: &ConnectionInput,
+        session: &mut Session,
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
         let (scope, is_write) = self.scope_of(idx, session, ctx.node);
         let footprint = Footprint { scope: &scope, is_write };
         if session.forwarded.is_none() {
-            return self.route_by_scope(idx, (read, session), footprint, ctx);
+            return self.route_by_scope(idx, read, session, footprint, ctx);
         }
         // Forwarded requests for a slot execute in arrival order, so none may overtake one that is
         // on hold.
         let mut waiting =
             self.held_requests.iter().filter(|(slot, _)| scope.slots().contains(slot));
         let step = if waiting.next().is_none_or(|(_, first)| *first == read.connection) {
-            self.route_by_scope(idx, (read, session), footprint, ctx)
+            self.route_by_scope(idx, read, session, footprint, ctx)
         } else {
             self.hold(idx, session, Fault::NotServed, ctx)
         };
@@ -155,7 +168,8 @@ impl RequestBatch {
     fn route_by_scope<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
+        read: &ConnectionInput,
+        session: &mut Session,
         footprint: Footprint<'_>,
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
@@ -166,7 +180,7 @@ impl RequestBatch {
         let admission = match footprint.scope {
             Scope::Session => {
                 let access = &mut Access::each(ctx.shards);
-                self.execute_one(idx, session, access, (ctx.node, ctx.now));
+                self.execute_one(idx, session, access, ctx.node, ctx.now);
                 return RouteOutcome::Done;
             }
             _ if must_forward => Err(Admission::Elsewhere(None)),
@@ -174,11 +188,11 @@ impl RequestBatch {
                 Ok(())
             }
             Scope::AllSlots if session.forwarded.is_some() || session.is_cluster_view() => {
-                self.execute_keyless(idx, (read, session), footprint.is_write, ctx)
+                self.execute_keyless(idx, read, session, footprint.is_write, ctx)
             }
             Scope::AllSlots => Err(Admission::Elsewhere(None)),
             Scope::Slot(_) | Scope::Slots(_) => {
-                self.execute_locally(idx, (read, session), (slots, footprint.is_write), ctx)
+                self.execute_locally(idx, read, session, footprint, ctx)
             }
         };
         match admission {
@@ -194,8 +208,12 @@ impl RequestBatch {
             Err(Admission::Elsewhere(_) | Admission::Held) if is_down(session, &ctx) => {
                 self.hold(idx, session, Fault::Down, ctx)
             }
+            // The request must not overtake requests in flight, which may still be rerouted.
+            Err(Admission::Elsewhere(_)) if is_behind && session.forwarded.is_none() => {
+                RouteOutcome::Held
+            }
             Err(Admission::Elsewhere(_)) => {
-                self.forward_or_redirect(idx, (read, session), (footprint, is_behind), ctx)
+                self.forward_or_redirect(idx, read, session, footprint, ctx)
             }
             Err(Admission::Held) => self.hold(idx, session, Fault::NotServed, ctx),
             Err(Admission::TooFewReplicas) => self.hold(idx, session, Fault::TooFewReplicas, ctx),
@@ -261,13 +279,15 @@ impl RequestBatch {
     fn execute_locally<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&ConnectionInput, &mut Session),
-        (slots, is_write): (&[Slot], bool),
+        read: &ConnectionInput,
+        session: &mut Session,
+        Footprint { scope, is_write }: Footprint<'_>,
         ctx: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
+        let slots = scope.slots();
         let RouteContext { shards, node, now, .. } = ctx;
         let shard_idxs = slots.iter().map(|&slot| shards.shard_of(slot)).collect();
-        let namespace = self.namespace_of((idx, is_write), session, ctx);
+        let namespace = self.namespace_of(idx, is_write, session, ctx);
         let mut access = Access::holding(shards, shard_idxs);
         for &slot in slots {
             let admitted = access.read(slot, |shard| {
@@ -287,20 +307,20 @@ impl RequestBatch {
             }
             admitted?;
         }
-        let from = (self.output.bytes.len(), self.output.inserts.len());
+        let from = self.output.position();
         // Capture this first, because the command may change the namespace or protocol.
         let client = ClientContext::of(session);
         let step = if let [slot] = slots { Some(*slot) } else { None };
         if let Some(slot) = step {
             access.write(slot, |shard, _| shard.begin_step(slot));
         }
-        self.execute_one(idx, session, &mut access, (node, now));
+        self.execute_one(idx, session, &mut access, node, now);
         if let Some(slot) = step {
             access.write(slot, |shard, _| shard.end_step());
-            let is_short = self.output.inserts.len() == from.1
-                && self.output.bytes.len() - from.0 <= LEASED_REPLY_LEN_MAX;
+            let is_short = self.output.inserts.len() == from.inserts
+                && self.output.bytes.len() - from.bytes <= LEASED_REPLY_LEN_MAX;
             if !is_write && namespace.is_none() && is_short {
-                self.grant_hot_key_lease(idx, session, &mut access, (slot, now));
+                self.grant_hot_key_lease(idx, session, &mut access, slot, now);
             }
         }
         let key = self.only_key(idx, session, node);
@@ -335,7 +355,8 @@ impl RequestBatch {
         idx: usize,
         session: &mut Session,
         access: &mut Access<'_, C>,
-        (slot, now): (Slot, Now),
+        slot: Slot,
+        now: Now,
     ) {
         let wants = |origin: &&mut ForwardedOrigin| origin.lease == HotKeyLease::Requested;
         let Some(origin) = session.forwarded.as_mut().filter(wants) else { return };
@@ -366,7 +387,8 @@ impl RequestBatch {
     /// applies regardless of the namespace, as when all namespaces are strict.
     fn namespace_of<C: ShardLocks>(
         &self,
-        (idx, is_write): (usize, bool),
+        idx: usize,
+        is_write: bool,
         session: &Session,
         ctx: RouteContext<'_, C>,
     ) -> Option<NamespaceId> {
@@ -417,7 +439,7 @@ impl RequestBatch {
     pub(super) fn await_commits<C: ShardLocks>(
         &mut self,
         connection: usize,
-        from: (usize, usize),
+        from: OutputPosition,
         Gated { gates, is_write, retry }: Gated,
         access: &mut Access<'_, C>,
     ) {
@@ -437,14 +459,14 @@ impl RequestBatch {
     }
 
     /// Marks the reply that starts at output position `from` as pending.
-    pub(super) fn wait(&mut self, from: (usize, usize), first: u32, waits: Dependency) {
+    pub(super) fn wait(&mut self, from: OutputPosition, first: u32, waits: Dependency) {
         // An executed request without output means that replies are turned off, so errors are
         // suppressed too.
-        let is_silent = matches!(waits, Dependency::Commits { .. })
-            && from == (self.output.bytes.len(), self.output.inserts.len());
+        let is_silent =
+            matches!(waits, Dependency::Commits { .. }) && from == self.output.position();
         self.waiting.push(PendingOutput {
-            bytes: from.0..self.output.bytes.len(),
-            inserts: from.1..self.output.inserts.len(),
+            bytes: from.bytes..self.output.bytes.len(),
+            inserts: from.inserts..self.output.inserts.len(),
             reply: reply_queue::PendingReply {
                 first_ticket: first,
                 dependency: waits,
@@ -456,9 +478,9 @@ impl RequestBatch {
 
     /// Marks the reply to a plain write, which starts at `from`, as pending. Merges it with the
     /// preceding write replies if possible.
-    fn wait_for_write(&mut self, from: (usize, usize), first: u32) {
-        let (end, inserts) = (self.output.bytes.len(), self.output.inserts.len());
-        if end == from.0 {
+    fn wait_for_write(&mut self, from: OutputPosition, first: u32) {
+        let OutputPosition { bytes: end, inserts } = self.output.position();
+        if end == from.bytes {
             // The client has turned replies off.
             return self.wait(
                 from,
@@ -467,16 +489,20 @@ impl RequestBatch {
             );
         }
         if let Some(PendingOutput { bytes, inserts: own, reply }) = self.waiting.last_mut()
-            && bytes.end == from.0
-            && own.end == from.1
+            && bytes.end == from.bytes
+            && own.end == from.inserts
             && reply.first_ticket.wrapping_add(reply.dependency.tickets()) == first
-            && reply.join(bytes.len(), end - from.0)
+            && reply.join(bytes.len(), end - from.bytes)
         {
             bytes.end = end;
             return;
         }
         let reply = reply_queue::PendingReply::of_write(first);
-        self.waiting.push(PendingOutput { bytes: from.0..end, inserts: from.1..inserts, reply });
+        self.waiting.push(PendingOutput {
+            bytes: from.bytes..end,
+            inserts: from.inserts..inserts,
+            reply,
+        });
     }
 
     /// Reserves `count` consecutive ticket numbers and returns the first.
@@ -491,7 +517,7 @@ impl RequestBatch {
     pub(super) fn finish_write(
         &mut self,
         connection: usize,
-        (from, slot, gate): ((usize, usize), Slot, Option<Seq>),
+        ExecutedWrite { from, slot, gate }: ExecutedWrite,
         shard: &mut ShardState,
         shard_idx: usize,
     ) {
@@ -530,7 +556,7 @@ impl RequestBatch {
         session.held_since = None;
         // Drop the request's large value, so that the next request does not pick it up.
         session.incoming = None;
-        let from = (self.output.bytes.len(), self.output.inserts.len());
+        let from = self.output.position();
         let is_led = ctx.view.has_leader(ctx.now.instant);
         let formatter = SessionFormatter::of(session, ctx.node, is_led);
         formatter.fault(fault, self.is_head(idx), &mut self.output);
@@ -545,7 +571,7 @@ impl RequestBatch {
         &mut self,
         idx: usize,
         session: &mut Session,
-        from: (usize, usize),
+        from: OutputPosition,
         ctx: RouteContext<'_, C>,
     ) {
         let ProtocolState::Resp(resp) = &mut session.protocol else { return };
@@ -557,7 +583,7 @@ impl RequestBatch {
             unwatch_all(resp, &mut Access::each(ctx.shards));
         }
         if resp.reply_mode != ReplyMode::On {
-            self.output.truncate(from.0, from.1);
+            self.output.truncate(from.bytes, from.inserts);
         }
         if resp.reply_mode == ReplyMode::SkipNext {
             resp.reply_mode = ReplyMode::On;
@@ -582,14 +608,19 @@ impl RequestBatch {
         let queue = session.reply_queue.get_or_insert_default();
         let from = self.released_end;
         let (bytes, inserts, mut at) = (&self.output.bytes, &self.output.inserts, from);
-        queue.reserve(self.waiting.len(), bytes.len() - from.0);
+        queue.reserve(self.waiting.len(), bytes.len() - from.bytes);
         for PendingOutput { bytes: own, inserts: large, reply } in self.waiting.drain(..) {
-            queue.push_ready(&bytes[at.0..own.start], &inserts[at.1..large.start], at.0, now);
-            at = (own.end, large.end);
+            queue.push_ready(
+                &bytes[at.bytes..own.start],
+                &inserts[at.inserts..large.start],
+                at.bytes,
+                now,
+            );
+            at = OutputPosition { bytes: own.end, inserts: large.end };
             queue.push(reply, &bytes[own.clone()], &inserts[large], own.start, now);
         }
-        queue.push_ready(&bytes[at.0..], &inserts[at.1..], at.0, now);
-        self.output.truncate(from.0, from.1);
+        queue.push_ready(&bytes[at.bytes..], &inserts[at.inserts..], at.bytes, now);
+        self.output.truncate(from.bytes, from.inserts);
     }
 
     /// Queues the connection's replies that must wait, and releases those that are ready into the
@@ -612,7 +643,7 @@ impl RequestBatch {
             session.is_served |= queue.peer_replies_len() < before || queue.is_empty();
             session.reply_queue = Some(queue).filter(|queue| !queue.is_empty());
         }
-        self.released_end = (self.output.bytes.len(), self.output.inserts.len());
+        self.released_end = self.output.position();
     }
 
     /// Sends the session's pending requests to other members, and advances a multi-step command

@@ -78,7 +78,7 @@ impl HotKeys {
     }
 
     /// Adds `rate` to a key's counter.
-    pub(super) fn add(&mut self, (namespace, key): (NamespaceId, &[u8]), rate: f64) {
+    pub(super) fn add(&mut self, namespace: NamespaceId, key: &[u8], rate: f64) {
         let fingerprint = fingerprint(key);
         let mut candidates =
             self.index.range((fingerprint, 0)..(fingerprint, COUNTER_COUNT)).map(|(_, idx)| *idx);
@@ -158,7 +158,7 @@ mod tests {
             let min_tree = rates().reduce(f64::min).filter(|_| keys.rows.len() == COUNTER_COUNT);
             let before =
                 keys.rows.iter().find(|row| is_match(row)).map(|row| row.rate).or(min_tree);
-            keys.add((namespace, key.as_bytes()), rate);
+            keys.add(namespace, key.as_bytes(), rate);
             let after: Vec<f64> =
                 keys.rows.iter().filter(|row| is_match(row)).map(|row| row.rate).collect();
             assert_eq!(after, [before.unwrap_or(0.0) + rate]);
@@ -181,7 +181,7 @@ mod tests {
                     let other = format!("key{}", prng.below(100_000));
                     let is_hot = prng.chance(1, 50);
                     let key = if is_hot { hot } else { other.as_bytes() };
-                    keys.add((NamespaceId::DEFAULT, key), one);
+                    keys.add(NamespaceId::DEFAULT, key, one);
                 }
                 assert!(keys.rows.len() <= COUNTER_COUNT, "{tick}");
             }

@@ -4,9 +4,6 @@ use ringhold_types::id::NamespaceId;
 
 use super::Amounts;
 
-/// A key and its namespace.
-pub(crate) type Key<'a> = (NamespaceId, &'a [u8]);
-
 /// Sampled keys with their costs. The keys share one reusable buffer, so sampling does not allocate
 /// in the steady state.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +14,7 @@ pub(crate) struct SampledKeys {
 }
 
 impl SampledKeys {
-    pub(crate) fn push(&mut self, (namespace, key): Key<'_>, amounts: Amounts) {
+    pub(crate) fn push(&mut self, namespace: NamespaceId, key: &[u8], amounts: Amounts) {
         self.text.extend_from_slice(key);
         self.rows.push((namespace, key.len(), amounts));
     }
@@ -27,12 +24,12 @@ impl SampledKeys {
         self.rows.clear();
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Key<'_>, &Amounts)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NamespaceId, &[u8], &Amounts)> {
         let mut text = &*self.text;
         self.rows.iter().map(move |(namespace, len, amounts)| {
             let (key, rest) = text.split_at(*len);
             text = rest;
-            ((*namespace, key), amounts)
+            (*namespace, key, amounts)
         })
     }
 

@@ -103,7 +103,7 @@ impl Load {
                 Some(slot) if has_changed => estimates.push((slot, short)),
                 Some(slot) => {
                     add(&mut short_sum, &latest);
-                    steady.push(row.steady(slot, long, (now, self.started_at)));
+                    steady.push(row.steady(now, slot, long, self.started_at));
                 }
             }
         };
@@ -188,9 +188,10 @@ impl SlotStats {
     /// at `started_at`.
     fn steady(
         mut self,
+        now: Instant,
         slot: Slot,
         amounts: Amounts,
-        (now, started_at): (Instant, Instant),
+        started_at: Instant,
     ) -> SteadySlot {
         self.decay(now);
         let [_, seen] = seen(now.since(started_at.max(self.since)));

@@ -127,9 +127,11 @@ impl Tracking {
                 add(&mut session.totals[1], amounts);
             }
         }
-        for (key, amounts) in keys.iter().filter(|((_, key), _)| is_chosen(Slot::of_key(key))) {
+        for (namespace, key, amounts) in
+            keys.iter().filter(|(_, key, _)| is_chosen(Slot::of_key(key)))
+        {
             for (keys, by) in session.keys.iter_mut().zip(RANKINGS) {
-                keys.add(key, by.iter().map(|&measure| amounts[measure as usize]).sum());
+                keys.add(namespace, key, by.iter().map(|&measure| amounts[measure as usize]).sum());
             }
         }
     }

@@ -43,7 +43,8 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
-use leader_duties::LeaderState;
+use leader_duties::{LeaderState, MetaBeat};
+use leader_tracker::MetaAck;
 
 /// Interval between retries of leader queries, map requests and registration.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -466,11 +467,11 @@ impl Controller {
             (Control::Beat { beat }, Sender::Member(member)) => {
                 self.on_beat(now, member, beat, out);
             }
-            (Control::MetaBeat { id, suspicions, map_idx: have }, Sender::Member(member)) => {
-                self.on_meta_beat(now, (member, id), (suspicions, have), out);
+            (Control::MetaBeat { id, suspicions, map_idx }, Sender::Member(member)) => {
+                self.on_meta_beat(now, member, MetaBeat { id, suspicions, map_idx }, out);
             }
             (Control::MetaBeatReply { id, term, is_voter }, Sender::Member(member)) => {
-                self.on_meta_ack(member, (id, term), is_voter);
+                self.on_meta_ack(member, MetaAck { id, term, is_voter });
             }
             (Control::LeaderQuery, _) => self.send_leader(reply_to(from), out),
             (Control::LeaderIs { term, leader }, _) => self.learn_leader(term, leader),
@@ -478,7 +479,7 @@ impl Controller {
             (Control::MapEntries { entries }, _) => self.on_entries(now, from, &entries, out),
             (Control::MapSnapshot { map }, _) => self.on_map(now, map, out),
             (Control::Propose { command, suspect: accused }, _) => {
-                self.on_proposal(now, from, (command, accused), out);
+                self.on_proposal(now, from, command, accused, out);
             }
             (Control::MigrationOrder { action: want, batch }, Sender::Member(_)) => {
                 if let Some(primary) = self.me {

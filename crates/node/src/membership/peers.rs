@@ -221,7 +221,8 @@ impl Peers {
     /// and `seeds`. Outbound connections get ids from `outbound_id_first` upward.
     #[must_use]
     pub(crate) fn new(
-        (nonce, raft_id): (u128, RaftId),
+        nonce: u128,
+        raft_id: RaftId,
         seeds: Vec<Arc<str>>,
         outbound_id_first: u64,
     ) -> Self {
@@ -268,7 +269,8 @@ impl Peers {
     pub(crate) fn send_control(
         &mut self,
         now: Instant,
-        (to, control): (Destination, &Control),
+        to: Destination,
+        control: &Control,
         map: &Map,
         out: &mut Vec<PeerOutput>,
     ) {
@@ -284,10 +286,10 @@ impl Peers {
                 }
             }
             Destination::Voter(id) => {
-                self.send_best_effort(now, Target::Voter(id), map, frame, out)
+                self.send_best_effort(now, Target::Voter(id), map, frame, out);
             }
             Destination::Unregistered(connection) => {
-                out.push(PeerOutput::Send { connection, frame })
+                out.push(PeerOutput::Send { connection, frame });
             }
         }
     }
@@ -300,8 +302,8 @@ impl Peers {
         map: &Map,
         out: &mut Vec<PeerOutput>,
     ) {
-        for ((to, lane), frame) in messages.into_frames() {
-            drop(self.send_to_member(now, (to, lane), map, frame, out));
+        for (channel, frame) in messages.into_frames() {
+            drop(self.send_to_member(now, channel, map, frame, out));
         }
     }
 
@@ -310,12 +312,13 @@ impl Peers {
     pub(crate) fn send_request(
         &mut self,
         now: Instant,
-        (to, frame): (Member, Vec<u8>),
+        to: Member,
+        frame: Vec<u8>,
         map: &Map,
         out: &mut Vec<PeerOutput>,
     ) {
         let unsent = if map.is_alive(to) {
-            self.send_to_member(now, (to, Lane::Requests), map, frame, out)
+            self.send_to_member(now, Channel { to, lane: Lane::Requests }, map, frame, out)
         } else {
             Err(frame)
         };
@@ -604,7 +607,7 @@ impl Peers {
             Some(&Some(accepted)) => self.on_inbound_frame(now, accepted, frame, out),
             Some(None) => self.on_hello(connection, frame, out),
             None => match self.outbound.get(&connection) {
-                Some(&target) => self.on_outbound_frame(now, (connection, target), frame, out),
+                Some(&target) => self.on_outbound_frame(now, connection, target, frame, out),
                 // The frame was in flight when this node closed the connection.
                 None => Ok(()),
             },
@@ -638,14 +641,15 @@ impl Peers {
                 return self.on_relay_frame(now, member, frame, out);
             }
         }
-        on_frame(accepted, (frame, &mut self.buffer), out)
+        on_frame(accepted, frame, &mut self.buffer, out)
     }
 
     /// Handles a frame on an outbound connection.
     fn on_outbound_frame(
         &mut self,
         now: Instant,
-        (connection, target): (u64, Target),
+        connection: u64,
+        target: Target,
         frame: &[u8],
         out: &mut Vec<PeerOutput>,
     ) -> Result<(), Malformed> {
@@ -743,7 +747,8 @@ impl Peers {
 /// Decodes a frame according to its lane.
 fn on_frame(
     Accepted { from, lane }: Accepted,
-    (frame, buffer): (&[u8], &mut Arc<Vec<u8>>),
+    frame: &[u8],
+    buffer: &mut Arc<Vec<u8>>,
     out: &mut Vec<PeerOutput>,
 ) -> Result<(), Malformed> {
     match (lane, from) {

@@ -113,7 +113,8 @@ impl MultiStepCommand {
     ///
     /// [`Failure`] if the arguments are invalid or the command cannot span several members.
     pub(crate) fn begin(
-        (id, args): (CommandId, Args<'_>),
+        id: CommandId,
+        args: Args<'_>,
         session: &RespSession,
         placement: Placement<'_>,
     ) -> Result<(Self, Next), Failure> {
@@ -133,7 +134,7 @@ impl MultiStepCommand {
         if routing == Routing::MultiStep(Steps::ConditionalSet) {
             return conditional::begin_msetnx(args, session, seed);
         }
-        copy::begin((id, args), namespace, seed)
+        copy::begin(id, args, namespace, seed)
     }
 
     /// Consumes the replies of a step, one per request and in request order, and returns the next

@@ -190,7 +190,8 @@ impl Part {
     /// the part fails instead.
     fn send(
         &mut self,
-        (now, is_late): (Instant, bool),
+        now: Instant,
+        is_late: bool,
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
@@ -567,7 +568,8 @@ impl Scatter {
     /// period.
     pub(crate) fn poll(
         &mut self,
-        (now, since): (Instant, &mut Instant),
+        now: Instant,
+        since: &mut Instant,
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
@@ -586,14 +588,15 @@ impl Scatter {
             }
             self.map_idx = view.map.idx;
         }
-        self.send_window((now, now.since(*since) >= HOLD_TIMEOUT), view, send);
+        self.send_window(now, now.since(*since) >= HOLD_TIMEOUT, view, send);
     }
 
     /// Sends the parts that do not have to wait for others. If `is_late`, the retry period is over
     /// and unsent parts fail.
     fn send_window(
         &mut self,
-        (now, is_late): (Instant, bool),
+        now: Instant,
+        is_late: bool,
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
@@ -612,7 +615,7 @@ impl Scatter {
             if is_full && !part.is_write && matches!(part.state, State::Unsent(..)) {
                 part.state = too_long();
             }
-            part.send((now, is_late), view, send);
+            part.send(now, is_late, view, send);
             self.finished_count += usize::from(number == self.finished_count && part.is_finished());
             // This part may still be resent, and later commands of the transaction must not
             // overtake it.

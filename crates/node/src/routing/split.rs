@@ -119,12 +119,14 @@ pub(crate) fn scope_of_queue(
 /// One part of a command: its destination and its RESP encoding.
 pub(crate) type RoutedCommand = (Route, Vec<u8>);
 
-/// The parts of a request, the rule for merging their replies and, for a transaction, the kind of
-/// each part.
-pub(crate) type SplitRequest = (Vec<RoutedCommand>, Merge, Vec<Kind>);
-
-/// The key hash seed and the members that hold data.
-pub(crate) type Topology<'a> = (HashSeed, &'a [Member]);
+/// A request that has been split into parts for other members.
+pub(crate) struct SplitRequest {
+    pub(crate) parts: Vec<RoutedCommand>,
+    /// The rule for merging the replies to the parts.
+    pub(crate) merge: Merge,
+    /// For a transaction, the kind of each part.
+    pub(crate) kinds: Vec<Kind>,
+}
 
 /// Splits a command by slot or by member. Returns the parts and the rule for merging their replies.
 ///
@@ -135,7 +137,8 @@ pub(crate) type Topology<'a> = (HashSeed, &'a [Member]);
 pub(crate) fn split(
     id: CommandId,
     args: Args<'_>,
-    (seed, members): Topology<'_>,
+    seed: HashSeed,
+    members: &[Member],
 ) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
     let command = id.resolve(args.get(1));
     let (rule, subject) = match command.routing {
@@ -210,7 +213,8 @@ fn split_by_keys(
 /// [`Failure`] if a command cannot be executed that way.
 pub(crate) fn split_queue(
     queue: &Queue,
-    (seed, members): Topology<'_>,
+    seed: HashSeed,
+    members: &[Member],
 ) -> Result<SplitRequest, Failure> {
     let (mut parts, mut commands, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
     let home = queue.iter().find_map(|(id, args)| scope(id, args, seed).slots().first().copied());
@@ -223,13 +227,13 @@ pub(crate) fn split_queue(
                 id.command().name
             )));
         } else {
-            split(id, args, (seed, members))?
+            split(id, args, seed, members)?
         };
         commands.push((rule, more.len()));
         parts.extend(more);
         kinds.resize(parts.len(), kind(id, args));
     }
-    Ok((parts, Merge::PerCommand(commands), kinds))
+    Ok(SplitRequest { parts, merge: Merge::PerCommand(commands), kinds })
 }
 
 /// Returns whether a queued keyless command has the same effect on every member.
@@ -302,7 +306,7 @@ mod tests {
     #[test]
     fn each_part_has_the_arguments_of_its_slot() {
         let (parts, rule) =
-            with_args(&["MGET", "a", "b", "{a}2"], |id, args| split(id, args, (seed(), &[])))
+            with_args(&["MGET", "a", "b", "{a}2"], |id, args| split(id, args, seed(), &[]))
                 .expect("MGET can be split");
         assert!(matches!(rule, Merge::Interleave(part_order) if part_order == [0, 1, 0]));
         let texts: Vec<_> = parts.iter().map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
@@ -310,7 +314,7 @@ mod tests {
             texts,
             ["*3\r\n$4\r\nMGET\r\n$1\r\na\r\n$4\r\n{a}2\r\n", "*2\r\n$4\r\nMGET\r\n$1\r\nb\r\n"]
         );
-        let rejected = with_args(&["RENAME", "a", "b"], |id, args| split(id, args, (seed(), &[])));
+        let rejected = with_args(&["RENAME", "a", "b"], |id, args| split(id, args, seed(), &[]));
         assert!(rejected.is_err(), "the parts of RENAME depend on each other");
     }
 }

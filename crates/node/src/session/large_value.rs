@@ -64,7 +64,7 @@ impl StreamedValue {
     ) -> Self {
         let mut shard = shards.write(shards.shard_of(key.at.slot));
         let pages = with_eviction(shards, &mut shard, now, |shard| {
-            shard.begin_large(key.namespace, (len, Arrival::Streamed), now)
+            shard.begin_large(key.namespace, len, Arrival::Streamed, now)
         });
         Self { earlier: Vec::new(), arg, pages, len, remaining: len }
     }
@@ -200,7 +200,7 @@ impl Body {
         let Key { namespace, at, .. } = key;
         let mut shard = shards.write(shards.shard_of(at.slot));
         let pages = with_eviction(shards, &mut shard, now, |shard| {
-            shard.begin_large(namespace, (len.unwrap_or(0), Arrival::Streamed), now)
+            shard.begin_large(namespace, len.unwrap_or(0), Arrival::Streamed, now)
         });
         Self { namespace, at, pages, filled: 0 }
     }
@@ -214,7 +214,7 @@ impl Body {
         if len > pages.len() {
             let mut shard = shards.write(shards.shard_of(self.at.slot));
             let grown = with_eviction(shards, &mut shard, now, |shard| {
-                shard.grow_large(self.namespace, pages, (len, Arrival::Streamed), now)
+                shard.grow_large(self.namespace, pages, len, Arrival::Streamed, now)
             });
             if let Err(error) = grown {
                 self.pages = Err(error);

@@ -479,7 +479,7 @@ impl ReplyQueue {
         if self.has_forwarded() {
             for reply in self.replies.iter_mut().filter(|reply| !reply.is_finished()) {
                 if let Some(parts) = reply.pending_reply.dependency.scatter_mut() {
-                    parts.poll((now, &mut reply.since), view, &mut send);
+                    parts.poll(now, &mut reply.since, view, &mut send);
                 }
             }
         }

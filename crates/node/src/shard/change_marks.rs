@@ -10,8 +10,9 @@ impl ShardState {
     /// slots that are readable here.
     pub(crate) fn collect_invalidations(
         &mut self,
-        (since, number): (u64, u64),
+        number: u64,
         now: Now,
+        since: u64,
         invalidations: &mut Invalidations,
     ) {
         let (slots, shards_log2) = (self.log.versions.len(), self.log.shards_log2);
@@ -30,7 +31,7 @@ impl ShardState {
         }
         match &self.log.mode {
             OrderingMode::Standalone => {
-                self.slots().for_each(|slot| invalidations.served.insert(slot))
+                self.slots().for_each(|slot| invalidations.served.insert(slot));
             }
             // Report only the slots that no other member can be serving.
             OrderingMode::Replicated(replication) => {

@@ -77,7 +77,8 @@ impl Writer {
     /// `namespace`.
     pub(crate) fn for_transfer_part(
         clock: UnixTime,
-        (namespace, entries): (NamespaceId, u64),
+        namespace: NamespaceId,
+        entries: u64,
         len: usize,
     ) -> Self {
         let mut writer = Self::with_buffer(EffectBuffer::with_capacity(len), clock);

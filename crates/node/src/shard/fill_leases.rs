@@ -105,7 +105,8 @@ impl Leases {
     /// holds it.
     pub(crate) fn claim(
         &mut self,
-        (namespace, at): (NamespaceId, KeyHash),
+        namespace: NamespaceId,
+        at: KeyHash,
         now: Now,
         duration: Duration,
         ttl: Option<Duration>,
@@ -117,13 +118,13 @@ impl Leases {
         }
         let number = (self.last + 1).max(now.unix_micros);
         let grant = Grant { number, end: now.unix().after(duration), ttl };
-        if self.insert((namespace, at), grant) { Claim::Granted(grant) } else { Claim::NoCapacity }
+        if self.insert(namespace, at, grant) { Claim::Granted(grant) } else { Claim::NoCapacity }
     }
 
     /// Stores a granted lease, replacing any other lease on the key. Returns false if there is no
     /// capacity, which leaves the key without a lease.
-    pub(crate) fn insert(&mut self, (namespace, at): (NamespaceId, KeyHash), grant: Grant) -> bool {
-        self.remove((namespace, at.hash));
+    pub(crate) fn insert(&mut self, namespace: NamespaceId, at: KeyHash, grant: Grant) -> bool {
+        self.remove(namespace, at.hash);
         if self.rows.len() >= LEASES_MAX || !self.budget.charge(LEASE_OVERHEAD) {
             return false;
         }
@@ -156,7 +157,8 @@ impl Leases {
     /// [`LeaseLost`] if the lease has ended.
     pub(crate) fn fill_ttl(
         &self,
-        (namespace, at): (NamespaceId, KeyHash),
+        namespace: NamespaceId,
+        at: KeyHash,
         number: u64,
         now: Now,
     ) -> Result<Option<Duration>, LeaseLost> {
@@ -172,7 +174,8 @@ impl Leases {
     /// another. Returns `None` if the key has no lease.
     pub(crate) fn wait(
         &mut self,
-        (namespace, at): (NamespaceId, KeyHash),
+        namespace: NamespaceId,
+        at: KeyHash,
         now: Now,
         waker: &Waker,
     ) -> Option<UnixTime> {
@@ -190,7 +193,7 @@ impl Leases {
 
     /// Ends the lease on a key that was written or deleted. Returns whether there was one.
     pub(crate) fn end(&mut self, namespace: NamespaceId, hash: u64) -> bool {
-        self.remove((namespace, hash))
+        self.remove(namespace, hash)
     }
 
     /// Ends a namespace's leases in a slot that was cleared.
@@ -218,8 +221,8 @@ impl Leases {
         self.earliest_deadline = ends.min().unwrap_or(UnixTime(u64::MAX));
     }
 
-    fn remove(&mut self, row: (NamespaceId, u64)) -> bool {
-        let Some(lease) = self.rows.remove(&row) else { return false };
+    fn remove(&mut self, namespace: NamespaceId, hash: u64) -> bool {
+        let Some(lease) = self.rows.remove(&(namespace, hash)) else { return false };
         self.budget.release(LEASE_OVERHEAD);
         self.waiting -= lease.waiting.len();
         lease.waiting.into_iter().for_each(Waker::wake);

@@ -150,7 +150,8 @@ impl InvalidationPolls {
     /// `now` must have been read after the poll arrived.
     pub fn poll(
         &self,
-        (shards, cluster): (&impl ShardLocks, ClusterId),
+        shards: &impl ShardLocks,
+        cluster: ClusterId,
         since: Option<Position>,
         now: Now,
     ) -> Invalidations {
@@ -161,7 +162,7 @@ impl InvalidationPolls {
             Invalidations { cluster, next, is_gap: since.is_none(), ..Invalidations::default() };
         let since = since.map_or(0, |since| since.number);
         for idx in 0..shards.count() {
-            shards.write(idx).collect_invalidations((since, number), now, &mut invalidations);
+            shards.write(idx).collect_invalidations(number, now, since, &mut invalidations);
         }
         invalidations
     }

@@ -252,9 +252,10 @@ impl Replication {
     /// Appends a locally executed change to its slot's replication log.
     pub(super) fn append(
         &mut self,
-        (namespace, slot): (NamespaceId, Slot),
+        namespace: NamespaceId,
+        slot: Slot,
         change: &Change<'_>,
-        (version, stamp): (Version, Stamp),
+        stamp: Stamp,
         seed: HashSeed,
     ) {
         if !self.replicas.has_followers(slot) {
@@ -271,28 +272,30 @@ impl Replication {
         let is_removal = matches!(change, Change::Expire { .. } | Change::Evict { .. });
         // An even hash matches no key, so reads do not wait for the removal.
         let key = if is_removal && without(Rule::EvictionGate) { Some(2) } else { key };
-        self.record((slot, key), stamp, |writer, content_types| {
-            writer.change(namespace, change, version, content_types);
+        self.record(slot, key, stamp, |writer, content_types| {
+            writer.change(namespace, change, Version(stamp.version), content_types);
         });
     }
 
     /// Appends a granted fill lease to its slot's replication log.
     pub(super) fn append_lease(
         &mut self,
-        (namespace, at): (NamespaceId, KeyHash),
+        namespace: NamespaceId,
+        at: KeyHash,
         grant: Grant,
         stamp: Stamp,
     ) {
         if self.replicas.has_followers(at.slot) {
-            let touched = (at.slot, Some(hash_of(at.hash)));
-            self.record(touched, stamp, |writer, _| writer.lease(namespace, at.hash, grant));
+            let key = Some(hash_of(at.hash));
+            self.record(at.slot, key, stamp, |writer, _| writer.lease(namespace, at.hash, grant));
         }
     }
 
     /// Adds a change to the current step's operation, or appends it as a separate operation.
     fn record(
         &mut self,
-        (slot, key): (Slot, Option<u64>),
+        slot: Slot,
+        key: Option<u64>,
         stamp: Stamp,
         write: impl FnOnce(&mut Writer, &ContentTypes),
     ) {

@@ -79,10 +79,10 @@ impl Cluster {
         let primary_of =
             &|slot: Slot| Some(Member { node: NodeId(slot.number().into()), ..Member::default() });
         let queue = queue_of(line);
-        let command = queue.iter().next().expect("the line has a command");
+        let (id, args) = queue.iter().next().expect("the line has a command");
         let placement = Placement { seed: hash_seed(), primary_of };
         let (mut multi_step, mut next) =
-            match MultiStepCommand::begin(command, &self.client, placement) {
+            match MultiStepCommand::begin(id, args, &self.client, placement) {
                 Ok(begun) => begun,
                 Err(failure) => return format!("-{}", failure.0),
             };

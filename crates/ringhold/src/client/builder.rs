@@ -13,7 +13,7 @@ use super::endpoint::Endpoint;
 use super::get_or_load::PendingLoads;
 use super::invalidation::start_polling;
 use super::limiter::Limiter;
-use super::map::{FETCH_TIMEOUT, RETRY_DELAY, fetch, follow_map};
+use super::map::{FETCH_TIMEOUT, RETRY_DELAY, ReusableEndpoints, fetch, follow_map};
 use super::near::{self, NearCache, Rule};
 use super::request::{Op, Request};
 use super::{Client, ClientError, Inner, KEYS, Problem, Routes, Tried, path_of};
@@ -232,7 +232,8 @@ impl ClientBuilder {
     ) -> Result<Routes, Option<ClientError>> {
         let mut best_error: Option<ClientError> = None;
         for seed in seeds {
-            let fetching = fetch(seed, None, (seeds, &[]), &self.options);
+            let reusable = ReusableEndpoints { seeds, known: &[] };
+            let fetching = fetch(seed, None, reusable, &self.options);
             let why = match timeout(FETCH_TIMEOUT, fetching).await {
                 Ok(Ok(routes)) => return Ok(routes),
                 Ok(Err(ClientError::Unreachable { tried: this })) => {

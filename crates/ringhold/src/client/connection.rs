@@ -151,7 +151,8 @@ impl Connection {
     /// open. Calls `on_connect` with the result of the attempt.
     pub(super) fn open(
         &self,
-        (authority, protocol): (&Arc<str>, &WireProtocol),
+        authority: &Arc<str>,
+        protocol: &WireProtocol,
         on_connect: impl FnOnce(Result<(), &Arc<str>>) + Send + 'static,
     ) {
         let (decoder, out) = match protocol {
@@ -183,11 +184,11 @@ impl Connection {
             match connected {
                 Ok(stream) => {
                     on_connect(Ok(()));
-                    Task::new((stream, decoder), shared, tick).await;
+                    Task::new(stream, decoder, shared, tick).await;
                 }
                 Err(why) => {
                     on_connect(Err(&why));
-                    shared.end(VecDeque::new(), (0, &why));
+                    shared.end(VecDeque::new(), 0, &why);
                 }
             }
         });
@@ -205,7 +206,8 @@ impl Connection {
         &self,
         request: &Request<'_>,
         protocol: &WireProtocol,
-        (late_after, waiting_max): (Duration, usize),
+        late_after: Duration,
+        waiting_max: usize,
     ) -> Result<ResponseReceiver, NotSent> {
         let ticks = nanos(late_after) >> self.tick_log2;
         let mut state = self.state.lock();
@@ -254,7 +256,7 @@ struct Shared {
 impl Shared {
     /// Closes the connection and fails all pending requests. Those that start before byte offset
     /// `seen` may have been processed.
-    fn end(&self, mut waiting: VecDeque<Waiter>, (seen, why): (u64, &Arc<str>)) {
+    fn end(&self, mut waiting: VecDeque<Waiter>, seen: u64, why: &Arc<str>) {
         let mut state = self.state.lock();
         if state.generation == self.generation {
             state.ended.get_or_insert_with(|| Arc::clone(why));
@@ -279,7 +281,7 @@ impl Drop for Shared {
     /// requests fail instead of hanging.
     fn drop(&mut self) {
         // Requests that the task never picked up were not sent.
-        self.end(VecDeque::new(), (0, &"the connection's runtime has shut down".into()));
+        self.end(VecDeque::new(), 0, &"the connection's runtime has shut down".into());
     }
 }
 
@@ -363,11 +365,7 @@ struct Task {
 }
 
 impl Task {
-    fn new(
-        (stream, decoder): (TcpStream, ResponseDecoder),
-        shared: Shared,
-        tick: Duration,
-    ) -> Self {
+    fn new(stream: TcpStream, decoder: ResponseDecoder, shared: Shared, tick: Duration) -> Self {
         Self {
             stream,
             shared,
@@ -568,9 +566,9 @@ impl Future for Task {
         let waiting = std::mem::take(&mut task.waiting);
         match ended {
             CloseReason::Graceful => {
-                task.shared.end(waiting, (0, &"the node is closing its connections".into()));
+                task.shared.end(waiting, 0, &"the node is closing its connections".into());
             }
-            CloseReason::Failed(why) => task.shared.end(waiting, (task.sent, &why)),
+            CloseReason::Failed(why) => task.shared.end(waiting, task.sent, &why),
         }
         Poll::Ready(())
     }

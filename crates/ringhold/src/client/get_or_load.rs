@@ -69,7 +69,11 @@ impl<E: fmt::Display> fmt::Display for LoadError<E> {
 impl<E: fmt::Debug + fmt::Display> std::error::Error for LoadError<E> {}
 
 /// A namespace path and a key.
-type NamespacedKey = (Arc<str>, Vec<u8>);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct NamespacedKey {
+    path: Arc<str>,
+    key: Vec<u8>,
+}
 
 /// The loads in progress in one client, by key.
 pub(super) type PendingLoads = Mutex<BTreeMap<NamespacedKey, watch::Receiver<LoadState>>>;
@@ -280,7 +284,7 @@ where
             Err(error) if is_outage(&error) => (None, false),
             Err(error) => return Err(LoadError::Cache(error)),
         };
-        let namespaced_key = (Arc::clone(&client.path), key);
+        let namespaced_key = NamespacedKey { path: Arc::clone(&client.path), key };
         let mut last = None;
         loop {
             let mut load_state = match client.load_role(&namespaced_key, last.as_ref()) {
@@ -289,7 +293,7 @@ where
                     // On a miss, accept any cached value, however soon it expires.
                     let early = if stale.is_some() { early } else { Duration::ZERO };
                     let cache = has_cache.then_some(early);
-                    let task = tokio::spawn(run_load(guard, (load, options), cache));
+                    let task = tokio::spawn(run_load(guard, load, options, cache));
                     return match stale {
                         Some(value) => Ok(value),
                         None => task_output(task.await).await,
@@ -350,7 +354,8 @@ impl Client {
 /// live for a cached value to be accepted.
 async fn run_load<F, L, V, E>(
     guard: LoadGuard,
-    (load, options): (F, LoadOptions),
+    load: F,
+    options: LoadOptions,
     cache: Option<Duration>,
 ) -> Result<Option<Bytes>, LoadError<E>>
 where
@@ -359,9 +364,9 @@ where
     V: Into<Bytes> + Send + 'static,
     E: Send + Sync + 'static,
 {
-    let (client, key) = (&guard.client, &*guard.namespaced_key.1);
+    let (client, key) = (&guard.client, &*guard.namespaced_key.key);
     let lease = match cache {
-        Some(early) => client.acquire_lease(key, (options.within, early)).await,
+        Some(early) => client.acquire_lease(key, options, early).await,
         None => Ok(LeaseResult::Unavailable),
     };
     let loaded = match lease {
@@ -373,9 +378,7 @@ where
                 client.release_lease(key, &lease).await;
             }
             match task_output(made).await {
-                Ok(value) => {
-                    client.store_loaded(key, value.map(Into::into), (&lease, options)).await
-                }
+                Ok(value) => client.store_loaded(key, value.map(Into::into), &lease, options).await,
                 Err(error) => Err(LoadError::Load(Arc::new(error))),
             }
         }
@@ -423,7 +426,8 @@ impl Client {
     async fn acquire_lease(
         &self,
         key: &[u8],
-        (within, early): (Duration, Duration),
+        LoadOptions { within, .. }: LoadOptions,
+        early: Duration,
     ) -> Result<LeaseResult, ClientError> {
         let mut rest = format!(":fill-lease?fill_within={}ms", within.as_millis().max(1));
         if !early.is_zero() {
@@ -449,7 +453,7 @@ impl Client {
                 }
                 // An in-process node does not hold requests open, so poll it.
                 202 if request.is_long_poll || self.inner.local.is_some() => {
-                    sleep(POLL_PERIOD).await
+                    sleep(POLL_PERIOD).await;
                 }
                 202 => {
                     let raw = Op::Other(RawHttp { fields: WAIT_HEADER, ..raw });
@@ -466,7 +470,8 @@ impl Client {
         &self,
         key: &[u8],
         value: Option<Bytes>,
-        (lease, options): (&str, LoadOptions),
+        lease: &str,
+        options: LoadOptions,
     ) -> Result<Loaded, LoadError<E>> {
         let ttl = if value.is_some() { options.ttl } else { options.absent_for };
         if value.is_none() && ttl.is_none() {

@@ -99,7 +99,7 @@ impl Client {
                 // Yield before checking the cached value's age, so that the check is current on
                 // return.
                 consume_budget().await;
-                match near.get((&self.path, key)) {
+                match near.get(&self.path, key) {
                     Ok(value) => return Ok(value),
                     Err(reading) => reading,
                 }
@@ -122,7 +122,7 @@ impl Client {
             Some(ttl_s) => reading.with_ttl(secs(ttl_s)),
             None => reading,
         };
-        near.insert((&self.path, key), reading, value.as_ref());
+        near.insert(&self.path, key, reading, value.as_ref());
         Ok(value)
     }
 

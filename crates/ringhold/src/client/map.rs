@@ -29,13 +29,21 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Minimum interval between map refreshes that request failures trigger.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
+/// The endpoints whose open connections new routes can reuse.
+#[derive(Clone, Copy)]
+pub(super) struct ReusableEndpoints<'a> {
+    pub(super) seeds: &'a [Arc<Endpoint>],
+    /// The endpoints of the current routes.
+    pub(super) known: &'a [Arc<Endpoint>],
+}
+
 /// Fetches a node's map. With `after`, long-polls for a map with a higher index.
 ///
-/// Reuses the endpoints in `seeds` and `known`, so that their connections stay open.
+/// Reuses the endpoints in `reusable`, so that their connections stay open.
 pub(super) async fn fetch(
     endpoint: &Arc<Endpoint>,
     after: Option<u64>,
-    (seeds, known): (&[Arc<Endpoint>], &[Arc<Endpoint>]),
+    reusable: ReusableEndpoints<'_>,
     options: &ConnectionOptions,
 ) -> Result<Routes, ClientError> {
     let wait = after.map(|idx| format!("{LONG_POLL_QUERY}{idx}")).unwrap_or_default();
@@ -58,7 +66,7 @@ pub(super) async fn fetch(
     }
     let read = || -> Result<Routes, String> {
         let map = serde_json::from_slice(&response.body).map_err(|error| error.to_string())?;
-        routes_of(&map, (seeds, known), options)
+        routes_of(&map, reusable, options)
     };
     read().map_err(|why| ClientError::Incompatible { node: endpoint.authority.to_string(), why })
 }
@@ -72,7 +80,7 @@ fn address_of(addresses: &Value) -> Option<&str> {
 /// Builds the routes from a JSON map.
 fn routes_of(
     map: &Value,
-    (seeds, known): (&[Arc<Endpoint>], &[Arc<Endpoint>]),
+    ReusableEndpoints { seeds, known }: ReusableEndpoints<'_>,
     options: &ConnectionOptions,
 ) -> Result<Routes, String> {
     let idx = map["index"].as_u64().ok_or("the map has no index")?;
@@ -147,12 +155,12 @@ pub(super) async fn follow_map(client: Weak<Inner>) {
         let (seeds, options) = (inner.seeds.clone(), inner.settings.options.clone());
         drop(inner);
         let endpoint = &routes.endpoints[node_cursor % routes.endpoints.len()];
-        let known = (&*seeds, &*routes.endpoints);
+        let reusable = ReusableEndpoints { seeds: &seeds, known: &routes.endpoints };
         let found = if needs_refresh || routes.cluster.is_empty() {
             refresh_allowed_at = Instant::now() + REFRESH_INTERVAL_MIN;
-            timeout(FETCH_TIMEOUT, fetch(endpoint, None, known, &options)).await.ok()
+            timeout(FETCH_TIMEOUT, fetch(endpoint, None, reusable, &options)).await.ok()
         } else {
-            let next = pin!(fetch(endpoint, Some(routes.idx), known, &options));
+            let next = pin!(fetch(endpoint, Some(routes.idx), reusable, &options));
             let refresh_requested = pin!(async {
                 // Rate-limit refreshes, so that persistent failures do not cause constant polling.
                 sleep_until(refresh_allowed_at).await;

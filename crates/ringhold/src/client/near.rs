@@ -159,10 +159,7 @@ impl NearCache {
 
     /// Returns the cached value on a hit. On a miss, returns the token to pass to
     /// [`NearCache::insert`] with the fetched value, or `None` if the key is not cacheable.
-    pub(super) fn get(
-        &self,
-        (path, key): (&str, &[u8]),
-    ) -> Result<Option<Bytes>, Option<ReadStamp>> {
+    pub(super) fn get(&self, path: &str, key: &[u8]) -> Result<Option<Bytes>, Option<ReadStamp>> {
         let matches_key = |rule: &&Rule| {
             key.starts_with(&rule.prefix) && rule.path.as_deref().is_none_or(|of| of == path)
         };
@@ -193,7 +190,8 @@ impl NearCache {
     /// Caches a value that was read from a node.
     pub(super) fn insert(
         &self,
-        (path, key): (&Arc<str>, &[u8]),
+        path: &Arc<str>,
+        key: &[u8],
         reading: ReadStamp,
         value: Option<&Bytes>,
     ) {

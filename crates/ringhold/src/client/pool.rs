@@ -118,7 +118,7 @@ impl Pool {
         let latest = self.latest.load(Ordering::Relaxed);
         for idx in (latest..SHARED_CONNECTIONS).chain(0..latest) {
             if let Ok(reply) =
-                self.send_on(&self.connections[idx], request, (late_after, PENDING_BUSY))
+                self.send_on(&self.connections[idx], request, late_after, PENDING_BUSY)
             {
                 if idx != latest {
                     self.latest.store(idx, Ordering::Relaxed);
@@ -127,7 +127,7 @@ impl Pool {
             }
         }
         let connection = &self.connections[slot.index() % SHARED_CONNECTIONS];
-        match self.send_on(connection, request, (late_after, PENDING_MAX)) {
+        match self.send_on(connection, request, late_after, PENDING_MAX) {
             Ok(reply) => Ok(Sent { reply, connection: None }),
             Err(NotSent::Ended(why)) => Err(why),
             Err(NotSent::Busy) => Err("too many requests in flight to this node".into()),
@@ -139,14 +139,15 @@ impl Pool {
         &self,
         connection: &Connection,
         request: &Request<'_>,
-        bounds: (Duration, usize),
+        late_after: Duration,
+        waiting_max: usize,
     ) -> Result<ResponseReceiver, NotSent> {
-        match connection.send(request, &self.protocol, bounds) {
+        match connection.send(request, &self.protocol, late_after, waiting_max) {
             Err(NotSent::Ended(_)) => {}
             result => return result,
         }
         self.open(connection);
-        connection.send(request, &self.protocol, bounds)
+        connection.send(request, &self.protocol, late_after, waiting_max)
     }
 
     fn send_dedicated(
@@ -157,7 +158,7 @@ impl Pool {
         loop {
             let connection =
                 self.spare.lock().pop().unwrap_or_else(|| Connection::new(DEDICATED_TICK_LOG2));
-            match self.send_on(&connection, request, (late_after, PENDING_DEDICATED_MAX)) {
+            match self.send_on(&connection, request, late_after, PENDING_DEDICATED_MAX) {
                 Ok(reply) => return Ok(Sent { reply, connection: Some(connection) }),
                 Err(NotSent::Ended(why)) => return Err(why),
                 Err(NotSent::Busy) => {}
@@ -177,7 +178,7 @@ impl Pool {
     fn open(&self, connection: &Connection) {
         let (reachability, authority) =
             (Arc::clone(&self.reachability), Arc::clone(&self.authority));
-        connection.open((&self.authority, &self.protocol), move |reached| match reached {
+        connection.open(&self.authority, &self.protocol, move |reached| match reached {
             Ok(()) => reachability.is_down.store(false, Ordering::Relaxed),
             Err(why) => {
                 *reachability.why.lock() = Some(Arc::clone(why));

@@ -16,7 +16,7 @@ use ringhold_types::time::Instant;
 use super::ClusterError;
 use crate::random::random_u128;
 use crate::settings::{Alone, Duty, ListenAddress, Settings};
-use join::FoundCluster;
+use join::{FoundCluster, LocalPeer};
 use listener::StartupResponder;
 
 /// Maximum number of peers that a node with its own log queries for a newer map. Each query can
@@ -55,7 +55,7 @@ pub(super) struct Discovered {
 impl Discovery<'_> {
     /// Starts replying to other nodes that this process is starting with election rank `rank`.
     fn start_responder(&self, rank: u128) -> Result<StartupResponder, ClusterError> {
-        StartupResponder::start(self.listener, (self.secret, rank)).map_err(ClusterError::System)
+        StartupResponder::start(self.listener, self.secret, rank).map_err(ClusterError::System)
     }
 
     /// Finds the cluster through `--join`, a recall or the node's own log.
@@ -71,17 +71,18 @@ impl Discovery<'_> {
         if let Some(recovered) = recovered.filter(|recovered| recovered.map.is_some()) {
             return self.discover_with_log(settings, &MetaLog::dry_run(recovered));
         }
-        let at = (self.peer, self.secret);
+        let local = LocalPeer { address: self.peer, secret: self.secret };
         if settings.join.is_empty() {
             if recovered.is_some() || !has_fixed_peer_port(settings) {
                 return Ok(Discovered::default());
             }
-            let recalled = recall::await_recall(self.listener, (&settings.node, self.secret));
+            let recalled = recall::await_recall(self.listener, &settings.node, self.secret);
             let Some(call) = recalled.map_err(ClusterError::System)? else {
                 return Ok(Discovered::default());
             };
             let peers: Vec<String> = call.peers.iter().map(ToString::to_string).collect();
-            let found = join::find(&peers, at, self.deadline).map_err(ClusterError::Unreachable)?;
+            let found =
+                join::find(&peers, local, self.deadline).map_err(ClusterError::Unreachable)?;
             return Ok(Discovered { found: Some(found), responder: None, is_recalled: true });
         }
         let may_bootstrap =
@@ -90,9 +91,9 @@ impl Discovery<'_> {
             if may_bootstrap { random_u128().map_err(ClusterError::System)? } else { u128::MAX };
         let responder = self.start_responder(rank)?;
         let found = if may_bootstrap {
-            join::find_or_bootstrap(&settings.join, at, &responder, self.deadline)
+            join::find_or_bootstrap(&settings.join, local, &responder, self.deadline)
         } else {
-            join::find(&settings.join, at, self.deadline).map(Some)
+            join::find(&settings.join, local, self.deadline).map(Some)
         };
         let found = found.map_err(ClusterError::Unreachable)?;
         Ok(Discovered { found, responder: Some(responder), is_recalled: false })
@@ -108,7 +109,7 @@ impl Discovery<'_> {
         settings: &Settings,
         log: &MetaLog,
     ) -> Result<Discovered, ClusterError> {
-        let at = (self.peer, self.secret);
+        let local = LocalPeer { address: self.peer, secret: self.secret };
         let others = log.map().nodes().filter(|(_, record)| record.is_alive);
         let others = others.filter(|(_, record)| record.name.as_str() != settings.node);
         let peers = others.filter_map(|(_, record)| record.announced.peer.0.first());
@@ -118,12 +119,12 @@ impl Discovery<'_> {
         }
         let responder = self.start_responder(RANK_WITH_MAP)?;
         responder.set_candidate(true);
-        let mut found = match join::find(&settings.join, at, Instant(0)) {
+        let mut found = match join::find(&settings.join, local, Instant(0)) {
             Err(error) if error.is_final() => return Err(ClusterError::Unreachable(error)),
             found => found.ok(),
         };
         if found.is_none() && log.is_leader() && settings.alone != Alone::GoesOn {
-            found = join::find_unless_gone(&peers, at, self.deadline).map_err(|error| {
+            found = join::find_unless_gone(&peers, local, self.deadline).map_err(|error| {
                 if error.is_final() {
                     ClusterError::Unreachable(error)
                 } else {
@@ -131,7 +132,7 @@ impl Discovery<'_> {
                 }
             })?;
         } else if found.is_none() {
-            found = join::find(&peers, at, Instant(0)).ok();
+            found = join::find(&peers, local, Instant(0)).ok();
         }
         Ok(Discovered { found, responder: Some(responder), is_recalled: false })
     }

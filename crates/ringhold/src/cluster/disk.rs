@@ -176,7 +176,7 @@ impl Writer {
         let done = Arc::<Mutex<Vec<io::Result<()>>>>::default();
         let to = Arc::clone(&done);
         let thread = std::thread::Builder::new().name("metadata-log".to_owned());
-        let thread = thread.spawn(move || run(&folder, &writes, (&to, &waker)))?;
+        let thread = thread.spawn(move || run(&folder, &writes, &to, &waker))?;
         Ok(Self { sender: Some(sender), thread: Some(thread), done })
     }
 
@@ -203,7 +203,8 @@ impl Drop for Writer {
 fn run(
     folder: &DataDir,
     writes: &Receiver<Write>,
-    (done, waker): (&Mutex<Vec<io::Result<()>>>, &Waker),
+    done: &Mutex<Vec<io::Result<()>>>,
+    waker: &Waker,
 ) {
     let mut file = None;
     for write in writes {

@@ -172,12 +172,12 @@ type Move = (&'static str, Option<NodeId>, Option<NodeId>);
 fn moves(before: &Map, map: &Map) -> BTreeMap<Move, usize> {
     let mut moves = BTreeMap::new();
     for slot in map.changed_since(before) {
-        moves_of((before.slot(slot), map.slot(slot)), |one| *moves.entry(one).or_default() += 1);
+        moves_of(before.slot(slot), map.slot(slot), |one| *moves.entry(one).or_default() += 1);
     }
     moves
 }
 
-fn moves_of((old, new): (&SlotConfig, &SlotConfig), mut add: impl FnMut(Move)) {
+fn moves_of(old: &SlotConfig, new: &SlotConfig, mut add: impl FnMut(Move)) {
     let node = |member: Option<Member>| member.map(|member| member.node);
     let (from, to) = (node(old.primary), node(new.primary));
     if old.generation != new.generation {

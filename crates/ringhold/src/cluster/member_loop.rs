@@ -17,6 +17,7 @@ use ringhold_cluster::balancer::REPORT_INTERVAL;
 use ringhold_node::membership::controller::Sender;
 use ringhold_node::membership::handshake::Secret;
 use ringhold_node::membership::leave::is_released;
+use ringhold_node::membership::peers::Channel;
 use ringhold_node::membership::peers::{Lane, RECALL_ACCEPTED};
 use ringhold_node::membership::{Input, MemberMachine, Output};
 use ringhold_types::id::{MapIdx, Member};
@@ -31,6 +32,7 @@ use super::transfer_throttle::{Pace, TransferThrottle};
 use crate::clock::Clock;
 use crate::peer::connections::{Change, Connections, WAKER};
 use crate::peer::dns::Resolver;
+use crate::peer::replication_reader::Link;
 use crate::shared::Shared;
 use crate::worker::mailbox::Mail;
 
@@ -405,7 +407,7 @@ impl MemberLoop {
         }
         for (to, lane, connection) in self.opened.drain(..) {
             if let Some(writer) = self.connections.writer(connection) {
-                self.shared.shards.outbox.open_channel((to, lane), writer);
+                self.shared.shards.outbox.open_channel(Channel { to, lane }, writer);
             }
         }
         for (connection, from) in self.requests_opened.drain(..) {
@@ -525,7 +527,7 @@ impl MemberLoop {
         let is_ending = self.shared.node.process.is_draining.load(Ordering::Relaxed);
         let me = self.machine.controller().me().filter(|_| !is_ending);
         if let Some(reader) =
-            me.and_then(|me| self.connections.detach_replication(connection, (from, me)))
+            me.and_then(|me| self.connections.detach_replication(connection, Link { from, to: me }))
         {
             self.shared
                 .shards

@@ -160,14 +160,7 @@ impl fmt::Display for Notice {
                 "cannot apply the cluster's memory limit, so the previous limit stays in effect: \
                  {why}"
             ),
-            Self::Undecided { voters } => write!(
-                f,
-                "cannot reach a quorum of voters{}: this node is partitioned from them, or they \
-                 are down; check on another node whether the cluster is still running, then fix \
-                 the network or start the stopped nodes; use `ringhold cluster force-takeover` \
-                 only if a majority is permanently gone",
-                if voters.is_empty() { String::new() } else { format!(" ({})", voters.join(", ")) }
-            ),
+            Self::Undecided { voters } => write_no_quorum(f, voters),
             Self::Undeclared { nodes } => write!(
                 f,
                 "no response from {}, and the cluster will not declare them dead automatically \
@@ -198,4 +191,16 @@ impl fmt::Display for Notice {
             Self::Ended(why) => why.fmt(f),
         }
     }
+}
+
+/// Writes the text of [`Notice::Undecided`].
+fn write_no_quorum(f: &mut fmt::Formatter<'_>, voters: &[String]) -> fmt::Result {
+    write!(
+        f,
+        "cannot reach a quorum of voters{}: this node is partitioned from them, or they \
+         are down; check on another node whether the cluster is still running, then fix \
+         the network or start the stopped nodes; use `ringhold cluster force-takeover` \
+         only if a majority is permanently gone",
+        if voters.is_empty() { String::new() } else { format!(" ({})", voters.join(", ")) }
+    )
 }

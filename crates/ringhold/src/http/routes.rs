@@ -173,7 +173,7 @@ impl State {
         match (self.resolve_namespace(namespace), &parts.method) {
             (None, _) => self.no_such_namespace(),
             (Some((id, _)), &Method::GET | &Method::HEAD) => self.list(id, parts).await,
-            (Some(named), &Method::DELETE) => self.clear(named, parts).await,
+            (Some((id, name)), &Method::DELETE) => self.clear(id, name, parts).await,
             (Some(_), _) => self.not_allowed(long_uri::path(parts)),
         }
     }

@@ -8,14 +8,16 @@ use super::*;
 /// Counts a worker's allocations over its lifetime. Each client sends `first` and then `request`
 /// `times` times, waiting for each reply.
 fn allocations(
-    (protocol, clients): (ListenerProtocol, usize),
-    (first, request): (&str, &str),
+    protocol: ListenerProtocol,
+    clients: usize,
+    first: &str,
+    request: &str,
     times: usize,
 ) -> u64 {
     let settings = Settings::defaults(128 << 20, 1, "test");
     let config = EngineConfig { limit: settings.memory, cores: 1, value_len_max: None };
     let geometry = Geometry::new(&config).expect("the memory settings are valid");
-    let state = state(&settings, (Passwords::default(), geometry), (0, 1));
+    let state = state(&settings, Passwords::default(), geometry, 0, 1);
     let shared = Arc::new(shared(&settings, state.expect("random bytes are available")));
     let bound = bind(&ListenAddress::loopback(0), 1).expect("a port is free");
     let ListenAddress::Tcp(address) = bound.address else { panic!("the address is a TCP address") };
@@ -24,8 +26,7 @@ fn allocations(
     let poll = Poll::new().expect("an event queue is available");
     let mailbox = Arc::new(Mailbox::new(&poll).expect("a waker is available"));
     let listeners = bound.sockets.into_iter().map(|socket| (socket, protocol)).collect();
-    let channels = (Arc::clone(&mailbox), control);
-    let worker = Worker::new(0, poll, listeners, channels, shared)
+    let worker = Worker::new(0, poll, listeners, Arc::clone(&mailbox), control, shared)
         .expect("the worker registers its listeners");
     let clients =
         (0..clients).map(|_| TcpStream::connect(address).expect("the worker is listening"));
@@ -74,8 +75,8 @@ fn worker_does_not_allocate_for_get_or_in_place_set() {
     ] {
         // Test a single client, and many clients that share system calls.
         for clients in [1, 40] {
-            let few = allocations((protocol, clients), (first, request), 1_000 / clients);
-            let many = allocations((protocol, clients), (first, request), 11_000 / clients);
+            let few = allocations(protocol, clients, first, request, 1_000 / clients);
+            let many = allocations(protocol, clients, first, request, 11_000 / clients);
             assert!(few > 0, "the counter sees the worker's allocations");
             // Periodic work allocates a little every second, regardless of the requests.
             assert!(many < few + 1_000, "{few} and {many}: {clients} × {request}");

@@ -20,7 +20,7 @@ use ringhold_types::limits::NODES_MAX;
 use ringhold_types::time::Instant;
 
 use super::connection::{Connection, Dial, READ_LEN, ReadStatus, Stage, outcome_of};
-use super::replication_reader::{DetachedReplication, ReplicationReader};
+use super::replication_reader::{DetachedReplication, Link, ReplicationReader};
 use super::request_reader::{DetachedRequests, RequestReader};
 use super::writer::PeerWriter;
 use crate::random::random_bytes;
@@ -332,9 +332,9 @@ impl Connections {
     pub(crate) fn detach_replication(
         &mut self,
         connection: u64,
-        between: (Member, Member),
+        link: Link,
     ) -> Option<ReplicationReader> {
-        let (reader, detached) = ReplicationReader::new(self.detach(connection)?, between);
+        let (reader, detached) = ReplicationReader::new(self.detach(connection)?, link);
         self.detached.insert(connection, detached);
         Some(reader)
     }

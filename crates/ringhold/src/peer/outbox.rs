@@ -51,8 +51,8 @@ impl Outgoing {
     fn due(&self) -> Vec<Channel> {
         let mut due: Vec<_> = self.messages.channels().collect();
         for (to, _) in &self.requests {
-            if !due.contains(&(*to, Lane::Requests)) {
-                due.push((*to, Lane::Requests));
+            if !due.contains(&Channel::requests(*to)) {
+                due.push(Channel::requests(*to));
             }
         }
         due
@@ -64,17 +64,17 @@ impl Outgoing {
         for channel in taken.messages.channels().filter(&is_kept).collect::<Vec<_>>() {
             self.messages.put_back(channel, &mut taken.messages);
         }
-        let is_kept = |(to, _): &mut (Member, _)| is_kept(&(*to, Lane::Requests));
+        let is_kept = |(to, _): &mut (Member, _)| is_kept(&Channel::requests(*to));
         self.requests.extend(taken.requests.extract_if(.., is_kept));
         taken
     }
 
     /// Takes the frames for one channel.
-    fn take_for(&mut self, (to, lane): Channel) -> Vec<Vec<u8>> {
-        if lane != Lane::Requests {
-            return self.messages.take_for((to, lane));
+    fn take_for(&mut self, channel: Channel) -> Vec<Vec<u8>> {
+        if channel.lane != Lane::Requests {
+            return self.messages.take_for(channel);
         }
-        let of_member = self.requests.extract_if(.., |(member, _)| *member == to);
+        let of_member = self.requests.extract_if(.., |(member, _)| *member == channel.to);
         of_member.map(|(_, frame)| frame).collect()
     }
 
@@ -156,11 +156,11 @@ impl SharedOutbox {
         for event in outbox.events.drain(..) {
             match event {
                 Event::Release { ticket, release } => {
-                    notifications.released.push((ticket, release))
+                    notifications.released.push((ticket, release));
                 }
                 Event::Ready { .. } | Event::Deposed { .. } => notifications.is_ready = true,
                 Event::Invalidated { slot, check } => {
-                    self.outgoing.lock().invalidated.push((slot, check))
+                    self.outgoing.lock().invalidated.push((slot, check));
                 }
             }
         }
@@ -189,14 +189,14 @@ impl SharedOutbox {
             let frames = self.outgoing.lock().take_for(channel);
             let refuse = |frame: Vec<u8>| {
                 let is_reply =
-                    channel.1 == Lane::Requests && forward_frame::ticket_of(&frame).is_none();
+                    channel.lane == Lane::Requests && forward_frame::ticket_of(&frame).is_none();
                 if is_reply { writer.send_reply(frame) } else { writer.send(frame) }.err()
             };
             let refused: Vec<_> = frames.into_iter().filter_map(refuse).collect();
             // The cluster thread learns of a broken connection from its own events.
             drop(writer.flush());
             drop(writer);
-            if channel.1 == Lane::Requests {
+            if channel.lane == Lane::Requests {
                 self.requests_unsent(&refused);
             }
         }
@@ -213,7 +213,7 @@ impl SharedOutbox {
         let channels = self.channels.read();
         // Hold the writer's lock so that no frame moves from the outbox to the writer while
         // counting.
-        let writer = channels.get(&(to, Lane::Requests)).map(|writer| writer.lock());
+        let writer = channels.get(&Channel::requests(to)).map(|writer| writer.lock());
         let outgoing = self.outgoing.lock();
         let of_member = outgoing.requests.iter().filter(|(member, _)| *member == to);
         let here = length.sum(of_member.map(|(_, frame)| forward_frame::long_reply_len(frame)));

@@ -34,6 +34,13 @@ pub(crate) trait PeerReader {
     fn is_gone(&self) -> bool;
 }
 
+/// The sending and receiving members of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Link {
+    pub(crate) from: Member,
+    pub(crate) to: Member,
+}
+
 /// A replication connection that a worker reads.
 #[derive(Debug)]
 pub(crate) struct ReplicationReader {
@@ -124,7 +131,7 @@ impl ReplicationReader {
     /// Creates the reader and the cluster thread's handle for a connection from `from` to `to`.
     pub(crate) fn new(
         mut connection: Connection,
-        (from, to): (Member, Member),
+        Link { from, to }: Link,
     ) -> (Self, DetachedReplication) {
         let has_received = Arc::new(AtomicBool::new(true));
         let writer = Arc::clone(&connection.writer);

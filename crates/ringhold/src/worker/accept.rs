@@ -78,9 +78,14 @@ impl Worker {
             ListenerProtocol::Http => Session::http(),
             ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
                 let (address, local) = stream.addresses();
-                let (descriptor, addresses) = (stream.descriptor(), (address, local));
-                let record =
-                    ClientRecord::with_descriptor(client_id, addresses, now.unix(), descriptor);
+                let descriptor = stream.descriptor();
+                let record = ClientRecord::with_descriptor(
+                    client_id,
+                    address,
+                    local,
+                    now.unix(),
+                    descriptor,
+                );
                 let record = Arc::new(record);
                 self.shared.node.clients.add(Arc::clone(&record));
                 let is_password_required = self.shared.node.passwords.are_required();

@@ -277,7 +277,7 @@ impl Connection {
                     len: self.session.received_len(),
                 }
             });
-        self.request_rate.is_too_slow((now, self.active_at), partial, stall_max)
+        self.request_rate.is_too_slow(now, partial, self.active_at, stall_max)
             || idle_max.is_some_and(|most| idle > most)
     }
 

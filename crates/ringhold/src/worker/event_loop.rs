@@ -150,7 +150,8 @@ impl Worker {
         idx: usize,
         poll: Poll,
         listeners: Vec<(Listener, ListenerProtocol)>,
-        (mailbox, control): (Arc<Mailbox>, ControlPlane),
+        mailbox: Arc<Mailbox>,
+        control: ControlPlane,
         shared: Arc<Shared>,
     ) -> io::Result<Self> {
         let mut clock = Clock::start();
@@ -394,6 +395,11 @@ impl Worker {
             self.paused.insert(idx);
             return;
         }
+        self.read_input(idx, is_paused, now);
+    }
+
+    /// Reads from a connection's socket if it may accept more input, and decodes its input.
+    fn read_input(&mut self, idx: usize, is_paused: bool, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         // Do not read while requests are pending, or a client that sends faster than it is served
         // could make the worker buffer without limit.

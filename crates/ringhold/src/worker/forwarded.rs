@@ -111,7 +111,7 @@ impl Worker {
     /// Third pass for a peer session: sends its reply once it is complete.
     pub(super) fn reply_to_peer(&mut self, number: usize) {
         let (shards, node) = (&self.shared.shards, &self.shared.node);
-        match self.peer_sessions.take_reply((&self.batch, number), (shards, node)) {
+        match self.peer_sessions.take_reply(&self.batch, number, shards, node) {
             Some((to, frame)) if shards.is_me(to) => shards.send_to_self(to, frame),
             Some((to, frame)) => shards.send_request(to, frame),
             None => self.keep_waiting(self.batch.output_of(number).connection),

@@ -45,8 +45,9 @@ impl RequestRate {
     /// arrived.
     pub(crate) fn is_too_slow(
         &mut self,
-        (now, active): (Instant, Instant),
+        now: Instant,
         partial: Option<PartialRequest>,
+        active: Instant,
         timeout: Duration,
     ) -> bool {
         match partial {
@@ -80,27 +81,27 @@ mod tests {
         let at = |secs: u64| Instant(0).after(Duration::from_secs(secs));
         let mut rate = RequestRate::new(at(0));
         let partial = |batches_served, len| Some(PartialRequest { batches_served, len });
-        assert!(!rate.is_too_slow((at(100), at(0)), None, timeout), "no request has started");
-        assert!(!rate.is_too_slow((at(150), at(0)), partial(0, 2), timeout));
+        assert!(!rate.is_too_slow(at(100), None, at(0), timeout), "no request has started");
+        assert!(!rate.is_too_slow(at(150), partial(0, 2), at(0), timeout));
         assert!(
-            rate.is_too_slow((at(161), at(0)), partial(0, 3), timeout),
+            rate.is_too_slow(at(161), partial(0, 3), at(0), timeout),
             "occasional bytes are too slow"
         );
         assert!(
-            !rate.is_too_slow((at(161), at(0)), partial(0, 1024 * 2), timeout),
+            !rate.is_too_slow(at(161), partial(0, 1024 * 2), at(0), timeout),
             "the minimum rate is enough"
         );
         assert!(
-            !rate.is_too_slow((at(500), at(0)), partial(1, 10), timeout),
+            !rate.is_too_slow(at(500), partial(1, 10), at(0), timeout),
             "a new request restarts the deadline"
         );
-        assert!(!rate.is_too_slow((at(560), at(0)), partial(1, 10), timeout));
-        assert!(rate.is_too_slow((at(561), at(0)), partial(1, 10), timeout));
+        assert!(!rate.is_too_slow(at(560), partial(1, 10), at(0), timeout));
+        assert!(rate.is_too_slow(at(561), partial(1, 10), at(0), timeout));
         assert!(
-            !rate.is_too_slow((at(562), at(0)), None, timeout),
+            !rate.is_too_slow(at(562), None, at(0), timeout),
             "the client is waiting for the server"
         );
-        assert!(!rate.is_too_slow((at(600), at(0)), partial(1, 10), timeout));
+        assert!(!rate.is_too_slow(at(600), partial(1, 10), at(0), timeout));
     }
 
     #[test]
@@ -109,14 +110,14 @@ mod tests {
         let at = |secs: u64| Instant(0).after(Duration::from_secs(secs));
         let mut rate = RequestRate::new(at(0));
         let partial = Some(PartialRequest { batches_served: 0, len: 10 });
-        assert!(!rate.is_too_slow((at(100), at(0)), None, timeout));
+        assert!(!rate.is_too_slow(at(100), None, at(0), timeout));
         assert!(
-            !rate.is_too_slow((at(165), at(139)), partial, timeout),
+            !rate.is_too_slow(at(165), partial, at(139), timeout),
             "only 26 seconds have passed"
         );
-        assert!(!rate.is_too_slow((at(199), at(198)), partial, timeout));
+        assert!(!rate.is_too_slow(at(199), partial, at(198), timeout));
         assert!(
-            rate.is_too_slow((at(200), at(198)), partial, timeout),
+            rate.is_too_slow(at(200), partial, at(198), timeout),
             "recent bytes do not restart the deadline"
         );
     }

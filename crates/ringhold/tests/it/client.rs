@@ -650,9 +650,9 @@ fn mock_node_with(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) -
                 let mut first = String::new();
                 drop(lines.read_line(&mut first));
                 if first.contains("/v1/cluster") {
-                    respond(&mut stream, &map)
+                    respond(&mut stream, &map);
                 } else {
-                    then(stream)
+                    then(stream);
                 }
             }
         })

@@ -107,7 +107,7 @@ impl<'a> ResponseWriter<'a> {
     }
 
     pub(super) fn problem(&mut self, refusal: &Refusal) {
-        let body = self.problem_text((refusal.status, refusal.code, refusal.detail));
+        let body = self.problem_text(refusal.status, refusal.code, refusal.detail);
         let mut head = self.head(refusal.status);
         if let Some(allow) = refusal.allow {
             head.field("allow", allow.as_bytes());
@@ -124,9 +124,9 @@ impl<'a> ResponseWriter<'a> {
     }
 
     /// Formats a problem document from a status, a code and a detail message.
-    fn problem_text(&self, description: (u16, &str, &str)) -> String {
+    fn problem_text(&self, status: u16, code: &str, detail: &str) -> String {
         problem(
-            description,
+            (status, code, detail),
             (&self.node.name, self.node.latest_view.idx()),
             self.at.map(|at| at.slot),
         )
@@ -183,7 +183,7 @@ impl<'a> ResponseWriter<'a> {
     /// Writes a 412 response with the entry's current version as its `ETag`.
     pub(super) fn precondition_failed(&mut self, version: Option<Version>) {
         let detail = "the entry does not match the request's precondition";
-        let body = self.problem_text((412, "precondition-failed", detail));
+        let body = self.problem_text(412, "precondition-failed", detail);
         let mut head = self.head(412);
         if let Some(Version(version)) = version {
             head.etag(version);
@@ -229,7 +229,7 @@ impl<'a> ResponseWriter<'a> {
     }
 
     pub(super) fn not_found(&mut self) {
-        let body = self.problem_text((404, "no-such-key", "key not found"));
+        let body = self.problem_text(404, "no-such-key", "key not found");
         let mut head = self.head(404);
         head.field("cache-status", b"ringhold; fwd=miss");
         head.field("content-type", b"application/problem+json");

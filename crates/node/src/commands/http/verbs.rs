@@ -9,8 +9,7 @@ use super::super::entry::{self, EntryError, Target, ValueType};
 use super::super::ops::{self, Increment, NotAdded};
 use super::super::ranges::{Segment, rewrite};
 use super::response::{ResponseWriter, to_u64};
-use super::{preconditions_hold, ttl_options_of};
-use crate::args::LargeArg;
+use super::{Body, preconditions_hold, ttl_options_of};
 use crate::shard::Key;
 use crate::shard::access::{Access, ShardLocks};
 
@@ -90,7 +89,7 @@ pub(super) fn touch<C: ShardLocks>(
 pub(super) fn concatenate<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
-    (body, large): (&[u8], Option<&mut LargeArg>),
+    Body { bytes, large }: Body<'_>,
     access: &mut Access<'_, C>,
     now: Now,
     response: &mut ResponseWriter<'_>,
@@ -98,7 +97,7 @@ pub(super) fn concatenate<C: ShardLocks>(
     let default_ttl = response.node.namespaces.default_ttl(key.namespace);
     let mut before = None;
     let outcome =
-        Segment::from_request(body, large.as_deref()).map_err(EntryError::from).and_then(|new| {
+        Segment::from_request(bytes, large.as_deref()).map_err(EntryError::from).and_then(|new| {
             let parts = |len, version| {
                 before = version;
                 let mut parts = vec![Segment::Old(0, len), new];
@@ -108,11 +107,11 @@ pub(super) fn concatenate<C: ShardLocks>(
                 preconditions_hold(request, version).then_some(parts)
             };
             let received = large.map(|large| &mut large.writer);
-            rewrite(access, key, now, default_ttl, (received, parts))
+            rewrite(access, key, now, default_ttl, received, parts)
         });
     match outcome {
         Ok(Outcome::Put { version: Version(version), .. }) => {
-            response.head(204).etag(version).end()
+            response.head(204).etag(version).end();
         }
         Ok(_) => response.precondition_failed(before),
         Err(EntryError::Store(UpdateError::TooLarge { .. })) => response.simple_problem(

@@ -30,6 +30,14 @@ const WAITING_MAX: usize = 4096;
 /// Maximum number of read-index rounds waiting for a quorum.
 const ROUNDS_MAX: usize = 64;
 
+/// A member's heartbeat to the metadata leader.
+pub(super) struct MetaBeat {
+    pub(super) id: u64,
+    pub(super) suspicions: Suspicions,
+    /// The index of the sender's map.
+    pub(super) map_idx: MapIdx,
+}
+
 /// State that exists only on the metadata leader.
 #[derive(Debug)]
 pub(super) struct LeaderState {
@@ -200,8 +208,8 @@ impl Controller {
     pub(super) fn on_meta_beat(
         &mut self,
         now: Instant,
-        (member, id): (Member, u64),
-        (suspicions, have): (Suspicions, MapIdx),
+        member: Member,
+        MetaBeat { id, suspicions, map_idx }: MetaBeat,
         out: &mut Vec<Output>,
     ) {
         let Some(leading) = &mut self.leading else {
@@ -222,7 +230,7 @@ impl Controller {
         }
         self.handle_lead_outputs(now, lead_out, out);
         if Some(member) != self.me {
-            self.send_map(Destination::Member(member), have, out);
+            self.send_map(Destination::Member(member), map_idx, out);
         }
     }
 
@@ -244,7 +252,8 @@ impl Controller {
         &mut self,
         now: Instant,
         from: Sender,
-        (command, accused): (Command, Option<Member>),
+        command: Command,
+        accused: Option<Member>,
         out: &mut Vec<Output>,
     ) {
         if self.leading.is_none() {
@@ -253,7 +262,7 @@ impl Controller {
         match (&command, from) {
             (Command::Register { .. }, _) => self.on_claim(now, from, command, out),
             (_, Sender::Unregistered(_) | Sender::Voter(_)) => {
-                out.push(Output::ProtocolViolation { from })
+                out.push(Output::ProtocolViolation { from });
             }
             (_, Sender::Member(member)) if command.by().is_some_and(|by| by != member) => {
                 out.push(Output::ProtocolViolation { from });

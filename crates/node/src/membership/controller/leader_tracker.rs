@@ -17,6 +17,15 @@ const META_SENT_MAX: usize = 64;
 /// leader.
 pub(super) const LEADER_TIMEOUT: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
 
+/// The metadata leader's reply to a heartbeat.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MetaAck {
+    /// The ID of the heartbeat.
+    pub(super) id: u64,
+    pub(super) term: u64,
+    pub(super) is_voter: bool,
+}
+
 impl Controller {
     /// Sends a heartbeat to the metadata leader when one is due, and looks for the leader if it is
     /// unknown or unresponsive.
@@ -51,7 +60,7 @@ impl Controller {
         }
     }
 
-    pub(super) fn on_meta_ack(&mut self, from: Member, (id, term): (u64, u64), is_voter: bool) {
+    pub(super) fn on_meta_ack(&mut self, from: Member, MetaAck { id, term, is_voter }: MetaAck) {
         let Some(&(_, sent_at)) = self.meta_sent.iter().find(|(known, _)| *known == id) else {
             return;
         };

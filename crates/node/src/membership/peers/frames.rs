@@ -20,10 +20,25 @@ const MESSAGE_LEN_TYPICAL: usize = 64;
 const SHARED_LEN_MAX: usize = 64 << 10;
 
 /// A destination member and the lane to use.
-pub type Channel = (Member, Lane);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Channel {
+    /// The destination.
+    pub to: Member,
+    /// The lane.
+    pub lane: Lane,
+}
+
+impl Channel {
+    /// Returns the channel for forwarded requests and replies to `to`.
+    #[must_use]
+    pub const fn requests(to: Member) -> Self {
+        Self { to, lane: Lane::Requests }
+    }
+}
 
 fn channel_of(to: Member, message: &Message) -> Channel {
-    (to, if message.body.is_transfer() { Lane::Transfers } else { Lane::Data })
+    let lane = if message.body.is_transfer() { Lane::Transfers } else { Lane::Data };
+    Channel { to, lane }
 }
 
 /// Outgoing replication messages, packed into as few frames as possible. A map change or a burst of
@@ -58,7 +73,7 @@ impl Frames {
         let to = channel_of(to, message);
         // Transfer frames always fill up and overflow. Allocate enough to avoid a copy when they
         // do.
-        let len = if to.1 == Lane::Transfers {
+        let len = if to.lane == Lane::Transfers {
             FRAME_LEN_MAX + FRAME_LEN_TYPICAL
         } else {
             FRAME_LEN_TYPICAL
@@ -191,7 +206,7 @@ mod tests {
             frames.push(member(1 + u32::from(number % 3 == 0)), &part(number, len));
         }
         let (mut next, mut longest) = ([1, 0], 0);
-        for ((to, lane), frame) in frames.into_frames() {
+        for (Channel { to, lane }, frame) in frames.into_frames() {
             assert_eq!(lane, Lane::Transfers);
             let mut reader = Reader::new(&frame);
             let mut count = 0;

@@ -30,7 +30,7 @@ use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
 use super::hello::Lane;
-use super::{Accepted, PeerOutput, Peers, QUEUE_LEN_MAX, Target, on_frame};
+use super::{Accepted, Channel, PeerOutput, Peers, QUEUE_LEN_MAX, Target, on_frame};
 use crate::forward_frame::ticket_of;
 use crate::membership::controller::Sender;
 
@@ -47,6 +47,14 @@ const RETRANSMIT_AFTER: Duration = HEARTBEAT_PERIOD.saturating_mul(4);
 /// Tick delay above which missing traffic is not held against peers, since their frames may still
 /// be unread in the sockets.
 const TICK_DELAY_MAX: Duration = DETECT.checked_div(4).expect("the divisor is not zero");
+
+/// The destination of a relayed frame, and its position among the relayed requests.
+#[derive(Clone, Copy)]
+struct Envelope {
+    to: Member,
+    lane: Lane,
+    sequence: Sequence,
+}
 
 /// State of the direct link from a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -294,7 +302,8 @@ impl Peers {
     pub(crate) fn set_contacts(
         &mut self,
         now: Instant,
-        (members, map): (&BTreeSet<Member>, &Map),
+        members: &BTreeSet<Member>,
+        map: &Map,
         out: &mut Vec<PeerOutput>,
     ) {
         let contacts = &mut self.contacts.members;
@@ -325,7 +334,7 @@ impl Peers {
     pub(super) fn send_to_member(
         &mut self,
         now: Instant,
-        (to, lane): (Member, Lane),
+        Channel { to, lane }: Channel,
         map: &Map,
         frame: Vec<u8>,
         out: &mut Vec<PeerOutput>,
@@ -342,7 +351,8 @@ impl Peers {
                 Ok(())
             }
             Some(contact) if contact.is_relayed => {
-                self.send_via_relay(now, (to, lane, Sequence::default()), &frame, map, out);
+                let envelope = Envelope { to, lane, sequence: Sequence::default() };
+                self.send_via_relay(now, envelope, &frame, map, out);
                 Ok(())
             }
             Some(_) | None => self.send(now, Target::Member(to, lane), map, frame, out),
@@ -359,14 +369,15 @@ impl Peers {
         out: &mut Vec<PeerOutput>,
     ) {
         if self.contacts.members.get(&to).is_some_and(Contact::is_link_in_doubt) {
-            self.send_via_relay(now, (to, Lane::Control, Sequence::default()), frame, map, out);
+            let envelope = Envelope { to, lane: Lane::Control, sequence: Sequence::default() };
+            self.send_via_relay(now, envelope, frame, map, out);
         }
     }
 
     fn send_via_relay(
         &mut self,
         now: Instant,
-        (to, lane, sequence): (Member, Lane, Sequence),
+        Envelope { to, lane, sequence }: Envelope,
         frame: &[u8],
         map: &Map,
         out: &mut Vec<PeerOutput>,
@@ -420,7 +431,8 @@ impl Peers {
         }
         let before = contact.sent.back().map_or(0, |(number, _)| *number);
         let sequence = Sequence { number, before };
-        self.send_via_relay(now, (to, Lane::Requests, sequence), &frame, map, out);
+        let envelope = Envelope { to, lane: Lane::Requests, sequence };
+        self.send_via_relay(now, envelope, &frame, map, out);
         if let Some(contact) = self.contacts.members.get_mut(&to) {
             contact.sent.push_back((number, frame));
         }
@@ -438,7 +450,8 @@ impl Peers {
         let mut before = 0;
         for (number, frame) in &sent {
             let sequence = Sequence { number: *number, before };
-            self.send_via_relay(now, (to, Lane::Requests, sequence), frame, map, out);
+            let envelope = Envelope { to, lane: Lane::Requests, sequence };
+            self.send_via_relay(now, envelope, frame, map, out);
             before = *number;
         }
         if let Some(contact) = self.contacts.members.get_mut(&to) {
@@ -476,13 +489,9 @@ impl Peers {
             let arrived = self.contacts.arrived.get(&member).copied().unwrap_or(0);
             let contact = self.contacts.members.get(&member);
             if contact.is_some_and(|contact| contact.last_sent != (arrived, contact.link_state)) {
-                self.send_via_relay(
-                    now,
-                    (member, Lane::Control, Sequence::default()),
-                    &[],
-                    map,
-                    out,
-                );
+                let envelope =
+                    Envelope { to: member, lane: Lane::Control, sequence: Sequence::default() };
+                self.send_via_relay(now, envelope, &[], map, out);
             }
         }
     }
@@ -548,7 +557,8 @@ impl Peers {
     pub(crate) fn relay(
         &mut self,
         now: Instant,
-        (to, frame): (Member, Vec<u8>),
+        to: Member,
+        frame: Vec<u8>,
         map: &Map,
         out: &mut Vec<PeerOutput>,
     ) {
@@ -595,6 +605,6 @@ impl Peers {
             return Ok(());
         }
         let rest = reader.take(reader.len())?;
-        on_frame(Accepted { from: Sender::Member(from), lane }, (rest, &mut self.buffer), out)
+        on_frame(Accepted { from: Sender::Member(from), lane }, rest, &mut self.buffer, out)
     }
 }

@@ -36,12 +36,12 @@ fn two_nodes() -> Map {
 #[test]
 fn reconnect_uses_the_new_address_of_a_moved_member() {
     let mut map = two_nodes();
-    let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
+    let mut peers = Peers::new(1, RaftId(1), Vec::new(), 1 << 32);
     peers.set_map(Some(FIRST_MEMBER), &map, &mut Vec::new());
     let next = Member { node: NodeId(2), incarnation: Incarnation(2) };
     let attempt_connect = |peers: &mut Peers, now, map: &Map| {
         let mut out = Vec::new();
-        peers.send_control(now, (Destination::Member(next), &Control::LeaderQuery), map, &mut out);
+        peers.send_control(now, Destination::Member(next), &Control::LeaderQuery, map, &mut out);
         out.into_iter().find_map(|it| {
             let PeerOutput::Connect { connection, address } = it else { return None };
             Some((connection, address.to_string()))
@@ -61,12 +61,12 @@ fn reconnect_uses_the_new_address_of_a_moved_member() {
 fn frames_queued_on_the_request_lane_are_all_sent() {
     let map = two_nodes();
     let other = map.members().last().expect("the node is registered");
-    let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
+    let mut peers = Peers::new(1, RaftId(1), Vec::new(), 1 << 32);
     let (mut out, now) = (Vec::new(), Instant(1));
     peers.set_map(Some(FIRST_MEMBER), &map, &mut out);
     let count = 5 * QUEUE_MAX;
     for number in 0..count {
-        peers.send_request(now, (other, number.to_le_bytes().to_vec()), &map, &mut out);
+        peers.send_request(now, other, number.to_le_bytes().to_vec(), &map, &mut out);
     }
     let [PeerOutput::Connect { connection, .. }] = out[..] else {
         panic!("expected one connection attempt: {out:?}")
@@ -84,7 +84,7 @@ fn frames_queued_on_the_request_lane_are_all_sent() {
 
 #[test]
 fn disconnect_closes_only_the_offenders_connections() {
-    let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
+    let mut peers = Peers::new(1, RaftId(1), Vec::new(), 1 << 32);
     let now = Instant(1);
     for (connection, node) in [(1, 2), (2, 3), (3, 2)] {
         let from = Some(Member { node: NodeId(node), incarnation: Incarnation(1) });

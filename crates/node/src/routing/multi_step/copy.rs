@@ -56,7 +56,8 @@ enum State {
 }
 
 pub(super) fn begin(
-    (id, args): (CommandId, Args<'_>),
+    id: CommandId,
+    args: Args<'_>,
     namespace: NamespaceId,
     seed: HashSeed,
 ) -> Result<(MultiStepCommand, Next), Failure> {

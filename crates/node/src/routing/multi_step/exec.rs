@@ -80,7 +80,7 @@ pub(super) fn begin(
     let home = shares.first().map_or(Slot::MIN, |share| share.slot);
     let (mut commands, mut share_idxs) = (Vec::new(), Vec::new());
     for (id, args) in queue.iter() {
-        let (parts, rule) = split((id, args), home, placement)?;
+        let (parts, rule) = split(id, args, home, placement)?;
         commands.push((rule, parts.len()));
         for (route, bytes) in parts {
             let Route::Slot(slot) = route else { unreachable!("keyed commands go to a slot") };
@@ -107,7 +107,8 @@ fn share_idx_of(slot: Slot, shares: &mut Vec<Share<'_>>, placement: Placement<'_
 
 /// Splits a queued command by slot. A command that any member can execute goes to `home`.
 fn split(
-    (id, args): (CommandId, Args<'_>),
+    id: CommandId,
+    args: Args<'_>,
     home: Slot,
     placement: Placement<'_>,
 ) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
@@ -124,7 +125,7 @@ fn split(
     };
     match slot {
         Some(slot) => Ok((vec![(Route::Slot(slot), split::encode_command(args))], Merge::One)),
-        None => split::split(id, args, (placement.seed, &[])),
+        None => split::split(id, args, placement.seed, &[]),
     }
 }
 

@@ -53,7 +53,7 @@ impl World {
 
     /// Polls the node and applies the reply immediately.
     fn ask(&mut self) -> Invalidations {
-        let invalidations = self.polls.poll((&self.shards, ClusterId(1)), self.since, self.now);
+        let invalidations = self.polls.poll(&self.shards, ClusterId(1), self.since, self.now);
         self.since = Some(invalidations.next);
         self.freshness.apply_invalidations(self.now.instant, &invalidations);
         invalidations
@@ -196,7 +196,7 @@ fn interleaved_pollers_both_see_each_change() {
     let mut since = [None; 2];
     for round in 0..20 {
         for since in &mut since {
-            let invalidations = world.polls.poll((&world.shards, ClusterId(1)), *since, world.now);
+            let invalidations = world.polls.poll(&world.shards, ClusterId(1), *since, world.now);
             assert_eq!(invalidations.is_gap, round == 0);
             assert_eq!(invalidations.changed.is_empty(), round == 1, "{round}");
             *since = Some(invalidations.next);

@@ -70,7 +70,7 @@ impl ShardState {
     /// Handles a message that needs memory to be freed first, or that requests evictions.
     pub(super) fn receive_with_eviction(&mut self, now: Now, from: Member, message: &Message) {
         if let Body::Room { entries } = &message.body {
-            return self.evict_nominated(now, (message.slot, from), entries);
+            return self.evict_nominated(now, message.slot, from, entries);
         }
         self.free_memory_for_replicas(now, message);
         self.with_replication(now, |replicas, store, out| {
@@ -139,12 +139,7 @@ impl ShardState {
     }
 
     /// Evicts the entries of `slot` that the replica `from` nominated, unless they are in use.
-    fn evict_nominated(
-        &mut self,
-        now: Now,
-        (slot, from): (Slot, Member),
-        nominated: &[EntryVersion],
-    ) {
+    fn evict_nominated(&mut self, now: Now, slot: Slot, from: Member, nominated: &[EntryVersion]) {
         let Some(replication) = self.replication() else { return };
         let config = replication.replicas.view().map.slot(slot);
         let is_replica = config.isr.contains(&from) || config.transfer_id_of(from).is_some();

@@ -105,7 +105,7 @@ impl ReplicaStore<'_, '_> {
             Effect::Lease { namespace, hash, grant } => {
                 // If there is no capacity, the lease counts as ended after a failover to this
                 // member, and its holder requests a new one.
-                self.log.leases.insert((namespace, KeyHash { slot, hash }), grant);
+                self.log.leases.insert(namespace, KeyHash { slot, hash }, grant);
                 return true;
             }
         };
@@ -239,11 +239,12 @@ impl SlotStore for ReplicaStore<'_, '_> {
         let from = if namespace == first { from } else { 0 };
         // Batch the entries because there can be millions, but keep the parts small because the
         // receiver needs memory for a whole part at once.
-        let all = (namespace, self.shard.slot_stats(namespace, slot).entries);
+        let entries = self.shard.slot_stats(namespace, slot).entries;
         let mut part = None;
         let next = self.shard.scan(namespace, slot, from, SCAN_STEP_LEN, clock, |entry| {
-            let writer =
-                part.get_or_insert_with(|| Writer::for_transfer_part(clock, all, 2 * PART_LEN));
+            let writer = part.get_or_insert_with(|| {
+                Writer::for_transfer_part(clock, namespace, entries, 2 * PART_LEN)
+            });
             writer.entry(namespace, &entry, self.content_types);
             if let Some(writer) = part.take_if(|writer| writer.len() >= PART_LEN) {
                 emit(writer.finish());

@@ -364,7 +364,7 @@ fn backup_with_caught_up_clock_applies_no_offset() {
     for own in (0..=2000).step_by(100) {
         let clock_us = ms(100 + own - own / 20).unix_micros;
         to.with_replication(ms(own), |_, store, _| {
-            store.observe(slot, Stamp { clock_us, version: 0 })
+            store.observe(slot, Stamp { clock_us, version: 0 });
         });
     }
     to.with_replication(ms(2000), |_, store, _| store.set_role(slot, StoreRole::Primary));
@@ -431,7 +431,7 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
 
 /// Delivers the pending messages of the first node to the second, and then those of the second to
 /// the first.
-fn exchange(now: Now, first: &mut ShardState, (second, other): (&mut ShardState, Member)) {
+fn exchange(now: Now, first: &mut ShardState, second: &mut ShardState, other: Member) {
     for (to, message) in mem::take(first.outbox().expect("replication is enabled")).messages {
         assert_eq!(to, other);
         second.receive(now, FIRST_MEMBER, [(&message, &Probe::NONE)].into_iter());
@@ -457,7 +457,7 @@ fn pair() -> (ShardState, ShardState, Member) {
         let now = later(Duration::from_millis(10) * tick);
         first.tick_replication(now);
         first.transfer(now, &mut (1 << 20));
-        exchange(now, &mut first, (&mut second, newcomer));
+        exchange(now, &mut first, &mut second, newcomer);
     }
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
     let add =
@@ -500,7 +500,7 @@ fn reply_waits_according_to_the_ack_mode() {
     assert_eq!(of_relaxed, None, "relaxed mode does not wait for the commit");
     write(&mut first, later(Duration::from_millis(3011)));
     assert!(gates(&first)[1].is_some(), "relaxed mode may lose at most 10 ms of writes");
-    exchange(now, &mut first, (&mut second, other));
+    exchange(now, &mut first, &mut second, other);
     assert_eq!(gates(&first), [None; 3], "the write is committed");
     // The primary holds no read lease.
     let may_read = [strict, relaxed, confirm].map(|namespace| first.may_read(slot, namespace, now));
@@ -516,7 +516,7 @@ fn reply_waits_according_to_the_ack_mode() {
         |first: &ShardState| first.replicas().expect("replication is enabled").commit(slot);
     assert!(replicas(&first) < confirmed);
     first.flush(now);
-    exchange(now, &mut first, (&mut second, other));
+    exchange(now, &mut first, &mut second, other);
     assert_eq!(replicas(&first), confirmed);
     first.replicas().expect("replication is enabled").check_invariants();
 }
@@ -565,7 +565,7 @@ fn standalone_data_is_kept_and_synced_to_a_new_member() {
         leases.hold(newcomer, now.instant.after(Duration::from_secs(1)));
         first.tick_replication(now);
         first.transfer(now, &mut (1 << 20));
-        exchange(now, &mut first, (&mut second, newcomer));
+        exchange(now, &mut first, &mut second, newcomer);
         first.propose(now, Additions::Proposed, &mut proposals);
     }
     let there: usize = proposals.values().map(SlotSet::len).sum();
@@ -589,7 +589,7 @@ fn miss_waits_until_the_removal_is_replicated() {
     let decision = put(b"v", Deadlines { hard, soft: None }, ContentType::NONE);
     first.update(key(0, b"k"), at, |_| decision).expect("enough memory is free");
     first.flush(at);
-    exchange(at, &mut first, (&mut second, other));
+    exchange(at, &mut first, &mut second, other);
     let gate = |first: &ShardState| first.gate(slot, Some(NamespaceId(0)), &[key(0, b"k")]);
     assert_eq!(gate(&first), None);
     let after = later(Duration::from_secs(4));
@@ -597,7 +597,7 @@ fn miss_waits_until_the_removal_is_replicated() {
     assert!(value_of(first.peek(key(0, b"k"), after)).is_none());
     assert!(gate(&first).is_some(), "the next primary may still have the entry");
     first.flush(after);
-    exchange(after, &mut first, (&mut second, other));
+    exchange(after, &mut first, &mut second, other);
     assert_eq!(gate(&first), None);
 }
 
@@ -619,7 +619,7 @@ fn promotion_invalidates_the_slot_in_near_caches() {
     let (mut shard, _) = shard();
     let poll = |shard: &mut ShardState, number: u64| {
         let mut invalidations = Invalidations::default();
-        shard.collect_invalidations((number - 1, number), START, &mut invalidations);
+        shard.collect_invalidations(number, START, number - 1, &mut invalidations);
         invalidations
     };
     assert!(poll(&mut shard, 1).is_gap);

@@ -34,6 +34,13 @@ const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nothing is sent to it.
 const ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
 
+/// This node's peer address and the cluster secret, with which it queries other nodes.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalPeer<'a> {
+    pub(crate) address: SocketAddr,
+    pub(crate) secret: &'a Secret,
+}
+
 /// An existing cluster that discovery found.
 #[derive(Debug)]
 pub(crate) struct FoundCluster {
@@ -72,19 +79,19 @@ impl fmt::Display for Unreachable {
 }
 
 /// Requests the map from the nodes at `join`, authenticating with `secret` and retrying until
-/// `deadline`. `own` is this node's peer address, which is skipped.
+/// `deadline`. This node's own peer address is skipped.
 ///
 /// # Errors
 ///
 /// [`Unreachable`] if no node returned the map.
 pub(crate) fn find(
     join: &[String],
-    (own, secret): (SocketAddr, &Secret),
+    local: LocalPeer<'_>,
     deadline: Instant,
 ) -> Result<FoundCluster, Unreachable> {
     let mut clock = Clock::start();
     loop {
-        let round = QueryRound::query(join, (own, secret));
+        let round = QueryRound::query(join, local);
         if let Some(map) = round.map {
             return Ok(FoundCluster { map, seeds: round.seeds });
         }
@@ -105,12 +112,12 @@ pub(crate) fn find(
 /// [`Unreachable`] if a peer stayed unresponsive until `deadline`.
 pub(crate) fn find_unless_gone(
     others: &[String],
-    (own, secret): (SocketAddr, &Secret),
+    local: LocalPeer<'_>,
     deadline: Instant,
 ) -> Result<Option<FoundCluster>, Unreachable> {
     let mut clock = Clock::start();
     loop {
-        let round = QueryRound::query(others, (own, secret));
+        let round = QueryRound::query(others, local);
         if let Some(map) = round.map {
             return Ok(Some(FoundCluster { map, seeds: round.seeds }));
         }
@@ -137,7 +144,7 @@ pub(crate) fn find_unless_gone(
 /// [`Unreachable`] if another node should bootstrap but has not done so by `deadline`.
 pub(crate) fn find_or_bootstrap(
     join: &[String],
-    (own, secret): (SocketAddr, &Secret),
+    local: LocalPeer<'_>,
     responder: &StartupResponder,
     deadline: Instant,
 ) -> Result<Option<FoundCluster>, Unreachable> {
@@ -145,7 +152,7 @@ pub(crate) fn find_or_bootstrap(
     let wait_until = clock.now().instant.after(UNRESPONSIVE_TIMEOUT);
     let mut is_candidate = false;
     loop {
-        let mut round = QueryRound::query(join, (own, secret));
+        let mut round = QueryRound::query(join, local);
         if let Some(map) = round.map {
             return Ok(Some(FoundCluster { map, seeds: round.seeds }));
         }
@@ -181,7 +188,8 @@ struct QueryRound {
 }
 
 impl QueryRound {
-    fn query(join: &[String], (own, secret): (SocketAddr, &Secret)) -> Self {
+    fn query(join: &[String], local: LocalPeer<'_>) -> Self {
+        let LocalPeer { address: own, secret } = local;
         let mut round = Self::default();
         for name in join {
             let addresses: Vec<SocketAddr> = match name.to_socket_addrs() {

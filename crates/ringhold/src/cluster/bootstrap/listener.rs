@@ -103,10 +103,7 @@ struct ResponderState {
 
 impl StartupResponder {
     /// Starts answering on `listener`. See [`Control::Starting`] for `rank`.
-    pub(crate) fn start(
-        listener: &TcpListener,
-        (secret, rank): (&Secret, u128),
-    ) -> io::Result<Self> {
+    pub(crate) fn start(listener: &TcpListener, secret: &Secret, rank: u128) -> io::Result<Self> {
         let mut bootstrap_listener = BootstrapListener::open(listener, secret)?;
         let state = Arc::<ResponderState>::default();
         let thread_state = Arc::clone(&state);

@@ -30,7 +30,8 @@ const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Fails if the event queue cannot be created or polled.
 pub(crate) fn await_recall(
     listener: &TcpListener,
-    (name, secret): (&str, &Secret),
+    name: &str,
+    secret: &Secret,
 ) -> io::Result<Option<Recall>> {
     let mut bootstrap_listener = BootstrapListener::open(listener, secret)?;
     let mut clock = Clock::start();

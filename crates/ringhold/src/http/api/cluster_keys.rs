@@ -27,7 +27,7 @@ impl State {
         params: &KeysQuery,
     ) -> Option<(Vec<Vec<u8>>, Option<ScanPosition>)> {
         let from = ScanPosition::of_cursor(params.cursor)?;
-        let found = self.scan(namespace, (from, &params.prefix), params.limit).await?;
+        let found = self.scan(namespace, from, &params.prefix, params.limit).await?;
         let (mut keys, mut next) = found;
         let seed = self.shared.node.hash_seed;
         keys.sort_by_cached_key(|key| ScanPosition::of_key(key, seed));
@@ -50,7 +50,8 @@ impl State {
     async fn scan(
         &self,
         namespace: NamespaceId,
-        (from, prefix): (ScanPosition, &[u8]),
+        from: ScanPosition,
+        prefix: &[u8],
         count: u64,
     ) -> Option<(Vec<Vec<u8>>, Option<ScanPosition>)> {
         let (cursor, count) = (from.cursor().to_string(), count.to_string());
@@ -81,11 +82,12 @@ impl State {
     pub(crate) async fn clear_cluster_keys(
         self: Arc<Self>,
         operation: Arc<Operation>,
-        (namespace, prefix): (NamespaceId, Vec<u8>),
+        namespace: NamespaceId,
+        prefix: Vec<u8>,
     ) {
         let mut place = Some(ScanPosition::START);
         while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
-            let page = self.scan(namespace, (from, &prefix), STEP_KEYS).await;
+            let page = self.scan(namespace, from, &prefix, STEP_KEYS).await;
             let Some((keys, next)) = page else {
                 // Some slots are temporarily unavailable: retry.
                 tokio::task::yield_now().await;

@@ -23,8 +23,9 @@ impl State {
             },
         };
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        let here = (&self.shared.shards, view.map.cluster);
-        let invalidations = self.invalidation_polls.poll(here, since, self.local.now());
+        let now = self.local.now();
+        let invalidations =
+            self.invalidation_polls.poll(&self.shared.shards, view.map.cluster, since, now);
         let mut body = ResponseBody::default();
         body.push(invalidations.to_bytes());
         let mut reply = Reply::new(body);

@@ -164,7 +164,8 @@ impl State {
     /// requests are served meanwhile.
     pub(crate) async fn clear(
         self: &Arc<Self>,
-        namespace: (NamespaceId, String),
+        id: NamespaceId,
+        name: String,
         parts: &Parts,
     ) -> Reply {
         let query = long_uri::query(parts);
@@ -174,7 +175,6 @@ impl State {
         let Some(params) = params else {
             return self.problem(400, "nothing-named", "specify prefix=… or all=true");
         };
-        let (id, name) = namespace;
         let subject = Subject::Keys { namespace: name, prefix: params.prefix.clone() };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
             return self.problem(
@@ -184,13 +184,20 @@ impl State {
             );
         };
         let task = if self.shared.shards.is_routed() {
-            tokio::spawn(
-                Arc::clone(self).clear_cluster_keys(Arc::clone(&operation), (id, params.prefix)),
-            )
+            tokio::spawn(Arc::clone(self).clear_cluster_keys(
+                Arc::clone(&operation),
+                id,
+                params.prefix,
+            ))
         } else {
             let shared = Arc::clone(&self.shared);
-            let keys = (id, params.prefix);
-            tokio::spawn(clear_in_steps(shared, Arc::clone(&operation), keys, self.clock()))
+            tokio::spawn(clear_in_steps(
+                shared,
+                Arc::clone(&operation),
+                id,
+                params.prefix,
+                self.clock(),
+            ))
         };
         let is_async =
             parts.headers.get_all("prefer").iter().any(|preference| {
@@ -231,7 +238,8 @@ fn requested_wait(parts: &Parts) -> Option<Duration> {
 async fn clear_in_steps(
     shared: Arc<Shared>,
     operation: Arc<Operation>,
-    (namespace, prefix): (NamespaceId, Vec<u8>),
+    namespace: NamespaceId,
+    prefix: Vec<u8>,
     mut clock: Clock,
 ) {
     let mut place = Some(ScanPosition::START);
@@ -239,7 +247,7 @@ async fn clear_in_steps(
         let (next, deleted) = if prefix.is_empty() {
             clear_slots(&shared, namespace, from, &mut clock)
         } else {
-            delete_prefix_step(&shared, (namespace, &prefix), from, &mut clock)
+            delete_prefix_step(&shared, namespace, &prefix, from, &mut clock)
         };
         operation.deleted.fetch_add(deleted, Relaxed);
         operation.slots_done.store(next.map_or(SLOTS, |next| next.slot.number()), Relaxed);
@@ -278,7 +286,8 @@ fn clear_slots(
 /// of entries deleted.
 fn delete_prefix_step(
     shared: &Shared,
-    (namespace, prefix): (NamespaceId, &[u8]),
+    namespace: NamespaceId,
+    prefix: &[u8],
     from: ScanPosition,
     clock: &mut Clock,
 ) -> (Option<ScanPosition>, u64) {

@@ -78,7 +78,8 @@ impl State {
         if is_by_key {
             return self.hot_keys(parts).await;
         }
-        let Some(count) = parse_count(parts, "slots", (SLOTS_DEFAULT, usize::from(SLOTS))) else {
+        let param = CountParam { name: "slots", default: SLOTS_DEFAULT, max: usize::from(SLOTS) };
+        let Some(count) = parse_count(parts, param) else {
             return self.problem(
                 400,
                 "bad-parameter",
@@ -92,14 +93,15 @@ impl State {
         if texts.is_empty() {
             // Some node did not reply: fall back to this node's own load.
             let access = Access::each(&self.shared.shards);
-            texts.push(load_text(&access, (&self.shared.node, self.now()), count));
+            texts.push(load_text(&access, &self.shared.node, self.now(), count));
         }
         json_reply(&self.load_json(&texts))
     }
 
     /// Returns the hottest keys of the whole cluster.
     async fn hot_keys(&self, parts: &Parts) -> Reply {
-        let Some(count) = parse_count(parts, "limit", (KEYS_DEFAULT, KEYS_MAX)) else {
+        let param = CountParam { name: "limit", default: KEYS_DEFAULT, max: KEYS_MAX };
+        let Some(count) = parse_count(parts, param) else {
             return self.problem(
                 400,
                 "bad-parameter",
@@ -127,13 +129,17 @@ impl State {
         let named = |row: HotKey| {
             let name = namespaces.iter().find(|namespace| namespace.id == row.namespace);
             let name = name.map_or_else(String::new, |namespace| namespace.name.to_string());
-            ((name, row.key.into_vec()), [row.rate, row.error])
+            (QualifiedKey { namespace: name, key: row.key.into_vec() }, [row.rate, row.error])
         };
         let rows = node.load.hot_keys(self.now().instant, KEYS_MAX);
         rows.map(|rows| rows.into_iter().map(named).collect())
     }
 
-    fn key_json(&self, (namespace, key): &QualifiedKey, [rate, error]: [f64; 2]) -> Value {
+    fn key_json(
+        &self,
+        QualifiedKey { namespace, key }: &QualifiedKey,
+        [rate, error]: [f64; 2],
+    ) -> Value {
         let view = self.shared.status.view();
         let primary = view.as_ref().and_then(|view| view.map.slot(Slot::of_key(key)).primary);
         let record = view.as_ref().and_then(|view| view.map.node(primary?.node));
@@ -191,9 +197,17 @@ impl State {
     }
 }
 
+/// A query parameter that specifies a count.
+#[derive(Clone, Copy)]
+struct CountParam {
+    name: &'static str,
+    default: usize,
+    max: usize,
+}
+
 /// Parses the query `name=COUNT`. Returns `default` for an empty query, and `None` for any other
 /// query or a count above `max`.
-fn parse_count(parts: &Parts, name: &str, (default, max): (usize, usize)) -> Option<usize> {
+fn parse_count(parts: &Parts, CountParam { name, default, max }: CountParam) -> Option<usize> {
     let query = long_uri::query(parts);
     if query.is_empty() {
         return Some(default);
@@ -203,7 +217,12 @@ fn parse_count(parts: &Parts, name: &str, (default, max): (usize, usize)) -> Opt
 }
 
 /// A namespace name and a key.
-type QualifiedKey = (String, Vec<u8>);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct QualifiedKey {
+    namespace: String,
+    key: Vec<u8>,
+}
+
 /// For each key, its rate in requests or bytes per second, and the maximum amount by which that
 /// rate is underestimated.
 type KeyRates = BTreeMap<QualifiedKey, [f64; 2]>;
@@ -214,7 +233,7 @@ fn merge_hot_keys(report: &[Vec<u8>]) -> [KeyRates; 2] {
     let mut keys = [KeyRates::new(), KeyRates::new()];
     for row in report.chunks_exact(6) {
         let [_, by, namespace, key, rates @ ..] = row else { continue };
-        let name = (text(namespace).to_owned(), key.clone());
+        let name = QualifiedKey { namespace: text(namespace).to_owned(), key: key.clone() };
         let sums = keys[usize::from(by == b"bytes")].entry(name).or_default();
         sums.iter_mut()
             .zip(rates)

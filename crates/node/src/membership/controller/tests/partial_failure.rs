@@ -94,7 +94,7 @@ impl World {
         };
         for host in 0..nodes {
             let (nonce, raft_id) = (host as u128 + 1, host as u64 + 1);
-            let identity = identity(host, (nonce, raft_id), seed);
+            let identity = identity(host, nonce, raft_id, seed);
             let mut out = Vec::new();
             let controller = if host == 0 {
                 let settings = Settings { replicas: 2, ..Settings::DEFAULT };
@@ -309,7 +309,7 @@ impl World {
     fn restart(&mut self, host: usize, late: Vec<(usize, Event)>) {
         let raft_id = 100 + host as u64;
         let (now, nonce, nonce_seed) = (self.now, u128::from(raft_id), self.prng.next_u64());
-        let controller = Controller::join(now, identity(host, (nonce, raft_id), nonce_seed));
+        let controller = Controller::join(now, identity(host, nonce, raft_id, nonce_seed));
         self.hosts[host] = Host { controller, nonce, raft_id: RaftId(raft_id), is_alive: true };
         self.schedule(0, host, Event::Tick);
         for (to, event) in late {
@@ -385,7 +385,7 @@ impl World {
     }
 }
 
-fn identity(host: usize, (nonce, raft_id): (u128, u64), seed: u64) -> Identity {
+fn identity(host: usize, nonce: u128, raft_id: u64, seed: u64) -> Identity {
     Identity {
         name: name(&format!("n{host}")),
         announced: Announcement::of(nonce, raft_id, "peer"),

@@ -64,10 +64,10 @@ impl Net {
         let now = Instant(1 << 40);
         let all: BTreeSet<Member> = members.iter().copied().collect();
         let peers = members.iter().zip(1..).map(|(&me, number)| {
-            let mut peers = Peers::new((number, RaftId(1)), Vec::new(), 1 << 32);
+            let mut peers = Peers::new(number, RaftId(1), Vec::new(), 1 << 32);
             peers.set_map(Some(me), &map, &mut Vec::new());
             let others = all.iter().copied().filter(|other| *other != me).collect();
-            peers.set_contacts(now, (&others, &map), &mut Vec::new());
+            peers.set_contacts(now, &others, &map, &mut Vec::new());
             peers
         });
         Self {
@@ -105,7 +105,7 @@ impl Net {
                 }
                 PeerOutput::Relay { to, frame } => {
                     let mut more = Vec::new();
-                    self.peers[from].relay(self.now, (to, frame), &self.map, &mut more);
+                    self.peers[from].relay(self.now, to, frame, &self.map, &mut more);
                     self.handle_outputs(from, more);
                 }
                 PeerOutput::Request { frame, .. } => self.requests[from].push(frame),
@@ -169,8 +169,14 @@ impl Net {
                 let mut out = Vec::new();
                 let me = self.members[idx];
                 for &to in self.members.iter().filter(|to| is_beat && **to != me) {
-                    let what = (Destination::Member(to), &Control::LeaderQuery);
-                    self.peers[idx].send_control(self.now, what, &self.map, &mut out);
+                    let target = Destination::Member(to);
+                    self.peers[idx].send_control(
+                        self.now,
+                        target,
+                        &Control::LeaderQuery,
+                        &self.map,
+                        &mut out,
+                    );
                 }
                 self.peers[idx].tick(self.now, &self.map, &mut out);
                 self.handle_outputs(idx, out);
@@ -184,8 +190,7 @@ impl Net {
         let outcome = Outcome::Done(b"+OK\r\n");
         let reply = Frame::Reply { ticket: ticket(0, 1, number), map: MapIdx(0), outcome };
         let (mut out, to) = (Vec::new(), self.members[to]);
-        let request = (to, reply.to_bytes());
-        self.peers[from].send_request(self.now, request, &self.map, &mut out);
+        self.peers[from].send_request(self.now, to, reply.to_bytes(), &self.map, &mut out);
         self.handle_outputs(from, out);
     }
 
@@ -310,7 +315,7 @@ fn queued_requests_are_returned_when_a_link_is_cut() {
     let ask = ForwardedRequest { ticket, map, namespace, protocol, wants_lease, bytes };
     let (frame, to, mut out) =
         (Frame::ForwardedRequest(ask).to_bytes(), net.members[1], Vec::new());
-    net.peers[0].send_request(net.now, (to, frame.clone()), &net.map, &mut out);
+    net.peers[0].send_request(net.now, to, frame.clone(), &net.map, &mut out);
     net.handle_outputs(0, out);
     net.advance(2 * DETECT);
     assert_eq!(net.unsent, [frame]);
