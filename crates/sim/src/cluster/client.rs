@@ -295,7 +295,7 @@ impl Client {
         let past = self.timeout.saturating_sub(current.deadline.since(now));
         let node = NodeIdx(u16::try_from(self.host.0).expect("a node index fits in a u16"));
         let when = || (past, self.prng.next_u64());
-        let outcome = match call.decide(failure, (node, table), when, budget) {
+        let outcome = match call.decide(failure, node, table, when, budget) {
             RetryDecision::Retry { after } => {
                 out.cover("cluster.asked-again");
                 let slot = slot_of(key_of(&current.operation));

@@ -190,7 +190,7 @@ impl Node {
         );
         shards.journal = (config.ack == AckMode::Relaxed).then(RefCell::default);
         Self {
-            machine: MemberMachine::new(Now::default(), identity, &origin, (seeds, 0)),
+            machine: MemberMachine::new(Now::default(), identity, &origin, seeds, 0),
             shards,
             ack: config.ack,
             takeover_lost: None,
@@ -364,7 +364,7 @@ impl Node {
         let since = std::str::from_utf8(since).ok().and_then(|since| since.parse().ok());
         let mut bytes = out.buffer();
         let cluster = self.controller().map().cluster;
-        self.questions.poll((&self.shards, cluster), since, now).encode(&mut bytes);
+        self.questions.poll(&self.shards, cluster, since, now).encode(&mut bytes);
         out.send(conn, bytes);
     }
 

@@ -184,7 +184,7 @@ impl Worker {
     /// Returns the load report for this node's slots.
     #[must_use]
     pub(crate) fn load(&self, now: Now, shards: &Shards) -> Box<LoadReport> {
-        Box::new(load_report(&Access::each(shards), (&self.node, now), || {}))
+        Box::new(load_report(&Access::each(shards), &self.node, now, || {}))
     }
 
     /// Returns whether any session is ready to be served.
@@ -345,7 +345,7 @@ impl Worker {
         let answer = self.batch.output_of(number);
         let idx = answer.connection;
         if idx >= PEER_SESSION_FIRST {
-            match self.peer_sessions.take_reply((&self.batch, number), (shards, &self.node)) {
+            match self.peer_sessions.take_reply(&self.batch, number, shards, &self.node) {
                 Some((to, frame)) => shards.send_reply(to, frame),
                 None => drop(self.waiting.insert(idx)),
             }
