@@ -257,7 +257,7 @@ impl Harness {
                 assert_eq!(after.map(|content| content.version), Some(version));
             }
             Ok(Outcome::Deleted) => {
-                assert!(existed && after.is_none(), "the deleted entry existed and is gone")
+                assert!(existed && after.is_none(), "the deleted entry existed and is gone");
             }
             Ok(Outcome::Touched) => {
                 let after = after.expect("a touched entry exists");
@@ -396,7 +396,7 @@ impl Harness {
 
     pub(super) fn clear(&mut self, ns: NamespaceId, slot: Slot) {
         self.call(self.shard_of(slot), CallKind::Other, |shard, model| {
-            shard.clear(ns, slot, model)
+            shard.clear(ns, slot, model);
         });
     }
 

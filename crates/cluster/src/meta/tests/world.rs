@@ -416,7 +416,7 @@ impl World {
                 self.with(id, |log, out| log.tick(out));
             }
             Event::Written { id, incarnation } if is_running(self, id, incarnation) => {
-                self.written(id)
+                self.written(id);
             }
             Event::Campaign { id, incarnation } if is_running(self, id, incarnation) => {
                 self.with(id, |log, out| log.campaign(out));

@@ -306,7 +306,7 @@ impl Stage {
     pub(super) fn propose_deferring_additions(&mut self, by: Member) -> Vec<Proposal> {
         let (now, mut proposals) = (self.now, Proposals::new());
         self.step_node(by, |node, _| {
-            node.replicas.propose(now, Additions::Deferred, &mut proposals)
+            node.replicas.propose(now, Additions::Deferred, &mut proposals);
         });
         proposals.into_keys().collect()
     }
@@ -316,7 +316,7 @@ impl Stage {
         let (now, batch) = (self.now, self.batch());
         let mut proposals = Proposals::new();
         self.step_node(by, |node, _| {
-            node.replicas.propose(now, Additions::Proposed, &mut proposals)
+            node.replicas.propose(now, Additions::Proposed, &mut proposals);
         });
         let as_command = |proposal| match proposal {
             Proposal::Add { target: who, transfer_id } => {
@@ -359,7 +359,7 @@ impl Stage {
     pub(super) fn request_hand_over(&mut self, of: Member, to: Member) {
         let ver = self.map().slot(slot()).ver;
         self.step_node(of, |node, _| {
-            node.replicas.request_migration_step(slot(), ver, MigrationStep::HandOver { to })
+            node.replicas.request_migration_step(slot(), ver, MigrationStep::HandOver { to });
         });
     }
 

@@ -625,7 +625,7 @@ impl World {
             };
             let ver = config.ver;
             self.step_node(primary, |node, _, _| {
-                node.replicas.request_migration_step(slot, ver, migration_step)
+                node.replicas.request_migration_step(slot, ver, migration_step);
             });
         }
     }

@@ -145,7 +145,7 @@ impl World {
                 self.reset(b, a);
             }
             Fault::Refusal => {
-                self.nodes.get_mut(&b).expect("the member is running").heartbeats.refused(a)
+                self.nodes.get_mut(&b).expect("the member is running").heartbeats.refused(a);
             }
             Fault::Cut | Fault::Reset | Fault::End => self.end_faults(),
         }
