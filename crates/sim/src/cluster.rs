@@ -298,7 +298,7 @@ impl Cluster {
             let factory = move |birth: &StartContext<'_>| -> Box<dyn Machine> {
                 let source = Workload::new(birth.seed, number, keys, weights);
                 let client =
-                    Client::new(birth.seed, source, (number, nodes), think, Rc::clone(&conditions));
+                    Client::new(number, birth.seed, source, nodes, think, Rc::clone(&conditions));
                 Box::new(match (is_probe, is_library) {
                     (true, _) => client.into_probe(),
                     (false, true) => client.with_library_policy(keys),

@@ -239,7 +239,7 @@ fn run_mutants(args: &Args) -> anyhow::Result<bool> {
             continue;
         }
         let seeds = args.seeds.0..args.seeds.1;
-        match detect((&entry, &overrides), rule, seeds) {
+        match detect(&entry, &overrides, rule, seeds) {
             Some(detection) => println!(
                 "| `{name}` | {} | `--system {}{}`: {} |\n{}",
                 detection.seeds,
@@ -275,7 +275,7 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     let (next, totals) = (AtomicU64::new(seeds.start), Mutex::new(Totals::default()));
     std::thread::scope(|scope| {
         for _ in 0..args.jobs {
-            scope.spawn(|| run_next(&entry, &overrides, (&next, seeds.end), &totals, args));
+            scope.spawn(|| run_next(&entry, &overrides, &next, seeds.end, &totals, args));
         }
     });
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
@@ -285,7 +285,7 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
         match one.percent {
             0 => println!("event {} never occurred", one.event),
             percent => {
-                println!("event {} occurred in fewer than {percent}% of the seeds", one.event)
+                println!("event {} occurred in fewer than {percent}% of the seeds", one.event);
             }
         }
     }
@@ -301,7 +301,8 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
 fn run_next(
     entry: &SystemEntry,
     overrides: &Overrides,
-    (next, end): (&AtomicU64, u64),
+    next: &AtomicU64,
+    end: u64,
     totals: &Mutex<Totals>,
     args: &Args,
 ) {
@@ -330,7 +331,7 @@ fn run_next(
         if has_failed {
             print_anomaly(entry, seed, overrides, &report);
             minimized.iter().for_each(|minimized| {
-                println!("minimized: {}", repro_command(entry, seed, minimized))
+                println!("minimized: {}", repro_command(entry, seed, minimized));
             });
         }
         if totals.seeds.is_multiple_of(SEEDS_PER_PROGRESS) {

@@ -23,7 +23,8 @@ pub(crate) struct Detection {
 /// `None` if no seed does.
 #[must_use]
 pub fn detect(
-    (entry, overrides): (&SystemEntry, &Overrides),
+    entry: &SystemEntry,
+    overrides: &Overrides,
     rule: Rule,
     seeds: core::ops::Range<u64>,
 ) -> Option<Detection> {

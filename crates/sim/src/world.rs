@@ -484,7 +484,7 @@ impl World {
             Output::Reset { key, generation } => self.history.reset(key, generation, self.now),
             Output::Serves { group, serving } => {
                 self.note(|| format!("{host} serves group {group}: {serving:?}"));
-                self.history.tenures.note((host, group), serving, self.now);
+                self.history.tenures.note(host, group, serving, self.now);
             }
             Output::Cover(event) => self.coverage.count(event),
             Output::Note(text) => self.note(|| format!("{host} {text}")),

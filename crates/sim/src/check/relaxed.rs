@@ -70,12 +70,7 @@ impl Tenures {
 
     /// Records that a host started serving a key group or appended to its log. `None` records that
     /// it stopped serving.
-    pub(crate) fn note(
-        &mut self,
-        (host, group): (HostId, u32),
-        serving: Option<Serving>,
-        at: Moment,
-    ) {
+    pub(crate) fn note(&mut self, host: HostId, group: u32, serving: Option<Serving>, at: Moment) {
         for (_, tenure) in self.0.range_mut((group, 0)..(group + 1, 0)) {
             if tenure.host == host && serving.is_none_or(|it| it.epoch != tenure.first.epoch) {
                 tenure.until = tenure.until.min(at);

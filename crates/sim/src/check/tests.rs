@@ -435,11 +435,11 @@ fn is_valid_when_relaxed(calls: &[(Operation, u64, u64)], next: Serving, until: 
         (operation.clone(), at(*ms).0, at(ms + 1).0, done(*seen, 1, 0))
     };
     let mut history = history(&calls.iter().map(call).collect::<Vec<_>>());
-    let (old, new) = ((HostId(1), 0), (HostId(2), 0));
-    history.tenures.note(old, Some(Serving { epoch: 1, ..next }), at(0));
-    history.tenures.note(old, Some(Serving { epoch: 1, seq: next.seq + 1, ..next }), at(100));
-    history.tenures.note(new, Some(next), at(500));
-    history.tenures.note(old, None, at(until));
+    let (old, new) = (HostId(1), HostId(2));
+    history.tenures.note(old, 0, Some(Serving { epoch: 1, ..next }), at(0));
+    history.tenures.note(old, 0, Some(Serving { epoch: 1, seq: next.seq + 1, ..next }), at(100));
+    history.tenures.note(new, 0, Some(next), at(500));
+    history.tenures.note(old, 0, None, at(until));
     check(&history).is_ok()
 }
 

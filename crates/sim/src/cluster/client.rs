@@ -182,9 +182,10 @@ impl Client {
     /// with a mean pause of `think`.
     #[must_use]
     pub fn new(
+        number: u32,
         seed: u64,
         source: Workload,
-        (number, nodes): (u32, u32),
+        nodes: u32,
         think: Duration,
         conditions: Rc<Conditions>,
     ) -> Self {
@@ -415,7 +416,7 @@ impl Client {
         let Some(near_cache) = &mut self.near_cache else { return };
         match (&current.operation, outcome, current.reading) {
             (Operation::Get(key), Outcome::Done(reply), Some(reading)) => {
-                near_cache.insert(*key, reply.value, (CallId(current.call), reading));
+                near_cache.insert(*key, reply.value, CallId(current.call), reading);
             }
             (Operation::Get(_) | Operation::GetMany(_), ..) => {}
             _ => current.operation.keys().for_each(|key| near_cache.write(key)),
@@ -446,8 +447,7 @@ impl Client {
             let mut bytes = out.buffer();
             match current.protocol {
                 Protocol::Http => {
-                    let request = (&current.operation, current.form, current.version);
-                    http::request(request, &mut bytes);
+                    http::request(&current.operation, current.form, current.version, &mut bytes);
                 }
                 Protocol::Resp | Protocol::View => {
                     resp::request(&current.operation, current.form, &mut bytes);

@@ -474,7 +474,7 @@ fn perform(world: &mut World, action: Action, takeover: &mut Takeover) {
         Action::End(host) if world.host(host).has_process() => world.kill(host),
         // The process is about to be restarted, which only taking its host down prevents.
         Action::End(host) => world.vanish(host),
-        Action::Cut(from, to) => takeover.cut(world, (from, to)),
+        Action::Cut(from, to) => takeover.cut(world, from, to),
         Action::Reconnect => takeover.heal(world),
         Action::ArmCut(ambush) => takeover.arm(world, ambush),
         Action::RecordMap => takeover.record_map(world),

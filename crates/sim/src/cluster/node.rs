@@ -360,7 +360,7 @@ impl Node {
     }
 
     /// Sends a client the invalidations after its cursor `since`.
-    fn send_invalidations(&self, (conn, since): (ConnId, &[u8]), now: Now, out: &mut Outputs) {
+    fn send_invalidations(&self, conn: ConnId, since: &[u8], now: Now, out: &mut Outputs) {
         let since = std::str::from_utf8(since).ok().and_then(|since| since.parse().ok());
         let mut bytes = out.buffer();
         let cluster = self.controller().map().cluster;
@@ -462,7 +462,7 @@ impl Machine for Node {
                     return;
                 }
                 if self.invalidation_conns.contains(&conn) {
-                    return self.send_invalidations((conn, bytes), now, out);
+                    return self.send_invalidations(conn, bytes, now, out);
                 }
                 if self.operators.contains(&conn) {
                     let order = Order::decode(bytes).expect("operators send valid orders");

@@ -125,7 +125,7 @@ pub(super) fn plan(world: &World, context: &FaultContext, prng: &mut Prng) -> Op
 
 impl Takeover {
     /// Cuts a link until [`Takeover::heal`] is called.
-    pub(super) fn cut(&mut self, world: &mut World, (from, to): (HostId, HostId)) {
+    pub(super) fn cut(&mut self, world: &mut World, from: HostId, to: HostId) {
         world.cut(from, to);
         self.cuts.push((from, to));
     }
@@ -147,7 +147,7 @@ impl Takeover {
         };
         world.cover("takeover.epoch-ahead");
         timed_cut.delay_maps(world, Duration::ZERO);
-        timed_cut.cuts.into_iter().for_each(|link| self.cut(world, link));
+        timed_cut.cuts.into_iter().for_each(|(from, to)| self.cut(world, from, to));
     }
 
     /// Records the newest map while the hosts that will be lost are still running.

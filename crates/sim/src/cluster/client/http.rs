@@ -11,10 +11,7 @@ use crate::history::Operation;
 /// # Panics
 ///
 /// Panics for `SetMany` and `GetMany`, which are sent only over RESP.
-pub(super) fn request(
-    (operation, form, version): (&Operation, RequestForm, u64),
-    out: &mut Vec<u8>,
-) {
+pub(super) fn request(operation: &Operation, form: RequestForm, version: u64, out: &mut Vec<u8>) {
     let mut write_request = |method: &str, key: u32, query: &str, fields: &str, body: &str| {
         let (tag, _) = tag_of(key);
         let len = body.len();

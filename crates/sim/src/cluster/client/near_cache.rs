@@ -97,7 +97,7 @@ impl NearCache {
     }
 
     /// Caches the value returned by a read.
-    pub(super) fn insert(&mut self, key: Key, value: Value, (call, reading): (CallId, ReadStamp)) {
+    pub(super) fn insert(&mut self, key: Key, value: Value, call: CallId, reading: ReadStamp) {
         let sent = reading.sent();
         self.cached.insert(key, CachedValue { value, reading, call, sent });
     }

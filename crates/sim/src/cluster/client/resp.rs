@@ -53,7 +53,7 @@ pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8
         (Operation::Delete(key), _) => write_command(&[b"DEL", name(key)]),
         (Operation::Incr(key), _) => write_command(&[b"INCR", name(key)]),
         (Operation::Set(key, value), _) => {
-            write_command(&[b"SET", name(key), encode_value(*value).as_bytes()])
+            write_command(&[b"SET", name(key), encode_value(*value).as_bytes()]);
         }
         (Operation::SetFor(key, value, ttl), _) => {
             let ttl_ms = ttl.as_millis().to_string();
