@@ -91,13 +91,8 @@ pub(crate) fn run(root: &Path, part: Option<&str>) -> anyhow::Result<()> {
     }
     let topic = part.map_or_else(|| "balance".to_owned(), |part| format!("balance-{part}"));
     let flags = part.map_or_else(String::new, |part| format!(" --part {part}"));
-    report::write(
-        root,
-        (&topic, "Balance"),
-        &format!("cargo xtask bench balance{flags}"),
-        &text,
-        &figures,
-    )
+    let topic = report::Topic { name: &topic, title: "Balance" };
+    report::write(root, topic, &format!("cargo xtask bench balance{flags}"), &text, &figures)
 }
 
 /// A cluster whose nodes each have a CPU quota.
@@ -306,14 +301,15 @@ impl<'c> LoadGenerator<'c> {
         time: Duration,
     ) -> anyhow::Result<f64> {
         let mut took = Vec::new();
-        self.offer((popularity, keys), time, &mut took)?;
+        self.offer(popularity, keys, time, &mut took)?;
         Ok(p99(took))
     }
 
     /// Sends requests for `time` and appends the latency of each batch, in ms, to `took`.
     fn offer(
         &mut self,
-        (popularity, keys): (&Popularity, &[usize]),
+        popularity: &Popularity,
+        keys: &[usize],
         time: Duration,
         took: &mut Vec<f64>,
     ) -> anyhow::Result<()> {
@@ -366,9 +362,6 @@ fn p99(mut took: Vec<f64>) -> f64 {
     took[took.len() * 99 / 100]
 }
 
-/// A skewed load and its name in the report.
-type Skewed = (&'static str, Popularity);
-
 /// Measures skewed loads on three and six nodes.
 fn loads(binary: &str) -> anyhow::Result<(String, Value)> {
     let alike = [
@@ -378,7 +371,7 @@ fn loads(binary: &str) -> anyhow::Result<(String, Value)> {
     ];
     let half = [("Zipf 0.99, one node at half speed", Popularity::zipf(0.99))];
     let six = [("Zipf 0.99, six nodes", Popularity::zipf(0.99))];
-    let cases: [(&[u64], &[Skewed]); 3] = [
+    let cases: [(&[u64], &[_]); 3] = [
         (&[LATENCY_CPU_QUOTA; 3], &alike),
         (&[LATENCY_CPU_QUOTA, LATENCY_CPU_QUOTA, LATENCY_CPU_QUOTA / 2], &half),
         (&[LATENCY_CPU_QUOTA / 2; 6], &six),
@@ -392,10 +385,10 @@ fn loads(binary: &str) -> anyhow::Result<(String, Value)> {
         let mut baseline = LoadGenerator::new(cluster, clock)?;
         baseline.run(&Popularity::zipf(0.0), &baseline.ranked(0), SETTLE)?;
         cluster.command(&["balancer", "pause"])?;
-        for load in loads {
-            let (row, value) = measure_load((binary, parts), load, &mut baseline)?;
+        for (name, popularity) in loads {
+            let (row, value) = measure_load(binary, parts, name, popularity, &mut baseline)?;
             rows.push_str(&row);
-            figures[load.0] = value;
+            figures[*name] = value;
         }
     }
     let text = format!(
@@ -423,8 +416,10 @@ fn loads(binary: &str) -> anyhow::Result<(String, Value)> {
 /// Measures one skewed load on a new cluster, alternating with a uniform load on a cluster of the
 /// same size to compare p99. Returns the table row and the figures.
 fn measure_load(
-    (binary, parts): (&str, &[u64]),
-    (name, popularity): &Skewed,
+    binary: &str,
+    parts: &[u64],
+    name: &str,
+    popularity: &Popularity,
     baseline: &mut LoadGenerator<'_>,
 ) -> anyhow::Result<(String, Value)> {
     let throttled = ThrottledCluster::start(binary, parts, baseline.clock)?;
@@ -443,8 +438,8 @@ fn measure_load(
     for _ in 0..ROUNDS {
         let mut took = [Vec::new(), Vec::new()];
         for _ in 0..TURNS {
-            offer.offer((popularity, &keys), TURN, &mut took[0])?;
-            baseline.offer((&even, &alike), TURN, &mut took[1])?;
+            offer.offer(popularity, &keys, TURN, &mut took[0])?;
+            baseline.offer(&even, &alike, TURN, &mut took[1])?;
         }
         let [p99, even] = took.map(p99);
         rounds.iter_mut().zip([p99, even, p99 / even]).for_each(|(all, one)| all.push(one));

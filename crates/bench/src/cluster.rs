@@ -70,7 +70,8 @@ pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
     let part = plan.part.map_or_else(String::new, |part| format!(" --part {part}"));
     let command = format!("cargo xtask bench cluster{part} --rounds {}", plan.rounds);
     let topic = plan.part.map_or_else(|| "cluster".to_owned(), |part| format!("cluster-{part}"));
-    report::write(root, (&topic, "Cluster"), &command, &text, &figures)
+    let topic = report::Topic { name: &topic, title: "Cluster" };
+    report::write(root, topic, &command, &text, &figures)
 }
 
 /// Starts three nodes with the balancer paused. It would otherwise move slots in response to noise

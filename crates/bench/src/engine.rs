@@ -85,7 +85,8 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
         plan.operations, plan.rounds
     );
     let topic = plan.part.map_or_else(|| "engine".to_owned(), |part| format!("engine-{part}"));
-    report::write(root, (&topic, "Engine"), &command, &text, &figures)
+    let topic = report::Topic { name: &topic, title: "Engine" };
+    report::write(root, topic, &command, &text, &figures)
 }
 
 /// The maximum work done by any single call.

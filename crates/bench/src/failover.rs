@@ -126,7 +126,8 @@ pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
     }
     let command =
         format!("cargo xtask bench failover --rounds {} --fault {}", figures["rounds"], plan.fault);
-    report::write(root, (&topic, "Failover"), &command, &page(plan, &figures)?, &figures)
+    let topic = report::Topic { name: &topic, title: "Failover" };
+    report::write(root, topic, &command, &page(plan, &figures)?, &figures)
 }
 
 fn summary(round: &Round) -> Value {
@@ -190,7 +191,7 @@ fn page(plan: Plan<'_>, figures: &Value) -> anyhow::Result<String> {
         write!(text, "| keys with their primary on the node: p{hundredths} | {figure:.0} |")?;
         match plan.targets() {
             Some(targets) => {
-                writeln!(text, " {:.0} | {} |", targets[idx], verdict(figure <= targets[idx]))?
+                writeln!(text, " {:.0} | {} |", targets[idx], verdict(figure <= targets[idx]))?;
             }
             None => writeln!(text, " | |")?,
         }

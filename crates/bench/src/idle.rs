@@ -71,7 +71,8 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
         figures.push(measure(program, &binary, plan, &mut text)?);
     }
     let command = format!("cargo xtask bench idle --rounds {} --rate {}", plan.rounds, plan.rate);
-    report::write(root, ("idle", "Idle connections"), &command, &text, &json!(figures))
+    let topic = report::Topic { name: "idle", title: "Idle connections" };
+    report::write(root, topic, &command, &text, &json!(figures))
 }
 
 /// Measures one server, appends its table row to `text` and returns its figures.

@@ -72,39 +72,38 @@ impl Plan {
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let binary = build(root)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (mut text, mut figures) = (String::new(), json!({}));
-    cost(&binary, &runtime, plan, (&mut text, &mut figures))?;
-    local(&runtime, plan, (&mut text, &mut figures))?;
+    let mut results = Results { text: String::new(), figures: json!({}) };
+    cost(&binary, &runtime, plan, &mut results)?;
+    local(&runtime, plan, &mut results)?;
     let mut cluster = Cluster::start(&binary, None, &["256MiB"; 3], Clock::start())?;
-    fills(&mut cluster, plan, (&mut text, &mut figures))?;
-    expiry(&cluster, &runtime, plan, (&mut text, &mut figures))?;
+    fills(&mut cluster, plan, &mut results)?;
+    expiry(&cluster, &runtime, plan, &mut results)?;
     let Plan { rounds, fills, kills } = plan;
     let command =
         format!("cargo xtask bench library --rounds {rounds} --fills {fills} --kills {kills}");
-    report::write(root, ("library", "Client library"), &command, &text, &figures)
+    let topic = report::Topic { name: "library", title: "Client library" };
+    report::write(root, topic, &command, &results.text, &results.figures)
 }
 
 /// The text and figures of the report being built.
-type Report<'a> = (&'a mut String, &'a mut Value);
+struct Results {
+    text: String,
+    figures: Value,
+}
 
 /// Compares the client's CPU time per request and its throughput with the load generator's.
-fn cost(
-    binary: &str,
-    runtime: &Runtime,
-    plan: Plan,
-    (text, all): Report<'_>,
-) -> anyhow::Result<()> {
+fn cost(binary: &str, runtime: &Runtime, plan: Plan, results: &mut Results) -> anyhow::Result<()> {
     let port = free_port()?;
     let flags = format!(
         "serve --http 127.0.0.1:{port} --resp 127.0.0.1:0 --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 --memory 256MiB --threads 1"
     );
-    let _server = Server::start(binary, &flags, (port, "http"), None)?;
+    let _server = Server::start(binary, &flags, port, "http", None)?;
     let endpoint = format!("127.0.0.1:{port}");
     let client = runtime.block_on(Client::connect([&*endpoint]))?;
     let value = "x".repeat(100);
     runtime.block_on(client.set_many((0..KEYS).map(|number| (name_of(number), &value))))?;
     writeln!(
-        text,
+        results.text,
         "## Cost per request\n\nA single-threaded node serves 100 B values over HTTP, with \
          {TASKS} requests in flight. The client and the load generator alternate for {SECS} s \
          each, and figures are medians of {} rounds. The load generator uses four connections \
@@ -138,15 +137,17 @@ fn cost(
         let ([ours, theirs], [cpu, rate]) =
             (rows.each_ref().map(|it| median(it)), ratios.each_ref().map(|it| median(it)));
         writeln!(
-            text,
+            results.text,
             "| {name} | {ours:.2} | {theirs:.2} | {cpu:.2} | ≤ {CPU_RATIO_MAX}: {} | {rate:.2} | ≥ {THROUGHPUT_RATIO_MIN}: {} |",
             verdict(cpu <= CPU_RATIO_MAX),
             verdict(rate >= THROUGHPUT_RATIO_MIN)
         )?;
-        all[name] = json!({ "client_us": rows[0], "generator_us": rows[1], "cpu": ratios[0], "rate": ratios[1] });
+        results.figures[name] = json!({
+            "client_us": rows[0], "generator_us": rows[1], "cpu": ratios[0], "rate": ratios[1],
+        });
         log_progress(&format!("{name}: {cpu:.2} × the CPU time, {rate:.2} × the throughput"))?;
     }
-    writeln!(text)?;
+    writeln!(results.text)?;
     Ok(())
 }
 
@@ -155,7 +156,7 @@ const LOCAL_READS: u32 = 200_000;
 const LOCAL_WRITES: u32 = 20_000;
 
 /// Compares the cost of requests to an in-process node with that of a plain `Cache`.
-fn local(runtime: &Runtime, plan: Plan, (text, all): Report<'_>) -> anyhow::Result<()> {
+fn local(runtime: &Runtime, plan: Plan, results: &mut Results) -> anyhow::Result<()> {
     let value = "x".repeat(100);
     let cache = Cache::new(256 << 20)?;
     let first = Node::start(&settings("alone", None)?)?;
@@ -179,22 +180,22 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Report<'_>) -> anyhow::Resu
         // keys each round.
         let is_own = |name: &&String| clients[1].locate(name)[0] == address;
         let own: Vec<String> = names.iter().filter(is_own).cloned().collect();
-        rows[0].push(nanos_per_sync_call((&names, LOCAL_READS), |name| cache.get(name).is_some())?);
+        rows[0].push(nanos_per_sync_call(&names, LOCAL_READS, |name| cache.get(name).is_some())?);
         let set = async |name: &str| Ok(cache.set(name, &value).is_ok());
-        rows[1].push(runtime.block_on(nanos_per_call((&names, LOCAL_WRITES), set))?);
+        rows[1].push(runtime.block_on(nanos_per_call(&names, LOCAL_WRITES, set))?);
         for (idx, (client, names)) in clients.iter().zip([&names, &own]).enumerate() {
             let get = async |name: &str| Ok(client.get(name).await?.is_some());
-            rows[2 + 2 * idx].push(runtime.block_on(nanos_per_call((names, LOCAL_READS), get))?);
+            rows[2 + 2 * idx].push(runtime.block_on(nanos_per_call(names, LOCAL_READS, get))?);
             let get_now = |name: &str| client.get_now(name).flatten().is_some();
-            rows[6 + idx].push(nanos_per_sync_call((names, LOCAL_READS), get_now)?);
+            rows[6 + idx].push(nanos_per_sync_call(names, LOCAL_READS, get_now)?);
             let set = async |name: &str| Ok(client.set(name, &value).await?.0 > 0);
-            rows[3 + 2 * idx].push(runtime.block_on(nanos_per_call((names, LOCAL_WRITES), set))?);
+            rows[3 + 2 * idx].push(runtime.block_on(nanos_per_call(names, LOCAL_WRITES, set))?);
         }
     }
     let figures = rows.each_ref().map(|row| median(row));
     let [ratio, two_node_ratio] = [figures[6], figures[7]].map(|get| get / figures[0]);
     writeln!(
-        text,
+        results.text,
         "## In-process node\n\nOne thread sends one request at a time, with 100 B values and \
          {KEYS} keys. Figures are that thread's CPU time, as medians of {} rounds. With two \
          nodes, only keys whose primary is the local node are used, and each write waits for its \
@@ -218,7 +219,7 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Report<'_>) -> anyhow::Resu
         verdict(two_node_ratio <= LOCAL_RATIO_MAX),
     )?;
     log_progress(&format!("in-process: {figures:.0?} ns"))?;
-    all["local_ns"] = json!(rows);
+    results.figures["local_ns"] = json!(rows);
     drop(clients);
     [first, third, second].into_iter().for_each(Node::stop);
     Ok(())
@@ -238,7 +239,8 @@ fn settings(name: &str, other: Option<&Node>) -> anyhow::Result<Settings> {
 
 /// Returns this thread's CPU time per call in ns. Fails if a timed call returns false.
 async fn nanos_per_call(
-    (names, count): (&[String], u32),
+    names: &[String],
+    count: u32,
     call: impl AsyncFn(&str) -> anyhow::Result<bool>,
 ) -> anyhow::Result<f64> {
     // Warm up, or the first variant measured would pay for cold CPU caches.
@@ -257,7 +259,8 @@ async fn nanos_per_call(
 
 /// Returns this thread's CPU time per synchronous call in ns. Fails if a call returns false.
 fn nanos_per_sync_call(
-    (names, count): (&[String], u32),
+    names: &[String],
+    count: u32,
     call: impl Fn(&str) -> bool,
 ) -> anyhow::Result<f64> {
     let found = names.iter().filter(|name| call(name)).count();
@@ -336,10 +339,10 @@ fn addresses(cluster: &Cluster) -> Vec<String> {
 
 /// Counts how often a value is loaded when many callers miss it at once, both in a healthy cluster
 /// and when the key's primary is killed during the load.
-fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Report<'_>) -> anyhow::Result<()> {
+fn fills(cluster: &mut Cluster, plan: Plan, results: &mut Results) -> anyhow::Result<()> {
     let mut callers = Callers::start(&addresses(cluster))?;
     writeln!(
-        text,
+        results.text,
         "## Loads per missing value\n\n{CALLERS} callers in {PROCESSES} processes miss the same \
          key at once, on three nodes with two replicas. Loading the value takes {} ms, and loads \
          are counted at the origin.\n\n| | rounds | loaded once | twice | more often | callers \
@@ -371,17 +374,17 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Report<'_>) -> anyhow::
         let is_met = counts[2] == 0 && (most == 2 || counts[1] == 0) && without == 0;
         let [once, twice, more] = counts;
         writeln!(
-            text,
+            results.text,
             "| {name} | {rounds} | {once} | {twice} | {more} | {without} | ≤ {most}: {} |",
             verdict(is_met)
         )?;
-        all[name] = json!({ "counts": counts, "without": without });
+        results.figures[name] = json!({ "counts": counts, "without": without });
         log_progress(&format!(
             "{name}: {once} loaded once, {twice} twice, {more} more often, {without} callers \
              without a value"
         ))?;
     }
-    writeln!(text)?;
+    writeln!(results.text)?;
     Ok(())
 }
 
@@ -390,7 +393,7 @@ fn expiry(
     cluster: &Cluster,
     runtime: &Runtime,
     plan: Plan,
-    (text, all): Report<'_>,
+    results: &mut Results,
 ) -> anyhow::Result<()> {
     let client = runtime.block_on(Client::connect(addresses(cluster)))?;
     let (mut ratios, mut longest) = (Vec::new(), Duration::ZERO);
@@ -399,8 +402,8 @@ fn expiry(
         for turn in 0..2 {
             let expires = (round + turn) % 2 == 0;
             let ttl = if expires { 2 * LOAD_TIME } else { Duration::from_secs(3600) };
-            let mut times = runtime
-                .block_on(read_all(&client, (&format!("popular:{expires}:{round}"), ttl)))?;
+            let mut times =
+                runtime.block_on(read_all(&client, &format!("popular:{expires}:{round}"), ttl))?;
             times.sort_unstable();
             p99[usize::from(expires)] = times[times.len() * 99 / 100];
             if expires {
@@ -411,7 +414,7 @@ fn expiry(
     }
     let ratio = median(&ratios);
     writeln!(
-        text,
+        results.text,
         "## Expiry of a popular value\n\n{READERS} readers make {READS} reads of one key per \
          round. The value either expires after {} ms and is then served stale, or does not \
          expire. The two cases alternate for {} rounds each. The p99 with expiry is {ratio:.2} × \
@@ -423,12 +426,13 @@ fn expiry(
         longest.as_secs_f64() * 1e3,
         LOAD_TIME.as_millis()
     )?;
-    all["expiry"] = json!({ "ratios": ratios, "longest_ms": longest.as_secs_f64() * 1e3 });
+    results.figures["expiry"] =
+        json!({ "ratios": ratios, "longest_ms": longest.as_secs_f64() * 1e3 });
     Ok(())
 }
 
 /// Reads `key` from several tasks and returns the latency of each read.
-async fn read_all(client: &Client, (key, ttl): (&str, Duration)) -> anyhow::Result<Vec<Duration>> {
+async fn read_all(client: &Client, key: &str, ttl: Duration) -> anyhow::Result<Vec<Duration>> {
     let loader = || async {
         tokio::time::sleep(LOAD_TIME).await;
         Ok::<_, std::convert::Infallible>(Some("value"))

@@ -101,7 +101,8 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
         plan.entries, plan.rounds
     );
     let name = if plan.lens == Lengths::Same { "memory-same" } else { "memory" };
-    report::write(root, (name, "Memory"), &command, &text, &figures)
+    let topic = report::Topic { name, title: "Memory" };
+    report::write(root, topic, &command, &text, &figures)
 }
 
 /// Resident memory measurements of one server, in bytes.
@@ -153,13 +154,13 @@ fn overhead(
     let open = |_| Client::open(server.port, program.protocol());
     let mut clients = (0..CONNECTIONS).map(open).collect::<anyhow::Result<Vec<_>>>()?;
     let empty = server.settled_rss()?;
-    let mut refused = write(&mut clients, 0..plan.entries, (0, plan.lens))?;
+    let mut refused = write(&mut clients, 0..plan.entries, 0, plan.lens)?;
     let filled = server.settled_rss()?;
     log_progress(&format!("{} {limit_mib} MiB: filled, {} KiB", program.name(), filled / 1024))?;
     let mut numbers: Vec<u32> = (0..plan.entries).collect();
     for round in 1..=plan.rounds {
         shuffle(&mut numbers, round);
-        refused += write(&mut clients, numbers.iter().copied(), (round, plan.lens))?;
+        refused += write(&mut clients, numbers.iter().copied(), round, plan.lens)?;
     }
     let after_turnover = server.settled_rss()?;
     let (entries, held) = read_back(&mut clients, plan)?;
@@ -176,11 +177,12 @@ fn overhead(
 fn write(
     clients: &mut [Client],
     numbers: impl Iterator<Item = u32>,
-    (round, lens): (u32, Lengths),
+    round: u32,
+    lens: Lengths,
 ) -> anyhow::Result<u64> {
     let (mut value, mut refused) = (Vec::new(), 0);
     let set = |client: &mut Client, number: u32| {
-        write_value(number, (round, lens), &mut value);
+        write_value(number, lens, round, &mut value);
         client.set(&key(number), &value);
     };
     pipelined(clients, numbers, set, |client, _| {
@@ -197,7 +199,7 @@ fn read_back(clients: &mut [Client], plan: Plan) -> anyhow::Result<(u32, u64)> {
     let get = |client: &mut Client, number: u32| client.get(&key(number));
     pipelined(clients, 0..plan.entries, get, |client, number| {
         if let Some(found) = client.read_value()? {
-            write_value(number, (plan.rounds, plan.lens), &mut value);
+            write_value(number, plan.lens, plan.rounds, &mut value);
             ensure!(found == value, "key {number} does not have its most recent value");
             entries += 1;
             bytes += as_u64(KEY_LEN + value.len());
@@ -230,7 +232,7 @@ fn value_len(number: u32, round: u32) -> usize {
     len
 }
 
-fn write_value(number: u32, (round, lens): (u32, Lengths), value: &mut Vec<u8>) {
+fn write_value(number: u32, lens: Lengths, round: u32, value: &mut Vec<u8>) {
     value.clear();
     value.extend_from_slice(&number.to_le_bytes());
     value.extend_from_slice(&round.to_le_bytes());

@@ -85,5 +85,6 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
             "took_ms": u64::try_from(took)?, "moved": moved });
     }
     let command = format!("cargo xtask bench operations --rounds {rounds}");
-    report::write(root, ("operations", "Planned changes"), &command, &text, &figures)
+    let topic = report::Topic { name: "operations", title: "Planned changes" };
+    report::write(root, topic, &command, &text, &figures)
 }

@@ -204,7 +204,7 @@ fn start_nginx(peer: Peer, port: u16) -> anyhow::Result<Server> {
 
 fn start(program: &str, flags: &str, port: u16, protocol: &'static str) -> anyhow::Result<Server> {
     require(program)?;
-    Server::start(program, flags, (port, protocol), Some(0))
+    Server::start(program, flags, port, protocol, Some(0))
 }
 
 fn record(root: &Path, rows: &[Value]) -> anyhow::Result<()> {
@@ -241,13 +241,8 @@ fn record(root: &Path, rows: &[Value]) -> anyhow::Result<()> {
              |\n|---|--:|--:|--:|\n{latencies}"
         )?;
     }
-    report::write(
-        root,
-        ("peers", "Peers"),
-        "cargo xtask bench peers",
-        &text,
-        &json!({ "cases": rows }),
-    )
+    let topic = report::Topic { name: "peers", title: "Peers" };
+    report::write(root, topic, "cargo xtask bench peers", &text, &json!({ "cases": rows }))
 }
 
 #[cfg(test)]

@@ -111,7 +111,8 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     text.push_str(&page);
     let command = format!("cargo xtask bench placement --rounds {}", plan.rounds);
     let all = json!({ "hashes": figures, "plans": plans, "ranges": ranges });
-    report::write(root, ("placement", "Placement"), &command, &text, &all)
+    let topic = report::Topic { name: "placement", title: "Placement" };
+    report::write(root, topic, &command, &text, &all)
 }
 
 /// Generates node names.

@@ -59,13 +59,8 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
          {PRIMARIES} nodes, with the minimum and maximum. They include the run time of \
          `redis-cli`.\n\n| | killed | frozen |\n|---|--:|--:|\n{rows}\n"
     );
-    report::write(
-        root,
-        ("beside", "Failover compared with Redis Cluster"),
-        "cargo xtask bench beside",
-        &text,
-        &figures,
-    )
+    let topic = report::Topic { name: "beside", title: "Failover compared with Redis Cluster" };
+    report::write(root, topic, "cargo xtask bench beside", &text, &figures)
 }
 
 /// Retries a write of `key` through `port` until it is acknowledged, and returns the elapsed time
@@ -111,7 +106,7 @@ fn redis_failover_times(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>
             "--port {port} --bind 127.0.0.1 --cluster-enabled yes --cluster-config-file {port}.conf --cluster-node-timeout {timeout} --dir {} --save  --appendonly no",
             folder.0.display()
         );
-        servers.push(Server::start("redis-server", &flags, (port, "resp"), None)?);
+        servers.push(Server::start("redis-server", &flags, port, "resp", None)?);
     }
     let addresses: Vec<String> =
         servers.iter().map(|server| format!("127.0.0.1:{}", server.port)).collect();

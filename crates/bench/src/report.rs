@@ -7,15 +7,25 @@ use std::process::Command;
 use anyhow::Context;
 use serde_json::{Value, json};
 
-/// Writes `target/bench/DATE-TOPIC.md` and `.json`, and prints the Markdown. The report starts with
-/// `title`, the date, the commit, the machine and `command`.
+/// The subject of a report.
+#[derive(Clone, Copy)]
+pub(crate) struct Topic<'a> {
+    /// The part of the file name that follows the date.
+    pub(crate) name: &'a str,
+    /// The heading of the page.
+    pub(crate) title: &'a str,
+}
+
+/// Writes `target/bench/DATE-NAME.md` and `.json`, and prints the Markdown. The report starts with
+/// the title, the date, the commit, the machine and `command`.
 pub(crate) fn write(
     root: &Path,
-    (topic, title): (&str, &str),
+    topic: Topic<'_>,
     command: &str,
     text: &str,
     figures: &Value,
 ) -> anyhow::Result<()> {
+    let Topic { name, title } = topic;
     let (date, commit) = (stdout_of("date", &["+%F"])?, stdout_of("git", &["rev-parse", "HEAD"])?);
     let (kernel, cpus) = (stdout_of("uname", &["-srm"])?, stdout_of("nproc", &[])?);
     let model = cpu_model()?;
@@ -24,10 +34,10 @@ pub(crate) fn write(
     );
     let folder = root.join("target/bench");
     std::fs::create_dir_all(&folder)?;
-    std::fs::write(folder.join(format!("{date}-{topic}.md")), &page)?;
+    std::fs::write(folder.join(format!("{date}-{name}.md")), &page)?;
     let all = json!({ "date": date, "commit": commit, "kernel": kernel, "cpus": cpus,
         "processor": model, "command": command, "figures": figures });
-    std::fs::write(folder.join(format!("{date}-{topic}.json")), format!("{all:#}\n"))?;
+    std::fs::write(folder.join(format!("{date}-{name}.json")), format!("{all:#}\n"))?;
     std::io::stdout().write_all(page.as_bytes())?;
     Ok(())
 }

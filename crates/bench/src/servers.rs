@@ -66,7 +66,7 @@ impl Program {
                     "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{port} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 \
                      --memory {limit} --threads {threads}{extra_flags}"
                 );
-                Server::start(binary, &flags, (port, "resp"), None)
+                Server::start(binary, &flags, port, "resp", None)
             }
             Self::RedisLru | Self::RedisLfu => {
                 require("redis-server")?;
@@ -75,7 +75,7 @@ impl Program {
                     "--port {port} --bind 127.0.0.1 --save  --appendonly no --maxmemory {limit} \
                      --maxmemory-policy {policy} --maxmemory-samples 5{extra_flags}"
                 );
-                Server::start("redis-server", &flags, (port, "resp"), None)
+                Server::start("redis-server", &flags, port, "resp", None)
             }
             Self::Memcached => {
                 require("memcached")?;
@@ -83,7 +83,7 @@ impl Program {
                 let flags = format!(
                     "-u root -l 127.0.0.1 -p {port} -U 0 -t {threads} -m {mib} -R 200{extra_flags}"
                 );
-                Server::start("memcached", &flags, (port, "memcached"), None)
+                Server::start("memcached", &flags, port, "memcached", None)
             }
         }
     }
@@ -119,10 +119,11 @@ impl Server {
     pub(crate) fn start(
         program: &str,
         flags: &str,
-        (port, protocol): (u16, &'static str),
+        port: u16,
+        protocol: &'static str,
         cpu: Option<usize>,
     ) -> anyhow::Result<Self> {
-        let mut server = Self::spawn(program, flags, (port, protocol), cpu)?;
+        let mut server = Self::spawn(program, flags, port, protocol, cpu)?;
         for _ in 0..START_POLLS {
             if TcpStream::connect(("127.0.0.1", port)).is_ok() {
                 return Ok(server);
@@ -139,7 +140,8 @@ impl Server {
     pub(crate) fn spawn(
         program: &str,
         flags: &str,
-        (port, protocol): (u16, &'static str),
+        port: u16,
+        protocol: &'static str,
         cpu: Option<usize>,
     ) -> anyhow::Result<Self> {
         // `taskset` execs the program, so the child's PID is the server's.

@@ -35,7 +35,7 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
     let flags = format!(
         "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{resp} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0 --memory 256MiB --threads 1"
     );
-    let server = Server::start(&binary, &flags, (http, "http"), None)?;
+    let server = Server::start(&binary, &flags, http, "http", None)?;
     let connect = |transport| {
         let builder = Client::builder().transport(transport);
         runtime.block_on(builder.connect([format!("127.0.0.1:{http}")]))
@@ -85,6 +85,6 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
         }
     }
     let command = format!("cargo xtask bench transports --rounds {rounds}");
-    let title = ("transports", "Client library over HTTP and RESP");
-    report::write(root, title, &command, &text, &figures)
+    let topic = report::Topic { name: "transports", title: "Client library over HTTP and RESP" };
+    report::write(root, topic, &command, &text, &figures)
 }

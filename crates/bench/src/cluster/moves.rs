@@ -14,9 +14,16 @@ use serde_json::{Value, json};
 use super::{cpu_time_us, trio};
 use crate::report::{log_progress, median, verdict, with_spread};
 
-/// Pairs of value length in bytes and entry count. A quarter of the replicas moves to the fourth
-/// node.
-const VALUES: [(usize, usize); 2] = [(100, 2_000_000), (1000, 400_000)];
+/// The entries that a cluster holds before a node is added.
+#[derive(Clone, Copy)]
+struct Dataset {
+    value_len: usize,
+    entries: usize,
+}
+
+/// The datasets to measure. A quarter of the replicas moves to the fourth node.
+const VALUES: [Dataset; 2] =
+    [Dataset { value_len: 100, entries: 2_000_000 }, Dataset { value_len: 1000, entries: 400_000 }];
 /// Key length in bytes.
 const KEY_LEN: usize = 16;
 /// Minimum unthrottled migration speed, in MB per second of CPU time.
@@ -75,7 +82,7 @@ pub(super) fn speed(binary: &str, rounds: usize) -> anyhow::Result<(String, Valu
     );
     let mut figures = json!({});
     let cases = VALUES.into_iter().flat_map(|values| [(values, false), (values, true)]);
-    for (values @ (len, _), is_warm) in cases {
+    for (values @ Dataset { value_len: len, .. }, is_warm) in cases {
         let [moved, took, receiver, senders] = in_rounds(rounds, || {
             let scale_out = ScaleOut::new(binary, values, UNLIMITED)?;
             if is_warm {
@@ -96,7 +103,7 @@ pub(super) fn speed(binary: &str, rounds: usize) -> anyhow::Result<(String, Valu
 
 /// Measures client latency during a migration. Returns the report text and its figures.
 pub(super) fn latency(binary: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
-    let (len, entries) = VALUES[0];
+    let Dataset { value_len: len, entries } = VALUES[0];
     let mut text = format!(
         "## Client latency during migration\n\nA fourth node joins three nodes that hold \
          {entries} entries of {len} B, and receives replicas of half of those entries. It is then \
@@ -151,11 +158,8 @@ fn in_rounds<const COUNT: usize>(
 }
 
 impl<'t> ScaleOut<'t> {
-    fn new(
-        binary: &'t str,
-        (value_len, entries): (usize, usize),
-        rate_mib: u64,
-    ) -> anyhow::Result<Self> {
+    fn new(binary: &'t str, dataset: Dataset, rate_mib: u64) -> anyhow::Result<Self> {
+        let Dataset { value_len, entries } = dataset;
         let clock = Clock::start();
         let mut cluster = trio(binary, clock)?;
         let peer = cluster.add_standby()?.to_string();

@@ -100,7 +100,7 @@ fn redis_pair() -> anyhow::Result<[Server; 2]> {
     let start = |extra_flags: &str| {
         let port = free_port()?;
         let flags = format!("--port {port} --bind 127.0.0.1 --save  --appendonly no{extra_flags}");
-        Server::start("redis-server", &flags, (port, "resp"), None)
+        Server::start("redis-server", &flags, port, "resp", None)
     };
     let primary = start("")?;
     let extra_flags =

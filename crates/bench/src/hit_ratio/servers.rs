@@ -122,8 +122,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
         let budget = mib << 20;
         let mut load = calibrating.for_budget(budget);
         load.keys.truncate(CALIBRATION_REQUESTS);
-        let limits =
-            in_parallel(|_, program| calibrate(program, &binary, (budget, plan.of), &load))?;
+        let limits = in_parallel(|_, program| calibrate(program, &binary, budget, plan.of, &load))?;
         for (program, limit) in PROGRAMS.iter().zip(&limits) {
             let (name, limit, rss) = (program.name(), limit.limit / 1024, limit.rss / 1024);
             log_progress(&format!(
@@ -152,7 +151,8 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
     );
     let budgets: Vec<String> = plan.budgets_mib.iter().map(|mib| format!("-{mib}")).collect();
     let topic = format!("hit-ratio-servers-{of}{}", budgets.concat());
-    report::write(root, (&topic, "Hit ratio of servers"), &command, &text, &json!(figures))
+    let topic = report::Topic { name: &topic, title: "Hit ratio of servers" };
+    report::write(root, topic, &command, &text, &json!(figures))
 }
 
 /// Calls `run` for every program in parallel.
@@ -175,7 +175,8 @@ fn in_parallel<T: Send>(
 fn calibrate(
     program: Program,
     binary: &str,
-    (budget, of): (u64, MemoryMeasure),
+    budget: u64,
+    of: MemoryMeasure,
     load: &Replay,
 ) -> anyhow::Result<Limit> {
     let least = if program == Program::Ringhold { RINGHOLD_LIMIT_MIN } else { LIMIT_MIN };

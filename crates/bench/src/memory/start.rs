@@ -26,7 +26,7 @@ pub(super) fn run(binary: &str) -> anyhow::Result<(String, Value)> {
             "serve --http 127.0.0.1:{http} --resp 127.0.0.1:{port} --resp-cluster 127.0.0.1:0 --peer 127.0.0.1:0"
         );
         let begin = clock::now();
-        let server = Server::spawn(binary, &flags, (port, "resp"), None)?;
+        let server = Server::spawn(binary, &flags, port, "resp", None)?;
         let mut client = first_client(&server, begin + START_TIMEOUT)?;
         client.ping()?;
         ready_ms.push(clock::now().duration_since(begin).as_secs_f64() * 1000.0);

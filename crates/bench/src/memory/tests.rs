@@ -16,10 +16,10 @@ fn values_differ_by_key_and_round() {
     assert_eq!(key(1_234_567), *b"00000000000000000000000001234567");
     assert_eq!(key(0).len(), KEY_LEN);
     let (mut a, mut b) = (Vec::new(), Vec::new());
-    write_value(7, (1, Lengths::Different), &mut a);
-    write_value(7, (2, Lengths::Different), &mut b);
+    write_value(7, Lengths::Different, 1, &mut a);
+    write_value(7, Lengths::Different, 2, &mut b);
     assert_ne!(a, b);
-    write_value(8, (1, Lengths::Different), &mut b);
+    write_value(8, Lengths::Different, 1, &mut b);
     assert_ne!(a, b);
 }
 
