@@ -72,10 +72,10 @@ struct SetArgs {
 pub(crate) fn run(args: &BalancerArgs) -> anyhow::Result<Exit> {
     let tune = |client: &ClientArgs, settings: Value| {
         let sent = settings.to_string();
-        send_and_print(client, (Effect::Write, "PATCH"), PATH, sent.as_bytes(), settings_text)
+        send_and_print(client, Effect::Write, "PATCH", PATH, sent.as_bytes(), settings_text)
     };
     let read = |client: &ClientArgs, part: &str, text: fn(&Value) -> String| {
-        send_and_print(client, (Effect::Read, "GET"), &format!("{PATH}/{part}"), &[], text)
+        send_and_print(client, Effect::Read, "GET", &format!("{PATH}/{part}"), &[], text)
     };
     match &args.action {
         Action::Why(args) => {

@@ -347,7 +347,8 @@ fn read(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> anyhow::Result<usize> {
 /// Sends a request and prints the response: verbatim with `--json`, otherwise formatted by `text`.
 pub(crate) fn send_and_print(
     args: &ClientArgs,
-    (effect, method): (Effect, &str),
+    effect: Effect,
+    method: &str,
     path: &str,
     sent: &[u8],
     text: impl Fn(&Value) -> String,

@@ -59,17 +59,11 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
         Action::ForceTakeover(args) => {
             let confirmed = args.confirm.iter().map(|id| format!("?confirm={}", encoded(id)));
             let path = format!("/v1/cluster/force-takeover{}", confirmed.collect::<String>());
-            return send_and_print(
-                &args.client,
-                (Effect::Write, "POST"),
-                &path,
-                &[],
-                table_of_nodes,
-            );
+            return send_and_print(&args.client, Effect::Write, "POST", &path, &[], table_of_nodes);
         }
     };
     let body = Value::Object(args.settings.iter().cloned().collect::<Map<_, _>>()).to_string();
-    change(&args.client, ("PATCH", "/v1/cluster"), body.as_bytes())
+    change(&args.client, "PATCH", "/v1/cluster", body.as_bytes())
 }
 
 /// Parses a `NAME=VALUE` argument into a JSON field.

@@ -64,14 +64,14 @@ struct SetArgs {
 pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::List(args) => {
-            send_and_print(&args.client, (Effect::Read, "GET"), "/v1/ns", &[], |all| {
+            send_and_print(&args.client, Effect::Read, "GET", "/v1/ns", &[], |all| {
                 let rows = all["namespaces"].as_array().map_or(&[][..], Vec::as_slice);
                 rows.iter().map(line).collect()
             })
         }
         Action::Get(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
-            send_and_print(&args.client, (Effect::Read, "GET"), &path, &[], table)
+            send_and_print(&args.client, Effect::Read, "GET", &path, &[], table)
         }
         Action::Set(args) => {
             let mut settings = Map::new();
@@ -84,11 +84,11 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
             }
             let path = format!("/v1/ns/{}", encoded(&args.name));
             let body = Value::Object(settings).to_string();
-            send_and_print(&args.client, (Effect::Write, "PUT"), &path, body.as_bytes(), table)
+            send_and_print(&args.client, Effect::Write, "PUT", &path, body.as_bytes(), table)
         }
         Action::Del(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
-            send_and_print(&args.client, (Effect::Write, "DELETE"), &path, &[], |_| String::new())
+            send_and_print(&args.client, Effect::Write, "DELETE", &path, &[], |_| String::new())
         }
     }
 }

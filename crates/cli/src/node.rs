@@ -95,28 +95,28 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::List(args) => {
             let path = "/v1/cluster?slots=false";
-            send_and_print(&args.client, (Effect::Read, "GET"), path, &[], table_of_nodes)
+            send_and_print(&args.client, Effect::Read, "GET", path, &[], table_of_nodes)
         }
         Action::Add(args) => {
             let mut body = placement_body(args.weight, args.zone.as_deref());
             body["peer"] = args.peer.as_str().into();
-            change(&args.client, ("POST", "/v1/cluster/nodes"), body.to_string().as_bytes())
+            change(&args.client, "POST", "/v1/cluster/nodes", body.to_string().as_bytes())
         }
         Action::Set(args) => {
             let path = format!("/v1/cluster/nodes/{}", encoded(&args.node));
             let body = placement_body(args.weight, args.zone.as_deref()).to_string();
-            change(&args.client, ("PATCH", &path), body.as_bytes())
+            change(&args.client, "PATCH", &path, body.as_bytes())
         }
         Action::Remove(args) => {
             let mode = if args.dead { "dead" } else { "drain" };
             let node = encoded(&args.node);
             let path = format!("/v1/cluster/nodes/{node}?mode={mode}&force={}", args.force);
-            change(&args.client, ("DELETE", &path), &[])
+            change(&args.client, "DELETE", &path, &[])
         }
         Action::Drain(args) => {
             let path = format!("/v1/cluster/nodes/{}", encoded(&args.node));
             let body = json!({ "drain": !args.undo }).to_string();
-            change(&args.client, ("PATCH", &path), body.as_bytes())
+            change(&args.client, "PATCH", &path, body.as_bytes())
         }
     }
 }

@@ -17,7 +17,8 @@ const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Requests a cluster change and waits for it to finish, showing a progress bar on a terminal.
 pub(crate) fn change(
     args: &ClientArgs,
-    (method, path): (&str, &str),
+    method: &str,
+    path: &str,
     body: &[u8],
 ) -> anyhow::Result<Exit> {
     let client = Client::new(args)?;

@@ -21,10 +21,10 @@ pub(crate) struct RebalanceArgs {
 /// Runs `ringhold rebalance`.
 pub(crate) fn run(args: &RebalanceArgs) -> anyhow::Result<Exit> {
     if !args.dry_run {
-        return change(&args.client, ("POST", "/v1/cluster/rebalance"), &[]);
+        return change(&args.client, "POST", "/v1/cluster/rebalance", &[]);
     }
     let path = "/v1/cluster/rebalance?dry_run=true";
-    send_and_print(&args.client, (Effect::Read, "POST"), path, &[], plan)
+    send_and_print(&args.client, Effect::Read, "POST", path, &[], plan)
 }
 
 /// Formats a plan as one line per move, followed by a summary.

@@ -47,11 +47,11 @@ struct LocateArgs {
 pub(crate) fn run(args: &RingArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::Show(args) => {
-            send_and_print(&args.client, (Effect::Read, "GET"), "/v1/cluster", &[], shares)
+            send_and_print(&args.client, Effect::Read, "GET", "/v1/cluster", &[], shares)
         }
         Action::Locate(args) => {
             let path = format!("/v1/cluster/locate/{}", encoded(&args.key));
-            send_and_print(&args.client, (Effect::Read, "GET"), &path, &[], location)
+            send_and_print(&args.client, Effect::Read, "GET", &path, &[], location)
         }
     }
 }

@@ -139,12 +139,12 @@ impl Http2Client {
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
         let other = other.to_owned();
         let mut client = Self { name, stream, id_next: 1, other, has_switched: false };
-        client.send((SETTINGS, 0, 0), &[]);
-        client.send((WINDOW_UPDATE, 0, 0), &(1_u32 << 30).to_be_bytes());
+        client.send(SETTINGS, 0, 0, &[]);
+        client.send(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
         client
     }
 
-    fn send(&mut self, (kind, flags, id): (u8, u8, u32), payload: &[u8]) {
+    fn send(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) {
         let head = [0, 0, u8::try_from(payload.len()).unwrap(), kind, flags];
         self.stream.write_all(&[&head[..], &id.to_be_bytes(), payload].concat()).unwrap();
     }
@@ -169,7 +169,7 @@ impl Http2Client {
             let path = format!("/v1/keys/{}{key}:incr", self.name);
             let len = [u8::try_from(path.len()).unwrap()];
             let fields = [b"\x83\x86\x01\x09localhost\x04", &len[..], path.as_bytes()].concat();
-            self.send((HEADERS, END_STREAM | END_HEADERS, self.id_next), &fields);
+            self.send(HEADERS, END_STREAM | END_HEADERS, self.id_next, &fields);
             open.insert(self.id_next, (*key, String::new()));
             self.id_next += 2;
         }
@@ -178,8 +178,8 @@ impl Http2Client {
             let ((kind, flags, id), payload) = self.receive();
             match (kind, flags) {
                 (DATA, _) => open.get_mut(&id).unwrap().1 += str::from_utf8(&payload).unwrap(),
-                (SETTINGS, 0) => self.send((SETTINGS, ACK, 0), &[]),
-                (PING, 0) => self.send((PING, ACK, 0), &payload),
+                (SETTINGS, 0) => self.send(SETTINGS, ACK, 0, &[]),
+                (PING, 0) => self.send(PING, ACK, 0, &payload),
                 (RST_STREAM, _) => panic!("stream {id} was reset: {payload:?}"),
                 (GOAWAY, _) => {
                     let last = u32::from_be_bytes(payload[..4].try_into().unwrap());

@@ -10,7 +10,7 @@ use super::server::{Server, await_true};
 
 type Facts = BTreeSet<String>;
 
-/// Routes whose actual responses are recorded, in addition to their OpenAPI schemas. Load and hot
+/// Routes whose actual responses are recorded, in addition to their `OpenAPI` schemas. Load and hot
 /// keys are sampled, so the fields of their responses vary between runs.
 const JSON_ROUTES: [&str; 10] = [
     "/v1/node",
