@@ -141,7 +141,7 @@ impl Trial {
         };
         let cluster = &mut self.cluster;
         let (times, logs) =
-            load.during(|progress| run_fault(cluster, clock, (victim, fault), progress, keys))?;
+            load.during(|progress| run_fault(cluster, clock, victim, fault, progress, keys))?;
         // Check the history before reporting a stall: a wrong reply is the more serious and more
         // informative failure.
         let times = times.map(|(times, late)| (times, self.late_reads(late)));
@@ -209,13 +209,18 @@ impl Trial {
 }
 
 /// The start and end time of a fault.
-type FaultInterval = (Duration, Duration);
+#[derive(Clone, Copy)]
+struct FaultInterval {
+    begin: Duration,
+    end: Duration,
+}
 
 /// Injects a fault, ends it, and waits for recovery. Runs while the clients are active.
 fn run_fault(
     cluster: &mut Cluster,
     clock: Clock,
-    (victim, fault): (usize, Fault),
+    victim: usize,
+    fault: Fault,
     progress: &LoadProgress,
     keys: usize,
 ) -> anyhow::Result<(FaultInterval, Vec<PendingRead>)> {
@@ -253,7 +258,7 @@ fn run_fault(
         }
     }
     cluster.await_healthy()?;
-    Ok(((begin, end), late))
+    Ok((FaultInterval { begin, end }, late))
 }
 
 fn inject(cluster: &Cluster, victim: usize, fault: Fault) -> anyhow::Result<()> {
@@ -273,7 +278,7 @@ fn inject(cluster: &Cluster, victim: usize, fault: Fault) -> anyhow::Result<()> 
     outbound.iter().try_for_each(|target| network.block_traffic(*target, victim))
 }
 
-fn summary(roles: &[Role], (begin, end): FaultInterval, logs: &[Log], late_reads: usize) -> Round {
+fn summary(roles: &[Role], fault: FaultInterval, logs: &[Log], late_reads: usize) -> Round {
     let late_reads = late_reads as u64;
     let mut round = Round { reads: late_reads, late_reads, ..Round::default() };
     for log in logs {
@@ -288,7 +293,7 @@ fn summary(roles: &[Role], (begin, end): FaultInterval, logs: &[Log], late_reads
         if log.avoids {
             let mut waits = [Duration::ZERO; 3];
             for (now, wait) in log.write_gaps() {
-                let phase = usize::from(now > begin) + usize::from(now > end);
+                let phase = usize::from(now > fault.begin) + usize::from(now > fault.end);
                 waits[phase] = waits[phase].max(wait);
             }
             let [before, during, after] = waits;
