@@ -15,6 +15,13 @@ use crate::owners::NodeIdx;
 /// left after that remains.
 const ROUNDS_MAX: usize = 4096;
 
+/// A node and the slots that it could pass on.
+#[derive(Clone, Copy)]
+pub(crate) struct Donor<'a> {
+    pub(crate) node: NodeIdx,
+    pub(crate) slots: &'a [usize],
+}
+
 /// A per-slot resource, such as a replica or the primary role, that nodes can pass to each other.
 pub(crate) trait Exchange {
     /// Returns the slots that each node could pass on.
@@ -30,13 +37,13 @@ pub(crate) trait Exchange {
     fn is_free(&self, slot: usize, from: NodeIdx, to: NodeIdx) -> bool;
     /// Passes `slot` from `from` to `to`.
     fn pass(&mut self, slot: usize, from: NodeIdx, to: NodeIdx);
-    /// Appends to `found` the nodes that satisfy `is_wanted` and could receive one of the given
-    /// node's slots at `cost`. The result may contain duplicates, and the search may stop after
+    /// Appends to `found` the nodes that satisfy `is_wanted` and could receive one of the
+    /// donor's slots at `cost`. The result may contain duplicates, and the search may stop after
     /// `limit` nodes.
     fn recipients(
         &self,
         cost: Cost,
-        from_slots: (NodeIdx, &[usize]),
+        donor: Donor<'_>,
         is_wanted: &dyn Fn(NodeIdx) -> bool,
         limit: usize,
         found: &mut Vec<NodeIdx>,
@@ -113,8 +120,8 @@ impl<'a> Search<'a> {
             for &node in &level {
                 found.clear();
                 let is_new = |recipient: NodeIdx| levels[recipient.index()].is_none();
-                let own = (node, slots[node.index()].as_slice());
-                exchange.recipients(cost, own, &is_new, usize::MAX, &mut found);
+                let donor = Donor { node, slots: &slots[node.index()] };
+                exchange.recipients(cost, donor, &is_new, usize::MAX, &mut found);
                 for &recipient in &found {
                     if levels[recipient.index()].replace(last).is_none() {
                         next.push(recipient);
@@ -143,8 +150,8 @@ impl<'a> Search<'a> {
             };
             found.clear();
             if !self.is_dead_end[node.index()] {
-                let own = (node, self.slots[node.index()].as_slice());
-                exchange.recipients(self.cost, own, &is_wanted, 1, &mut found);
+                let donor = Donor { node, slots: &self.slots[node.index()] };
+                exchange.recipients(self.cost, donor, &is_wanted, 1, &mut found);
             }
             if let Some(&recipient) = found.first() {
                 chain.push(recipient);
@@ -165,11 +172,12 @@ impl<'a> Search<'a> {
         let links = || chain.windows(2).rev().map(|link| (link[0], link[1]));
         for (from, to) in links() {
             let own = self.slots[from.index()].iter();
-            let usable = own.filter(|&&slot| is_usable(exchange, self.cost, (slot, from, to)));
+            let usable = own.filter(|&&slot| is_usable(exchange, self.cost, slot, from, to));
             count = count.min(usable.take(usize::try_from(count).unwrap_or(0)).count() as u64);
         }
-        for link in links() {
-            count = pass_some(exchange, self.cost, &self.slots[link.0.index()], link, count);
+        for (node, to) in links() {
+            let donor = Donor { node, slots: &self.slots[node.index()] };
+            count = pass_some(exchange, self.cost, donor, to, count);
         }
         count
     }
@@ -178,26 +186,29 @@ impl<'a> Search<'a> {
 fn is_usable(
     exchange: &impl Exchange,
     cost: Cost,
-    (slot, from, to): (usize, NodeIdx, NodeIdx),
+    slot: usize,
+    from: NodeIdx,
+    to: NodeIdx,
 ) -> bool {
     exchange.may_pass(slot, from, to) && (cost == Cost::Any || exchange.is_free(slot, from, to))
 }
 
-/// Passes up to `count` of `slots`, free moves first, and returns the number passed.
+/// Passes up to `count` of the donor's slots, free moves first, and returns the number passed.
 fn pass_some(
     exchange: &mut impl Exchange,
     cost: Cost,
-    slots: &[usize],
-    (from, to): (NodeIdx, NodeIdx),
+    donor: Donor<'_>,
+    to: NodeIdx,
     count: u64,
 ) -> u64 {
+    let Donor { node: from, slots } = donor;
     let mut passed = 0;
     for is_free in [true, false] {
         for &slot in slots {
             if passed == count {
                 return passed;
             }
-            if is_usable(exchange, cost, (slot, from, to))
+            if is_usable(exchange, cost, slot, from, to)
                 && exchange.is_free(slot, from, to) == is_free
             {
                 exchange.pass(slot, from, to);

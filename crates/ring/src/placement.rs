@@ -22,7 +22,8 @@
 //! Existing replicas stay where possible. A replica that must move walks clockwise from the slot's
 //! ring position to the first node below its share. This is consistent hashing with bounded loads
 //! (Mirrokni, Thorup, Zadimoghaddam, arXiv 1608.01350, 2016), where ε is the rounding of a share,
-//! so at most one replica. The steps are described in `copies`, `primaries` and `augmenting_paths`.
+//! so at most one replica. The steps are described in `replicas`, `primaries` and
+//! `augmenting_paths`.
 //!
 //! Slots with overrides may violate the zone and share guarantees. Placement ignores request load,
 //! which the balancer handles through [`Override`].
@@ -161,7 +162,7 @@ pub fn place_first_slots(request: &Request<'_>) -> Result<Placement, RingError> 
     let mut best: Option<Placement> = None;
     let tries = if longest >= RUN_LEN_SINGLE_ATTEMPT { 1 } else { usize::MAX };
     for (seed, run_len) in (0..).zip(lens.chain([1; ORDERS])).take(tries) {
-        let placed = Task::new(&candidates, &points, request, (run_len, seed)).run(request.present);
+        let placed = Task::new(&candidates, &points, request, run_len, seed).run(request.present);
         if placed.is_near_minimal() {
             return Ok(placed);
         }
@@ -206,7 +207,8 @@ impl<'a> Task<'a> {
         candidates: &'a Candidates<'a>,
         points: &'a Points,
         request: &Request<'_>,
-        (run_len, seed): (usize, u64),
+        run_len: usize,
+        seed: u64,
     ) -> Self {
         let present = request.present;
         let mut runs: Vec<(u64, usize)> =

@@ -9,7 +9,7 @@
 use alloc::vec::Vec;
 
 use super::Task;
-use crate::augmenting_paths::{Cost, Exchange, even_out};
+use crate::augmenting_paths::{Cost, Donor, Exchange, even_out};
 use crate::owners::{NodeIdx, Owners};
 
 /// A bound on the number of primaries of a node.
@@ -162,11 +162,12 @@ impl Exchange for Stage<'_> {
     fn recipients(
         &self,
         cost: Cost,
-        (from, slots): (NodeIdx, &[usize]),
+        donor: Donor<'_>,
         is_wanted: &dyn Fn(NodeIdx) -> bool,
         limit: usize,
         found: &mut Vec<NodeIdx>,
     ) {
+        let Donor { node: from, slots } = donor;
         for &slot in slots {
             let may_take = |&node: &NodeIdx| {
                 is_wanted(node)

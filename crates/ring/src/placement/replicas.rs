@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use super::Task;
 use super::primaries::{Bound, Primaries};
 use super::unfilled::OpenRing;
-use crate::augmenting_paths::{Cost, Exchange, even_out};
+use crate::augmenting_paths::{Cost, Donor, Exchange, even_out};
 use crate::owners::{NodeIdx, Owners};
 
 /// The replica assignment of all slots during placement.
@@ -50,6 +50,12 @@ const PASSES: [Pass; 6] = [
     Pass::Backups,
     Pass::All,
 ];
+
+/// The nodes and zones whose targets require them to hold every slot.
+struct RequiredHolders {
+    nodes: Vec<NodeIdx>,
+    zones: Vec<usize>,
+}
 
 impl<'a> ReplicaAssignment<'a> {
     /// Creates the assignment from the current replicas that may stay.
@@ -159,20 +165,20 @@ impl<'a> ReplicaAssignment<'a> {
     /// Returns a node that must own this slot because the node or its zone must hold every slot.
     fn must_join(
         &self,
-        (nodes, zones): &(Vec<NodeIdx>, Vec<usize>),
+        required: &RequiredHolders,
         open: &OpenRing,
         position: u64,
         owners: &Owners,
     ) -> Option<NodeIdx> {
         let candidates = self.task.candidates;
-        let node = nodes.iter().copied().find(|&node| candidates.may_join(node, owners));
+        let node = required.nodes.iter().copied().find(|&node| candidates.may_join(node, owners));
         let in_zone = |&zone: &usize| open.first_in(candidates, position, owners, zone);
-        node.or_else(|| zones.iter().find_map(in_zone))
+        node.or_else(|| required.zones.iter().find_map(in_zone))
     }
 
     /// Returns the nodes that must hold every slot, and the zones that must hold their maximum
     /// number of replicas of every slot.
-    fn required_holders(&self) -> (Vec<NodeIdx>, Vec<usize>) {
+    fn required_holders(&self) -> RequiredHolders {
         let (candidates, slots) = (self.task.candidates, self.task.slots());
         let mut zone_targets = alloc::vec![0; candidates.zone_count];
         for (&zone, target) in candidates.zones.iter().zip(&self.target) {
@@ -181,7 +187,7 @@ impl<'a> ReplicaAssignment<'a> {
         let zone_max = slots * candidates.per_zone as u64;
         let nodes = (0..candidates.len()).filter(|&rank| self.target[rank] >= slots);
         let zones = (0..candidates.zone_count).filter(|&zone| zone_targets[zone] >= zone_max);
-        (nodes.map(NodeIdx::at).collect(), zones.collect())
+        RequiredHolders { nodes: nodes.map(NodeIdx::at).collect(), zones: zones.collect() }
     }
 
     /// Returns a fallback node for a slot that no node below its target may hold. Exceeds the
@@ -272,11 +278,12 @@ impl Exchange for ReplicaAssignment<'_> {
     fn recipients(
         &self,
         cost: Cost,
-        (from, slots): (NodeIdx, &[usize]),
+        donor: Donor<'_>,
         is_wanted: &dyn Fn(NodeIdx) -> bool,
         limit: usize,
         found: &mut Vec<NodeIdx>,
     ) {
+        let Donor { node: from, slots } = donor;
         let candidates = self.task.candidates;
         // Collect the slots that may go to any node at this cost, and count how many of them are at
         // the limit in each zone.

@@ -8,24 +8,30 @@ use ringhold_types::prng::Prng;
 use super::cluster::{Cluster, Member, member};
 use crate::owners::{NodeIdx, Owners};
 
-/// Ring parameters: node count, zone count, maximum weight in hundredths, and replica count.
-const SHAPES: [(u64, u64, u64, u8); 8] = [
-    (1000, 1, 100, 2),
-    (1000, 20, 100, 3),
-    (700, 3, 150, 3),
-    (300, 2, 10_000, 3),
-    (100, 100, 400, 2),
-    (40, 5, 10_000, 4),
-    (17, 3, 1000, 2),
-    (9, 9, 100, 8),
+/// The parameters of a random ring.
+#[derive(Clone, Copy)]
+struct Shape {
+    nodes: u64,
+    zones: u64,
+    /// Maximum weight, in hundredths.
+    weight_max: u64,
+    replicas: u8,
+}
+
+const SHAPES: [Shape; 8] = [
+    Shape { nodes: 1000, zones: 1, weight_max: 100, replicas: 2 },
+    Shape { nodes: 1000, zones: 20, weight_max: 100, replicas: 3 },
+    Shape { nodes: 700, zones: 3, weight_max: 150, replicas: 3 },
+    Shape { nodes: 300, zones: 2, weight_max: 10_000, replicas: 3 },
+    Shape { nodes: 100, zones: 100, weight_max: 400, replicas: 2 },
+    Shape { nodes: 40, zones: 5, weight_max: 10_000, replicas: 4 },
+    Shape { nodes: 17, zones: 3, weight_max: 1000, replicas: 2 },
+    Shape { nodes: 9, zones: 9, weight_max: 100, replicas: 8 },
 ];
 
 /// Generates a random node. Lower-numbered zones are more likely.
-fn random_member(
-    prng: &mut Prng,
-    (_, zones, weight_max, _): (u64, u64, u64, u8),
-    idx: u64,
-) -> Member {
+fn random_member(prng: &mut Prng, shape: Shape, idx: u64) -> Member {
+    let Shape { zones, weight_max, .. } = shape;
     let zone = prng.below(zones).min(prng.below(zones));
     let hundredths = 100.max(weight_max - prng.below(weight_max));
     let hundredths = u16::try_from(hundredths).expect("valid weight");
@@ -36,12 +42,13 @@ fn random_member(
 fn rings_of_up_to_a_thousand_nodes_keep_the_contract() {
     let mut prng = Prng::new(2026);
     for shape in SHAPES {
-        let mut cluster = Cluster::new(16_384, shape.3);
-        cluster.members = (0..shape.0).map(|idx| random_member(&mut prng, shape, idx)).collect();
+        let mut cluster = Cluster::new(16_384, shape.replicas);
+        cluster.members =
+            (0..shape.nodes).map(|idx| random_member(&mut prng, shape, idx)).collect();
         cluster.settle();
         for idx in 0..4 {
             if idx % 2 == 0 {
-                cluster.add(random_member(&mut prng, shape, shape.0 + idx));
+                cluster.add(random_member(&mut prng, shape, shape.nodes + idx));
             } else {
                 let gone = prng.below(cluster.members.len() as u64);
                 cluster.remove(usize::try_from(gone).expect("index fits in usize"));
@@ -54,7 +61,7 @@ fn rings_of_up_to_a_thousand_nodes_keep_the_contract() {
 fn large_ring_change_moves_within_5_percent_of_the_minimum() {
     let mut prng = Prng::new(7);
     for (nodes, zones) in [(10, 1), (30, 3), (100, 1), (100, 5), (1000, 1)] {
-        let shape = (nodes, zones, 100, 2);
+        let shape = Shape { nodes, zones, weight_max: 100, replicas: 2 };
         let mut cluster = Cluster::new(16_384, 2);
         cluster.members = (0..nodes).map(|idx| random_member(&mut prng, shape, idx)).collect();
         cluster.settle();
@@ -103,7 +110,11 @@ fn a_thousand_changes_of_weights_and_zones_keep_the_contract() {
         let nodes = cluster.members.len() as u64;
         let any =
             |prng: &mut Prng| usize::try_from(prng.below(nodes)).expect("index fits in usize");
-        let newcomer = random_member(&mut prng, (0, 5, 1000, 0), idx);
+        let newcomer = random_member(
+            &mut prng,
+            Shape { nodes: 0, zones: 5, weight_max: 1000, replicas: 0 },
+            idx,
+        );
         if nodes < 3 || (nodes < 20 && prng.chance(1, 3)) {
             cluster.add(newcomer);
         } else if prng.chance(1, 2) {
@@ -122,11 +133,15 @@ fn a_thousand_changes_of_weights_and_zones_keep_the_contract() {
 #[test]
 fn placement_is_independent_of_node_order() {
     let mut prng = Prng::new(3);
-    for shape in [(50, 4, 1000, 3), (5, 1, 100, 2)] {
-        let mut cluster = Cluster::new(16_384, shape.3);
-        cluster.members = (0..shape.0).map(|idx| random_member(&mut prng, shape, idx)).collect();
+    for shape in [
+        Shape { nodes: 50, zones: 4, weight_max: 1000, replicas: 3 },
+        Shape { nodes: 5, zones: 1, weight_max: 100, replicas: 2 },
+    ] {
+        let mut cluster = Cluster::new(16_384, shape.replicas);
+        cluster.members =
+            (0..shape.nodes).map(|idx| random_member(&mut prng, shape, idx)).collect();
         cluster.settle();
-        cluster.members.push(random_member(&mut prng, shape, shape.0));
+        cluster.members.push(random_member(&mut prng, shape, shape.nodes));
         cluster.members[2].is_eligible = false;
         let placed = cluster.place(&[]);
         // Node `order[idx]` of the original list becomes node `idx` of the shuffled list.
@@ -156,9 +171,9 @@ fn placement_is_independent_of_node_order() {
 fn nothing_moves_when_nothing_changed() {
     let mut prng = Prng::new(4);
     for shape in SHAPES {
-        let mut cluster = Cluster::new(16_384, shape.3);
+        let mut cluster = Cluster::new(16_384, shape.replicas);
         cluster.members =
-            (0..shape.0.min(100)).map(|idx| random_member(&mut prng, shape, idx)).collect();
+            (0..shape.nodes.min(100)).map(|idx| random_member(&mut prng, shape, idx)).collect();
         let first = cluster.settle();
         let second = cluster.settle();
         assert!(first.owners == second.owners, "{cluster}");
