@@ -14,7 +14,6 @@
 use core::mem;
 
 use ringhold_types::prefetch::prefetch;
-use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::BudgetClass;
@@ -22,7 +21,7 @@ use crate::entry::{Change, Log, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
 use crate::namespace::{NamespaceStore, SEG_CHARGE, SEGS_MAX, SPARE_BUFFERS, ShardContext};
-use crate::segment::{Queue, Segment, SegmentState};
+use crate::segment::{Queue, Segment, SegmentKind, SegmentState};
 use crate::table::{Location, TableEntry};
 
 /// Bytes added to an entry's size to account for its table entry and ghost.
@@ -65,7 +64,33 @@ pub(crate) enum EvacuationMode {
 enum Verdict {
     Expire,
     Evict,
-    Copy { queue: Queue, freq: u8, credit: u8 },
+    Copy(Survivor),
+}
+
+/// The queue, frequency and credit with which an entry survives an evacuation.
+#[derive(Clone, Copy)]
+struct Survivor {
+    queue: Queue,
+    freq: u8,
+    credit: u8,
+}
+
+/// An item of a segment that is being evacuated.
+#[derive(Clone, Copy)]
+struct BatchItem {
+    location: Location,
+    key_hash: KeyHash,
+}
+
+/// A table entry and its position in a namespace's tables.
+#[derive(Clone, Copy)]
+pub(crate) struct LocatedEntry {
+    pub(crate) key_hash: KeyHash,
+    /// Index of the slot's table.
+    pub(crate) table_idx: usize,
+    /// Position within that table.
+    pub(crate) idx: usize,
+    pub(crate) table_entry: TableEntry,
 }
 
 /// Computes `min(7, floor(avg / size - 0.2))`, where `avg` is in sixteenths of a byte.
@@ -269,19 +294,20 @@ impl NamespaceStore {
                 if offset < len {
                     let location = Location::new(id, offset);
                     offset += self.item(location).len();
-                    *batch_item =
-                        self.key_hash_of(context, location).map(|key_hash| (location, key_hash));
+                    *batch_item = self
+                        .key_hash_of(context, location)
+                        .map(|key_hash| BatchItem { location, key_hash });
                 }
             }
-            for (_, key_hash) in batch.iter().flatten() {
+            for BatchItem { key_hash, .. } in batch.iter().flatten() {
                 prefetch(&self.tables[context.table_idx(key_hash.slot)]);
             }
-            for (_, key_hash) in batch.iter().flatten() {
+            for BatchItem { key_hash, .. } in batch.iter().flatten() {
                 let run = self.tables[context.table_idx(key_hash.slot)].run(key_hash.fragment());
                 run.hint().into_iter().for_each(|run_start| run_start.fetch(0));
             }
-            for (location, key_hash) in batch.iter().flatten() {
-                if !self.evacuate_item(context, log, now, (*location, *key_hash), mode) {
+            for &batch_item in batch.iter().flatten() {
+                if !self.evacuate_item(context, log, now, batch_item, mode) {
                     self.enqueue(id);
                     return false;
                 }
@@ -312,9 +338,10 @@ impl NamespaceStore {
         context: &mut ShardContext,
         log: &mut dyn Log,
         now: UnixTime,
-        (location, key_hash): (Location, KeyHash),
+        batch_item: BatchItem,
         mode: EvacuationMode,
     ) -> bool {
+        let BatchItem { location, key_hash } = batch_item;
         let table_idx = context.table_idx(key_hash.slot);
         let found = self.tables[table_idx]
             .find(key_hash.fragment(), |table_entry| table_entry.location() == location);
@@ -331,37 +358,19 @@ impl NamespaceStore {
             true => log.may_remove(key_hash.slot),
             false => mode != EvacuationMode::Compact && log.may_evict(key_hash.slot),
         };
+        let located = LocatedEntry { key_hash, table_idx, idx, table_entry };
         match self.verdict(table_entry, queue, context.role(key_hash.slot), now, mode, is_removable)
         {
-            Verdict::Copy { queue: target, freq, credit } => self.copy_item(
-                context,
-                now,
-                (table_idx, key_hash, idx),
-                table_entry,
-                target,
-                (freq, credit),
-            ),
+            Verdict::Copy(survivor) => self.copy_item(context, now, located, survivor),
             Verdict::Expire => {
                 context.work.expired += 1;
-                self.remove_entry(
-                    context,
-                    log,
-                    (table_idx, key_hash.slot),
-                    (idx, table_entry),
-                    |key| Change::Expire { key },
-                );
+                self.remove_entry(context, log, located, |key| Change::Expire { key });
                 self.shrink_table(context, table_idx, key_hash.fragment());
                 true
             }
             Verdict::Evict => {
                 context.work.evicted += 1;
-                self.remove_entry(
-                    context,
-                    log,
-                    (table_idx, key_hash.slot),
-                    (idx, table_entry),
-                    |key| Change::Evict { key },
-                );
+                self.remove_entry(context, log, located, |key| Change::Evict { key });
                 self.shrink_table(context, table_idx, key_hash.fragment());
                 if queue == Queue::Small {
                     self.add_ghost(context, key_hash.hash);
@@ -384,17 +393,17 @@ impl NamespaceStore {
         let item = self.item(table_entry.location());
         let (freq, left) = (table_entry.freq(), item.credit());
         if role == Role::Backup {
-            return Verdict::Copy { queue: Queue::Backup, freq, credit: left };
+            return Verdict::Copy(Survivor { queue: Queue::Backup, freq, credit: left });
         }
         if item.is_expired(now) && is_removable {
             return Verdict::Expire;
         }
         let home = if queue == Queue::Backup { Queue::Main } else { queue };
         if mode == EvacuationMode::Compact {
-            return Verdict::Copy { queue: home, freq, credit: left };
+            return Verdict::Copy(Survivor { queue: home, freq, credit: left });
         }
         if !is_removable {
-            return Verdict::Copy { queue: Queue::Main, freq, credit: left };
+            return Verdict::Copy(Survivor { queue: Queue::Main, freq, credit: left });
         }
         if mode == EvacuationMode::Force {
             return Verdict::Evict;
@@ -405,29 +414,30 @@ impl NamespaceStore {
         let freq_after = if queue == Queue::Main { freq.saturating_sub(1) } else { 0 };
         if is_kept {
             let credit = credit(self.size_mean, size);
-            return Verdict::Copy { queue: Queue::Main, freq: freq_after, credit };
+            return Verdict::Copy(Survivor { queue: Queue::Main, freq: freq_after, credit });
         }
         match left.checked_sub(1) {
-            Some(credit) => Verdict::Copy { queue: Queue::Main, freq: freq_after, credit },
+            Some(credit) => {
+                Verdict::Copy(Survivor { queue: Queue::Main, freq: freq_after, credit })
+            }
             None => Verdict::Evict,
         }
     }
 
-    /// Copies the item that `table_entry` points to into the open segment of `queue` and updates
-    /// the table entry.
-    #[expect(clippy::too_many_arguments, reason = "internal helper that takes its caller's locals")]
+    /// Copies an entry's item into the open segment of the survivor's queue and updates the table
+    /// entry.
     fn copy_item(
         &mut self,
         context: &mut ShardContext,
         now: UnixTime,
-        (table_idx, key_hash, idx): (usize, KeyHash, usize),
-        table_entry: TableEntry,
-        queue: Queue,
-        (freq, credit): (u8, u8),
+        located: LocatedEntry,
+        survivor: Survivor,
     ) -> bool {
+        let LocatedEntry { key_hash, table_idx, idx, table_entry } = located;
+        let Survivor { queue, freq, credit } = survivor;
         let source = table_entry.location();
         let (len, class) = (self.item(source).len(), self.segs[source.seg()].class);
-        if !self.ensure_open_segment(context, (queue, class), len, now, 0) {
+        if !self.ensure_open_segment(context, SegmentKind { queue, class }, len, now, 0) {
             return false;
         }
         let id = self.open[queue.idx()][usize::from(class)] as usize;
@@ -457,13 +467,13 @@ impl NamespaceStore {
         &mut self,
         context: &mut ShardContext,
         log: &mut dyn Log,
-        (table_idx, slot): (usize, Slot),
-        (idx, table_entry): (usize, TableEntry),
+        located: LocatedEntry,
         change: impl FnOnce(&[u8]) -> Change<'_>,
     ) {
+        let LocatedEntry { key_hash, table_idx, idx, table_entry } = located;
         let entry = self.entry(table_entry);
         let (len, deadline) = (entry.item.len(), entry.item.hard());
-        log.append(self.ns, slot, change(entry.key()));
+        log.append(self.ns, key_hash.slot, change(entry.key()));
         self.expiring.record_change(deadline, None);
         self.unlink(table_idx, idx, len);
         self.mark_dead(context, table_entry.location());
@@ -492,14 +502,15 @@ impl NamespaceStore {
     pub(crate) fn ensure_open_segment(
         &mut self,
         context: &mut ShardContext,
-        (queue, class): (Queue, u8),
+        kind: SegmentKind,
         len: usize,
         now: UnixTime,
         keep: usize,
     ) -> bool {
-        if self.fits_open_segment(context, (queue, class), len) {
+        if self.fits_open_segment(context, kind, len) {
             return true;
         }
+        let SegmentKind { queue, class } = kind;
         let budget_class =
             if queue == Queue::Backup { BudgetClass::Backup } else { BudgetClass::Normal };
         // Segment ids are reserved for evacuations just like buffers, because an evacuated segment

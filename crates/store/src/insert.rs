@@ -8,7 +8,7 @@ use crate::budget::BudgetClass;
 use crate::hash::KeyHash;
 use crate::item::{ItemDraft, Payload};
 use crate::namespace::{NamespaceStore, SPARE_BUFFERS, ShardContext};
-use crate::segment::Queue;
+use crate::segment::SegmentKind;
 use crate::table::{Table, TableEntry};
 
 impl NamespaceStore {
@@ -96,11 +96,11 @@ impl NamespaceStore {
     pub(crate) fn ensure_item_capacity(
         &mut self,
         context: &mut ShardContext,
-        (queue, class): (Queue, u8),
+        kind: SegmentKind,
         len: usize,
         now: UnixTime,
     ) -> bool {
-        self.ensure_open_segment(context, (queue, class), len, now, SPARE_BUFFERS)
+        self.ensure_open_segment(context, kind, len, now, SPARE_BUFFERS)
     }
 
     /// Returns whether an item of `len` bytes fits in the currently open segment.
@@ -108,10 +108,10 @@ impl NamespaceStore {
     pub(crate) fn fits_open_segment(
         &self,
         context: &ShardContext,
-        (queue, class): (Queue, u8),
+        kind: SegmentKind,
         len: usize,
     ) -> bool {
-        let id = self.open[queue.idx()][usize::from(class)];
+        let id = self.open[kind.queue.idx()][usize::from(kind.class)];
         id != 0 && self.segs[id as usize].len as usize + len <= context.geometry.seg_len
     }
 
@@ -123,16 +123,16 @@ impl NamespaceStore {
         &mut self,
         context: &mut ShardContext,
         key_hash: KeyHash,
-        (queue, class): (Queue, u8),
+        kind: SegmentKind,
         draft: &ItemDraft<'_>,
         version: Version,
         old: Option<(usize, TableEntry)>,
     ) {
         let len = draft.len();
-        let id = self.open[queue.idx()][usize::from(class)] as usize;
+        let id = self.open[kind.queue.idx()][usize::from(kind.class)] as usize;
         let offset = self.segs[id].len as usize;
         draft.encode(version, &mut self.bufs[id][offset..]);
-        let location = self.allocate_item(queue, class, len);
+        let location = self.allocate_item(kind.queue, kind.class, len);
         if let Payload::Handle { handle, .. } = draft.payload {
             // Relocate the handle first. Marking the old item dead would free a handle that still
             // referred to it.

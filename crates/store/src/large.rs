@@ -61,6 +61,15 @@ pub enum Arrival {
     Whole,
 }
 
+/// The length of a large value that needs memory, and how the value arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IncomingValue {
+    /// The total length to reserve memory for, in bytes.
+    pub len: usize,
+    /// Whether the value is still being received.
+    pub arrival: Arrival,
+}
+
 impl Arrival {
     /// Returns the free quota that a value of `len` bytes needs in its namespace, where `charge` is
     /// the part that is not charged yet.

@@ -20,6 +20,13 @@ pub(crate) enum Queue {
     Backup,
 }
 
+/// The queue and TTL class of a segment. Each kind has at most one open segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SegmentKind {
+    pub(crate) queue: Queue,
+    pub(crate) class: u8,
+}
+
 impl Queue {
     pub(crate) fn idx(self) -> usize {
         match self {

@@ -26,7 +26,7 @@ use crate::expiry::TickBudget;
 use crate::hash::{HashSeed, KeyHash};
 pub use crate::namespace::WorkCounters;
 use crate::namespace::{DetachedTable, NamespaceStore, SPARE_BUFFERS, ShardContext};
-use crate::segment::Queue;
+use crate::segment::SegmentKind;
 use crate::table::Table;
 use crate::ttl_stats::TtlStats;
 pub use backup_memory::UsageByRole;
@@ -82,6 +82,20 @@ pub struct TickOutcome {
     /// Whether the remaining work is urgent: an unfinished expiry sweep, or memory that is needed
     /// now.
     pub is_urgent: bool,
+}
+
+/// How one step of a call may use the call's remaining evacuations.
+#[derive(Clone, Copy)]
+struct EvictionLimits {
+    /// Number of evacuations to leave for later steps of the call.
+    kept: u64,
+    /// Number of final evacuations that drop every evictable entry.
+    forced: u64,
+}
+
+impl EvictionLimits {
+    /// The limits for a step that may use all remaining evacuations.
+    const LAST_STEP: Self = Self { kept: 0, forced: FORCED_EVACUATIONS };
 }
 
 /// The limit that caused an allocation to fail.
@@ -395,7 +409,7 @@ impl Shard {
             return Ok(true);
         }
         self.check_namespace_limits(ns)?;
-        let idx = self.with_eviction(now, log, (0, FORCED_EVACUATIONS), |shard| {
+        let idx = self.with_eviction(now, log, EvictionLimits::LAST_STEP, |shard| {
             shard.store_idx(ns, BudgetClass::Normal).ok_or((None, Shortage::Engine))
         })?;
         self.stores[idx].quota = quota;
@@ -410,7 +424,7 @@ impl Shard {
     fn evict_ahead(
         &mut self,
         ns: NamespaceId,
-        (queue, class): (Queue, u8),
+        kind: SegmentKind,
         now: UnixTime,
         log: &mut dyn Log,
     ) {
@@ -420,7 +434,7 @@ impl Shard {
         }
         let Some(idx) = self.stores.iter().position(|store| store.ns == ns) else { return };
         let store = &self.stores[idx];
-        let open = store.open[queue.idx()][usize::from(class)] as usize;
+        let open = store.open[kind.queue.idx()][usize::from(kind.class)] as usize;
         if (store.segs[open].len as usize) * 2 < context.geometry.seg_len {
             return;
         }
@@ -579,14 +593,12 @@ impl Shard {
     /// Retries `attempt`, evicting between attempts, until it succeeds or the call reaches its work
     /// limit.
     ///
-    /// Leaves `kept` evacuations for later steps of the call. The last `forced` evacuations drop
-    /// every evictable entry. If this shard cannot free enough, the error names another shard to
-    /// evict from.
+    /// If this shard cannot free enough, the error names another shard to evict from.
     fn with_eviction<T>(
         &mut self,
         now: UnixTime,
         log: &mut dyn Log,
-        (kept, forced): (u64, u64),
+        limits: EvictionLimits,
         mut attempt: impl FnMut(&mut Self) -> Result<T, (Option<usize>, Shortage)>,
     ) -> Result<T, UpdateError> {
         let mut is_first = true;
@@ -610,8 +622,8 @@ impl Shard {
                 }
             };
             is_first = false;
-            let left = self.normal.evacuations_left().saturating_sub(kept);
-            let applies_policy = left > forced && self.normal.may_apply_policy();
+            let left = self.normal.evacuations_left().saturating_sub(limits.kept);
+            let applies_policy = left > limits.forced && self.normal.may_apply_policy();
             let mode = if applies_policy { self.evacuation_mode() } else { EvacuationMode::Force };
             let before = self.normal.work.evacuations;
             if left > 0 && self.evict_from(only, now, log, mode) {

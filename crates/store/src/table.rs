@@ -364,14 +364,14 @@ impl Table {
         let bit = 1 << (FRAGMENT_BITS - depth);
         let (low, high) =
             entries.split_at(entries.partition_point(|entry| entry.fragment() & bit == 0));
-        let plans = (Part::plan_of(low, depth), Part::plan_of(high, depth));
+        let plans = SplitPlans { low: Part::plan_of(low, depth), high: Part::plan_of(high, depth) };
         let lists = match &self.parts {
             TableStorage::One(_) => split_charge(2, 2),
             TableStorage::Many(split) => {
                 split_charge(split.parts.len() + 1, 2 * split.directory.len())
             }
         };
-        let charge = plans.0.charge() + plans.1.charge() + lists;
+        let charge = plans.low.charge() + plans.high.charge() + lists;
         RebuildPlan { fragment, charge, shape: RebuildKind::Split(plans) }
     }
 
@@ -424,7 +424,7 @@ impl Table {
         (moved, freed)
     }
 
-    fn split(&mut self, fragment: u32, plans: (part::PartPlan, part::PartPlan)) -> usize {
+    fn split(&mut self, fragment: u32, plans: SplitPlans) -> usize {
         if let TableStorage::One(part) = &mut self.parts {
             let part = mem::replace(part, Part::empty(0));
             let len = part.len() as usize;
@@ -441,8 +441,8 @@ impl Table {
         let (low, high) =
             entries.split_at(entries.partition_point(|entry| entry.fragment() & bit == 0));
         let (low, high) = (
-            Part::build(low.iter().copied(), depth, plans.0),
-            Part::build(high.iter().copied(), depth, plans.1),
+            Part::build(low.iter().copied(), depth, plans.low),
+            Part::build(high.iter().copied(), depth, plans.high),
         );
         split.split(fragment, low, high);
         entries.len()
@@ -497,10 +497,17 @@ pub(crate) struct RebuildPlan {
     shape: RebuildKind,
 }
 
+/// The plans for the two halves of a part that is split.
+#[derive(Clone, Copy, Debug)]
+struct SplitPlans {
+    low: part::PartPlan,
+    high: part::PartPlan,
+}
+
 #[derive(Clone, Copy, Debug)]
 enum RebuildKind {
     Part(part::PartPlan),
-    Split((part::PartPlan, part::PartPlan)),
+    Split(SplitPlans),
     Merge(part::PartPlan),
 }
 
@@ -509,7 +516,7 @@ impl RebuildPlan {
     pub(crate) fn positions(self) -> usize {
         match self.shape {
             RebuildKind::Part(plan) | RebuildKind::Merge(plan) => plan.positions(),
-            RebuildKind::Split((low, high)) => low.positions() + high.positions(),
+            RebuildKind::Split(SplitPlans { low, high }) => low.positions() + high.positions(),
         }
     }
 

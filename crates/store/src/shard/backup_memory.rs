@@ -12,6 +12,7 @@ use ringhold_types::slot::Slot;
 use super::Shard;
 use crate::budget::BudgetClass;
 use crate::entry::{Change, Log, Role};
+use crate::evict::LocatedEntry;
 use crate::hash::KeyHash;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::segment::Queue;
@@ -232,9 +233,8 @@ impl Shard {
             return false;
         }
         let context = &mut self.normal;
-        store.remove_entry(context, log, (table_idx, key_hash.slot), (idx, table_entry), |key| {
-            Change::Evict { key }
-        });
+        let located = LocatedEntry { key_hash, table_idx, idx, table_entry };
+        store.remove_entry(context, log, located, |key| Change::Evict { key });
         store.shrink_table(context, table_idx, key_hash.fragment());
         true
     }

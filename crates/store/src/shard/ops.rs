@@ -8,18 +8,19 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::time::UnixTime;
 
-use super::{EVACUATIONS_MAX, FORCED_EVACUATIONS, Probe, Shard, Shortage};
+use super::{EVACUATIONS_MAX, EvictionLimits, Probe, Shard, Shortage};
 use crate::budget::BudgetClass;
 use crate::entry::{
     Change, ChangeValue, Decision, EntryRef, KIND_BYTES, Log, Outcome, Put, Role, UpdateError,
     Value,
 };
+use crate::evict::LocatedEntry;
 use crate::handles::{Handles, LargeEntry};
 use crate::hash::KeyHash;
 use crate::item::{self, Item, ItemDraft, Payload};
-use crate::large::{self, Arrival, LargeWriter};
+use crate::large::{self, Arrival, IncomingValue, LargeWriter};
 use crate::namespace::{NamespaceStore, ShardContext};
-use crate::segment::{Queue, ttl_class};
+use crate::segment::{Queue, SegmentKind, ttl_class};
 use crate::table::TableEntry;
 
 /// Number of a call's evacuations that page allocation leaves for placing the item itself.
@@ -32,6 +33,28 @@ struct Target<'k> {
     key: &'k [u8],
     key_hash: KeyHash,
     now: UnixTime,
+}
+
+/// The table entry of an existing key.
+#[derive(Clone, Copy)]
+struct Found {
+    /// Index of the namespace's store.
+    store_idx: usize,
+    /// Position within the slot's table.
+    idx: usize,
+    table_entry: TableEntry,
+}
+
+/// The capacity that one item needs before it can be written.
+#[derive(Clone, Copy)]
+struct Reservation {
+    kind: SegmentKind,
+    /// Length of the item in its segment, in bytes.
+    len: usize,
+    /// Bytes charged for a new large value and its key, or `None` if there is no such value.
+    large_charge: Option<u64>,
+    /// Whether the key needs a new table entry.
+    is_new: bool,
 }
 
 impl Shard {
@@ -60,8 +83,7 @@ impl Shard {
         self.normal.begin_call();
         let target = Target { ns, key, key_hash, now };
         let found = self.find(target);
-        let entry =
-            found.map(|(store_idx, _, table_entry)| self.stores[store_idx].entry(table_entry));
+        let entry = found.map(|found| self.stores[found.store_idx].entry(found.table_entry));
         let is_expired = entry.is_some_and(|entry| entry.item.is_expired(now));
         let decision = decide(entry.filter(|_| !is_expired));
         let mut current = found;
@@ -109,15 +131,15 @@ impl Shard {
     ) -> Result<LargeWriter, UpdateError> {
         self.normal.begin_call();
         self.normal.incoming_charge = large::charge_of(value_len);
-        self.writer((ns, value_len, arrival), now, log)
+        self.writer(ns, IncomingValue { len: value_len, arrival }, now, log)
     }
 
     /// Extends `writer`, which must belong to this shard, to at least `len` bytes.
     ///
     /// The length is rounded up to a page, so a value of unknown length grows once per page.
     /// [`LargeWriter::truncate`] releases the excess. For a value that has arrived
-    /// [whole](Coming::Whole), this also frees quota for the entire value, because other writes may
-    /// have used the quota that was freed when it was announced.
+    /// [whole](Arrival::Whole), this also frees quota for the entire value, because other writes
+    /// may have used the quota that was freed when it was announced.
     ///
     /// # Errors
     ///
@@ -139,7 +161,7 @@ impl Shard {
         let len = len.max(rounded_len);
         let charge = large::charge_of(len) - writer.charge();
         self.normal.incoming_charge = arrival.quota_needed(len, charge);
-        self.reserve_pages((ns, len, arrival), charge, now, log)?;
+        self.reserve_pages(ns, IncomingValue { len, arrival }, charge, now, log)?;
         writer.grow(len);
         Ok(())
     }
@@ -160,12 +182,13 @@ impl Shard {
 
     fn writer(
         &mut self,
-        (ns, len, arrival): (NamespaceId, usize, Arrival),
+        ns: NamespaceId,
+        value: IncomingValue,
         now: UnixTime,
         log: &mut dyn Log,
     ) -> Result<LargeWriter, UpdateError> {
-        self.reserve_pages((ns, len, arrival), large::charge_of(len), now, log)?;
-        Ok(LargeWriter::new(Arc::clone(&self.normal.budget), self.normal.idx, len))
+        self.reserve_pages(ns, value, large::charge_of(value.len), now, log)?;
+        Ok(LargeWriter::new(Arc::clone(&self.normal.budget), self.normal.idx, value.len))
     }
 
     /// Creates a writer for a replicated value. The primary has already accepted the value, so this
@@ -179,15 +202,16 @@ impl Shard {
         Ok(LargeWriter::new(Arc::clone(&self.normal.budget), self.normal.idx, len))
     }
 
-    /// Charges `charge` bytes of pages for a value with a total length of `len`, and registers them
-    /// as being written.
+    /// Charges `charge` bytes of pages for `value` and registers them as being written.
     fn reserve_pages(
         &mut self,
-        (ns, len, arrival): (NamespaceId, usize, Arrival),
+        ns: NamespaceId,
+        value: IncomingValue,
         charge: u64,
         now: UnixTime,
         log: &mut dyn Log,
     ) -> Result<(), UpdateError> {
+        let IncomingValue { len, arrival } = value;
         let store_idx = self.stores.iter().position(|store| store.ns == ns);
         let max = self.value_len_max(store_idx);
         if len > max {
@@ -204,7 +228,8 @@ impl Shard {
         // ones apply the normal policy.
         let quota_bytes = arrival.quota_needed(len, charge);
         let forced = quota_bytes.div_ceil(self.normal.seg_bytes());
-        let taken = self.with_eviction(now, log, (ITEM_EVACUATIONS, forced), |shard| {
+        let limits = EvictionLimits { kept: ITEM_EVACUATIONS, forced };
+        let taken = self.with_eviction(now, log, limits, |shard| {
             let store = store_idx.map(|idx| &shard.stores[idx]);
             if store.is_some_and(|store| !store.is_within_quota(&shard.normal, quota_bytes)) {
                 return Err((store_idx, Shortage::Quota));
@@ -218,12 +243,12 @@ impl Shard {
         taken
     }
 
-    fn find(&self, target: Target<'_>) -> Option<(usize, usize, TableEntry)> {
+    fn find(&self, target: Target<'_>) -> Option<Found> {
         let store_idx = self.stores.iter().position(|store| store.ns == target.ns)?;
         let table_idx = self.normal.table_idx(target.key_hash.slot);
         let (idx, table_entry) =
             self.stores[store_idx].find(table_idx, target.key_hash, target.key)?;
-        Some((store_idx, idx, table_entry))
+        Some(Found { store_idx, idx, table_entry })
     }
 
     fn remove(
@@ -232,11 +257,11 @@ impl Shard {
         log: &mut dyn Log,
         change: impl FnOnce(&[u8]) -> Change<'_>,
     ) {
-        let Some((store_idx, idx, table_entry)) = self.find(target) else { return };
+        let Some(Found { store_idx, idx, table_entry }) = self.find(target) else { return };
         let table_idx = self.normal.table_idx(target.key_hash.slot);
         let store = &mut self.stores[store_idx];
-        let place = (table_idx, target.key_hash.slot);
-        store.remove_entry(&mut self.normal, log, place, (idx, table_entry), change);
+        let located = LocatedEntry { key_hash: target.key_hash, table_idx, idx, table_entry };
+        store.remove_entry(&mut self.normal, log, located, change);
         store.shrink_table(&mut self.normal, table_idx, target.key_hash.fragment());
     }
 
@@ -245,18 +270,17 @@ impl Shard {
     fn prepare(
         &mut self,
         target: Target<'_>,
-        (queue, class): (Queue, u8),
-        len: usize,
-        (large, is_new): (Option<u64>, bool),
+        reservation: Reservation,
         log: &mut dyn Log,
     ) -> Result<usize, UpdateError> {
-        let is_backup = queue == Queue::Backup;
+        let Reservation { kind, len, large_charge, is_new } = reservation;
+        let is_backup = kind.queue == Queue::Backup;
         let budget_class = if is_backup { BudgetClass::Backup } else { BudgetClass::Normal };
         self.check_namespace_limits(target.ns)?;
         if !is_backup {
-            self.evict_ahead(target.ns, (queue, class), target.now, log);
+            self.evict_ahead(target.ns, kind, target.now, log);
         }
-        self.with_eviction(target.now, log, (0, FORCED_EVACUATIONS), |shard| {
+        self.with_eviction(target.now, log, EvictionLimits::LAST_STEP, |shard| {
             let Some(idx) = shard.store_idx(target.ns, budget_class) else {
                 return Err((None, Shortage::Engine));
             };
@@ -264,10 +288,10 @@ impl Shard {
             let is_new = is_new || shard.find(target).is_none();
             let context = &mut shard.normal;
             let store = &mut shard.stores[idx];
-            if !is_backup && !store.is_within_quota(context, large.unwrap_or(0)) {
+            if !is_backup && !store.is_within_quota(context, large_charge.unwrap_or(0)) {
                 return Err((Some(idx), Shortage::Quota));
             }
-            if large.is_some() && !store.handles.has_free() {
+            if large_charge.is_some() && !store.handles.has_free() {
                 if !context.charge(Handles::BLOCK_CHARGE, budget_class) {
                     return Err((Some(idx), Shortage::Engine));
                 }
@@ -277,7 +301,7 @@ impl Shard {
             if is_new && !store.ensure_table_capacity(context, target.key_hash) {
                 return Err((Some(idx), Shortage::Engine));
             }
-            if !store.ensure_item_capacity(context, (queue, class), len, target.now) {
+            if !store.ensure_item_capacity(context, kind, len, target.now) {
                 let is_within = is_backup || store.is_within_quota(context, context.seg_bytes());
                 return Err((
                     Some(idx),
@@ -285,7 +309,7 @@ impl Shard {
                 ));
             }
             let key_charge = LargeEntry::key_charge(target.key.len());
-            if large.is_some() && !context.charge(key_charge, budget_class) {
+            if large_charge.is_some() && !context.charge(key_charge, budget_class) {
                 return Err((Some(idx), Shortage::Engine));
             }
             Ok(idx)
@@ -327,7 +351,7 @@ impl Shard {
     fn put(
         &mut self,
         target: Target<'_>,
-        found: Option<(usize, usize, TableEntry)>,
+        found: Option<Found>,
         put: Put<'_>,
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
@@ -365,7 +389,8 @@ impl Shard {
                 let mut writer = match is_backup {
                     true => self.replicated_writer(value.len())?,
                     false => {
-                        self.writer((target.ns, value.len(), Arrival::Whole), target.now, log)?
+                        let incoming = IncomingValue { len: value.len(), arrival: Arrival::Whole };
+                        self.writer(target.ns, incoming, target.now, log)?
                     }
                 };
                 writer.write(value);
@@ -436,12 +461,13 @@ impl Shard {
         let draft = ItemDraft { payload, kind, deadlines, client_flags, content_type, credit: 0 };
         let context = &mut self.normal;
         let store = self.stores.iter_mut().find(|store| store.ns == ns)?;
-        let place = (Queue::Backup, ttl_class_in(context, now, deadlines));
+        let segment =
+            SegmentKind { queue: Queue::Backup, class: ttl_class_in(context, now, deadlines) };
         let (len, table_idx) = (draft.len(), context.table_idx(key_hash.slot));
         let fits = context.role(key_hash.slot) == Role::Backup
             && key.len() <= KEY_LEN_MAX
             && len <= context.geometry.large_len_min
-            && store.fits_open_segment(context, place, len)
+            && store.fits_open_segment(context, segment, len)
             && store.tables[table_idx].has_capacity(key_hash.fragment());
         if !fits || store.find(table_idx, key_hash, key).is_some() {
             return None;
@@ -450,7 +476,7 @@ impl Shard {
         context.growth_moves = store.tables[table_idx].growth_moves(key_hash.fragment());
         let version =
             log.append(ns, key_hash.slot, put_change(key, ChangeValue::Bytes(value), &draft));
-        store.write_item(context, key_hash, place, &draft, version, None);
+        store.write_item(context, key_hash, segment, &draft, version, None);
         Some(version)
     }
 
@@ -460,11 +486,12 @@ impl Shard {
     fn overwrite(
         &mut self,
         target: Target<'_>,
-        (store_idx, idx, table_entry): (usize, usize, TableEntry),
+        found: Found,
         mut draft: ItemDraft<'_>,
         value: &[u8],
         log: &mut dyn Log,
     ) -> Option<Version> {
+        let Found { store_idx, idx, table_entry } = found;
         let location = table_entry.location();
         let store = &mut self.stores[store_idx];
         let (queue, class) = {
@@ -507,17 +534,19 @@ impl Shard {
         let size = u64::try_from(len).unwrap_or(u64::MAX);
         let found = if exists { self.find(target) } else { None };
         let (queue, credit, is_new) =
-            self.choose_queue(target, found.map(|(_, _, table_entry)| table_entry), size);
+            self.choose_queue(target, found.map(|found| found.table_entry), size);
         draft.credit = credit;
-        let store_idx = self.prepare(target, (queue, class), len, (None, is_new), log)?;
+        let kind = SegmentKind { queue, class };
+        let reservation = Reservation { kind, len, large_charge: None, is_new };
+        let store_idx = self.prepare(target, reservation, log)?;
         if is_new && queue != Queue::Backup {
             self.record_insert(store_idx, target, size);
         }
         let version = log.append(target.ns, target.key_hash.slot, change);
         let old = if is_new { None } else { self.find(target) };
-        let old = old.map(|(_, idx, table_entry)| (idx, table_entry));
+        let old = old.map(|found| (found.idx, found.table_entry));
         let store = &mut self.stores[store_idx];
-        store.write_item(&mut self.normal, target.key_hash, (queue, class), &draft, version, old);
+        store.write_item(&mut self.normal, target.key_hash, kind, &draft, version, old);
         Ok(version)
     }
 
@@ -532,18 +561,20 @@ impl Shard {
         let charge = large::charge_of(value_len) + LargeEntry::key_charge(target.key.len());
         draft.payload = Payload::Handle { handle: 0, value_len };
         let class = ttl_class_in(&self.normal, target.now, draft.deadlines);
-        let found = self.find(target).map(|(_, _, table_entry)| table_entry);
+        let found = self.find(target).map(|found| found.table_entry);
         let (queue, credit, is_new) = self.choose_queue(target, found, charge);
         draft.credit = credit;
-        let large = (Some(charge), is_new);
-        let store_idx = self.prepare(target, (queue, class), draft.len(), large, log)?;
+        let kind = SegmentKind { queue, class };
+        let reservation =
+            Reservation { kind, len: draft.len(), large_charge: Some(charge), is_new };
+        let store_idx = self.prepare(target, reservation, log)?;
         if is_new && queue != Queue::Backup {
             self.record_insert(store_idx, target, charge);
         }
         let value = writer.take().expect("a large put has a writer").finish();
         let change = put_change(target.key, ChangeValue::Large(&value), &draft);
         let version = log.append(target.ns, target.key_hash.slot, change);
-        let old = self.find(target).map(|(_, idx, table_entry)| (idx, table_entry));
+        let old = self.find(target).map(|found| (found.idx, found.table_entry));
         let store = &mut self.stores[store_idx];
         let key = Box::from(target.key);
         let location = crate::table::Location::new(1, 0);
@@ -551,8 +582,7 @@ impl Shard {
         draft.payload = Payload::Handle { handle, value_len };
         store.charged_bytes += charge;
         store.large_bytes[queue.idx()] += charge;
-        let place = (queue, class);
-        store.write_item(&mut self.normal, target.key_hash, place, &draft, version, old);
+        store.write_item(&mut self.normal, target.key_hash, kind, &draft, version, old);
         Ok(version)
     }
 
@@ -562,7 +592,9 @@ impl Shard {
         deadlines: Deadlines,
         log: &mut dyn Log,
     ) -> Result<Outcome, UpdateError> {
-        let Some((store_idx, _, table_entry)) = self.find(target) else { return Ok(Outcome::Kept) };
+        let Some(Found { store_idx, table_entry, .. }) = self.find(target) else {
+            return Ok(Outcome::Kept);
+        };
         let change = Change::Touch { key: target.key, deadlines };
         let store = &mut self.stores[store_idx];
         let location = table_entry.location();
@@ -594,8 +626,10 @@ impl Shard {
         };
         let class = ttl_class_in(&self.normal, target.now, deadlines);
         let queue = self.stores[store_idx].segs[location.seg()].queue;
-        let idx = self.prepare(target, (queue, class), draft.len(), (None, false), log)?;
-        let Some((_, at, table_entry)) = self.find(target) else {
+        let kind = SegmentKind { queue, class };
+        let reservation = Reservation { kind, len: draft.len(), large_charge: None, is_new: false };
+        let idx = self.prepare(target, reservation, log)?;
+        let Some(Found { idx: at, table_entry, .. }) = self.find(target) else {
             return Err(UpdateError::Full { retry: true });
         };
         log.append(target.ns, target.key_hash.slot, change);
@@ -603,9 +637,9 @@ impl Shard {
         if let Some(handle) = handle {
             store.move_large(handle, table_entry.location(), queue);
         }
-        let (place, old) = ((queue, class), Some((at, table_entry)));
+        let old = Some((at, table_entry));
         let version = item.version();
-        store.write_item(&mut self.normal, target.key_hash, place, &draft, version, old);
+        store.write_item(&mut self.normal, target.key_hash, kind, &draft, version, old);
         Ok(Outcome::Touched)
     }
 }

@@ -390,7 +390,7 @@ impl Run {
 
 /// Runs `steps` operations. Checks all structures after each of the first 50 and then every
 /// `check_every` steps.
-fn run(seed: u64, (geometry, charged): (Geometry, u64), steps: u64, check_every: u64) -> Harness {
+fn run(seed: u64, geometry: Geometry, charged: u64, steps: u64, check_every: u64) -> Harness {
     let mut run = Run::new(seed, geometry);
     run.harness.charge(charged);
     for step in 0..steps {
@@ -406,7 +406,7 @@ fn run(seed: u64, (geometry, charged): (Geometry, u64), steps: u64, check_every:
 fn small_engine_matches_model_under_all_operations() {
     let mut evicted = 0;
     for seed in 0..60 {
-        let harness = run(seed, (SMALL, CHARGED), 5000, 100);
+        let harness = run(seed, SMALL, CHARGED, 5000, 100);
         evicted += harness.model.removals.evicted;
         harness.finish();
     }
@@ -418,14 +418,14 @@ fn engine_with_default_geometry_matches_model() {
     for (seed, cores) in [(100, 1), (101, 1), (102, 4), (103, 4)] {
         let config = EngineConfig { limit: 8 << 20, cores, value_len_max: None };
         let geometry = Geometry::new(&config).expect("the configuration is valid");
-        run(seed, (geometry, 5 << 20), 10_000, 2000).finish();
+        run(seed, geometry, 5 << 20, 10_000, 2000).finish();
     }
 }
 
 #[test]
 fn same_seed_and_calls_produce_the_same_state() {
     let outcome = |seed| {
-        let harness = run(seed, (SMALL, CHARGED), 2000, 2000);
+        let harness = run(seed, SMALL, CHARGED, 2000, 2000);
         let stats: Vec<_> =
             harness.shards.iter().map(|shard| (shard.stats(), shard.work())).collect();
         (harness.model.tables, stats, harness.budget.used())
