@@ -5,6 +5,7 @@ pub(crate) mod dead_nodes;
 pub mod detector;
 pub mod neighbors;
 pub mod proposer;
+
 use ringhold_types::id::Member;
 
 use crate::codec::encoded_struct;
@@ -26,4 +27,13 @@ impl Suspicions {
     pub fn contains(&self, member: Member) -> bool {
         self.suspects.contains(&member) || self.relayed.contains(&member)
     }
+}
+
+/// Identifies a failure report by the two members involved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FailureReport {
+    /// The member that reports the failure.
+    pub by: Member,
+    /// The member that is suspected to have failed.
+    pub suspect: Member,
 }

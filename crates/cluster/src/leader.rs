@@ -21,9 +21,9 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::balancer::Balancer;
 use crate::balancer::report::LoadReport;
-use crate::failover::Suspicions;
 use crate::failover::arbiter::{Arbiter, Decision, FRESH};
 use crate::failover::dead_nodes::DeadNodeDetector;
+use crate::failover::{FailureReport, Suspicions};
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
 use crate::map::slot_set::SlotSet;
@@ -137,7 +137,7 @@ impl Leader {
         out: &mut LeaderOutput,
     ) {
         self.exited.remove(&member);
-        self.arbiter.on_heartbeat(now, (member, suspicions), map, &mut out.commands);
+        self.arbiter.on_heartbeat(now, member, suspicions, map, &mut out.commands);
     }
 
     /// Records that another process is waiting to register under the name of `member`. That member
@@ -175,7 +175,7 @@ impl Leader {
             return out.commands.push(command);
         }
         if let Decision::Grant(command) =
-            self.arbiter.report_failure(now, (by, suspect), command, map)
+            self.arbiter.report_failure(now, FailureReport { by, suspect }, command, map)
         {
             out.commands.push(*command);
         }
@@ -234,14 +234,14 @@ impl Leader {
         }
         self.polled_at = Some(now);
         let heard = |member| self.arbiter.heard_at(member);
-        self.deaths.declare(now, (map, self.term), heard, &mut out.commands);
+        self.deaths.declare(now, map, self.term, heard, &mut out.commands);
         let is_present = |member: Member| {
             let heard_at =
                 self.arbiter.heard_at(member).unwrap_or_else(|| self.arbiter.elected_at());
             member == self.own
                 || now.since(heard_at) < ABSENT_AFTER && !self.exited.contains(&member)
         };
-        self.migrations.poll((map, self.term), is_present, out);
+        self.migrations.poll(map, self.term, is_present, out);
         self.declare_exited_dead(now, map, &mut out.commands);
         self.balancer.poll(now, map, &mut out.commands);
     }

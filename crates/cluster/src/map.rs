@@ -284,7 +284,7 @@ impl Map {
         let idx = MapIdx(first.max(self.idx.0.saturating_add(1)));
         let mut map = Self { idx, cluster_incarnation, ..self.clone() };
         let skipped = EPOCHS_SKIPPED * u64::from(cluster_incarnation - self.cluster_incarnation);
-        map.change_slots((&self.slots().collect(), self.idx), |config, _| {
+        map.change_slots(&self.slots().collect(), self.idx, |config, _| {
             config.epoch = Epoch(config.epoch.0.saturating_add(skipped));
             config.is_clean = false;
             true
@@ -319,7 +319,8 @@ impl Map {
     /// only on the configuration, and returns whether it modified it.
     pub(crate) fn change_slots(
         &mut self,
-        (slots, as_of): (&SlotSet, MapIdx),
+        slots: &SlotSet,
+        as_of: MapIdx,
         mut change: impl FnMut(&mut SlotConfig, MapIdx) -> bool,
     ) {
         let idx = self.idx;
@@ -334,7 +335,7 @@ impl Map {
 
     /// Returns the slots whose configuration differs from `older`, in ascending order.
     pub fn changed_since<'m>(&'m self, older: &'m Self) -> impl Iterator<Item = Slot> + 'm {
-        self.changed_in_shard(older, (0, 0))
+        self.changed_in_shard(older, 0, 0)
     }
 
     /// Like [`Map::changed_since`], but only for one shard's slots: every 2^`log2`-th slot,
@@ -342,10 +343,11 @@ impl Map {
     pub(crate) fn changed_in_shard<'m>(
         &'m self,
         older: &'m Self,
-        (first, log2): (usize, u32),
+        first: usize,
+        log2: u32,
     ) -> impl Iterator<Item = Slot> + 'm {
         let log = |map: &Self| (map.cluster, map.cluster_incarnation);
-        self.table.changed(&older.table, (first, log2), log(self) == log(older))
+        self.table.changed(&older.table, first, log2, log(self) == log(older))
     }
 
     /// Returns the nodes in id order.

@@ -31,6 +31,7 @@ pub mod message;
 mod primary;
 mod propose;
 mod queue;
+mod received;
 mod replica;
 mod scheduler;
 pub(crate) mod slow_backups;
@@ -56,6 +57,7 @@ use crate::replication::message::{Body, Message, Position, Stamp};
 use crate::testing::mutants::{Rule, without};
 use hot_key_leases::HotKeyLeases;
 use log::Spares;
+use received::{Fetched, PartHeader, Replicate, Session, SessionHeader, TransferDone};
 pub use replica::{Phase, Role};
 use replica::{Replica, RequiredSet};
 use scheduler::{NextCheck, Scheduler, SlotBitset};
@@ -526,10 +528,9 @@ impl Replicas {
         }
         let map = Arc::clone(&self.view.map);
         self.ack_latencies.retain(|member| map.is_alive(member));
-        let shard = (self.shard, self.shards_log2);
-        for slot in map.changed_in_shard(&old.map, shard) {
+        for slot in map.changed_in_shard(&old.map, self.shard, self.shards_log2) {
             let log_size = self.log_size_of(slot);
-            self.configure(now, (slot, old.map.slot(slot)), store, out);
+            self.configure(now, slot, old.map.slot(slot), store, out);
             self.update_log_sizes(slot, log_size, out);
         }
     }
@@ -548,38 +549,41 @@ impl Replicas {
         if !self.has(slot) || self.replica(slot).is_invalid && !is_new {
             return;
         }
-        let at = (slot, from);
+        let header = |epoch, sid| SessionHeader { slot, from, epoch, sid };
         let log_size = self.log_size_of(slot);
         match &message.body {
             &Body::Sync { epoch, generation, sid, ver } => {
-                let session = backup::Session { epoch, generation, sid, ver };
-                self.on_sync(at, session, store, out);
+                let session = Session { slot, from, epoch, generation, sid, ver };
+                self.on_sync(session, store, out);
             }
             &Body::SyncAck { epoch, sid, last } => {
-                self.on_sync_ack(now, at, (epoch, sid, last), store, out);
+                self.on_sync_ack(now, header(epoch, sid), last, store, out);
             }
-            &Body::Fetch { epoch, sid, from } => self.on_fetch(at, (epoch, sid, from), store, out),
-            &Body::Fetched { epoch, sid, from, ref operations } => {
-                self.on_fetched(now, at, ((epoch, sid, from), operations), store, out);
+            &Body::Fetch { epoch, sid, from: first } => {
+                self.on_fetch(header(epoch, sid), first, store, out);
+            }
+            &Body::Fetched { epoch, sid, from: first, ref operations } => {
+                self.on_fetched(now, header(epoch, sid), Fetched { first, operations }, store, out);
             }
             &Body::Replicate { epoch, sid, prev, ref operations, commit, stamp } => {
-                let head = backup::ReplicateHeader { epoch, sid, prev, commit, stamp };
-                self.on_replicate(now, at, (head, operations), store, out);
+                let replicate = Replicate { prev, operations, commit, stamp };
+                self.on_replicate(now, header(epoch, sid), replicate, store, out);
             }
-            &Body::Ack { epoch, sid, seq } => self.on_ack(now, at, (epoch, sid, seq), store, out),
-            &Body::Gap { epoch, sid, last } => self.on_gap(now, at, (epoch, sid, last), out),
+            &Body::Ack { epoch, sid, seq } => self.on_ack(now, header(epoch, sid), seq, store, out),
+            &Body::Gap { epoch, sid, last } => self.on_gap(now, header(epoch, sid), last, out),
             &Body::Stale { promised } => self.on_stale(slot, promised, store, out),
             &Body::TransferStart { epoch, generation, sid, ver, transfer_id } => {
-                let session = backup::Session { epoch, generation, sid, ver };
-                self.on_transfer_start(at, session, transfer_id, store, out);
+                let session = Session { slot, from, epoch, generation, sid, ver };
+                self.on_transfer_start(session, transfer_id, store, out);
             }
             &Body::TransferPart { sid, number, ref effect } => {
-                self.on_transfer_part(at, (sid, number), effect, store, out);
+                self.on_transfer_part(PartHeader { slot, from, sid, number }, effect, store, out);
             }
             &Body::TransferDone { sid, number, base, ref tail, stamp } => {
-                self.on_transfer_done(at, (sid, number), (base, tail, stamp), store, out);
+                let done = TransferDone { base, tail, stamp };
+                self.on_transfer_done(PartHeader { slot, from, sid, number }, done, store, out);
             }
-            &Body::GaveUp { sid } => self.on_gave_up(now, at, sid),
+            &Body::GaveUp { sid } => self.on_gave_up(now, slot, from, sid),
             // The caller handles this message, because evictions are executed like any other write.
             Body::Room { .. } => {}
         }

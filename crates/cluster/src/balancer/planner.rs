@@ -133,6 +133,21 @@ struct Step {
     next: Option<(usize, usize)>,
 }
 
+/// Returns the total number of operations on the slots in `report`.
+fn operations(report: &LoadReport) -> u64 {
+    report.slots.iter().map(|slot_cost| slot_cost.cost.operations).fold(0, u64::saturating_add)
+}
+
+/// Extrapolates a node's maximum forwarding load from its `current` one, assuming that clients send
+/// the same mix of requests to every node.
+fn forwarding_load_max(current: u64, report: &LoadReport, operations_total: u64) -> u64 {
+    // The lower bound guards against too small a sample.
+    let on_other_nodes = operations_total
+        .saturating_sub(operations(report))
+        .max(operations_total / FORWARDED_DIVISOR_MAX);
+    mul_div(current, operations_total, on_other_nodes).min(LOAD_MAX)
+}
+
 impl LoadModel {
     /// Builds the model of the live data nodes. Slots in `pinned` must not be moved.
     ///
@@ -156,13 +171,6 @@ impl LoadModel {
         let hundredths: Vec<u64> =
             data_nodes.iter().map(|(_, it)| it.announced.weight.hundredths().into()).collect();
         let weights = effective_weights(&hundredths, &all);
-        let operations = |report: &LoadReport| -> u64 {
-            report
-                .slots
-                .iter()
-                .map(|slot_cost| slot_cost.cost.operations)
-                .fold(0, u64::saturating_add)
-        };
         let operations_total =
             all.iter().map(|report| operations(report)).fold(0, u64::saturating_add).max(1);
         let nodes: Vec<NodeLoad> = data_nodes
@@ -175,16 +183,11 @@ impl LoadModel {
                 weight,
                 load: load_of(report.sum()),
                 forwarding_load: load_of(report.forwarded),
-                // Extrapolate from the requests forwarded now, assuming that clients send the same
-                // mix to every node. The lower bound guards against too small a sample.
-                forwarding_load_max: mul_div(
+                forwarding_load_max: forwarding_load_max(
                     load_of(report.forwarded),
+                    report,
                     operations_total,
-                    operations_total
-                        .saturating_sub(operations(report))
-                        .max(operations_total / FORWARDED_DIVISOR_MAX),
-                )
-                .min(LOAD_MAX),
+                ),
                 used: report.used,
                 limit: report.limit.max(1),
             })

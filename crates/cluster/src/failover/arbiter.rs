@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::failover::{Suspicions, neighbors};
+use crate::failover::{FailureReport, Suspicions, neighbors};
 use crate::map::Map;
 use crate::map::command::Command;
 use crate::testing::coverage::mark;
@@ -47,7 +47,7 @@ pub(crate) struct Arbiter {
     own: Member,
     elected_at: Instant,
     reported: BTreeMap<Member, LastHeartbeat>,
-    holds: BTreeMap<(Member, Member), Hold>,
+    holds: BTreeMap<FailureReport, Hold>,
 }
 
 /// The arrival time and contents of a member's latest metadata heartbeat.
@@ -126,7 +126,8 @@ impl Arbiter {
     pub(crate) fn on_heartbeat(
         &mut self,
         now: Instant,
-        (member, suspicions): (Member, Suspicions),
+        member: Member,
+        suspicions: Suspicions,
         map: &Map,
         granted: &mut Vec<Command>,
     ) {
@@ -135,39 +136,40 @@ impl Arbiter {
             return;
         }
         self.reported.insert(member, LastHeartbeat { at: now, suspicions });
-        let due: Vec<(Member, Member)> = self
+        let due: Vec<FailureReport> = self
             .holds
             .iter()
-            .filter(|((by, _), hold)| *by == member && now >= hold.until)
-            .map(|(pair, _)| *pair)
+            .filter(|(report, hold)| report.by == member && now >= hold.until)
+            .map(|(report, _)| *report)
             .collect();
-        for (by, suspect) in due {
+        for report in due {
             let is_still_suspected = self
                 .reported
-                .get(&by)
-                .is_some_and(|reported| reported.suspicions.suspects.contains(&suspect));
+                .get(&report.by)
+                .is_some_and(|reported| reported.suspicions.suspects.contains(&report.suspect));
             if is_still_suspected || without(Rule::AccusationLapse) {
-                self.decide(now, (by, suspect), map, granted);
+                self.decide(now, report, map, granted);
             } else {
                 mark("accusation.taken-back");
-                self.holds.remove(&(by, suspect));
+                self.holds.remove(&report);
             }
         }
         self.decide_seconded(now, map, granted);
     }
 
-    /// Handles a failure report: `by` proposes `command` because it suspects `suspect`.
+    /// Handles a failure report: `report.by` proposes `command` against `report.suspect`.
     pub(crate) fn report_failure(
         &mut self,
         now: Instant,
-        (by, suspect): (Member, Member),
+        report: FailureReport,
         command: Command,
         map: &Map,
     ) -> Decision {
+        let FailureReport { by, suspect } = report;
         if !map.is_alive(suspect) {
             return Decision::Grant(Box::new(command));
         }
-        if let Some(hold) = self.holds.get_mut(&(by, suspect)) {
+        if let Some(hold) = self.holds.get_mut(&report) {
             hold.keep(command);
             return Decision::Hold;
         }
@@ -198,16 +200,17 @@ impl Arbiter {
             takeover: None,
         };
         hold.keep(command);
-        self.holds.insert((by, suspect), hold);
+        self.holds.insert(report, hold);
         Decision::Hold
     }
 
     /// Accepts all held reports about `suspect`, whose process is gone: it refused a connection.
     pub(crate) fn refused(&mut self, suspect: Member, granted: &mut Vec<Command>) {
-        let pairs: Vec<_> = self.holds.keys().filter(|pair| pair.1 == suspect).copied().collect();
-        for pair in pairs {
+        let reports: Vec<_> =
+            self.holds.keys().filter(|report| report.suspect == suspect).copied().collect();
+        for report in reports {
             mark("accusation.of-refused");
-            self.grant(pair, granted);
+            self.grant(report, granted);
         }
     }
 
@@ -215,11 +218,11 @@ impl Arbiter {
     /// accepted commands to `granted`.
     pub(crate) fn tick(&mut self, now: Instant, map: &Map, granted: &mut Vec<Command>) {
         let dead: Vec<_> =
-            self.holds.keys().filter(|pair| !map.is_alive(pair.1)).copied().collect();
-        dead.into_iter().for_each(|pair| self.grant(pair, granted));
+            self.holds.keys().filter(|report| !map.is_alive(report.suspect)).copied().collect();
+        dead.into_iter().for_each(|report| self.grant(report, granted));
         // A report lapses if the reporter has died or sent no heartbeat since the hold ended.
-        self.holds.retain(|(by, _), hold| {
-            let is_kept = map.is_alive(*by) && now.since(hold.until) < FRESH;
+        self.holds.retain(|report, hold| {
+            let is_kept = map.is_alive(report.by) && now.since(hold.until) < FRESH;
             if !is_kept {
                 mark("accusation.lapsed");
             }
@@ -262,12 +265,13 @@ impl Arbiter {
         let unheard: Vec<_> = self
             .holds
             .iter()
-            .filter(|((_, suspect), hold)| {
-                hold.is_suspect_unresponsive && !self.is_fresh(now, *suspect)
+            .filter(|(report, hold)| {
+                hold.is_suspect_unresponsive && !self.is_fresh(now, report.suspect)
             })
-            .map(|(pair, _)| *pair)
+            .map(|(report, _)| *report)
             .collect();
-        for (by, suspect) in unheard {
+        for report in unheard {
+            let FailureReport { by, suspect } = report;
             let is_seconded = self.reported.iter().any(|(&member, reported)| {
                 member != by
                     && member != suspect
@@ -276,7 +280,7 @@ impl Arbiter {
             });
             if is_seconded {
                 mark("accusation.seconded");
-                self.decide(now, (by, suspect), map, granted);
+                self.decide(now, report, map, granted);
             }
         }
     }
@@ -284,22 +288,26 @@ impl Arbiter {
     fn decide(
         &mut self,
         now: Instant,
-        (by, suspect): (Member, Member),
+        report: FailureReport,
         map: &Map,
         granted: &mut Vec<Command>,
     ) {
+        let FailureReport { by, suspect } = report;
         let against_suspect = self.lost_contact_count(now, suspect, map);
         let against_reporter = self.lost_contact_count(now, by, map);
-        let counter_began = self.holds.get(&(suspect, by)).map(|counter| counter.began);
-        let Some(hold) = self.holds.get_mut(&(by, suspect)) else { return };
+        let counter_began = self
+            .holds
+            .get(&FailureReport { by: suspect, suspect: by })
+            .map(|counter| counter.began);
+        let Some(hold) = self.holds.get_mut(&report) else { return };
         match against_suspect.cmp(&against_reporter) {
             std::cmp::Ordering::Greater => {
                 mark("accusation.won");
-                self.uphold((by, suspect), granted);
+                self.uphold(report, granted);
             }
             std::cmp::Ordering::Less => {
                 mark("accusation.lost");
-                self.holds.remove(&(by, suspect));
+                self.holds.remove(&report);
             }
             std::cmp::Ordering::Equal if !hold.is_tie => {
                 mark("accusation.tie");
@@ -310,10 +318,10 @@ impl Arbiter {
             std::cmp::Ordering::Equal => {
                 if counter_began.is_none_or(|began| hold.began <= began) {
                     mark("accusation.first-of-tie");
-                    self.uphold((by, suspect), granted);
+                    self.uphold(report, granted);
                 } else {
                     mark("accusation.second-of-tie");
-                    self.holds.remove(&(by, suspect));
+                    self.holds.remove(&report);
                 }
             }
         }
@@ -322,13 +330,13 @@ impl Arbiter {
     /// Accepts a report after the count and drops the suspect's own reports. The member that takes
     /// over the suspect's slots soon stops exchanging heartbeats with it and could no longer count
     /// against it.
-    fn uphold(&mut self, (by, suspect): (Member, Member), granted: &mut Vec<Command>) {
-        self.grant((by, suspect), granted);
-        self.holds.retain(|(other, _), _| *other != suspect);
+    fn uphold(&mut self, report: FailureReport, granted: &mut Vec<Command>) {
+        self.grant(report, granted);
+        self.holds.retain(|other, _| other.by != report.suspect);
     }
 
-    fn grant(&mut self, pair: (Member, Member), granted: &mut Vec<Command>) {
-        if let Some(hold) = self.holds.remove(&pair) {
+    fn grant(&mut self, report: FailureReport, granted: &mut Vec<Command>) {
+        if let Some(hold) = self.holds.remove(&report) {
             granted.extend(hold.removal.into_iter().chain(hold.takeover));
         }
     }

@@ -73,7 +73,8 @@ impl DeadNodeDetector {
     pub(crate) fn declare(
         &mut self,
         now: Instant,
-        (map, term): (&Map, u64),
+        map: &Map,
+        term: u64,
         heard: impl Fn(Member) -> Option<Instant>,
         commands: &mut Vec<Command>,
     ) {

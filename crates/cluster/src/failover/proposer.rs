@@ -81,7 +81,7 @@ impl FailoverProposer {
             let cached =
                 suspect.cached.take().filter(|cached| (cached.0, cached.1) == (map.idx, intervals));
             let (_, _, cached) = suspect.cached.insert(cached.unwrap_or_else(|| {
-                (map.idx, intervals, commands_against(me, (map, member), intervals))
+                (map.idx, intervals, commands_against(me, map, member, intervals))
             }));
             commands.extend(cached.iter().map(|command| (member, command.clone())));
         }
@@ -99,7 +99,7 @@ fn dead_peers(me: Member, map: &Map) -> BTreeSet<Member> {
 
 /// Returns the removal and takeover commands of `me` against `suspect`, which has been suspected
 /// for `intervals` intervals of [`RANK_DELAY`].
-fn commands_against(me: Member, (map, suspect): (&Map, Member), intervals: u128) -> Vec<Command> {
+fn commands_against(me: Member, map: &Map, suspect: Member, intervals: u128) -> Vec<Command> {
     let as_primary =
         map.slots_where(|config| config.primary == Some(me) && config.isr.contains(&suspect));
     let as_backup = map.slots_where(|config| {

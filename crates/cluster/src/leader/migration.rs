@@ -62,7 +62,8 @@ impl MigrationPlan {
     /// owners.
     pub(super) fn poll(
         &mut self,
-        (map, term): (&Map, u64),
+        map: &Map,
+        term: u64,
         is_present: impl Fn(Member) -> bool,
         out: &mut LeaderOutput,
     ) {
@@ -110,7 +111,7 @@ impl MigrationPlan {
         }
         if is_new || map.idx != self.map.idx {
             self.map = map.clone();
-            self.rebuild_output((map, term));
+            self.rebuild_output(map, term);
         }
         out.commands.extend(self.commands.iter().cloned());
         out.orders.extend(self.orders.iter().cloned());
@@ -155,7 +156,7 @@ impl MigrationPlan {
     }
 
     /// Rebuilds the commands and orders from the grouped steps.
-    fn rebuild_output(&mut self, (map, term): (&Map, u64)) {
+    fn rebuild_output(&mut self, map: &Map, term: u64) {
         self.groups.retain(|_, slots| !slots.is_empty());
         self.commands.clear();
         self.orders.clear();

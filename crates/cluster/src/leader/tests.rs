@@ -93,7 +93,7 @@ impl Fixture {
 
     /// Returns whether the leader lets `by` take over from `suspect` within one second, while the
     /// given nodes report their suspects.
-    fn grants(&mut self, (by, suspect): (u32, u32), reports: &[(u32, &[u32])]) -> bool {
+    fn grants(&mut self, by: u32, suspect: u32, reports: &[(u32, &[u32])]) -> bool {
         let batch = Batch { slots: SlotSet::all(), as_of: self.map.idx };
         let command = Command::TakeOver { batch, by: member(by) };
         let mut out = LeaderOutput::default();
@@ -550,9 +550,9 @@ fn isolated_leader_does_not_grant_its_own_takeover() {
     // The leader cannot reach nodes 2 and 3, but the other nodes can.
     let reports: [(u32, &[u32]); 3] = [(1, &[2, 3]), (4, &[]), (5, &[])];
     fixture.advance_with_suspicions(Duration::from_secs(1), &reports);
-    assert!(!fixture.grants((1, 2), &reports));
+    assert!(!fixture.grants(1, 2, &reports));
     let reports: [(u32, &[u32]); 3] = [(1, &[2, 3]), (4, &[2]), (5, &[2])];
-    assert!(fixture.grants((1, 2), &reports), "other nodes cannot reach the suspect either");
+    assert!(fixture.grants(1, 2, &reports), "other nodes cannot reach the suspect either");
 }
 
 #[test]
@@ -562,7 +562,7 @@ fn new_leader_waits_for_heartbeats_before_granting_a_report() {
     fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM + 1);
     // The reporter is the faulty node.
     let reports: [(u32, &[u32]); 5] = [(1, &[]), (2, &[3]), (3, &[2, 4]), (4, &[3]), (5, &[])];
-    assert!(!fixture.grants((3, 2), &reports));
+    assert!(!fixture.grants(3, 2, &reports));
 }
 
 #[test]

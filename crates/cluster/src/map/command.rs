@@ -431,7 +431,7 @@ impl Map {
     /// Applies `change` to each slot of the batch that is unchanged since `batch.as_of`. `change`
     /// returns whether it modified the configuration.
     fn change_batch(&mut self, batch: &Batch, change: impl FnMut(&mut SlotConfig, MapIdx) -> bool) {
-        self.change_slots((&batch.slots, batch.as_of), change);
+        self.change_slots(&batch.slots, batch.as_of, change);
     }
 
     fn register(&mut self, name: &NodeName, after: Incarnation, announced: &Announcement) {

@@ -242,7 +242,8 @@ impl Table {
     pub(crate) fn changed<'t>(
         &'t self,
         older: &'t Self,
-        (first, log2): (usize, u32),
+        first: usize,
+        log2: u32,
         is_same_log: bool,
     ) -> impl Iterator<Item = Slot> + 't {
         let is_same = move |new: &Row, old: &Row| {

@@ -162,6 +162,13 @@ pub(super) fn check_entry(entry: &LogEntry) -> Result<(), Malformed> {
     }
 }
 
+/// The index and term that identify a log entry.
+#[derive(Clone, Copy)]
+struct EntryId {
+    idx: u64,
+    term: u64,
+}
+
 impl MetaLog {
     /// Validates a message from `peer` and decides how to handle it.
     pub(super) fn check(&self, peer: RaftId, message: &MetaMessage) -> Result<Verdict, Violation> {
@@ -210,7 +217,7 @@ impl MetaLog {
         let is_member = self.membership().contains(from);
         match &message.body {
             Body::Append { idx, log_term, commit: _, entries } => {
-                self.check_append(message.term, (*idx, *log_term), entries)?;
+                self.check_append(message.term, EntryId { idx: *idx, term: *log_term }, entries)?;
                 Ok(true)
             }
             Body::Appended { idx, commit } => {
@@ -250,17 +257,12 @@ impl MetaLog {
         self.raw.raft.pending_read_count() < READS_MAX
     }
 
-    fn check_append(
-        &self,
-        term: u64,
-        after: (u64, u64),
-        entries: &Entries,
-    ) -> Result<(), Violation> {
-        let (idx, log_term) = after;
+    fn check_append(&self, term: u64, after: EntryId, entries: &Entries) -> Result<(), Violation> {
+        let EntryId { idx, term: log_term } = after;
         if idx == 0 || log_term == 0 {
             return Err(Violation::Start { idx });
         }
-        let (mut before, mut term_before) = after;
+        let (mut before, mut term_before) = (idx, log_term);
         if log_term > term {
             return Err(Violation::EntryTerm { idx, term: log_term });
         }

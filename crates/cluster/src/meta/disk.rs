@@ -184,7 +184,7 @@ impl fmt::Display for DiskError {
             }
             DiskFault::RaftId { found } => write!(f, "the log belongs to another voter ({found})")?,
             DiskFault::Cluster { found } => {
-                write!(f, "the log belongs to another cluster ({:032x})", found.0)?
+                write!(f, "the log belongs to another cluster ({:032x})", found.0)?;
             }
             DiskFault::Corrupt => f.write_str("corrupt record followed by valid records")?,
             DiskFault::Malformed(cause) => write!(f, "{cause}")?,

@@ -1,41 +1,23 @@
 //! The backup side of replication: following a primary, applying its operations and discarding
 //! stale data (docs/design/replication.md, sections 6.3, 7.2 and 7.3).
 
-use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
+use ringhold_types::id::{MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
 use super::log::TOUCHES_ALL;
+use super::received::{PartHeader, Replicate, Session, SessionHeader, TransferDone};
 use super::replica::Role;
 use super::{ApplyError, OUT_OF_MEMORY_TIMEOUT, Outbox, Replicas, SlotStore, StoreRole};
 use crate::map::SlotConfig;
 use crate::replication::effect_buffer::EffectBytes;
-use crate::replication::message::{Body, Message, Operations, Position, Stamp};
+use crate::replication::message::{Body, Message};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
 /// Maximum bytes of operations in one `Fetched` reply. The new primary fetches the rest with
 /// further requests.
 const FETCHED_LEN_MAX: usize = 256 << 10;
-
-/// The fields with which `Sync` and `TransferStart` open a session.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Session {
-    pub(super) epoch: Epoch,
-    pub(super) generation: Generation,
-    pub(super) sid: u64,
-    pub(super) ver: MapIdx,
-}
-
-/// The fields of a `Replicate` message other than its operations.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ReplicateHeader {
-    pub(super) epoch: Epoch,
-    pub(super) sid: u64,
-    pub(super) prev: Position,
-    pub(super) commit: Seq,
-    pub(super) stamp: Stamp,
-}
 
 impl Replicas {
     /// Applies a slot configuration under which this member neither becomes nor remains the
@@ -89,7 +71,7 @@ impl Replicas {
         store.set_role(slot, StoreRole::Nothing);
     }
 
-    fn send_stale(&self, (slot, to): (Slot, Member), out: &mut Outbox) {
+    fn send_stale(&self, slot: Slot, to: Member, out: &mut Outbox) {
         let body = Body::Stale { promised: self.replica(slot).promised };
         out.messages.push((to, Message { slot, body }));
     }
@@ -97,14 +79,14 @@ impl Replicas {
     /// Handles `Sync`, with which a primary opens a session.
     pub(super) fn on_sync(
         &mut self,
-        (slot, from): (Slot, Member),
         session: Session,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        let Session { slot, from, .. } = session;
         let replica = self.replica(slot);
         if session.epoch < replica.promised {
-            return self.send_stale((slot, from), out);
+            return self.send_stale(slot, from, out);
         }
         let is_same = session.epoch == replica.promised && replica.follows == Some(from);
         if is_same && session.sid < replica.sid || session.generation != replica.generation {
@@ -145,11 +127,12 @@ impl Replicas {
     /// Handles `Fetch`, with which a new primary requests operations that it lacks.
     pub(super) fn on_fetch(
         &mut self,
-        (slot, from): (Slot, Member),
-        (epoch, sid, first): (Epoch, u64, Seq),
+        header: SessionHeader,
+        first: Seq,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        let SessionHeader { slot, from, epoch, sid } = header;
         let replica = self.replica(slot);
         let is_valid_request = epoch == replica.promised
             && replica.follows == Some(from)
@@ -173,15 +156,16 @@ impl Replicas {
     pub(super) fn on_replicate(
         &mut self,
         now: Instant,
-        (slot, from): (Slot, Member),
-        (header, operations): (ReplicateHeader, &Operations),
+        header: SessionHeader,
+        replicate: Replicate<'_>,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        let SessionHeader { slot, from, epoch, sid } = header;
+        let Replicate { prev, operations, commit, stamp } = replicate;
         let replica = self.replica(slot);
-        let ReplicateHeader { epoch, sid, prev, commit, stamp } = header;
         if epoch < replica.promised && !without(Rule::Sealing) {
-            return self.send_stale((slot, from), out);
+            return self.send_stale(slot, from, out);
         }
         let is_ours = replica.follows == Some(from) && replica.sid == sid
             || without(Rule::SessionIds)
@@ -203,7 +187,7 @@ impl Replicas {
             return self.invalidate(slot, "A1", store, out);
         }
         let has_operations = !operations.is_empty();
-        if !self.apply_operations(now, (slot, prev.seq), (operations, commit), store, out) {
+        if !self.apply_operations(now, slot, replicate, store, out) {
             return;
         }
         store.observe(slot, stamp);
@@ -225,17 +209,18 @@ impl Replicas {
         out.messages.push((from, Message { slot, body }));
     }
 
-    /// Applies those operations after `before` that this replica lacks. Returns false if the
-    /// replica became invalid.
+    /// Applies the operations that this replica lacks. Returns false if the replica became
+    /// invalid.
     fn apply_operations(
         &mut self,
         now: Instant,
-        (slot, before): (Slot, Seq),
-        (operations, commit): (&Operations, Seq),
+        slot: Slot,
+        replicate: Replicate<'_>,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) -> bool {
-        let mut seq = before;
+        let Replicate { prev, operations, commit, .. } = replicate;
+        let mut seq = prev.seq;
         for operation in operations {
             seq = seq.next();
             let (replica, spares) = self.replica_with_spares(slot);
@@ -270,17 +255,17 @@ impl Replicas {
     /// primary.
     pub(super) fn on_transfer_start(
         &mut self,
-        (slot, from): (Slot, Member),
         session: Session,
         transfer_id: MapIdx,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        let Session { slot, from, .. } = session;
         let config = self.view.map.slot(slot);
         let is_in_sync = config.ver >= session.ver && config.isr.contains(&self.view.me);
         let replica = self.replica(slot);
         if session.epoch < replica.promised {
-            return self.send_stale((slot, from), out);
+            return self.send_stale(slot, from, out);
         }
         let is_old = session.epoch == replica.promised
             && replica.follows == Some(from)
@@ -306,17 +291,16 @@ impl Replicas {
     /// Handles `TransferPart`: applies the next part of the slot's data.
     pub(super) fn on_transfer_part(
         &mut self,
-        at: (Slot, Member),
-        part: (u64, u64),
+        header: PartHeader,
         effect: &EffectBytes,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
-        let (slot, from) = at;
-        if self.is_next_part(at, part, store) && store.apply(slot, effect).is_err() {
+        let PartHeader { slot, from, sid, .. } = header;
+        if self.is_next_part(header, store) && store.apply(slot, effect).is_err() {
             // Abandon the transfer when memory runs out. The primary restarts it later.
             mark("room.transfer-refused");
-            let body = Body::GaveUp { sid: part.0 };
+            let body = Body::GaveUp { sid };
             out.messages.push((from, Message { slot, body }));
             self.become_idle(slot, store);
         }
@@ -326,16 +310,16 @@ impl Replicas {
     /// in `tail`, which the transferred data already includes.
     pub(super) fn on_transfer_done(
         &mut self,
-        at: (Slot, Member),
-        part: (u64, u64),
-        (base, tail, stamp): (Position, &Operations, Stamp),
+        header: PartHeader,
+        done: TransferDone<'_>,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
-        if !self.is_next_part(at, part, store) {
+        let PartHeader { slot, from, sid, .. } = header;
+        let TransferDone { base, tail, stamp } = done;
+        if !self.is_next_part(header, store) {
             return;
         }
-        let (slot, from) = at;
         store.observe(slot, stamp);
         let (replica, spares) = self.replica_with_spares(slot);
         replica.log.reset(base);
@@ -343,18 +327,14 @@ impl Replicas {
         tail.iter().for_each(|it| replica.log.push(it.detached(), TOUCHES_ALL, spares));
         replica.role = Role::Backup;
         let (epoch, seq) = (replica.promised, replica.log.last().seq);
-        let body = Body::Ack { epoch, sid: part.0, seq };
+        let body = Body::Ack { epoch, sid, seq };
         out.messages.push((from, Message { slot, body }));
     }
 
     /// Returns whether this is the next part of the current transfer. A gap in the part numbers
     /// aborts the transfer.
-    fn is_next_part(
-        &mut self,
-        (slot, from): (Slot, Member),
-        (sid, number): (u64, u64),
-        store: &mut impl SlotStore,
-    ) -> bool {
+    fn is_next_part(&mut self, header: PartHeader, store: &mut impl SlotStore) -> bool {
+        let PartHeader { slot, from, sid, number } = header;
         let replica = self.replica_mut(slot);
         if (replica.role, replica.follows, replica.sid) != (Role::Syncing, Some(from), sid) {
             return false;

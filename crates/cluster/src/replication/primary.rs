@@ -9,6 +9,7 @@ use ringhold_types::time::Instant;
 
 use super::hot_key_leases::GRANTED_MAX;
 use super::log::{GatedReply, TOUCHES_ALL};
+use super::received::{Fetched, SessionHeader};
 use super::replica::{Follower, Phase, RequiredSet, Role};
 use super::slow_backups::LATE;
 use super::{
@@ -29,7 +30,8 @@ impl Replicas {
     pub(super) fn configure(
         &mut self,
         now: Instant,
-        (slot, old): (Slot, &SlotConfig),
+        slot: Slot,
+        old: &SlotConfig,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
@@ -43,7 +45,7 @@ impl Replicas {
         }
         self.cache_required(slot);
         if config.epoch != old.epoch {
-            self.raise_fence(now, slot, (old, config));
+            self.raise_fence(now, slot, old);
         }
         let me = self.view.me;
         let is_in_sync = config.isr.contains(&me);
@@ -70,8 +72,9 @@ impl Replicas {
     }
 
     /// Extends the fence so that leases granted to earlier primaries expire before this member
-    /// serves (section 7.1).
-    fn raise_fence(&mut self, now: Instant, slot: Slot, (old, config): (&SlotConfig, &SlotConfig)) {
+    /// serves (section 7.1). `old` is the previous configuration of `slot`.
+    fn raise_fence(&mut self, now: Instant, slot: Slot, old: &SlotConfig) {
+        let config = self.view.map.slot(slot);
         let leases = &self.view.leases;
         let is_one_step = config.epoch == old.epoch.next();
         let is_proven = old.primary.is_none_or(|primary| self.view.map.is_proven_dead(primary));
@@ -243,10 +246,10 @@ impl Replicas {
             latency_sample: None,
             unacked_since: now,
         });
-        self.send_sync(slot, (member, sid), out);
+        self.send_sync(slot, member, sid, out);
     }
 
-    pub(super) fn send_sync(&self, slot: Slot, (member, sid): (Member, u64), out: &mut Outbox) {
+    pub(super) fn send_sync(&self, slot: Slot, member: Member, sid: u64, out: &mut Outbox) {
         let replica = self.replica(slot);
         let (epoch, generation) = (replica.promised, replica.generation);
         let body = Body::Sync { epoch, generation, sid, ver: self.view.map.slot(slot).ver };
@@ -430,11 +433,12 @@ impl Replicas {
     pub(super) fn on_sync_ack(
         &mut self,
         now: Instant,
-        (slot, from): (Slot, Member),
-        (epoch, sid, last): (Epoch, u64, Position),
+        header: SessionHeader,
+        last: Position,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        let SessionHeader { slot, from, epoch, sid } = header;
         let replica = self.replica_mut(slot);
         if epoch != replica.promised || replica.role != Role::Primary(Phase::Sync) {
             return;
@@ -471,11 +475,13 @@ impl Replicas {
     pub(super) fn on_fetched(
         &mut self,
         now: Instant,
-        (slot, from): (Slot, Member),
-        ((epoch, sid, first), operations): ((Epoch, u64, Seq), &Operations),
+        header: SessionHeader,
+        fetched: Fetched<'_>,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        let SessionHeader { slot, from, epoch, sid } = header;
+        let Fetched { first, operations } = fetched;
         let replica = self.replica_mut(slot);
         let is_expected = epoch == replica.promised
             && replica.role == Role::Primary(Phase::Sync)
@@ -494,18 +500,19 @@ impl Replicas {
             }
         }
         self.send_operations(now, slot, out);
-        self.send_sync(slot, (from, sid), out);
+        self.send_sync(slot, from, sid, out);
     }
 
     /// Handles `Ack`: the backup has every operation up to `seq`.
     pub(super) fn on_ack(
         &mut self,
         now: Instant,
-        (slot, from): (Slot, Member),
-        (epoch, sid, seq): (Epoch, u64, Seq),
+        header: SessionHeader,
+        seq: Seq,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        let SessionHeader { slot, from, epoch, sid } = header;
         let replica = self.replica_mut(slot);
         let last = replica.log.last().seq;
         if epoch != replica.promised || replica.primary.is_none() {
@@ -553,10 +560,11 @@ impl Replicas {
     pub(super) fn on_gap(
         &mut self,
         now: Instant,
-        (slot, from): (Slot, Member),
-        (epoch, sid, last): (Epoch, u64, Seq),
+        header: SessionHeader,
+        last: Seq,
         out: &mut Outbox,
     ) {
+        let SessionHeader { slot, from, epoch, sid } = header;
         let replica = self.replica_mut(slot);
         if epoch != replica.promised || replica.primary.is_none() {
             return;
@@ -585,7 +593,7 @@ impl Replicas {
 
     /// Handles `GaveUp` from a member that is out of memory. A backup is scheduled for a planned
     /// removal, and a transfer is restarted after a delay.
-    pub(super) fn on_gave_up(&mut self, now: Instant, (slot, from): (Slot, Member), sid: u64) {
+    pub(super) fn on_gave_up(&mut self, now: Instant, slot: Slot, from: Member, sid: u64) {
         let is_listed = self.view.map.slot(slot).isr.contains(&from);
         let replica = self.replica_mut(slot);
         let is_follower = replica.follower(from, sid).is_some();
@@ -669,7 +677,7 @@ impl Replicas {
                 {
                     follower.sent_at = now;
                     let sid = follower.sid;
-                    self.send_sync(slot, (member, sid), out);
+                    self.send_sync(slot, member, sid, out);
                 }
                 Some(_) => {}
             }

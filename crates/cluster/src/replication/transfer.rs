@@ -43,6 +43,14 @@ impl Primary {
     }
 }
 
+/// Identifies one of the transfers that a slot's primary is sending.
+#[derive(Clone, Copy)]
+struct TransferRef {
+    slot: Slot,
+    /// Index in the primary's list of transfers.
+    idx: usize,
+}
+
 impl Replicas {
     /// Returns whether [`Replicas::transfer`] has work to do.
     #[must_use]
@@ -80,7 +88,8 @@ impl Replicas {
                 continue;
             }
             for transfer in (0..count).rev() {
-                self.continue_transfer(now, (slot, transfer), len_left, store, out);
+                let transfer = TransferRef { slot, idx: transfer };
+                self.continue_transfer(now, transfer, len_left, store, out);
             }
         }
     }
@@ -160,11 +169,12 @@ impl Replicas {
     fn continue_transfer(
         &mut self,
         now: Instant,
-        (slot, idx): (Slot, usize),
+        transfer: TransferRef,
         len_left: &mut isize,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
+        let TransferRef { slot, idx } = transfer;
         let Some(primary) = &mut self.replica_mut(slot).primary else { return };
         let transfer = &mut primary.transfers[idx];
         let (member, sid) = (transfer.member, transfer.sid);
@@ -185,7 +195,7 @@ impl Replicas {
             transfer.cursor = next;
             transfer.step_len = left.abs_diff(*len_left);
             if next.is_none() {
-                return self.finish_transfer(now, (slot, idx), store, out);
+                return self.finish_transfer(now, slot, idx, store, out);
             }
         }
     }
@@ -194,7 +204,8 @@ impl Replicas {
     fn finish_transfer(
         &mut self,
         now: Instant,
-        (slot, idx): (Slot, usize),
+        slot: Slot,
+        idx: usize,
         store: &impl SlotStore,
         out: &mut Outbox,
     ) {
@@ -260,7 +271,7 @@ impl Replicas {
                 self.scheduler.wake(idx);
             }
             if let Some(sid) = unsynced.filter(|_| epoch > Epoch(0)) {
-                self.send_sync(slot, (member, sid), out);
+                self.send_sync(slot, member, sid, out);
             }
             self.send_operations(now, slot, out);
         }

@@ -18,7 +18,7 @@ fn first(count: u16) -> (Table, List) {
 }
 
 /// Returns the table and the list after a random change to some of the first `count` slots.
-fn next((table, list): &(Table, List), idx: u64, count: u16, prng: &mut Prng) -> (Table, List) {
+fn next(table: &Table, list: &List, idx: u64, count: u16, prng: &mut Prng) -> (Table, List) {
     let (mut table, mut list) = (table.clone(), list.clone());
     let from = prng.below(count.into());
     let slots = from..(from + 1 + prng.below(300)).min(count.into());
@@ -45,7 +45,8 @@ fn table_matches_a_plain_list() {
         let mut prng = Prng::new(seed);
         let mut versions = vec![first(count)];
         for idx in 2..80 {
-            let (table, list) = next(&versions[versions.len() - 1], idx, count, &mut prng);
+            let (table, list) = &versions[versions.len() - 1];
+            let (table, list) = next(table, list, idx, count, &mut prng);
             table.check_invariants();
             assert!(Slot::all().all(|slot| *table.get(slot) == list[slot.index()]));
             let runs = table.runs().into_iter();
@@ -62,7 +63,7 @@ fn table_matches_a_plain_list() {
             let is_of_shard = |slot: &Slot| slot.index() % (1 << log2) == shard;
             let is_changed = |slot: &Slot| list[slot.index()] != before[slot.index()];
             for is_same_log in [true, false] {
-                let changed = table.changed(older, (shard, log2), is_same_log);
+                let changed = table.changed(older, shard, log2, is_same_log);
                 assert!(changed.eq(Slot::all().filter(is_of_shard).filter(is_changed)));
             }
             assert_eq!(table == *older, list == *before);

@@ -60,18 +60,24 @@ impl Profile {
     }
 }
 
-/// The rates of rare events. A frequency N means a probability of 1 in N, and a pair is (frequency,
-/// maximum delay in ms) unless stated otherwise.
+/// A delay of up to `max_ms` that occurs with a probability of 1 in `once_in`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RareDelay {
+    pub(super) once_in: u64,
+    pub(super) max_ms: u64,
+}
+
+/// The rates of rare events. A frequency N means a probability of 1 in N.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FaultRates {
     /// Delay of a message, which also holds up later messages on its connection.
-    pub(super) late: (u64, u64),
+    pub(super) late: RareDelay,
     /// Delay of a replication message that later messages overtake. Frequency 0 means never.
-    pub(super) overtaken: (u64, u64),
+    pub(super) overtaken: RareDelay,
     /// Delay of a new map.
-    pub(super) map_late: (u64, u64),
+    pub(super) map_late: RareDelay,
     /// Delay of a proposed command.
-    pub(super) command_late: (u64, u64),
+    pub(super) command_late: RareDelay,
     /// Frequency with which a proposed command is duplicated.
     pub(super) command_twice: u64,
     /// Frequency of slot migrations.
@@ -96,10 +102,10 @@ pub(super) struct FaultRates {
 
 impl FaultRates {
     pub(super) const BASELINE: Self = Self {
-        late: (50, 40),
-        overtaken: (0, 0),
-        map_late: (10, 200),
-        command_late: (20, 300),
+        late: RareDelay { once_in: 50, max_ms: 40 },
+        overtaken: RareDelay { once_in: 0, max_ms: 0 },
+        map_late: RareDelay { once_in: 10, max_ms: 200 },
+        command_late: RareDelay { once_in: 20, max_ms: 300 },
         command_twice: 50,
         moves: 20,
         hand_over: 10,
@@ -119,7 +125,10 @@ impl FaultRates {
             Profile::OneFault | Profile::Chaos => return Self::BASELINE,
             Profile::Lag => {
                 return Self {
-                    command_late: (any([2, 2, 5, 20]), any([300, 1000, 3000, 3000])),
+                    command_late: RareDelay {
+                        once_in: any([2, 2, 5, 20]),
+                        max_ms: any([300, 1000, 3000, 3000]),
+                    },
                     command_twice: any([2, 5, 20, 50]),
                     faults: (20, 200),
                     rest_ms: any([100, 300, 1000, 2000]),
@@ -128,7 +137,7 @@ impl FaultRates {
             }
             Profile::Resets => {
                 return Self {
-                    late: (any([2, 3, 5, 10]), any([5, 10, 20, 40])),
+                    late: RareDelay { once_in: any([2, 3, 5, 10]), max_ms: any([5, 10, 20, 40]) },
                     moves: 2,
                     hand_over: 2,
                     reconnect_ms: any([20, 50, 100, 200]),
@@ -142,9 +151,12 @@ impl FaultRates {
             Profile::Storm | Profile::Reorder | Profile::Outage => {}
         }
         Self {
-            late: (any([3, 10, 50, 200]), any([5, 40, 300, 2000])),
-            map_late: (any([2, 5, 10, 50]), any([20, 200, 500, 2000])),
-            command_late: (any([2, 5, 20, 50]), any([20, 300, 1000, 3000])),
+            late: RareDelay { once_in: any([3, 10, 50, 200]), max_ms: any([5, 40, 300, 2000]) },
+            map_late: RareDelay { once_in: any([2, 5, 10, 50]), max_ms: any([20, 200, 500, 2000]) },
+            command_late: RareDelay {
+                once_in: any([2, 5, 20, 50]),
+                max_ms: any([20, 300, 1000, 3000]),
+            },
             command_twice: any([2, 5, 20, 50]),
             moves: any([2, 5, 20, 50]),
             hand_over: any([2, 5, 20, 50]),
@@ -153,9 +165,9 @@ impl FaultRates {
             faults: (any([20, 50, 100, 200]), any([50, 200, 600, 2000])),
             rest_ms: 0,
             overtaken: if profile == Profile::Reorder {
-                (any([2, 5, 20, 100]), any([2, 20, 200, 2000]))
+                RareDelay { once_in: any([2, 5, 20, 100]), max_ms: any([2, 20, 200, 2000]) }
             } else {
-                (0, 0)
+                RareDelay { once_in: 0, max_ms: 0 }
             },
             evictions: if profile == Profile::Outage { any([2, 10, 50, 200]) } else { 0 },
             ..Self::BASELINE

@@ -18,7 +18,7 @@ fn member(node: u32) -> Member {
 
 /// Kills the primary, promotes `successor`, and asserts that the write survived if it was
 /// acknowledged.
-fn assert_survives_failover(stage: &mut Stage, (ticket, value): (Ticket, u64), successor: Member) {
+fn assert_survives_failover(stage: &mut Stage, ticket: Ticket, value: u64, successor: Member) {
     let is_acknowledged = stage.reply(ticket) == Some(Release::Done);
     stage.kill(A);
     stage.take_over(successor);
@@ -71,14 +71,14 @@ fn write_acknowledged_during_an_addition_is_on_the_new_replica() {
     // The primary has not yet learned that the addition is committed.
     stage.commit(addition);
     let ticket = stage.write(A, 0, 7);
-    assert_survives_failover(&mut stage, (ticket, 7), b);
+    assert_survives_failover(&mut stage, ticket, 7, b);
 }
 
 #[test]
 fn acknowledged_write_survives_the_primary() {
     let mut stage = Stage::of(2);
     let ticket = stage.write(A, 0, 7);
-    assert_survives_failover(&mut stage, (ticket, 7), member(2));
+    assert_survives_failover(&mut stage, ticket, 7, member(2));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn unresponsive_backup_that_takes_over_has_all_acknowledged_writes() {
     stage.cut.extend([(A, b), (b, A)]);
     let ticket = stage.write(A, 0, 7);
     (0..100).for_each(|_| stage.tick());
-    assert_survives_failover(&mut stage, (ticket, 7), b);
+    assert_survives_failover(&mut stage, ticket, 7, b);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn new_primary_adopts_the_longest_log() {
     let (mut stage, b, c) = (Stage::of(3), member(2), member(3));
     let ticket = stage.write(A, 0, 7);
     stage.deliver(|from, to, _| (from, to) == (A, c));
-    assert_survives_failover(&mut stage, (ticket, 7), b);
+    assert_survives_failover(&mut stage, ticket, 7, b);
     stage.write(b, 0, 8);
     stage.run(100);
     stage.kill(b);
@@ -143,7 +143,7 @@ fn new_replica_gets_the_uncommitted_log() {
     let addition = addition(&mut stage, |from, to| from == c || to == c);
     stage.commit(addition);
     stage.deliver_map(c);
-    assert_survives_failover(&mut stage, (ticket, 7), b);
+    assert_survives_failover(&mut stage, ticket, 7, b);
 }
 
 /// Returns a stage whose only replica has written 5 and 6, and the member that will join it.

@@ -58,7 +58,7 @@ fn slot() -> Slot {
 }
 
 /// Applies a write to the node's store and appends it to the log, as a primary does.
-fn append(node: &mut Node, (key, value): (u64, u64), out: &mut Outbox) -> Seq {
+fn append(node: &mut Node, key: u64, value: u64, out: &mut Outbox) -> Seq {
     let effect = effect(key, value);
     node.store.apply(slot(), &effect).expect("the test store accepts every effect");
     let executed = Executed { effect, touched: key + 1, stamp: Stamp::default() };
@@ -349,7 +349,7 @@ impl Stage {
         let (now, ticket) = (self.now, Ticket(self.tickets));
         self.step_node(to, |node, out| {
             assert_eq!(node.replicas.may_write(slot(), now), Ok(()));
-            let seq = append(node, (key, value), out);
+            let seq = append(node, key, value, out);
             node.replicas.wait(slot(), seq, (ticket, true), out);
         });
         ticket
@@ -389,7 +389,7 @@ impl Stage {
         let now = self.now;
         self.step_node(by, |node, out| {
             if node.replicas.may_remove(slot(), now) {
-                append(node, (key, 0), out);
+                append(node, key, 0, out);
             }
         });
     }

@@ -21,7 +21,7 @@ use super::super::{
     Replicas, Role, Ticket,
 };
 use super::counters::{Counters, KEYS, effect};
-use super::fault_profiles::{FaultRates, Profile};
+use super::fault_profiles::{FaultRates, Profile, RareDelay};
 use super::replies::{Replies, Reply, check_generations, check_order};
 use crate::failover::detector::{HeartbeatMessage, Heartbeats, Reaction};
 use crate::map::command::{Batch, Command};
@@ -175,8 +175,9 @@ impl World {
         self.events.insert(self.number, event);
     }
 
-    /// Draws a delay of up to `short_ms`, or of up to `long_ms` with probability 1 in `once_in`.
-    fn delay(&mut self, short_ms: u64, (once_in, long_ms): (u64, u64)) -> u64 {
+    /// Draws a delay of up to `short_ms`, or occasionally the `long` delay.
+    fn delay(&mut self, short_ms: u64, long: RareDelay) -> u64 {
+        let RareDelay { once_in, max_ms: long_ms } = long;
         let bound = if self.prng.chance(1, once_in) { long_ms } else { short_ms };
         self.prng.below(bound * MS)
     }
@@ -347,7 +348,7 @@ impl World {
         }
         for (to, message) in out.messages {
             let (mut delay, connection) = self.send(me, to);
-            let (once_in, late_ms) = self.rates.overtaken;
+            let RareDelay { once_in, max_ms: late_ms } = self.rates.overtaken;
             if once_in > 0 && self.prng.chance(1, once_in) {
                 delay += self.prng.below(late_ms * MS);
             }
