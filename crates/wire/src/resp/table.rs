@@ -15,7 +15,10 @@ mod subcommands;
 pub use execution::{Combine, ReturnsValue, Routing, Steps, Streamed, Traits};
 pub use flags::{Flags, Group};
 pub use lookup::find;
-#[expect(clippy::wildcard_imports, reason = "the module exists to be imported whole")]
+#[cfg_attr(
+    not(test),
+    expect(clippy::wildcard_imports, reason = "the module exists to be imported whole")
+)]
 use shorthand::*;
 use subcommands::{CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, MEMORY, OBJECT};
 

@@ -8,6 +8,9 @@ const NAME_LEN_MAX: usize = 16;
 /// Number of buckets: a power of two that keeps the table at most half full.
 const BUCKETS: usize = (2 * COMMANDS.len()).next_power_of_two();
 
+/// Right shift that reduces a 64-bit hash to a bucket index.
+const HASH_SHIFT: u32 = u64::BITS - BUCKETS.ilog2();
+
 /// The hash table, with open addressing and linear probing.
 #[expect(clippy::indexing_slicing, reason = "evaluated at compile time")]
 static NAMES: [(u128, Option<CommandId>); BUCKETS] = {
@@ -46,7 +49,7 @@ const fn pack(name: &[u8]) -> u128 {
 #[expect(clippy::cast_possible_truncation, reason = "the hash combines the two 64-bit halves")]
 const fn bucket_of(packed: u128) -> usize {
     let folded = (packed as u64) ^ ((packed >> 64) as u64).rotate_left(32);
-    (folded.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (u64::BITS - BUCKETS.ilog2())) as usize
+    (folded.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> HASH_SHIFT) as usize
 }
 
 /// Looks up a command by name, ignoring case.

@@ -1,6 +1,9 @@
 //! The rows of subcommands. The handler of the parent command executes them.
 
-#[expect(clippy::wildcard_imports, reason = "the module exists to be imported whole")]
+#[cfg_attr(
+    not(test),
+    expect(clippy::wildcard_imports, reason = "the module exists to be imported whole")
+)]
 use super::shorthand::*;
 use super::{Combine, Command, CommandId, Group, Routing, Traits};
 
