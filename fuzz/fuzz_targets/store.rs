@@ -11,7 +11,7 @@ use ringhold_store::entry::{
     Change, ChangeValue, Decision, Log, Lookup, Put, Role, UpdateError, Value, ValueRef,
 };
 use ringhold_store::hash::HashSeed;
-use ringhold_store::large::Coming;
+use ringhold_store::large::IncomingValue;
 use ringhold_store::shard::Shard;
 use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
@@ -97,7 +97,10 @@ fuzz_target!(|data: &[u8]| {
                 };
                 let done = shard.update(ns, &key, at, now, &mut model, |_| Decision::Put(put));
                 if let Err(error) = done {
-                    assert!(matches!(error, UpdateError::Full { .. } | UpdateError::TooLarge { .. }));
+                    assert!(matches!(
+                        error,
+                        UpdateError::Full { .. } | UpdateError::TooLarge { .. }
+                    ));
                 }
             }
             60..=69 => {
@@ -153,7 +156,8 @@ fuzz_target!(|data: &[u8]| {
                 assert_eq!(seen, alive.count());
             }
             106 => {
-                let writer = shard.begin_large(ns, (size * 20, Coming::Streamed), now, &mut model);
+                let writer =
+                    shard.begin_large(ns, IncomingValue::streamed(size * 20), now, &mut model);
                 if let Ok(mut writer) = writer {
                     writer.write(&vec![op[5]; size * 10]);
                 }

@@ -26,7 +26,7 @@ use crate::map::balancing::{Balancing, Cause, Decision, Level, Outcome, Strategy
 use crate::map::command::Command;
 use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
-use planner::LoadModel;
+use planner::{DecisionStamp, LoadModel};
 use report::LoadReport;
 
 /// Interval between a member's load reports.
@@ -145,12 +145,12 @@ impl Balancer {
             return;
         }
         self.above_since = None;
-        let is_backing_off = |cause: &Cause| {
-            backoff_ms(&map.balancing, *cause, (model.load_level_max(), now_ms)) > 0
-        };
+        let is_backing_off =
+            |cause: &Cause| backoff_ms(&map.balancing, *cause, model.load_level_max(), now_ms) > 0;
         // The search is expensive, so skip causes that are in backoff.
         let Some(cause) = model.causes().find(|cause| !is_backing_off(cause)) else { return };
-        let (decision, overrides) = model.decide(cause, (map.balancing.next_number(), now_ms));
+        let stamp = DecisionStamp { number: map.balancing.next_number(), at_ms: now_ms };
+        let (decision, overrides) = model.decide(cause, stamp);
         // If memory pressure cannot be relieved, `decide` falls back to balancing load.
         if decision.cause != cause && is_backing_off(&decision.cause) {
             return;
@@ -185,7 +185,7 @@ impl Balancer {
 /// The balancer backs off when its recent decisions barely helped, which can happen because slot
 /// costs are estimated from a sample. `top` is the current load level of the busiest node.
 #[must_use]
-pub fn backoff_ms(balancing: &Balancing, cause: Cause, (top, now_ms): (Level, u64)) -> u64 {
+pub fn backoff_ms(balancing: &Balancing, cause: Cause, top: Level, now_ms: u64) -> u64 {
     let is_attempt = |it: &&Decision| it.cause == cause && it.chosen.strategy != Strategy::Nothing;
     let mut attempts =
         balancing.decisions.iter().rev().filter(is_attempt).take(BACKOFF_WINDOW).peekable();

@@ -132,7 +132,8 @@ impl Leader {
     pub fn on_heartbeat(
         &mut self,
         now: Instant,
-        (member, suspicions): (Member, Suspicions),
+        member: Member,
+        suspicions: Suspicions,
         map: &Map,
         out: &mut LeaderOutput,
     ) {
@@ -159,14 +160,16 @@ impl Leader {
         self.balancer.record_report(now, member, report);
     }
 
-    /// Handles a failure report: member `by` requests `command` because it suspects `suspect`.
+    /// Handles a failure report: `report.by` requests `command` against `report.suspect`.
     pub fn report_failure(
         &mut self,
         now: Instant,
-        (by, suspect): (Member, Member),
+        report: FailureReport,
         command: Command,
-        (map, out): (&Map, &mut LeaderOutput),
+        map: &Map,
+        out: &mut LeaderOutput,
     ) {
+        let suspect = report.suspect;
         if without(Rule::Arbitration) {
             return out.commands.push(command);
         }
@@ -174,9 +177,7 @@ impl Leader {
             mark("accusation.of-refused");
             return out.commands.push(command);
         }
-        if let Decision::Grant(command) =
-            self.arbiter.report_failure(now, FailureReport { by, suspect }, command, map)
-        {
+        if let Decision::Grant(command) = self.arbiter.report_failure(now, report, command, map) {
             out.commands.push(*command);
         }
         // Whether the report was granted or is pending, probe the suspect to find out if its
@@ -191,12 +192,7 @@ impl Leader {
     /// That is the case if the member itself makes the request, if it is leaving and holds no
     /// slots, or if it has been unresponsive for so long that all its leases have expired.
     #[must_use]
-    pub fn may_declare_dead(
-        &self,
-        now: Instant,
-        (by, member): (Member, Member),
-        map: &Map,
-    ) -> bool {
+    pub fn may_declare_dead(&self, now: Instant, member: Member, map: &Map, by: Member) -> bool {
         let unresponsive_since =
             self.arbiter.heard_at(member).unwrap_or_else(|| self.arbiter.elected_at());
         by == member

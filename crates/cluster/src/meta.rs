@@ -144,7 +144,7 @@ impl MetaLog {
     /// If `raft_id` or the map's index is 0.
     #[must_use]
     pub fn bootstrap(raft_id: RaftId, seed: u64, durability: Durability, map: Map) -> Self {
-        Self::bootstrap_at_term((raft_id, GENESIS_TERM), seed, durability, map)
+        Self::bootstrap_at_term(raft_id, seed, durability, map, GENESIS_TERM)
     }
 
     /// Like [`MetaLog::bootstrap`], but replaces an earlier log of the same cluster whose terms are
@@ -155,10 +155,11 @@ impl MetaLog {
     /// If `raft_id` or the map's index is 0.
     #[must_use]
     pub fn bootstrap_at_term(
-        (raft_id, term): (RaftId, u64),
+        raft_id: RaftId,
         seed: u64,
         durability: Durability,
         map: Map,
+        term: u64,
     ) -> Self {
         assert!(map.idx.0 > 0, "a log must start with a map");
         let mut store = Store::empty();

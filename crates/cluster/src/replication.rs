@@ -56,6 +56,7 @@ use crate::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use crate::replication::message::{Body, Message, Position, Stamp};
 use crate::testing::mutants::{Rule, without};
 use hot_key_leases::HotKeyLeases;
+pub use log::GatedReply;
 use log::Spares;
 use received::{Fetched, PartHeader, Replicate, Session, SessionHeader, TransferDone};
 pub use replica::{Phase, Role};
@@ -539,7 +540,8 @@ impl Replicas {
     pub fn receive(
         &mut self,
         now: Instant,
-        (from, message): (Member, &Message),
+        from: Member,
+        message: &Message,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {

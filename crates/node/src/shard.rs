@@ -26,7 +26,7 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::entry::{Change, Decision, EntryRef, Log, Lookup, Outcome, UpdateError};
 use ringhold_store::hash::{HashSeed, KeyHash};
-use ringhold_store::large::{Arrival, LargeWriter};
+use ringhold_store::large::{Arrival, IncomingValue, LargeWriter};
 use ringhold_store::shard::{Probe, Shard, TickOutcome};
 use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::entry::Version;
@@ -460,7 +460,7 @@ impl ShardState {
         value: &[u8],
     ) -> Option<Version> {
         self.log.begin(now);
-        self.store.replace(probe, (key.namespace, key.bytes), value, &mut self.log)
+        self.store.replace(probe, key.namespace, key.bytes, value, &mut self.log)
     }
 
     /// Grants the fill lease for `key` to the caller for the duration `within`, unless another
@@ -564,11 +564,11 @@ impl ShardState {
         &mut self,
         namespace: NamespaceId,
         len: usize,
-        coming: Arrival,
+        arrival: Arrival,
         now: Now,
     ) -> Result<LargeWriter, UpdateError> {
         self.log.begin(now);
-        self.store.begin_large(namespace, (len, coming), now.unix(), &mut self.log)
+        self.store.begin_large(namespace, IncomingValue { len, arrival }, now.unix(), &mut self.log)
     }
 
     /// Grows the allocation of a large value to at least `len` bytes. See [`Shard::grow_large`].
@@ -582,11 +582,17 @@ impl ShardState {
         namespace: NamespaceId,
         writer: &mut LargeWriter,
         len: usize,
-        coming: Arrival,
+        arrival: Arrival,
         now: Now,
     ) -> Result<(), UpdateError> {
         self.log.begin(now);
-        self.store.grow_large(namespace, writer, (len, coming), now.unix(), &mut self.log)
+        self.store.grow_large(
+            namespace,
+            writer,
+            IncomingValue { len, arrival },
+            now.unix(),
+            &mut self.log,
+        )
     }
 
     /// Atomically removes all entries of `namespace` in `slot`.

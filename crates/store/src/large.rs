@@ -70,6 +70,20 @@ pub struct IncomingValue {
     pub arrival: Arrival,
 }
 
+impl IncomingValue {
+    /// Describes a value of `len` bytes that is still being received.
+    #[must_use]
+    pub const fn streamed(len: usize) -> Self {
+        Self { len, arrival: Arrival::Streamed }
+    }
+
+    /// Describes a value of `len` bytes that has arrived completely.
+    #[must_use]
+    pub const fn whole(len: usize) -> Self {
+        Self { len, arrival: Arrival::Whole }
+    }
+}
+
 impl Arrival {
     /// Returns the free quota that a value of `len` bytes needs in its namespace, where `charge` is
     /// the part that is not charged yet.

@@ -30,6 +30,7 @@ use crate::segment::SegmentKind;
 use crate::table::Table;
 use crate::ttl_stats::TtlStats;
 pub use backup_memory::UsageByRole;
+pub use ops::Target;
 use probe::prefetch_item;
 pub use probe::{Probe, Search};
 

@@ -133,6 +133,15 @@ struct Step {
     next: Option<(usize, usize)>,
 }
 
+/// The number and time with which a decision is recorded.
+#[derive(Clone, Copy, Debug)]
+pub struct DecisionStamp {
+    /// The number of the decision.
+    pub number: u64,
+    /// The time of the decision, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+}
+
 /// Returns the total number of operations on the slots in `report`.
 fn operations(report: &LoadReport) -> u64 {
     report.slots.iter().map(|slot_cost| slot_cost.cost.operations).fold(0, u64::saturating_add)
@@ -285,9 +294,10 @@ impl LoadModel {
     }
 
     /// Searches for the best rebalancing plan and returns it with the placement overrides that
-    /// carry it out. `number` and `at_ms` are recorded in the decision.
+    /// carry it out. `stamp` is recorded in the decision.
     #[must_use]
-    pub fn decide(&self, cause: Cause, (number, at_ms): (u64, u64)) -> (Decision, Vec<Override>) {
+    pub fn decide(&self, cause: Cause, stamp: DecisionStamp) -> (Decision, Vec<Override>) {
+        let DecisionStamp { number, at_ms } = stamp;
         let outcome = |model: &Self, means| Alternative {
             strategy: means,
             level: model.level_by(cause),
@@ -299,7 +309,7 @@ impl LoadModel {
             (chosen, means) = (self.with_memory_rebalanced(), Strategy::Copies);
             if chosen.moved_from(self).next().is_none() {
                 if self.is_uneven() {
-                    return self.decide(Cause::Load, (number, at_ms));
+                    return self.decide(Cause::Load, stamp);
                 }
                 means = Strategy::Nothing;
             }

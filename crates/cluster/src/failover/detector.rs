@@ -94,6 +94,15 @@ struct Peer {
     is_refused: bool,
 }
 
+/// The state of this node that its heartbeats report.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalStatus {
+    /// The index of the applied map.
+    pub applied: MapIdx,
+    /// Whether this node is almost out of memory for backup data.
+    pub is_low_on_memory: bool,
+}
+
 impl Heartbeats {
     /// Creates the state of a node that starts at `now`.
     #[must_use]
@@ -126,16 +135,12 @@ impl Heartbeats {
         self.peers.values().map(|peer| peer.member)
     }
 
-    /// Returns the heartbeat to send to every peer, if one is due. `idx` is the applied map index,
-    /// and `is_low_on_memory` is whether this node is almost out of memory for backup data.
+    /// Returns the heartbeat to send to every peer, if one is due.
     ///
     /// Call this every 10 ms, and only while all shards make progress, so that a hung node loses
     /// its leases.
-    pub fn tick(
-        &mut self,
-        now: Instant,
-        (idx, is_low_on_memory): (MapIdx, bool),
-    ) -> Option<HeartbeatMessage> {
+    pub fn tick(&mut self, now: Instant, status: LocalStatus) -> Option<HeartbeatMessage> {
+        let LocalStatus { applied: idx, is_low_on_memory } = status;
         if now.since(self.ticked_at) > TICK_DELAY_MAX {
             // This node stalled, so messages from peers may still be unread in its sockets.
             self.grace_until = self.grace_until.max(now.after(2 * HEARTBEAT_PERIOD));
@@ -182,7 +187,8 @@ impl Heartbeats {
     pub fn receive(
         &mut self,
         now: Instant,
-        (from, heartbeat): (Member, HeartbeatMessage),
+        from: Member,
+        heartbeat: HeartbeatMessage,
         leases: &Leases,
         applied: impl Fn() -> MapIdx,
     ) -> Reaction {

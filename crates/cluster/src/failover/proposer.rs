@@ -50,7 +50,8 @@ impl FailoverProposer {
     pub fn report_failures(
         &mut self,
         now: Instant,
-        (me, map): (Member, &Map),
+        me: Member,
+        map: &Map,
         suspects: impl Iterator<Item = Member>,
         may_report_until: Instant,
     ) -> Vec<(Member, Command)> {

@@ -11,10 +11,10 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::target::{Progress, TargetPlacement};
 use super::{Leader, LeaderOutput, MigrationOrder};
-use crate::failover::Suspicions;
 use crate::failover::arbiter::HOLD;
 use crate::failover::detector::DETECT;
 use crate::failover::proposer::{FailoverProposer, REPORT_WINDOW};
+use crate::failover::{FailureReport, Suspicions};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName, NodeState};
 use crate::map::slot_set::SlotSet;
@@ -84,7 +84,7 @@ impl Fixture {
             for &(node, suspects) in reports {
                 let suspects = suspects.iter().copied().map(member).collect();
                 let suspicions = Suspicions { suspects, relayed: Vec::new() };
-                self.leader.on_heartbeat(self.now, (member(node), suspicions), &self.map, &mut out);
+                self.leader.on_heartbeat(self.now, member(node), suspicions, &self.map, &mut out);
             }
             self.leader.tick(self.now, &self.map, BTreeSet::new, &mut out);
         }
@@ -97,8 +97,8 @@ impl Fixture {
         let batch = Batch { slots: SlotSet::all(), as_of: self.map.idx };
         let command = Command::TakeOver { batch, by: member(by) };
         let mut out = LeaderOutput::default();
-        let pair = (member(by), member(suspect));
-        self.leader.report_failure(self.now, pair, command.clone(), (&self.map, &mut out));
+        let report = FailureReport { by: member(by), suspect: member(suspect) };
+        self.leader.report_failure(self.now, report, command.clone(), &self.map, &mut out);
         out.commands.extend(self.advance_with_suspicions(Duration::from_secs(1), reports).commands);
         out.commands.contains(&command)
     }
@@ -396,7 +396,7 @@ fn death_on_request_needs_self_drained_or_expired_leases() {
     let all = [FIRST_MEMBER, member(2), member(3)];
     fixture.settle(&all);
     let may_declare_dead = |fixture: &Fixture, by| {
-        fixture.leader.may_declare_dead(fixture.now, (by, member(3)), &fixture.map)
+        fixture.leader.may_declare_dead(fixture.now, member(3), &fixture.map, by)
     };
     assert!(may_declare_dead(&fixture, member(3)) && !may_declare_dead(&fixture, FIRST_MEMBER));
     let (node, weight) = (NodeId(3), Weight::ONE);
@@ -471,9 +471,10 @@ fn is_report_granted(
     let mut out = LeaderOutput::default();
     fixture.leader.report_failure(
         fixture.now,
-        (by, suspect),
+        FailureReport { by, suspect },
         command.clone(),
-        (&fixture.map, &mut out),
+        &fixture.map,
+        &mut out,
     );
     assert!(
         out.commands.is_empty() && out.probes.contains(&suspect),
@@ -495,7 +496,7 @@ fn is_report_granted(
             if relayed_to_reporter.iter().any(|&node| member(node) == reports) {
                 suspicions.relayed.push(by);
             }
-            fixture.leader.on_heartbeat(fixture.now, (reports, suspicions), &fixture.map, &mut out);
+            fixture.leader.on_heartbeat(fixture.now, reports, suspicions, &fixture.map, &mut out);
         }
         fixture.leader.tick(fixture.now, &fixture.map, BTreeSet::new, &mut out);
         is_granted |= out.commands.contains(&command);
@@ -575,12 +576,13 @@ fn faulty_node_that_lost_one_arbitration_loses_the_next() {
         |by| Command::TakeOver { batch: Batch { slots: SlotSet::all(), as_of: MapIdx(1) }, by };
     let mut out = LeaderOutput::default();
     let mut report_failure = |fixture: &mut Fixture, by: u32, suspect: u32| {
-        let pair = (member(by), member(suspect));
+        let report = FailureReport { by: member(by), suspect: member(suspect) };
         fixture.leader.report_failure(
             fixture.now,
-            pair,
-            takes_over(pair.0),
-            (&fixture.map, &mut out),
+            report,
+            takes_over(report.by),
+            &fixture.map,
+            &mut out,
         );
     };
     // Node 2 cannot reach nodes 3 and 4, and is the first to report a failure.
@@ -626,19 +628,23 @@ fn node_that_cannot_receive_does_not_take_over_slots() {
                 false => (deaf, DETECT + 2 * HEARTBEAT_PERIOD, Instant(u64::MAX)),
             };
             let suspects: Vec<Member> = [other].into_iter().filter(|_| silence > timeout).collect();
-            let at = (*me, &fixture.map);
-            for (suspect, command) in
-                proposer.report_failures(now, at, suspects.iter().copied(), right_until)
-            {
+            for (suspect, command) in proposer.report_failures(
+                now,
+                *me,
+                &fixture.map,
+                suspects.iter().copied(),
+                right_until,
+            ) {
                 fixture.leader.report_failure(
                     now,
-                    (*me, suspect),
+                    FailureReport { by: *me, suspect },
                     command,
-                    (&fixture.map, &mut out),
+                    &fixture.map,
+                    &mut out,
                 );
             }
             let suspicions = Suspicions { suspects, relayed: Vec::new() };
-            fixture.leader.on_heartbeat(now, (*me, suspicions), &fixture.map, &mut out);
+            fixture.leader.on_heartbeat(now, *me, suspicions, &fixture.map, &mut out);
         }
         fixture.leader.tick(now, &fixture.map, BTreeSet::new, &mut out);
         let granted = out.commands.into_iter().filter(|command| command.by().is_some());

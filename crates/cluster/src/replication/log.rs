@@ -44,10 +44,13 @@ impl Spares {
 
 /// A reply that waits until `gate` is committed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct GatedReply {
-    pub(super) gate: Seq,
-    pub(super) ticket: Ticket,
-    pub(super) is_write: bool,
+pub struct GatedReply {
+    /// The operation that must be committed before the reply is sent.
+    pub gate: Seq,
+    /// Identifies the reply when it is released.
+    pub ticket: Ticket,
+    /// Whether the request is a write, whose outcome is unknown if the primary steps down.
+    pub is_write: bool,
 }
 
 /// A retained operation and the hash of the key that it touched (see [`super::Replicas::append`]).

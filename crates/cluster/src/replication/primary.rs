@@ -329,22 +329,17 @@ impl Replicas {
         replica.log.last_touching(keys).filter(|&seq| seq > replica.commit)
     }
 
-    /// Queues a reply until `gate` is committed. [`Event::Release`] reports the outcome,
-    /// immediately if `gate` is already committed.
-    pub fn wait(
-        &mut self,
-        slot: Slot,
-        gate: Seq,
-        (ticket, is_write): (Ticket, bool),
-        out: &mut Outbox,
-    ) {
+    /// Queues a reply until its gate is committed. [`Event::Release`] reports the outcome,
+    /// immediately if the gate is already committed.
+    pub fn wait(&mut self, slot: Slot, reply: GatedReply, out: &mut Outbox) {
+        let GatedReply { gate, ticket, is_write } = reply;
         let replica = self.replica_mut(slot);
         match &replica.primary {
             Some(_) if gate <= replica.commit || without(Rule::OutputGate) => {
                 out.events.push(Event::Release { ticket, release: Release::Done });
             }
             Some(_) if gate <= replica.log.last().seq => {
-                replica.log.wait(GatedReply { gate, ticket, is_write });
+                replica.log.wait(reply);
                 self.scheduler.await_reply(self.index(slot));
             }
             // This member has stepped down since the gate was read, so the operation committed at

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::detector::{HeartbeatMessage, Heartbeats, Reaction};
+use ringhold_cluster::failover::detector::{HeartbeatMessage, Heartbeats, LocalStatus, Reaction};
 use ringhold_cluster::failover::neighbors;
 use ringhold_cluster::failover::proposer::{
     FailoverProposer, PROPOSAL_RETRY_INTERVAL, REPORT_WINDOW,
@@ -387,7 +387,9 @@ impl Controller {
             self.distrust_clock();
         }
         self.drop_old_log();
-        if let Some(beat) = self.heartbeats.tick(now, (self.applied, is_low_on_memory)) {
+        if let Some(beat) =
+            self.heartbeats.tick(now, LocalStatus { applied: self.applied, is_low_on_memory })
+        {
             for peer in self.heartbeats.peers().collect::<Vec<_>>() {
                 send(Destination::Member(peer), Control::Beat { beat }, out);
             }
@@ -408,12 +410,8 @@ impl Controller {
                 let suspects: Vec<Member> = self.heartbeats.suspects(now).collect();
                 let right_until = self.meta_acked_at.after(REPORT_WINDOW);
                 let map = Arc::clone(&self.view.map);
-                let failure_reports = self.failover.report_failures(
-                    now,
-                    (me, &map),
-                    suspects.into_iter(),
-                    right_until,
-                );
+                let failure_reports =
+                    self.failover.report_failures(now, me, &map, suspects.into_iter(), right_until);
                 for (accused, command) in failure_reports {
                     let accused = Some(accused).filter(|&accused| map.is_alive(accused));
                     self.propose_to_leader(now, command, accused, out);
@@ -539,7 +537,7 @@ impl Controller {
         }
         let applied = self.applied;
         let leases = Arc::clone(&self.view.leases);
-        match self.heartbeats.receive(now, (from, beat), &leases, || applied) {
+        match self.heartbeats.receive(now, from, beat, &leases, || applied) {
             Reaction::None => {}
             Reaction::Reply(beat) => send(Destination::Member(from), Control::Beat { beat }, out),
             Reaction::RequestMap => {

@@ -450,7 +450,7 @@ impl ShardState {
                         return;
                     }
                     store.probe = probe;
-                    replicas.receive(now.instant, (from, message), store, out);
+                    replicas.receive(now.instant, from, message, store, out);
                 }
             });
             let Some(message) = stopped_at else { return };

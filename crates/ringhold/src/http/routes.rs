@@ -20,7 +20,7 @@ use ringhold_node::shard::invalidation::InvalidationPolls;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
-use ringhold_wire::http::encode::problem;
+use ringhold_wire::http::encode::{ProblemDetails, problem};
 use ringhold_wire::http::routes::{self, Resource, decode_name};
 use serde_json::Value;
 
@@ -230,7 +230,8 @@ impl State {
 
     fn problem_text(&self, status: u16, code: &str, detail: &str) -> String {
         let node = &self.shared.node;
-        problem((status, code, detail), (&node.name, node.latest_view.idx()), None)
+        let details = ProblemDetails { status, code, detail };
+        problem(details, &node.name, node.latest_view.idx(), None)
     }
 
     pub(super) fn problem_json(&self, status: u16, code: &str, detail: &str) -> Value {

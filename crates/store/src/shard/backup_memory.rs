@@ -208,7 +208,8 @@ impl Shard {
     /// stays because of its frequency, the frequency is lowered by one.
     pub fn evict_offered(
         &mut self,
-        (ns, key_hash): (NamespaceId, KeyHash),
+        ns: NamespaceId,
+        key_hash: KeyHash,
         version: Version,
         log: &mut impl Log,
     ) -> bool {

@@ -27,12 +27,16 @@ use crate::table::TableEntry;
 const ITEM_EVACUATIONS: u64 = EVACUATIONS_MAX / 2;
 
 /// The key that a call operates on, and the time of the call.
-#[derive(Clone, Copy)]
-struct Target<'k> {
-    ns: NamespaceId,
-    key: &'k [u8],
-    key_hash: KeyHash,
-    now: UnixTime,
+#[derive(Clone, Copy, Debug)]
+pub struct Target<'k> {
+    /// The namespace of the key.
+    pub ns: NamespaceId,
+    /// The bytes of the key.
+    pub key: &'k [u8],
+    /// The hash of the key, computed with the engine's seed.
+    pub key_hash: KeyHash,
+    /// The time of the call.
+    pub now: UnixTime,
 }
 
 /// The table entry of an existing key.
@@ -114,8 +118,8 @@ impl Shard {
         }
     }
 
-    /// Reserves memory for a large value of `value_len` bytes and returns its writer. May evict
-    /// segments in proportion to the value's length.
+    /// Reserves memory for a large value and returns its writer. May evict segments in proportion
+    /// to the value's length.
     ///
     /// # Errors
     ///
@@ -125,16 +129,16 @@ impl Shard {
     pub fn begin_large(
         &mut self,
         ns: NamespaceId,
-        (value_len, arrival): (usize, Arrival),
+        value: IncomingValue,
         now: UnixTime,
         log: &mut impl Log,
     ) -> Result<LargeWriter, UpdateError> {
         self.normal.begin_call();
-        self.normal.incoming_charge = large::charge_of(value_len);
-        self.writer(ns, IncomingValue { len: value_len, arrival }, now, log)
+        self.normal.incoming_charge = large::charge_of(value.len);
+        self.writer(ns, value, now, log)
     }
 
-    /// Extends `writer`, which must belong to this shard, to at least `len` bytes.
+    /// Extends `writer`, which must belong to this shard, to at least `value.len` bytes.
     ///
     /// The length is rounded up to a page, so a value of unknown length grows once per page.
     /// [`LargeWriter::truncate`] releases the excess. For a value that has arrived
@@ -148,10 +152,11 @@ impl Shard {
         &mut self,
         ns: NamespaceId,
         writer: &mut LargeWriter,
-        (len, arrival): (usize, Arrival),
+        value: IncomingValue,
         now: UnixTime,
         log: &mut impl Log,
     ) -> Result<(), UpdateError> {
+        let IncomingValue { len, arrival } = value;
         if len <= writer.len() && arrival == Arrival::Streamed {
             return Ok(());
         }
@@ -389,7 +394,7 @@ impl Shard {
                 let mut writer = match is_backup {
                     true => self.replicated_writer(value.len())?,
                     false => {
-                        let incoming = IncomingValue { len: value.len(), arrival: Arrival::Whole };
+                        let incoming = IncomingValue::whole(value.len());
                         self.writer(target.ns, incoming, target.now, log)?
                     }
                 };
@@ -411,7 +416,8 @@ impl Shard {
     pub fn replace<L: Log>(
         &mut self,
         probe: &Probe,
-        (ns, key): (NamespaceId, &[u8]),
+        ns: NamespaceId,
+        key: &[u8],
         value: &[u8],
         log: &mut L,
     ) -> Option<Version> {
@@ -448,11 +454,11 @@ impl Shard {
     #[inline]
     pub fn insert_backup_entry<L: Log>(
         &mut self,
-        (ns, key, key_hash): (NamespaceId, &[u8], KeyHash),
+        target: Target<'_>,
         put: &Put<'_>,
-        now: UnixTime,
         log: &mut L,
     ) -> Option<Version> {
+        let Target { ns, key, key_hash, now } = target;
         let Put { value: Value::Bytes(value), kind, deadlines, client_flags, content_type } = *put
         else {
             return None;

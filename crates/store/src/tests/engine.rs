@@ -12,7 +12,7 @@ use ringhold_types::time::UnixTime;
 
 use super::{Fixture, Model, MultiShard, NS, START, key, plain};
 use crate::entry::{Decision, Lookup, Put, UpdateError, Value};
-use crate::large::Arrival;
+use crate::large::IncomingValue;
 
 #[test]
 fn engine_matches_model_under_random_operations() {
@@ -225,7 +225,7 @@ fn small_writes_succeed_while_large_values_are_in_flight() {
     }
     // Use up the whole allowance for incoming values through a single shard.
     let writer = engine.with_eviction(0, |shard, log| {
-        shard.begin_large(NS, (4_100_000, Arrival::Streamed), START, log)
+        shard.begin_large(NS, IncomingValue::streamed(4_100_000), START, log)
     });
     let writer = writer.expect("enough memory is available");
     for n in 0..50_000 {
@@ -444,12 +444,20 @@ fn namespace_without_eviction_is_compacted() {
 fn longest_value_fits_the_in_flight_limit() {
     let mut fixture = Fixture::new();
     let len = (8 << 20) / 8;
-    let writer =
-        fixture.shard.begin_large(NS, (len, Arrival::Streamed), fixture.now, &mut fixture.model);
+    let writer = fixture.shard.begin_large(
+        NS,
+        IncomingValue::streamed(len),
+        fixture.now,
+        &mut fixture.model,
+    );
     drop(writer.expect("no other value is in flight"));
     fixture.budget.set_limit(4 << 20).expect("the limit is enough for one shard");
-    let refused =
-        fixture.shard.begin_large(NS, (len, Arrival::Streamed), fixture.now, &mut fixture.model);
+    let refused = fixture.shard.begin_large(
+        NS,
+        IncomingValue::streamed(len),
+        fixture.now,
+        &mut fixture.model,
+    );
     assert!(matches!(refused, Err(UpdateError::TooLarge { .. })), "the error is permanent");
 }
 

@@ -17,8 +17,8 @@ use crate::entry::{
 };
 use crate::handles::LargeEntry;
 use crate::hash::{HashSeed, KeyHash};
-use crate::large::{Arrival, Large, LargeWriter, PAGE_LEN, charge_of};
-use crate::shard::{Shard, WorkCounters};
+use crate::large::{IncomingValue, Large, LargeWriter, PAGE_LEN, charge_of};
+use crate::shard::{Shard, Target, WorkCounters};
 
 pub(super) const KIB: usize = 1024;
 
@@ -278,7 +278,8 @@ impl Harness {
         let is_new_backup_entry = self.model.role(slot) == Role::Backup
             && self.model.entry(key.ns, slot, &key.bytes).is_none();
         let added = self.call(self.shard_of(slot), CallKind::Update, |shard, model| {
-            shard.insert_backup_entry((key.ns, &key.bytes, key.at), &put(), now, model)
+            let target = Target { ns: key.ns, key: &key.bytes, key_hash: key.at, now };
+            shard.insert_backup_entry(target, &put(), model)
         });
         assert!(
             added.is_none() || is_new_backup_entry,
@@ -336,7 +337,7 @@ impl Harness {
         let (idx, now, len) = (self.shard_of(slot), self.model.now, value.len());
         let kind = CallKind::Large { charge: charge_of(len) };
         let begun = self.with_eviction(idx, kind, |shard, model| {
-            shard.begin_large(ns, (len, Arrival::Streamed), now, model)
+            shard.begin_large(ns, IncomingValue::streamed(len), now, model)
         });
         match begun {
             Ok(writer) => {
@@ -361,11 +362,11 @@ impl Harness {
         let (idx, now) = (self.shard_of(slot), self.model.now);
         let kind = CallKind::Large { charge: charge_of(value.len().next_multiple_of(PAGE_LEN)) };
         let received = self.with_eviction(idx, kind, |shard, model| {
-            let mut writer = shard.begin_large(ns, (0, Arrival::Streamed), now, model)?;
+            let mut writer = shard.begin_large(ns, IncomingValue::streamed(0), now, model)?;
             let mut filled = 0;
             for part in value.chunks(part_len) {
                 filled += part.len();
-                shard.grow_large(ns, &mut writer, (filled, Arrival::Streamed), now, model)?;
+                shard.grow_large(ns, &mut writer, IncomingValue::streamed(filled), now, model)?;
                 writer.write(part);
             }
             writer.truncate();

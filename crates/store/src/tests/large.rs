@@ -7,7 +7,7 @@ use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines};
 
 use super::{Fixture, NS};
 use crate::entry::{Decision, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
-use crate::large::{Arrival, LargeWriter, PAGE_LEN};
+use crate::large::{IncomingValue, LargeWriter, PAGE_LEN};
 
 /// Builds a put of the value in `writer`.
 fn put_of(writer: &mut Option<LargeWriter>) -> Put<'_> {
@@ -26,7 +26,7 @@ fn large_value_stays_charged_until_its_last_reader_drops_it() {
     let value: Vec<u8> = (0..200_000u32).map(|n| n.to_le_bytes()[0]).collect();
     let writer = fixture.shard.begin_large(
         NS,
-        (value.len(), Arrival::Streamed),
+        IncomingValue::streamed(value.len()),
         fixture.now,
         &mut fixture.model,
     );
@@ -77,7 +77,7 @@ fn shift_moves_received_bytes_within_a_grown_value() {
     for gap in [0, 1, 4_095, PAGE_LEN - 1, PAGE_LEN, PAGE_LEN + 1, 200_000] {
         let writer = fixture.shard.begin_large(
             NS,
-            (received.len(), Arrival::Streamed),
+            IncomingValue::streamed(received.len()),
             fixture.now,
             &mut fixture.model,
         );
@@ -87,7 +87,7 @@ fn shift_moves_received_bytes_within_a_grown_value() {
         let grown = fixture.shard.grow_large(
             NS,
             &mut writer,
-            (len, Arrival::Streamed),
+            IncomingValue::streamed(len),
             fixture.now,
             &mut fixture.model,
         );
@@ -124,13 +124,13 @@ fn growing_a_value_evicts_in_a_full_namespace() {
             }
         };
         fill(&mut fixture, 0);
-        let streamed = (300_000, Arrival::Streamed);
+        let streamed = IncomingValue::streamed(300_000);
         let writer = fixture.shard.begin_large(NS, streamed, fixture.now, &mut fixture.model);
         let mut writer = writer.expect("enough memory is available");
         writer.write(&[b'a'; 300_000]);
         // Other writes use up the quota that was freed for the value.
         fill(&mut fixture, 20_000);
-        let whole = (300_000 + before, Arrival::Whole);
+        let whole = IncomingValue::whole(300_000 + before);
         let grown =
             fixture.shard.grow_large(NS, &mut writer, whole, fixture.now, &mut fixture.model);
         grown.expect("eviction frees quota for the whole value");
@@ -150,7 +150,7 @@ fn value_of_unknown_length_is_charged_page_by_page() {
     let before = fixture.budget.used();
     let value: Vec<u8> = (0..200_001u32).map(|n| n.to_le_bytes()[0]).collect();
     let writer =
-        fixture.shard.begin_large(NS, (0, Arrival::Streamed), fixture.now, &mut fixture.model);
+        fixture.shard.begin_large(NS, IncomingValue::streamed(0), fixture.now, &mut fixture.model);
     let mut writer = writer.expect("enough memory is available");
     let mut filled = 0;
     for part in value.chunks(7001) {
@@ -158,7 +158,7 @@ fn value_of_unknown_length_is_charged_page_by_page() {
         let grown = fixture.shard.grow_large(
             NS,
             &mut writer,
-            (filled, Arrival::Streamed),
+            IncomingValue::streamed(filled),
             fixture.now,
             &mut fixture.model,
         );
@@ -171,7 +171,7 @@ fn value_of_unknown_length_is_charged_page_by_page() {
     writer.truncate();
     let known = fixture.shard.begin_large(
         NS,
-        (value.len(), Arrival::Streamed),
+        IncomingValue::streamed(value.len()),
         fixture.now,
         &mut fixture.model,
     );
@@ -192,7 +192,7 @@ fn value_of_unknown_length_is_charged_page_by_page() {
     fixture.update("large", Decision::Delete).expect("a delete succeeds");
     let most = fixture.shard.begin_large(
         NS,
-        (1 << 20, Arrival::Streamed),
+        IncomingValue::streamed(1 << 20),
         fixture.now,
         &mut fixture.model,
     );
@@ -201,7 +201,7 @@ fn value_of_unknown_length_is_charged_page_by_page() {
     let grown = fixture.shard.grow_large(
         NS,
         &mut writer,
-        ((1 << 20) + 1, Arrival::Streamed),
+        IncomingValue::streamed((1 << 20) + 1),
         fixture.now,
         &mut fixture.model,
     );

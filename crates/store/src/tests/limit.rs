@@ -15,7 +15,7 @@ use super::{NS, START, VersionLog};
 use crate::budget::{Budget, BudgetClass};
 use crate::entry::{Decision, Put, Role, UpdateError, Value};
 use crate::hash::{HashSeed, KeyHash};
-use crate::large::{Arrival, LargeWriter};
+use crate::large::{IncomingValue, LargeWriter};
 use crate::shard::Shard;
 
 /// Number of shards that receive keys. The others hold only their spare buffers.
@@ -140,7 +140,7 @@ impl Engine {
             974..=979 => {
                 let (len, now) = (index(prng, 64 * KIB), self.now);
                 let writer = self.with_eviction(idx, |shard, log, _| {
-                    shard.begin_large(NS, (len, Arrival::Streamed), now, log)
+                    shard.begin_large(NS, IncomingValue::streamed(len), now, log)
                 });
                 self.writers.extend(writer);
             }

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use super::{Fixture, NS, plain};
 use crate::entry::Role;
+use crate::shard::Target;
 
 #[test]
 fn presized_table_is_not_rebuilt_during_sync() {
@@ -73,11 +74,10 @@ fn only_new_backup_entries_take_the_insert_fast_path() {
     let mut fixture = Fixture::new();
     let add = |fixture: &mut Fixture, key: &str| {
         let put = plain(b"v", None);
-        let entry = (NS, key.as_bytes(), fixture.seed.key(key.as_bytes()));
-        let is_added = fixture
-            .shard
-            .insert_backup_entry(entry, &put, fixture.now, &mut fixture.model)
-            .is_some();
+        let key_hash = fixture.seed.key(key.as_bytes());
+        let target = Target { ns: NS, key: key.as_bytes(), key_hash, now: fixture.now };
+        let is_added =
+            fixture.shard.insert_backup_entry(target, &put, &mut fixture.model).is_some();
         assert!(is_added || fixture.put(key, b"v", None).is_ok());
         fixture.check(key);
         is_added

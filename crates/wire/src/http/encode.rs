@@ -102,17 +102,25 @@ pub fn matches_version(list: &[u8], version: u64, comparison: Comparison) -> boo
     })
 }
 
+/// The error that a problem details body describes.
+#[derive(Clone, Copy, Debug)]
+pub struct ProblemDetails<'a> {
+    /// The HTTP status code.
+    pub status: u16,
+    /// The machine-readable error code, such as `no-such-key`.
+    pub code: &'a str,
+    /// The human-readable explanation.
+    pub detail: &'a str,
+}
+
 /// Builds a problem details body (RFC 9457, `application/problem+json`).
 ///
 /// `node` is the responding node, `map` the index of its map, and `slot` the key's slot, if any.
 /// The arguments are not escaped, so they must not contain raw client input. The node's name is
 /// reduced to safe characters.
 #[must_use]
-pub fn problem(
-    (status, code, detail): (u16, &str, &str),
-    (node, map): (&str, u64),
-    slot: Option<Slot>,
-) -> String {
+pub fn problem(details: ProblemDetails<'_>, node: &str, map: u64, slot: Option<Slot>) -> String {
+    let ProblemDetails { status, code, detail } = details;
     let title = status_line(status).get(4..).unwrap_or_default();
     let node: String = node
         .chars()

@@ -15,7 +15,7 @@ use ringhold_types::prng::Prng;
 use super::decode::{
     Decoder, FIELDS_LEN_MAX, Method, PlainRequest, REQUEST_LINE_LEN_MAX, Refusal, duration,
 };
-use super::encode::{Comparison, Head, matches_version, problem};
+use super::encode::{Comparison, Head, ProblemDetails, matches_version, problem};
 use super::prefix_cache::{CachedRequest, RequestCache};
 
 /// Decodes `head` at once and byte by byte, and checks that the results agree.
@@ -286,7 +286,9 @@ fn response_head_and_problem_are_encoded() {
     let mut out = Vec::new();
     Head::new(&mut out, 204).etag(7).number("content-length", 0).end();
     assert_eq!(out, b"HTTP/1.1 204 No Content\r\netag: \"7\"\r\ncontent-length: 0\r\n\r\n");
-    let text = problem((404, "no-such-key", "no entry has this key"), ("a\"b", 7), None);
+    let details =
+        ProblemDetails { status: 404, code: "no-such-key", detail: "no entry has this key" };
+    let text = problem(details, "a\"b", 7, None);
     assert!(text.contains("\"title\":\"Not Found\"") && text.contains("\"node\":\"ab\""), "{text}");
 }
 

@@ -54,7 +54,7 @@ fn takeover_of_dead_primary_waits_by_rank_and_is_retried() {
     let mut takes_over = |now: Instant| {
         // The map shows the primary as dead, so no recent contact with the leader is needed.
         let commands =
-            proposer.report_failures(now, (member(3), &map), std::iter::empty(), Instant(0));
+            proposer.report_failures(now, member(3), &map, std::iter::empty(), Instant(0));
         let (batch, by) = (Batch { slots: SlotSet::all(), as_of: map.idx }, member(3));
         let expected = [(FIRST_MEMBER, Command::TakeOver { batch, by })];
         assert!(commands.is_empty() || commands == expected);
@@ -76,7 +76,7 @@ fn removal_of_suspect_needs_leader_contact_and_uses_current_map() {
     let mut removed = |map: &Map, until: Instant| {
         now = now.after(PROPOSAL_RETRY_INTERVAL);
         let suspects = std::iter::once(member(2));
-        let commands = proposer.report_failures(now, (FIRST_MEMBER, map), suspects, until);
+        let commands = proposer.report_failures(now, FIRST_MEMBER, map, suspects, until);
         commands
             .into_iter()
             .map(|(suspect, command)| {

@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 use ringhold_types::prng::Prng;
 
 use super::*;
-use crate::balancer::planner::LoadModel;
+use crate::balancer::planner::{DecisionStamp, LoadModel};
 use crate::balancer::report::{Cost, LoadReport, SlotCost};
 use crate::map::balancing::{Cause, Decision, Outcome, Strategy, Tuning};
+
+/// The stamp for decisions whose number and time do not matter.
+const STAMP: DecisionStamp = DecisionStamp { number: 1, at_ms: 1 };
 
 /// CPU time of one core, in nanoseconds per second.
 const CORE: u64 = 1_000_000_000;
@@ -162,7 +165,7 @@ fn hand_overs_are_close_to_optimal() {
         let mut prng = Prng::new(seed);
         let costs: Costs = (0..11).map(|it| (slot(it), 1000 + prng.below(CORE / 10))).collect();
         let reported = reports(&fixture.map, &costs);
-        let (decision, _) = load_model(&fixture.map, &reported).decide(Cause::Load, (1, 1));
+        let (decision, _) = load_model(&fixture.map, &reported).decide(Cause::Load, STAMP);
         let best = (0..1u32 << 11).map(|choice| {
             let mut loads = [0; 3];
             for (slot, cost) in &costs {
@@ -190,7 +193,7 @@ fn node_with_half_the_capacity_gets_half_the_load() {
         reported
     };
     let (decision, overrides) =
-        load_model(&fixture.map, &reported(&fixture)).decide(Cause::Load, (1, 1));
+        load_model(&fixture.map, &reported(&fixture)).decide(Cause::Load, STAMP);
     assert!(decision.before() > 1600 && decision.chosen.level <= 1040, "{decision:?}");
     let (decision, as_of) = (Box::new(decision), fixture.map.idx);
     fixture.apply(Command::BalancerRecord { decision, overrides, as_of });
@@ -320,7 +323,7 @@ fn decision_respects_the_copy_budget() {
         let tuning = Tuning { copies_max, rate, ..Tuning::DEFAULT };
         fixture.apply(Command::SetBalancer { tuning });
         let (decision, _) =
-            load_model(&fixture.map, &reports(&fixture.map, &costs)).decide(Cause::Load, (1, 1));
+            load_model(&fixture.map, &reports(&fixture.map, &costs)).decide(Cause::Load, STAMP);
         let copied: usize = decision.moves.iter().map(|shift| shift.slots.len()).sum();
         // Each slot has 1000 bytes, and the byte budget is ten seconds at `rate`.
         assert!((1..=4).contains(&copied), "{copied}");
@@ -339,7 +342,7 @@ fn failed_memory_balancing_does_not_block_load_balancing() {
     let mut reported = reports(&fixture.map, &costs);
     reported.get_mut(&FIRST_MEMBER).map(full).expect("the node has a report");
     let (mut decision, _) =
-        load_model(&fixture.map, &reported).decide(Cause::Memory, (number, at_ms));
+        load_model(&fixture.map, &reported).decide(Cause::Memory, DecisionStamp { number, at_ms });
     assert_eq!(decision.cause, Cause::Memory);
     decision.outcome = Some(Outcome::GivenUp);
     let (decision, overrides) = (Box::new(decision), Vec::new());
@@ -449,7 +452,7 @@ fn keyless_requests_do_not_prevent_balancing() {
     let mut reported = reports(&fixture.map, &costs);
     let first_node = reported.get_mut(&FIRST_MEMBER).expect("the node has a report");
     first_node.unattributed = Cost { cpu: first_node.sum().cpu / 4, bytes: 0, operations: 0 };
-    let (decision, _) = load_model(&fixture.map, &reported).decide(Cause::Load, (1, 1));
+    let (decision, _) = load_model(&fixture.map, &reported).decide(Cause::Load, STAMP);
     assert!(decision.before() > 1500 && decision.chosen.level <= 1040, "{decision:?}");
 }
 
@@ -587,7 +590,7 @@ fn data_moves_from_a_full_node_to_one_with_free_memory() {
     reported.get_mut(&member(3)).expect("the node has a report").limit = 420_000;
     let load_model = load_model(&fixture.map, &reported);
     assert_eq!(load_model.causes().next(), Some(Cause::Memory));
-    let (decision, _) = load_model.decide(Cause::Memory, (1, 1));
+    let (decision, _) = load_model.decide(Cause::Memory, STAMP);
     let moved = decision.moves.iter().map(|shift| shift.slots.len()).sum::<usize>();
     let limit = 16 * usize::try_from(Tuning::DEFAULT.copies_max).expect("few");
     assert!(decision.moves.iter().all(|shift| shift.is_copied && shift.to == NodeId(3)));

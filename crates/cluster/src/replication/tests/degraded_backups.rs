@@ -18,6 +18,7 @@ use crate::map::node::{Announcement, NodeName};
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
+use crate::replication::GatedReply;
 use crate::replication::effect_buffer::EffectBytes;
 use crate::replication::message::{Body, Message, Operation, Position, Stamp};
 
@@ -117,7 +118,11 @@ fn only_the_slow_backup_is_removed() {
             let effect = EffectBytes::from(vec![1]);
             let executed = Executed { effect, touched: 1, stamp: Stamp::default() };
             let seq = replicas.append(slot, executed, &mut out);
-            replicas.wait(slot, seq, (Ticket(ms), true), &mut out);
+            replicas.wait(
+                slot,
+                GatedReply { gate: seq, ticket: Ticket(ms), is_write: true },
+                &mut out,
+            );
         }
         replicas.tick(now, store, &mut out);
         replicas.transfer(now, &mut (1 << 20), store, &mut out);
@@ -146,7 +151,7 @@ fn only_the_slow_backup_is_removed() {
         }
         while let Some(first) = replies.first_entry().filter(|first| first.key().0 <= ms + 10) {
             let reply = first.remove();
-            replicas.receive(at(ms + 10), (reply.0, &reply.1), store, &mut out);
+            replicas.receive(at(ms + 10), reply.0, &reply.1, store, &mut out);
         }
     }
     assert_eq!(map.slot(slot).isr.len(), 3, "both backups were synced");
@@ -176,7 +181,7 @@ fn transfer_restarts_after_the_target_runs_out_of_memory() {
         }
         if ms == 700 {
             let body = Body::GaveUp { sid: begun[0].1 };
-            replicas.receive(at(ms), (member, &Message { slot, body }), store, &mut out);
+            replicas.receive(at(ms), member, &Message { slot, body }, store, &mut out);
         }
     }
     let times: Vec<u64> = begun.iter().map(|(ms, _)| *ms).collect();
@@ -209,7 +214,7 @@ fn backup_without_memory_waits_and_then_gives_up() {
     };
     let mut send = |ms: u64, has_memory: bool, body: Body| {
         store.has_memory = has_memory;
-        replicas.receive(at(ms), (FIRST_MEMBER, &Message { slot, body }), store, &mut out);
+        replicas.receive(at(ms), FIRST_MEMBER, &Message { slot, body }, store, &mut out);
         let reply = std::mem::take(&mut out.messages).pop();
         reply.map(|(_, message)| message.body)
     };
@@ -239,7 +244,7 @@ fn invalid_replica_serves_after_resign_and_reset_in_one_map() {
     replicas.set_view(at(0), view_of(&map, me), store, out);
     let (epoch, generation) = (Epoch(1), Generation(1));
     let body = Body::TransferStart { epoch, generation, sid: 1, ver: map.idx, transfer_id };
-    replicas.receive(at(0), (FIRST_MEMBER, &Message { slot, body }), store, out);
+    replicas.receive(at(0), FIRST_MEMBER, &Message { slot, body }, store, out);
     let mut decide = |command: &dyn Fn(Batch) -> Command| {
         let batch = Batch { slots: SlotSet::from_iter([slot]), as_of: map.idx };
         map.apply(MapIdx(map.idx.0 + 1), 1, &[command(batch)]);

@@ -16,12 +16,13 @@ use super::super::{
 };
 use super::counters::{Counters, effect};
 use super::world::announced;
-use crate::failover::detector::{HeartbeatMessage, Heartbeats, Reaction};
+use crate::failover::detector::{HeartbeatMessage, Heartbeats, LocalStatus, Reaction};
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeName;
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
 use crate::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
+use crate::replication::GatedReply;
 use crate::replication::message::{Body, Message, Stamp};
 use crate::timing::META_LEASE;
 
@@ -224,9 +225,10 @@ impl Stage {
                 node.replicas.transfer(now, &mut (1 << 20), &mut node.store, out);
             });
             let node = self.nodes.get_mut(&member).expect("the member is running");
-            if let Some(heartbeat) =
-                node.heartbeats.tick(now, (node.replicas.view().map.idx, false))
-            {
+            if let Some(heartbeat) = node.heartbeats.tick(
+                now,
+                LocalStatus { applied: node.replicas.view().map.idx, is_low_on_memory: false },
+            ) {
                 members.iter().for_each(|&other| self.heartbeat(member, other, heartbeat));
             }
         }
@@ -242,7 +244,7 @@ impl Stage {
         }
         let view = Arc::clone(node.replicas.view());
         let reaction =
-            node.heartbeats.receive(self.now, (from, heartbeat), &view.leases, || view.map.idx);
+            node.heartbeats.receive(self.now, from, heartbeat, &view.leases, || view.map.idx);
         if let Reaction::Reply(reply) = reaction {
             self.heartbeat(to, from, reply);
         }
@@ -260,7 +262,7 @@ impl Stage {
             let now = self.now;
             if self.nodes.contains_key(&to) {
                 self.step_node(to, |node, out| {
-                    node.replicas.receive(now, (from, &message), &mut node.store, out);
+                    node.replicas.receive(now, from, &message, &mut node.store, out);
                 });
             }
         }
@@ -350,7 +352,7 @@ impl Stage {
         self.step_node(to, |node, out| {
             assert_eq!(node.replicas.may_write(slot(), now), Ok(()));
             let seq = append(node, key, value, out);
-            node.replicas.wait(slot(), seq, (ticket, true), out);
+            node.replicas.wait(slot(), GatedReply { gate: seq, ticket, is_write: true }, out);
         });
         ticket
     }

@@ -23,12 +23,13 @@ use super::super::{
 use super::counters::{Counters, KEYS, effect};
 use super::fault_profiles::{FaultRates, Profile, RareDelay};
 use super::replies::{Replies, Reply, check_generations, check_order};
-use crate::failover::detector::{HeartbeatMessage, Heartbeats, Reaction};
+use crate::failover::detector::{HeartbeatMessage, Heartbeats, LocalStatus, Reaction};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName};
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
 use crate::map::{BootstrapParams, ClusterId, Map, Settings};
+use crate::replication::GatedReply;
 use crate::replication::message::{Message, Stamp};
 
 /// Each node runs a single shard, which holds four slots.
@@ -274,7 +275,7 @@ impl World {
                 if self.is_delivered(from, to, connection) {
                     self.step_node(to, |node, now, out| {
                         node.heartbeats.heard(now, from);
-                        node.replicas.receive(now, (from, &message), &mut node.store, out);
+                        node.replicas.receive(now, from, &message, &mut node.store, out);
                     });
                 }
             }
@@ -375,7 +376,7 @@ impl World {
         let node = self.nodes.get_mut(&to).expect("the receiver is running");
         let applied = node.view.map.idx;
         let leases = Arc::clone(&node.view.leases);
-        match node.heartbeats.receive(now, (from, heartbeat), &leases, || applied) {
+        match node.heartbeats.receive(now, from, heartbeat, &leases, || applied) {
             Reaction::None => {}
             Reaction::Reply(heartbeat) => {
                 let (delay, connection) = self.send(to, from);
@@ -498,7 +499,9 @@ impl World {
                 commands.push(Command::TakeOver { batch: led, by: me });
             }
         }
-        if let Some(heartbeat) = node.heartbeats.tick(now, (idx, false)) {
+        if let Some(heartbeat) =
+            node.heartbeats.tick(now, LocalStatus { applied: idx, is_low_on_memory: false })
+        {
             for peer in node.heartbeats.peers().collect::<Vec<_>>() {
                 let (delay, connection) = self.send(me, peer);
                 self.schedule(delay, SimEvent::Heartbeat(me, peer, connection, heartbeat));
@@ -662,7 +665,7 @@ impl World {
                     is_waiting = true;
                     node.tickets.insert(ticket, request);
                     let gate = replicas.gate(slot, &[key + 1]).unwrap_or_default();
-                    replicas.wait(slot, gate, (ticket, false), out);
+                    replicas.wait(slot, GatedReply { gate, ticket, is_write: false }, out);
                 }
             } else if replicas.may_write(slot, now).is_ok() {
                 is_waiting = true;
@@ -674,7 +677,7 @@ impl World {
                 let stamp = Stamp::default();
                 let executed = Executed { effect, touched: key + 1, stamp };
                 let gate = replicas.append(slot, executed, out);
-                replicas.wait(slot, gate, (ticket, true), out);
+                replicas.wait(slot, GatedReply { gate, ticket, is_write: true }, out);
             }
         });
         if let Some(of) = written {

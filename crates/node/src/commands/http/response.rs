@@ -5,7 +5,7 @@ use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::time::UnixTime;
 use ringhold_wire::http::decode::{Method, Refusal, Request};
-use ringhold_wire::http::encode::{Head, problem};
+use ringhold_wire::http::encode::{Head, ProblemDetails, problem};
 
 use super::too_large;
 use crate::commands::entry::EntryError;
@@ -125,11 +125,8 @@ impl<'a> ResponseWriter<'a> {
 
     /// Formats a problem document from a status, a code and a detail message.
     fn problem_text(&self, status: u16, code: &str, detail: &str) -> String {
-        problem(
-            (status, code, detail),
-            (&self.node.name, self.node.latest_view.idx()),
-            self.at.map(|at| at.slot),
-        )
+        let details = ProblemDetails { status, code, detail };
+        problem(details, &self.node.name, self.node.latest_view.idx(), self.at.map(|at| at.slot))
     }
 
     /// Appends the body, unless the request is a `HEAD`.

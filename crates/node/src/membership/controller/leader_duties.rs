@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::Suspicions;
 use ringhold_cluster::failover::proposer::REPORT_WINDOW;
+use ringhold_cluster::failover::{FailureReport, Suspicions};
 use ringhold_cluster::leader::{Leader, LeaderOutput};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::meta::MetaLog;
@@ -223,7 +223,7 @@ impl Controller {
         // its own suspicions.
         let confirmed_at = self.meta_acked_at.max(leading.lead.elected_at());
         if Some(member) != self.me || now < confirmed_at.after(REPORT_WINDOW) {
-            leading.lead.on_heartbeat(now, (member, suspicions), &self.map, &mut lead_out);
+            leading.lead.on_heartbeat(now, member, suspicions, &self.map, &mut lead_out);
         }
         if leading.waiting.len() < WAITING_MAX {
             leading.waiting.push((member, id));
@@ -269,7 +269,7 @@ impl Controller {
             }
             (Command::DeclareDead { member, term: None }, Sender::Member(by)) => {
                 let may_go = |leading: &LeaderState| {
-                    leading.lead.may_declare_dead(now, (by, *member), &self.map)
+                    leading.lead.may_declare_dead(now, *member, &self.map, by)
                 };
                 if self.leading.as_ref().is_some_and(may_go) {
                     self.enqueue_command(command);
@@ -282,9 +282,10 @@ impl Controller {
                         let lead = &mut leading.lead;
                         lead.report_failure(
                             now,
-                            (by, accused),
+                            FailureReport { by, suspect: accused },
                             command,
-                            (&self.map, &mut lead_out),
+                            &self.map,
+                            &mut lead_out,
                         );
                     }
                     self.handle_lead_outputs(now, lead_out, out);

@@ -46,10 +46,11 @@ impl Controller {
         let term = terms.into_iter().flatten().max().unwrap_or(0) + TERMS_SKIPPED;
         let (seed, durability) = (self.identity.seed, self.identity.durability);
         self.log = Some(MetaLog::bootstrap_at_term(
-            (id, term),
+            id,
             seed,
             durability,
             self.map.for_replacement_log(me.node),
+            term,
         ));
         (self.leading, self.leader, self.lost_sole_voter) = (None, None, None);
         self.start_log(now, out);

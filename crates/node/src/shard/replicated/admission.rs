@@ -12,7 +12,7 @@
 
 use ringhold_cluster::map::{AckMode, Map};
 use ringhold_cluster::replication::message::Stamp;
-use ringhold_cluster::replication::{Admission, Ticket};
+use ringhold_cluster::replication::{Admission, GatedReply, Ticket};
 use ringhold_store::shard::Probe;
 use ringhold_types::id::{NamespaceId, Seq};
 use ringhold_types::slot::Slot;
@@ -172,7 +172,11 @@ impl ShardState {
     /// Queues a reply until `gate` commits. See [`ringhold_cluster::replication::Replicas::wait`].
     pub fn wait(&mut self, slot: Slot, gate: Seq, ticket: Ticket, is_write: bool) {
         if let Some(replication) = self.replication_mut() {
-            replication.replicas.wait(slot, gate, (ticket, is_write), &mut replication.out);
+            replication.replicas.wait(
+                slot,
+                GatedReply { gate, ticket, is_write },
+                &mut replication.out,
+            );
         }
     }
 

@@ -74,7 +74,7 @@ impl ShardState {
         }
         self.free_memory_for_replicas(now, message);
         self.with_replication(now, |replicas, store, out| {
-            replicas.receive(now.instant, (from, message), store, out);
+            replicas.receive(now.instant, from, message, store, out);
         });
     }
 
@@ -150,7 +150,7 @@ impl ShardState {
         self.begin_step(slot);
         for &EntryVersion { namespace, hash, version } in nominated {
             let at = KeyHash { slot, hash };
-            if self.store.evict_offered((namespace, at), version, &mut self.log) {
+            if self.store.evict_offered(namespace, at, version, &mut self.log) {
                 mark("room.given");
             }
         }

@@ -6,7 +6,7 @@ use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::replication::{ApplyError, SlotStore, StoreRole};
 use ringhold_store::entry::{Decision, Put, Role, Value};
 use ringhold_store::hash::KeyHash;
-use ringhold_store::shard::{Probe, Shard};
+use ringhold_store::shard::{Probe, Shard, Target};
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
@@ -123,11 +123,8 @@ impl ReplicaStore<'_, '_> {
                 let content_type = own_type.borrow();
                 let value = Value::Bytes(value);
                 let put = Put { value, kind, deadlines, client_flags, content_type };
-                if self
-                    .shard
-                    .insert_backup_entry((namespace, key, at), &put, clock, self.log)
-                    .is_some()
-                {
+                let target = Target { ns: namespace, key, key_hash: at, now: clock };
+                if self.shard.insert_backup_entry(target, &put, self.log).is_some() {
                     return true;
                 }
                 Decision::Put(put)
@@ -153,7 +150,7 @@ impl ReplicaStore<'_, '_> {
             return false;
         };
         self.apply_as(version);
-        let is_done = self.shard.replace(self.probe, (namespace, key), value, self.log).is_some();
+        let is_done = self.shard.replace(self.probe, namespace, key, value, self.log).is_some();
         if is_done {
             let last = self.version(slot);
             *last = version.max(*last);

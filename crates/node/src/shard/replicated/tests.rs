@@ -263,8 +263,8 @@ fn oldest_backup_entries_are_nominated_and_used_ones_survive() {
     }
     write(&mut shard, 5);
     let mut evict = |idx: usize| {
-        let (place, version) = all[idx];
-        shard.store.evict_offered(place, version, &mut shard.log)
+        let ((namespace, key_hash), version) = all[idx];
+        shard.store.evict_offered(namespace, key_hash, version, &mut shard.log)
     };
     assert!(evict(0) && !evict(0), "an entry is evicted only once");
     assert!(!evict(3) && evict(3), "an entry in use gets a second chance");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use hyper::http::request::Parts;
-use ringhold_cluster::balancer::planner::LoadModel;
+use ringhold_cluster::balancer::planner::{DecisionStamp, LoadModel};
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::balancer::{backoff_ms, slots_in_cooldown};
 use ringhold_cluster::codec::{Decode, Reader};
@@ -188,10 +188,10 @@ impl State {
             let name = map.node(node).map_or("a node", |record| record.name.as_str());
             format!("the load report of {name} is missing or implausible")
         })?;
-        let waits_ms = |cause| backoff_ms(&map.balancing, cause, (model.load_level_max(), now_ms));
+        let waits_ms = |cause| backoff_ms(&map.balancing, cause, model.load_level_max(), now_ms);
         // Prefer a cause that the leader would act on now over one that is in backoff.
         let first = model.causes().min_by_key(|cause| waits_ms(*cause) > 0);
-        let next = (map.balancing.next_number(), now_ms);
+        let next = DecisionStamp { number: map.balancing.next_number(), at_ms: now_ms };
         let (decision, _) = model.decide(first.unwrap_or(Cause::Load), next);
         let (is_due, waits_ms) = (first.is_some(), waits_ms(decision.cause));
         Ok(Assessment { model, decision, is_due, waits_ms })

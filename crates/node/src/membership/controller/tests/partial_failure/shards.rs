@@ -11,8 +11,8 @@ use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::replication::{
-    Additions, ApplyError, Event, Executed, Outbox, Proposals, Release, Replicas, SlotStore,
-    StoreRole, Ticket,
+    Additions, ApplyError, Event, Executed, GatedReply, Outbox, Proposals, Release, Replicas,
+    SlotStore, StoreRole, Ticket,
 };
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
@@ -91,7 +91,11 @@ impl Shard {
                 };
                 let gate = self.replicas.append(slot, executed, &mut self.out);
                 let ticket = Ticket(epoch * u64::from(SLOTS) + u64::from(slot.number()));
-                self.replicas.wait(slot, gate, (ticket, true), &mut self.out);
+                self.replicas.wait(
+                    slot,
+                    GatedReply { gate, ticket, is_write: true },
+                    &mut self.out,
+                );
             }
         }
         self.replicas.flush(now, &mut self.out);
@@ -180,7 +184,7 @@ impl Sharded {
                 self.world.host_of(to).filter(|&to| !self.world.cut.contains(&(host, to)))
             {
                 let Shard { replicas, store, out, .. } = &mut self.shards[to][idx];
-                replicas.receive(self.world.now, (from, &message), store, out);
+                replicas.receive(self.world.now, from, &message, store, out);
             }
         }
         for event in events {
