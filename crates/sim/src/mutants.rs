@@ -12,7 +12,7 @@ use crate::system::SystemEntry;
 
 /// The detection of a disabled rule.
 #[derive(Clone, Debug)]
-pub(crate) struct Detection {
+pub struct Detection {
     /// Number of seeds run, including the one that failed.
     pub seeds: u64,
     /// The anomaly that revealed the missing rule.
