@@ -59,7 +59,7 @@ fn balancer_moves_load_and_explains_its_decisions() {
     });
     let (_, log) = ringhold(a, &["balancer", "log"]);
     assert!(
-        log.contains("times its share of the load") && log.contains("Measured afterwards"),
+        log.contains("times its share of the load") && log.contains("Measured afterward"),
         "{log}"
     );
     let (_, hot) = ringhold(b, &["hotkeys", "--limit", "1"]);
@@ -77,8 +77,8 @@ fn balancer_moves_load_and_explains_its_decisions() {
     assert!(run_until_success(b, &["balancer", "plan"]).contains("The balancer is paused."));
     assert!(ringhold(b, &["balancer", "resume"]).1.contains("enabled       true"));
     for (args, part) in [
-        (["balancer", "why", "nobody"], "say node=NAME"),
-        (["balancer", "set", "goal=2"], "goal is 1 to threshold"),
+        (["balancer", "why", "nobody"], "specify node=NAME"),
+        (["balancer", "set", "goal=2"], "goal must be 1 to threshold"),
         (["balancer", "set", "speed=2"], "unknown setting"),
     ] {
         let (code, text) = ringhold(a, &args);

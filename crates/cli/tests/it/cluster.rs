@@ -277,7 +277,7 @@ fn node_recalled_late_keeps_its_own_entries() {
     a.restart();
     a.put("own", "mine");
     [&b, &c].into_iter().for_each(|node| node.signal(Signal::CONT));
-    a.await_line("calls it back");
+    a.await_line("is recalling this node");
     a.await_value("own", "mine");
     b.await_value("greeting", "hello");
     assert_eq!(alive_count(&a.await_cluster(|_| true)), 1, "the node stays in its own cluster");
@@ -391,7 +391,7 @@ fn forced_takeover_succeeds_and_the_old_voter_rejoins() {
     b.put("greeting", "hello");
     let force = ["cluster", "force-takeover"];
     let (code, text) = ringhold(&b, &force);
-    assert!(code == Some(1) && text.contains("nothing is to be forced"), "{text}");
+    assert!(code == Some(1) && text.contains("a forced takeover is not needed"), "{text}");
 
     drop(a.process.kill());
     drop(a.process.wait());
@@ -452,7 +452,7 @@ fn removed_node_exits() {
     let [a, b, mut c] = three_nodes();
     a.put("greeting", "hello");
     a.request_until("DELETE /v1/cluster/nodes/c", "", |status, _| matches!(status, 200 | 202));
-    c.await_line("does without this node");
+    c.await_line("was removed from the cluster");
     assert!(c.process.wait().unwrap().success());
     b.await_value("greeting", "hello");
     a.await_cluster(|cluster| alive_count(cluster) == 2 && cluster["replicated"] == SLOTS);
@@ -474,7 +474,7 @@ fn dead_node_is_removed_and_no_longer_counts_as_a_voter() {
     let (_, list) = ringhold(&b, &["node", "list"]);
     assert!(list.contains("\nb ") && !list.contains("\nc "), "{list}");
     let (code, text) = ringhold(&b, &["node", "remove", "d", "--dead"]);
-    assert!(code != Some(0) && text.contains("no living node"), "{code:?} {text}");
+    assert!(code != Some(0) && text.contains("no live node"), "{code:?} {text}");
     // A two-node cluster has one voter.
     let has_voter = |cluster: &Value| {
         let metadata = &cluster["metadata"];
@@ -513,8 +513,8 @@ fn full_disk_stops_one_node_while_the_others_keep_serving() {
     let flags = ["--join", &a.peer, "--data-dir", folder.to_str().unwrap()];
     let any = "127.0.0.1:0".to_owned();
     match Server::try_start("c", flags.map(str::to_owned).to_vec(), [&any, &any]) {
-        Ok(c) => c.await_line("make room in --data-dir"),
-        Err(lines) => assert!(lines.contains("make room in --data-dir"), "{lines}"),
+        Ok(c) => c.await_line("free disk space in --data-dir"),
+        Err(lines) => assert!(lines.contains("free disk space in --data-dir"), "{lines}"),
     }
     b.await_value("greeting", "hello");
     a.await_cluster(|cluster| cluster["degraded"] == 0);

@@ -120,7 +120,7 @@ fn admin_subcommands_change_a_running_cluster() {
         ("ring show", 0, "50.0 %: primary of 8192 slots, 16384 replicas"),
         ("cluster set copies=2", 2, "min_insync"),
         ("cluster set replicas=many", 2, "invalid value in"),
-        ("node drain n3", 1, "no living node"),
+        ("node drain n3", 1, "no live node"),
     ] {
         let (status, text) = run(&first, &args.split(' ').collect::<Vec<_>>());
         assert!(status == code && text.contains(part), "{args}: {status} {text}");

@@ -596,7 +596,7 @@ fn resp_connect_error_names_the_node_and_the_fix() {
     });
     let error = error.expect_err("the RESP port is closed");
     assert!(matches!(&error, ClientError::Unreachable { .. }), "{error:?}");
-    let why = format!("RESP at {closed}, which has to be open for Transport::Resp");
+    let why = format!("RESP at {closed}, which Transport::Resp requires");
     assert!(error.to_string().contains(&why), "{error}");
 }
 

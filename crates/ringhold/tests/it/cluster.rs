@@ -143,7 +143,7 @@ fn data_dir_of_another_node_is_rejected() {
     let peer = ListenAddress::Tcp(first.peer());
     first.abandon();
     let why = start_error(&with_data_dir(named("c", &[&second])));
-    assert!(why.contains("belongs to the node a") && why.contains("--rejoin-empty"), "{why}");
+    assert!(why.contains("belongs to node a") && why.contains("--rejoin-empty"), "{why}");
     let again = Settings { peer, ..with_data_dir(named("a", &[&second])) };
     let first = Node::start(&again).expect("the directory belongs to this node");
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
@@ -154,7 +154,7 @@ fn data_dir_of_another_node_is_rejected() {
     std::fs::remove_dir_all(&folder).expect("the directory is removed");
 
     let unwritable = Settings { data_dir: Some("/sys".into()), ..named("a", &[]) };
-    assert!(start_error(&unwritable).contains("data-dir: /sys cannot be used"));
+    assert!(start_error(&unwritable).contains("data-dir: cannot use /sys"));
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn unusable_log_is_set_aside_on_request() {
 
     std::fs::remove_dir_all(&folder).expect("the directory is removed");
     std::fs::write(&folder, "").expect("the file is written");
-    assert!(start_error(&joining).contains("cannot be used"));
+    assert!(start_error(&joining).contains("data-dir: cannot use"));
     std::fs::remove_file(folder).expect("the file is removed");
 }
 
@@ -224,7 +224,7 @@ fn rejected_join_names_the_flag_to_fix() {
     let second = start("b", &[&first]);
     assert!(start_error(&named("b", &[&first])).contains("--node"), "the name is taken");
     let told = Settings { replicas: Some(3), ..named("c", &[&first]) };
-    assert!(start_error(&told).contains("leave --replicas out"));
+    assert!(start_error(&told).contains("omit --replicas"));
     let alone = named("c", &[]);
     assert!(start_error(&Settings { alone: Alone::Founds, ..alone.clone() }).contains("--join"));
     assert!(start_error(&Settings { duty: Duty::Witness, ..alone }).contains("--join"));

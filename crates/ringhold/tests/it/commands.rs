@@ -309,7 +309,7 @@ fn command_docs_describes_known_commands() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let docs = "*2\r\n$3\r\nget\r\n*10\r\n\
-        $7\r\nsummary\r\n$27\r\nReturns the value of a key.\r\n\
+        $7\r\nsummary\r\n$36\r\nReads the string stored under a key.\r\n\
         $5\r\nsince\r\n$5\r\n1.0.0\r\n$5\r\ngroup\r\n$6\r\nstring\r\n\
         $10\r\ncomplexity\r\n$4\r\nO(1)\r\n$9\r\narguments\r\n*1\r\n*8\r\n\
         $4\r\nname\r\n$3\r\nkey\r\n$4\r\ntype\r\n$3\r\nkey\r\n\
@@ -521,7 +521,7 @@ fn watched_key_length_and_reply_size_are_limited() {
     let args = vec!["client"; 100_000];
     for sub in ["INFO", "DOCS"] {
         let request = command(&[&["COMMAND", sub], args.as_slice()].concat());
-        client.check(&request, "-ERR the reply would exceed 64 MiB, ask for fewer keys\r\n");
+        client.check(&request, "-ERR the reply would exceed 64 MiB, request fewer keys\r\n");
     }
     node.stop();
 }

@@ -624,7 +624,7 @@ fn incomplete_request_times_out_with_an_error() {
         client.send(half);
         assert_eq!(
             client.rest(),
-            "-ERR the command comes too slowly: send it at once\r\n",
+            "-ERR the command comes too slowly: timed out reading it, send it without pauses\r\n",
             "{half}"
         );
     }

@@ -73,7 +73,7 @@ fn invalid_settings_are_rejected_with_a_hint() {
     let mut bad = settings();
     bad.memory = 1;
     assert!(
-        Node::start(&bad).expect_err("the memory limit is too small").to_string().contains("8MiB")
+        Node::start(&bad).expect_err("the memory limit is too small").to_string().contains("8 MiB")
     );
 }
 

@@ -69,7 +69,10 @@ fn cross_node_pipelines_reply_as_a_single_node_would() {
             ("WATCH @a; INCR @a; UNWATCH; WATCH @b; MULTI; EXEC", "+OK; :5; +OK; +OK; +OK; *0"),
             ("WATCH @a; INCR @a; SELECT 1; MULTI; EXEC; SELECT 0", "+OK; :6; +OK; +OK; *-1; +OK"),
             ("MULTI; EXISTS @a @b; PING; EXEC", "+OK; +QUEUED; +QUEUED; *2; :2; +PONG"),
-            ("CLUSTER KEY-EXPORT @a", "-ERR only the nodes of a cluster send this command"),
+            (
+                "CLUSTER KEY-EXPORT @a",
+                "-ERR this command is internal: only cluster nodes may send it",
+            ),
             ("CLIENT REPLY SKIP; RENAME @a @b; DEL @a @b", ":1"),
         ];
         let commands = script.map(|row| row.0).join("; ").replace("@a", a).replace("@b", b);
@@ -205,7 +208,7 @@ fn large_values_count_toward_the_forwarded_reply_limit() {
     let nodes = trio();
     let ([key], client) = (keys_of(&nodes[1]), &mut resp(&nodes[0]));
     check(client, &format!("SETRANGE {key} 999999 x"), ":1000000");
-    let refusal = "-ERR the reply would exceed 64 MiB, ask for fewer keys";
+    let refusal = "-ERR the reply would exceed 64 MiB, request fewer keys";
     check(client, &format!("MGET{}", format!(" {key}").repeat(100)), refusal);
     nodes.into_iter().for_each(Node::stop);
 }

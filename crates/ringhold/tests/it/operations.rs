@@ -420,7 +420,7 @@ fn irreversible_operation_cannot_be_canceled() {
     await_all(&[&first, &second], "node c is down", |cluster| !cluster.nodes[2].is_alive);
     for (line, why) in [
         ("DELETE /v1/cluster/nodes/c?mode=dead", "declared dead"),
-        ("POST /v1/cluster/rebalance", "by itself"),
+        ("POST /v1/cluster/rebalance", "automatically"),
     ] {
         let cancel = begin_change(&mut http(&first), line, "");
         for node in [&first, &second] {
@@ -443,12 +443,12 @@ fn change_warns_of_too_few_replicas_and_a_possibly_live_node() {
         assert_eq!(warnings.len(), expected.len(), "{operation}");
         assert!(warnings.iter().zip(expected).all(has), "{operation}");
     };
-    let (removal, few) = ("DELETE /v1/cluster/nodes/c?mode=dead", "1 of 2 copies");
+    let (removal, few) = ("DELETE /v1/cluster/nodes/c?mode=dead", "1 of 2 replicas");
     third.abandon();
     await_all(&[&first, &second], "node c is down", |cluster| !cluster.nodes[2].is_alive);
     check("PATCH /v1/cluster", r#"{"auto_reset":false}"#, &[]);
-    check(removal, "", &["cut off"]);
-    check("PATCH /v1/cluster", r#"{"auto_reset":true,"replicas":3}"#, &["2 of 3 copies"]);
+    check(removal, "", &["partitioned"]);
+    check("PATCH /v1/cluster", r#"{"auto_reset":true,"replicas":3}"#, &["2 of 3 replicas"]);
     check("PATCH /v1/cluster", r#"{"replicas":2}"#, &[]);
     check("PATCH /v1/cluster/nodes/b", r#"{"drain":true}"#, &[few]);
     check(removal, "", &[few]);

@@ -108,7 +108,7 @@ fn join_fails_on_a_version_mismatch() {
     settings.join = vec![other.to_string()];
     let error = Node::start(&settings).expect_err("the versions differ").to_string();
     let (theirs, ours) =
-        (format!("speaks version {OTHER_VERSION} "), format!("version {PEER_VERSION}:"));
+        (format!("protocol version {OTHER_VERSION},"), format!("version {PEER_VERSION}:"));
     assert!(error.contains(&theirs) && error.contains(&ours), "{error}");
 }
 

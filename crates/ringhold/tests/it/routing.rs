@@ -600,7 +600,10 @@ fn internal_commands_are_rejected_from_clients() {
         let mut client = Client::connect(address);
         for words in ["OPERATIONS a-1", "LOAD-REPORT", "SLOT-LOAD 1", "hot-keys 1"] {
             client.send(format!("CLUSTER {words}\r\n"));
-            assert_eq!(client.line(), "-ERR only the nodes of a cluster send this command");
+            assert_eq!(
+                client.line(),
+                "-ERR this command is internal: only cluster nodes may send it"
+            );
         }
     }
     nodes.into_iter().for_each(Node::stop);
