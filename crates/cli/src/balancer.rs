@@ -13,19 +13,19 @@ const PATH: &str = "/v1/cluster/balancer";
 
 /// Help text for `balancer set`: each setting with its default.
 const SETTINGS: &str = "Settings to change, shown here with their defaults:
-  threshold=1.1      start when a node carries this multiple of its share
-  goal=1.03          stop when no node carries more than this multiple
-  hold_s=5           seconds for which the threshold must be exceeded
-  settle_s=10        seconds to measure after a move
-  cooldown_s=60      seconds before a moved slot may move again
-  copies=256         maximum number of slots migrated at a time
-  bytes_per_s=16MiB  maximum data migrated per second
-  busy=0.05          ignore load while no node uses this fraction of a CPU
-  cpu=1              weight of CPU time in the load
-  bytes=0            weight of bytes in the load
-  operations=0       weight of operations in the load
-  spread_from=1000   reads per second that make a key hot; 0 disables leases
-  loan_ms=20         duration of a hot-key lease in milliseconds";
+  threshold=1.1             start when a node carries this multiple of its share
+  goal=1.03                 stop when no node carries more than this multiple
+  hold_s=5                  seconds for which the threshold must be exceeded
+  settle_s=10               seconds to measure after a move
+  cooldown_s=60             seconds before a moved slot may move again
+  copies=256                maximum number of slots migrated at a time
+  bytes_per_s=16MiB         maximum data migrated per second
+  busy=0.05                 ignore load while no node uses this fraction of a CPU
+  cpu=1                     weight of CPU time in the load
+  bytes=0                   weight of bytes in the load
+  operations=0              weight of operations in the load
+  hot_key_reads_per_s=1000  reads per second that make a key hot; 0 disables leases
+  hot_key_lease_ms=20       duration of a hot-key lease in milliseconds";
 
 /// The flags of `balancer`.
 #[derive(Args, Clone, Debug)]
@@ -100,8 +100,8 @@ fn text(value: &Value) -> &str {
 fn settings_text(settings: &Value) -> String {
     let lines = settings.as_object().into_iter().flatten();
     let line = |(name, value): (&String, &Value)| match value.as_u64() {
-        Some(len) if name == "bytes_per_s" => format!("{name:<14}{}\n", ByteSize(len)),
-        _ => format!("{name:<14}{value}\n"),
+        Some(len) if name == "bytes_per_s" => format!("{name:<13} {}\n", ByteSize(len)),
+        _ => format!("{name:<13} {value}\n"),
     };
     lines.map(line).collect()
 }
@@ -142,15 +142,20 @@ fn parse_setting(text: &str) -> Result<(String, Value), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     let value = match name {
         "threshold" | "goal" | "busy" => value.parse::<f64>().ok().map(Value::from),
-        "hold_s" | "settle_s" | "cooldown_s" | "copies" | "spread_from" | "loan_ms" => {
-            value.parse::<u32>().ok().map(Value::from)
-        }
+        "hold_s"
+        | "settle_s"
+        | "cooldown_s"
+        | "copies"
+        | "hot_key_reads_per_s"
+        | "hot_key_lease_ms"
+        | "spread_from"
+        | "loan_ms" => value.parse::<u32>().ok().map(Value::from),
         "cpu" | "bytes" | "operations" => value.parse::<u8>().ok().map(Value::from),
         "bytes_per_s" => value.parse().ok().map(|ByteCount(bytes)| bytes.into()),
         _ => {
             return Err(
                 "unknown setting: expected threshold, goal, hold_s, settle_s, cooldown_s, copies, \
-                 bytes_per_s, busy, cpu, bytes, operations, spread_from or loan_ms"
+                 bytes_per_s, busy, cpu, bytes, operations, hot_key_reads_per_s or hot_key_lease_ms"
                     .to_owned(),
             );
         }

@@ -51,7 +51,7 @@ use tokio::time::{sleep, timeout};
 pub use builder::{ClientBuilder, Transport};
 pub use cluster::{ClusterStatus, NodeStatus, Operation, Progress, Removal};
 pub use codec::{Codec, Coded, Json};
-pub use error::{ClientError, Problem, Tried};
+pub use error::{ClientError, FailedAttempt, Problem, Tried};
 pub use events::{ClusterEvent, Events};
 pub use get_or_load::{GetOrLoad, LoadError};
 pub use incr::Incr;

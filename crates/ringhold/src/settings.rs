@@ -121,6 +121,9 @@ pub enum MemoryBy {
     Cluster,
 }
 
+/// The descriptive name of [`MemoryBy`].
+pub type MemorySource = MemoryBy;
+
 /// The condition that a graceful stop waits for before the node leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drain {
@@ -148,6 +151,18 @@ pub enum Alone {
     GoesOn,
 }
 
+/// The descriptive name of [`Alone`].
+pub type BootstrapPolicy = Alone;
+
+impl Alone {
+    /// The descriptive name of [`Self::Waits`].
+    pub const WAIT: Self = Self::Waits;
+    /// The descriptive name of [`Self::Founds`].
+    pub const BOOTSTRAP: Self = Self::Founds;
+    /// The descriptive name of [`Self::GoesOn`].
+    pub const FORCE_START: Self = Self::GoesOn;
+}
+
 /// How to handle a metadata log that is damaged or belongs to another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokenLog {
@@ -157,6 +172,9 @@ pub enum BrokenLog {
     SetAside,
 }
 
+/// The descriptive name of [`BrokenLog`].
+pub type DamagedLogPolicy = BrokenLog;
+
 /// A node's role in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
@@ -165,6 +183,9 @@ pub enum Duty {
     /// The node votes but holds no data (`witness`).
     Witness,
 }
+
+/// The descriptive name of [`Duty`].
+pub type NodeRole = Duty;
 
 /// Whether a node uses `io_uring` to serve many connections with one system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

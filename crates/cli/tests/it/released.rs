@@ -131,3 +131,20 @@ fn released_data_dir_opens_with_its_namespaces_and_settings() {
         }
     }
 }
+
+#[test]
+fn renamed_balancer_settings_accept_both_names() {
+    let server = Server::start(Path::new(EXE), &[]);
+    for (change, lease_ms) in [
+        (r#"{"loan_ms":30}"#, 30),
+        (r#"{"hot_key_lease_ms":40}"#, 40),
+        (r#"{"hot_key_lease_ms":40,"loan_ms":10}"#, 10),
+        (r#"{"hot_key_lease_ms":15,"loan_ms":10}"#, 15),
+    ] {
+        let (status, body) = server.request("PATCH", "/v1/cluster/balancer", change);
+        assert_eq!(status, 200, "{body}");
+        let settings = server.json("/v1/cluster/balancer");
+        assert_eq!(settings["loan_ms"], lease_ms, "{change}");
+        assert_eq!(settings["hot_key_lease_ms"], lease_ms, "{change}");
+    }
+}

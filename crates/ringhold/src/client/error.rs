@@ -57,6 +57,9 @@ pub struct Tried {
     pub why: String,
 }
 
+/// The descriptive name of [`Tried`].
+pub type FailedAttempt = Tried;
+
 /// The details of a rejected request (RFC 9457).
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -20,12 +20,14 @@ pub enum Notice {
     /// A cluster that knows this node's name is recalling it, and the node refuses. It has
     /// bootstrapped its own cluster since it started and holds entries that would be lost. Reported
     /// at most once in ten seconds.
+    #[doc(alias = "RecallRefused")]
     CalledInVain {
         /// The peer addresses of members of the recalling cluster.
         peers: Vec<String>,
     },
     /// This node can reach its peers, but none has connected to it, so it receives no data.
     /// Reported once every ten seconds.
+    #[doc(alias = "NoInboundConnection")]
     Unreached {
         /// The peer address that this node announced.
         peer: String,
@@ -33,6 +35,7 @@ pub enum Notice {
     /// This node's replica of a slot failed a replication invariant check and was discarded. Other
     /// replicas serve the slot while this one is synced again. Reported at most once in ten
     /// seconds; `/metrics` counts every occurrence.
+    #[doc(alias = "ReplicaInvalidated")]
     CopyVoided {
         /// The slot number.
         slot: u16,
@@ -48,17 +51,20 @@ pub enum Notice {
     },
     /// Another member violated the peer protocol, and its message was dropped. Reported at most
     /// once in ten seconds.
+    #[doc(alias = "ProtocolViolation")]
     Misbehaved {
         /// The name of that member's node.
         node: String,
     },
     /// This node cannot apply the cluster's memory limit and keeps its previous limit.
+    #[doc(alias = "MemoryLimitRejected")]
     MemoryStays {
         /// The reason why the limit was rejected.
         why: String,
     },
     /// This node has been unable to reach a quorum of voters for so long that an operator may have
     /// to act. Reported at most once in ten seconds.
+    #[doc(alias = "QuorumLost")]
     Undecided {
         /// The names of the voters, or empty if this node does not know them.
         voters: Vec<String>,
@@ -66,6 +72,7 @@ pub enum Notice {
     /// Some nodes have been unresponsive long enough to be declared dead, but only an operator may
     /// do so. Either too many became unresponsive at once, or `auto_reset` is off or was off when
     /// they last responded. The metadata leader reports this at most once in ten seconds.
+    #[doc(alias = "UnresponsiveNodes")]
     Undeclared {
         /// The names of the unresponsive nodes.
         nodes: Vec<String>,
@@ -92,6 +99,7 @@ pub enum Notice {
     /// An operator has removed this node, which holds no more data and should now be stopped.
     /// Otherwise the cluster eventually declares it dead, and requests that it has forwarded are in
     /// doubt.
+    #[doc(alias = "Removed")]
     LetGo,
     /// The node is no longer a member.
     Ended(Arc<MembershipEnd>),

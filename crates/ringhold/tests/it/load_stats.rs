@@ -224,6 +224,7 @@ fn any_node_reports_the_load_of_the_whole_cluster() {
         let mut nodes = load["nodes"].as_array().expect("a list").iter();
         nodes.find(|node| node["name"] == name).expect("every node reports its load")
     };
+    assert_eq!(of("a")["forwarded_per_s"], of("a")["elsewhere_per_s"]);
     let elsewhere = |name: &str| of(name)["elsewhere_per_s"].as_f64();
     assert!(elsewhere("a") > elsewhere("b"), "only node a had clients: {load}");
     let slots = load["slots"].as_array().expect("a list");
@@ -236,6 +237,7 @@ fn any_node_reports_the_load_of_the_whole_cluster() {
     let (status, _, body) = send(&mut http, "GET /v1/cluster/load", "", "");
     assert_eq!(status, 200, "{body}");
     let load: Value = serde_json::from_str(&body).expect("the body is JSON");
+    assert_eq!(load["unreported"], load["untold"]);
     assert_eq!((&load["nodes"][0]["name"], &load["untold"]), (&json!("c"), &json!(["a", "b"])));
     third.stop();
 }

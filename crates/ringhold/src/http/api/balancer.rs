@@ -44,7 +44,11 @@ struct BalancerChange {
     cpu: Option<u8>,
     bytes: Option<u8>,
     operations: Option<u8>,
+    hot_key_reads_per_s: Option<u32>,
+    hot_key_lease_ms: Option<u32>,
+    /// Alias of `hot_key_reads_per_s`.
     spread_from: Option<u32>,
+    /// Alias of `hot_key_lease_ms`.
     loan_ms: Option<u32>,
 }
 
@@ -57,6 +61,11 @@ impl BalancerChange {
                 let number = Duration::try_from_secs_f64(number).ok()?;
                 Level::try_from(number.as_millis()).ok()
             }
+        };
+        // A client that edits the settings it has read sends both names of a setting, and has
+        // changed only the one that it knows.
+        let changed = |aliases: [Option<u32>; 2], now: u32| {
+            aliases.into_iter().flatten().find(|value| *value != now).unwrap_or(now)
         };
         let tuning = Tuning {
             is_enabled: self.enabled.unwrap_or(now.is_enabled),
@@ -73,8 +82,11 @@ impl BalancerChange {
                 bytes: self.bytes.unwrap_or(now.mix.bytes),
                 operations: self.operations.unwrap_or(now.mix.operations),
             },
-            hot_key_reads_min: self.spread_from.unwrap_or(now.hot_key_reads_min),
-            hot_key_lease_ms: self.loan_ms.unwrap_or(now.hot_key_lease_ms),
+            hot_key_reads_min: changed(
+                [self.hot_key_reads_per_s, self.spread_from],
+                now.hot_key_reads_min,
+            ),
+            hot_key_lease_ms: changed([self.hot_key_lease_ms, self.loan_ms], now.hot_key_lease_ms),
         };
         tuning.is_valid().then_some(tuning)
     }
@@ -96,6 +108,8 @@ fn tuning_json(map: &Map) -> Value {
         "cpu": mix.cpu,
         "bytes": mix.bytes,
         "operations": mix.operations,
+        "hot_key_reads_per_s": tuning.hot_key_reads_min,
+        "hot_key_lease_ms": tuning.hot_key_lease_ms,
         "spread_from": tuning.hot_key_reads_min,
         "loan_ms": tuning.hot_key_lease_ms,
         "placed_slots": map.balancing.overrides.iter().map(|of| of.slots.len()).sum::<usize>(),
@@ -147,15 +161,16 @@ impl State {
     }
 
     async fn update_balancer(&self, map: &Map, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{\"enabled\":false}; other fields: threshold, goal, hold_s, settle_s, cooldown_s, copies, bytes_per_s, busy, cpu, bytes, operations, spread_from and loan_ms"#;
+        let example = r#"{\"enabled\":false}; other fields: threshold, goal, hold_s, settle_s, cooldown_s, copies, bytes_per_s, busy, cpu, bytes, operations, hot_key_reads_per_s and hot_key_lease_ms"#;
         let change: BalancerChange = match self.parse_body(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
         };
         let Some(tuning) = change.applied_to(map.balancing.tuning) else {
             let detail = "goal must be 1 to threshold, threshold at most 100, hold_s at most 86400, \
-                 settle_s 1 to 86400, cooldown_s at most 900, copies at most 1024 and loan_ms 1 \
-                 to 50; bytes_per_s and at least one of cpu, bytes and operations must be above 0";
+                 settle_s 1 to 86400, cooldown_s at most 900, copies at most 1024 and \
+                 hot_key_lease_ms 1 to 50; bytes_per_s and at least one of cpu, bytes and \
+                 operations must be above 0";
             return self.problem(400, "bad-setting", detail);
         };
         let is_done = |map: &Map| map.balancing.tuning == tuning;

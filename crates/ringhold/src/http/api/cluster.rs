@@ -268,8 +268,9 @@ fn ranges(map: &Map) -> Vec<Value> {
             "generation": config.generation.0,
         });
         if !config.transfer_targets.is_empty() {
-            let filling = config.transfer_targets.iter().map(|filling| filling.member.node.0);
-            range["filling"] = filling.collect::<Vec<_>>().into();
+            let syncing = config.transfer_targets.iter().map(|target| target.member.node.0);
+            range["syncing"] = syncing.collect::<Vec<_>>().into();
+            range["filling"] = range["syncing"].clone();
         }
         ranges.push(range);
     }

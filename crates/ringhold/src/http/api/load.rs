@@ -65,6 +65,7 @@ fn rates_json(rates: &Amounts) -> Value {
         "reads_per_s": rate(Measure::Reads),
         "writes_per_s": rate(Measure::Writes),
         "misses_per_s": rate(Measure::Misses),
+        "forwarded_per_s": rate(Measure::Elsewhere),
         "elsewhere_per_s": rate(Measure::Elsewhere),
         "bytes_in_per_s": rate(Measure::BytesIn),
         "bytes_out_per_s": rate(Measure::BytesOut),
@@ -190,6 +191,7 @@ impl State {
         json!({
             "windows_s": WINDOWS.map(|window| window.as_secs()),
             "imbalance": unreported.is_empty().then(|| imbalance(&busy)),
+            "unreported": unreported,
             "untold": unreported,
             "nodes": nodes,
             "slots": slots.into_iter().map(|(_, slot)| slot).collect::<Vec<_>>(),

@@ -55,7 +55,8 @@ families! {
     counter "request_errors" "RESP commands that returned an error." |f| vec![("", f.total(Counter::Errors))];
     counter "hits" "Key lookups that found the key." |f| vec![("", f.total(Counter::Hits))];
     counter "misses" "Key lookups that did not find the key." |f| vec![("", f.total(Counter::Misses))];
-    counter "borrowed_reads" "Reads of other nodes' hot keys served locally under a lease." |f| vec![("", f.total(Counter::LeasedReads))];
+    counter "hot_key_lease_reads" "Reads of other nodes' hot keys served locally under a lease." |f| vec![("", f.total(Counter::LeasedReads))];
+    counter "borrowed_reads" "Deprecated alias of ringhold_hot_key_lease_reads." |f| vec![("", f.total(Counter::LeasedReads))];
     counter "removed_entries" "Entries removed by expiry or eviction." |f| vec![
         ("{cause=\"expired\"}", f.removed.expired), ("{cause=\"evicted\"}", f.removed.evicted)];
     counter "received_bytes" "Bytes received from clients." |f| vec![("", f.total(Counter::BytesIn))];
@@ -82,7 +83,8 @@ families! {
          leader." |f|
         vec![("", f.undeclared as u64)];
     gauge "cluster_cut_links" "Nodes that this node reaches only through a relay." |f| vec![("", f.cut_links as u64)];
-    counter "voided_copies" "Slot replicas discarded after failing a consistency check." |f| vec![("", f.invalidated_replicas)];
+    counter "invalidated_replicas" "Slot replicas discarded after failing a consistency check." |f| vec![("", f.invalidated_replicas)];
+    counter "voided_copies" "Deprecated alias of ringhold_invalidated_replicas." |f| vec![("", f.invalidated_replicas)];
     counter "peer_violations" "Peer messages that violated the protocol." |f| vec![("", f.violations)];
 }
 

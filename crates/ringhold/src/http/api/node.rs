@@ -72,6 +72,7 @@ impl State {
             "degraded_slots": SlotCounts::of(&view.map).degraded,
             "missing_voters": status.voter_status().missing_voters(&view.map),
             "cut_links": status.cut_links(),
+            "invalidated_replicas": status.invalidated_replicas(),
             "voided_copies": status.invalidated_replicas(),
         })
     }

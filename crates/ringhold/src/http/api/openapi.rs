@@ -128,7 +128,9 @@ fn balancer_settings() -> Value {
         "properties": {
             "enabled": { "type": "boolean" }, "threshold": rate, "goal": rate, "hold_s": count, "settle_s": count, "cooldown_s": count,
             "copies": count, "bytes_per_s": count, "busy": rate, "cpu": count, "bytes": count, "operations": count,
-            "spread_from": count, "loan_ms": count,
+            "hot_key_reads_per_s": count, "hot_key_lease_ms": count,
+            "spread_from": alias(&count, "hot_key_reads_per_s"),
+            "loan_ms": alias(&count, "hot_key_lease_ms"),
         },
     })
 }
@@ -321,7 +323,8 @@ fn cluster() -> Map<String, Value> {
             "required": ["first", "last", "primary", "replicas"],
             "properties": {
                 "first": count, "last": count, "primary": { "type": ["integer", "null"] },
-                "replicas": { "type": "array", "items": count }, "filling": { "type": "array", "items": count },
+                "replicas": { "type": "array", "items": count }, "syncing": { "type": "array", "items": count },
+                "filling": alias(&json!({ "type": "array", "items": count }), "syncing"),
             },
         },
         "Rebalance": { "anyOf": [
@@ -363,7 +366,8 @@ fn load() -> Map<String, Value> {
             "required": ["windows_s", "imbalance", "nodes", "slots"],
             "properties": {
                 "windows_s": { "type": "array", "items": count }, "imbalance": { "type": ["number", "null"] },
-                "untold": { "type": "array", "items": text },
+                "unreported": { "type": "array", "items": text },
+                "untold": alias(&json!({ "type": "array", "items": text }), "unreported"),
                 "nodes": { "type": "array", "items": { "$ref": "#/components/schemas/LoadRates" } },
                 "slots": { "type": "array", "items": { "$ref": "#/components/schemas/LoadRates" } },
             },
@@ -389,7 +393,8 @@ fn load() -> Map<String, Value> {
             "required": ["reads_per_s", "writes_per_s", "cpu"],
             "properties": {
                 "name": text, "weight": rate, "slot": count, "node": text, "entries": count, "bytes": count,
-                "reads_per_s": rate, "writes_per_s": rate, "misses_per_s": rate, "elsewhere_per_s": rate,
+                "reads_per_s": rate, "writes_per_s": rate, "misses_per_s": rate, "forwarded_per_s": rate,
+                "elsewhere_per_s": alias(&rate, "forwarded_per_s"),
                 "bytes_in_per_s": rate, "bytes_out_per_s": rate, "cpu": rate,
                 "long": { "$ref": "#/components/schemas/LoadRates" },
             },
@@ -440,4 +445,12 @@ fn balancer() -> Map<String, Value> {
         },
     });
     schemas.as_object().cloned().unwrap_or_default()
+}
+
+/// Returns `schema` marked as the deprecated alias of the field `name`.
+fn alias(schema: &Value, name: &str) -> Value {
+    let mut schema = schema.clone();
+    schema["deprecated"] = true.into();
+    schema["description"] = format!("alias of {name}").into();
+    schema
 }
