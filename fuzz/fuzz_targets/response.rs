@@ -6,9 +6,13 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_wire::http::response::{Asked, Body, Decoder, ResponseError};
+use ringhold_wire::http::response::{Body, Decoder, RequestMethod, ResponseError};
 
-fn decode_in_chunks(bytes: &[u8], chunk_len: usize, request_method: Asked) -> (Vec<String>, Option<ResponseError>) {
+fn decode_in_chunks(
+    bytes: &[u8],
+    chunk_len: usize,
+    request_method: RequestMethod,
+) -> (Vec<String>, Option<ResponseError>) {
     let (mut decoder, mut body, mut at, mut end) = (Decoder::new(), None::<Body>, 0, 0);
     let mut read: Vec<String> = vec![];
     while end < bytes.len() {
@@ -50,7 +54,7 @@ fn decode_in_chunks(bytes: &[u8], chunk_len: usize, request_method: Asked) -> (V
 
 fuzz_target!(|data: &[u8]| {
     let Some((&first, bytes)) = data.split_first() else { return };
-    let request_method = if first & 128 == 0 { Asked::Other } else { Asked::Head };
+    let request_method = if first & 128 == 0 { RequestMethod::Other } else { RequestMethod::Head };
     let whole = decode_in_chunks(bytes, bytes.len().max(1), request_method);
     assert_eq!(decode_in_chunks(bytes, usize::from(first & 127).max(1), request_method), whole);
 });

@@ -92,7 +92,7 @@ fuzz_target!(|data: &[u8]| {
                     client_flags: u32::from(op[5] & 4),
                     content_type: match op[5] & 24 {
                         24 => ContentType::Text(&data[..data.len().min(usize::from(op[3]))]),
-                        row => ContentType::Row(ContentTypeId(u16::from(row))),
+                        id => ContentType::Interned(ContentTypeId(u16::from(id))),
                     },
                 };
                 let done = shard.update(ns, &key, at, now, &mut model, |_| Decision::Put(put));

@@ -115,7 +115,8 @@ fn rust_file(name: &str, text: &str, found: &mut Findings) {
         return; // These files contain the patterns that they forbid.
     }
     for (idx, line) in text.lines().enumerate() {
-        let mut fail = |what: &str| found.failures.push(format!("{name}:{}: {what}", idx + 1));
+        let mut fail =
+            |problem: &str| found.failures.push(format!("{name}:{}: {problem}", idx + 1));
         let code = code_of(line);
         for word in code.split(|char: char| !char.is_alphanumeric() && char != '_') {
             let lower = word.to_lowercase();

@@ -32,7 +32,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
     println!("|--:|---|--:|--:|--:|--:|");
     for value_len in VALUE_LENS {
         for kind in Kind::CACHES {
-            let name = clap::ValueEnum::to_possible_value(&kind).context("cache kind has no flag value")?;
+            let name = clap::ValueEnum::to_possible_value(&kind)
+                .context("cache kind has no flag value")?;
             let output = Command::new(std::env::current_exe()?)
                 .args(["--fill", name.get_name(), "--value-len", &value_len.to_string()])
                 .output()?;

@@ -44,12 +44,12 @@ pub(crate) fn run(rounds: usize) -> anyhow::Result<()> {
         for percent in WRITES_PERCENT {
             let requests = drawn(percent);
             for threads in THREADS {
-                let turns: Vec<Vec<Cost>> = (0..rounds)
-                    .map(|round| all_take_turns(&caches, &requests, value_len, threads, round))
+                let costs: Vec<Vec<Cost>> = (0..rounds)
+                    .map(|round| run_round(&caches, &requests, value_len, threads, round))
                     .collect();
                 let case = format!("| {value_len} B | {percent} % | {threads} |");
-                println!("{case} CPU time {}", row(&turns, |cost| cost.cpu));
-                println!("{case} wall time {}", row(&turns, |cost| cost.wall));
+                println!("{case} CPU time {}", row(&costs, |cost| cost.cpu));
+                println!("{case} wall time {}", row(&costs, |cost| cost.wall));
             }
         }
     }
@@ -79,7 +79,7 @@ fn drawn(writes_percent: u64) -> Vec<Request> {
 }
 
 /// Runs one round and returns the costs in the order of `caches`.
-fn all_take_turns(
+fn run_round(
     caches: &[Box<dyn Cache>],
     requests: &[Request],
     value_len: usize,
@@ -87,9 +87,9 @@ fn all_take_turns(
     round: usize,
 ) -> Vec<Cost> {
     let mut costs = vec![Cost { cpu: Duration::ZERO, wall: Duration::ZERO }; caches.len()];
-    for turn in 0..caches.len() {
+    for position in 0..caches.len() {
         // Alternate the direction and rotate the starting cache from round to round.
-        let step = if round.is_multiple_of(2) { turn } else { caches.len() - 1 - turn };
+        let step = if round.is_multiple_of(2) { position } else { caches.len() - 1 - position };
         let at = (round + step) % caches.len();
         costs[at] = process_cost(|| {
             std::thread::scope(|scope| {
@@ -111,7 +111,11 @@ fn serve<'r>(cache: &dyn Cache, requests: impl Iterator<Item = &'r Request>, val
             value[0] = key[15];
             cache.set(key, &value);
         } else {
-            assert_eq!(cache.read(key), Some((value_len, key[15])), "a read returns the stored value");
+            assert_eq!(
+                cache.read(key),
+                Some((value_len, key[15])),
+                "a read returns the stored value"
+            );
         }
     }
 }

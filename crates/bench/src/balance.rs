@@ -43,11 +43,11 @@ const SETTLE: Duration = Duration::from_secs(55);
 /// batches, and a single disturbance slows many, so the median of several samples is used.
 const SAMPLES: usize = 10;
 const SAMPLE_TIME: Duration = Duration::from_secs(3);
-/// Number of rounds in which two loads are compared. In each round they alternate `TURNS` times,
-/// for `TURN` each.
+/// Number of rounds in which two loads are compared. In each round they alternate `PHASES` times,
+/// for `PHASE_LENGTH` each.
 const ROUNDS: u32 = 21;
-const TURNS: u32 = 4;
-const TURN: Duration = Duration::from_millis(500);
+const PHASES: u32 = 4;
+const PHASE_LENGTH: Duration = Duration::from_millis(500);
 /// Maximum ratio of the p99 latency to the p99 under a uniform load.
 const P99_RATIO_MAX: f64 = 1.2;
 /// Maximum ratio of a node's load to its fair share. If whole slots cannot achieve that, the limit
@@ -179,8 +179,9 @@ struct Clients<'c> {
 
 impl<'c> Clients<'c> {
     fn new(cluster: &'c Cluster) -> anyhow::Result<Self> {
-        let doors = cluster.client_addresses();
-        let clients = doors.iter().map(|doors| Client::open(doors.resp.port(), Protocol::Resp));
+        let addresses = cluster.client_addresses();
+        let clients =
+            addresses.iter().map(|addresses| Client::open(addresses.resp.port(), Protocol::Resp));
         let clients = clients.collect::<anyhow::Result<_>>()?;
         let primaries = vec![0; usize::from(ringhold_types::slot::SLOTS)];
         let mut clients = Self { cluster, clients, primaries, idx: None };
@@ -407,8 +408,8 @@ fn loads(binary: &str) -> anyhow::Result<(String, Value)> {
          {P99_RATIO_MAX} × |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n{rows}\n",
         SETTLE.as_secs(),
         LATENCY_CPU_QUOTA / 10,
-        TURN.as_millis(),
-        (TURN * TURNS).as_secs()
+        PHASE_LENGTH.as_millis(),
+        (PHASE_LENGTH * PHASES).as_secs()
     );
     Ok((text, figures))
 }
@@ -437,9 +438,9 @@ fn measure_load(
     let mut rounds = [Vec::new(), Vec::new(), Vec::new()];
     for _ in 0..ROUNDS {
         let mut took = [Vec::new(), Vec::new()];
-        for _ in 0..TURNS {
-            offer.offer(popularity, &keys, TURN, &mut took[0])?;
-            baseline.offer(&even, &alike, TURN, &mut took[1])?;
+        for _ in 0..PHASES {
+            offer.offer(popularity, &keys, PHASE_LENGTH, &mut took[0])?;
+            baseline.offer(&even, &alike, PHASE_LENGTH, &mut took[1])?;
         }
         let [p99, even] = took.map(p99);
         rounds.iter_mut().zip([p99, even, p99 / even]).for_each(|(all, one)| all.push(one));

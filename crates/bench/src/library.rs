@@ -334,7 +334,7 @@ pub(crate) async fn load(
 
 /// Returns the HTTP address of each node.
 fn addresses(cluster: &Cluster) -> Vec<String> {
-    cluster.client_addresses().iter().map(|doors| doors.http.to_string()).collect()
+    cluster.client_addresses().iter().map(|addresses| addresses.http.to_string()).collect()
 }
 
 /// Counts how often a value is loaded when many callers miss it at once, both in a healthy cluster
@@ -399,8 +399,8 @@ fn expiry(
     let (mut ratios, mut longest) = (Vec::new(), Duration::ZERO);
     for round in 0..plan.rounds {
         let mut p99 = [Duration::ZERO; 2];
-        for turn in 0..2 {
-            let expires = (round + turn) % 2 == 0;
+        for step in 0..2 {
+            let expires = (round + step) % 2 == 0;
             let ttl = if expires { 2 * LOAD_TIME } else { Duration::from_secs(3600) };
             let mut times =
                 runtime.block_on(read_all(&client, &format!("popular:{expires}:{round}"), ttl))?;

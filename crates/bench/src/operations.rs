@@ -62,26 +62,26 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
     let mut figures = json!({});
     for ((_, name), outcomes) in CHANGES.iter().zip(&outcomes) {
         let sum = |of: fn(&_) -> u64| outcomes.iter().map(of).sum::<u64>();
-        let (answered, refused) = (sum(|it| it.succeeded), sum(|it| it.refused));
+        let (succeeded, refused) = (sum(|it| it.succeeded), sum(|it| it.refused));
         let failed = sum(|it| it.failed);
         let longest = outcomes.iter().map(|it| it.longest_stall.as_millis()).max().unwrap_or(0);
         let took = outcomes.iter().map(|it| it.took.as_millis()).max().unwrap_or(0);
-        let copies: Option<Vec<u64>> = outcomes.iter().map(|it| it.moved_replicas).collect();
-        let moved = copies.map_or_else(String::new, |copies| {
-            let least = MOVED_REPLICAS_MIN * copies.len() as u64;
+        let replicas: Option<Vec<u64>> = outcomes.iter().map(|it| it.moved_replicas).collect();
+        let moved = replicas.map_or_else(String::new, |replicas| {
+            let least = MOVED_REPLICAS_MIN * replicas.len() as u64;
             #[expect(
                 clippy::cast_precision_loss,
                 reason = "the ratio is printed with two decimals"
             )]
-            let ratio = copies.iter().sum::<u64>() as f64 / least as f64;
+            let ratio = replicas.iter().sum::<u64>() as f64 / least as f64;
             format!("{ratio:.2} {}", verdict(ratio <= MOVED_MAX))
         });
         writeln!(
             text,
-            "| {name} | {answered} | {refused} | {failed} {} | {longest} | {took} | {moved} |",
+            "| {name} | {succeeded} | {refused} | {failed} {} | {longest} | {took} | {moved} |",
             verdict(failed == 0),
         )?;
-        figures[name] = json!({ "answered": answered, "refused": refused, "failed": failed, "longest_ms": u64::try_from(longest)?,
+        figures[name] = json!({ "answered": succeeded, "refused": refused, "failed": failed, "longest_ms": u64::try_from(longest)?,
             "took_ms": u64::try_from(took)?, "moved": moved });
     }
     let command = format!("cargo xtask bench operations --rounds {rounds}");

@@ -134,8 +134,8 @@ fn measure_ring(nodes: usize, rounds: usize) -> anyhow::Result<Figures> {
     };
     Ok(Figures {
         max_over_mean: max_over_mean(&slot_counts),
-        joined: joined.copies.made as f64 / share(nodes + 1),
-        left: left.copies.made as f64 / slot_counts[0] as f64,
+        joined: joined.replicas.made as f64 / share(nodes + 1),
+        left: left.replicas.made as f64 / slot_counts[0] as f64,
         lookup_ns: lookup_ns(rounds, LOOKUPS, lookup),
     })
 }

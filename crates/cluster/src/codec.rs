@@ -27,13 +27,13 @@ pub enum Malformed {
     /// A tag byte matches no variant.
     Unknown {
         /// Name of the type being decoded.
-        what: &'static str,
+        field: &'static str,
         tag: u8,
     },
     /// A number or length is out of range.
     OutOfRange {
         /// Name of the value being decoded.
-        what: &'static str,
+        field: &'static str,
     },
     /// A string is not valid UTF-8.
     NotText,
@@ -48,8 +48,8 @@ impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Truncated => f.write_str("message is truncated"),
-            Self::Unknown { what, tag } => write!(f, "unknown {what} tag {tag}"),
-            Self::OutOfRange { what } => write!(f, "{what} out of range"),
+            Self::Unknown { field, tag } => write!(f, "unknown {field} tag {tag}"),
+            Self::OutOfRange { field } => write!(f, "{field} out of range"),
             Self::NotText => f.write_str("string is not valid UTF-8"),
             Self::Trailing { len } => {
                 write!(f, "{len} trailing bytes after the end of the message")
@@ -257,7 +257,7 @@ macro_rules! small_numbers {
             #[inline]
             fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
                 let number = u64::decode(reader)?;
-                Self::try_from(number).map_err(|_| Malformed::OutOfRange { what: stringify!($number) })
+                Self::try_from(number).map_err(|_| Malformed::OutOfRange { field: stringify!($number) })
             }
         }
     )*};
@@ -300,7 +300,7 @@ impl Decode for bool {
         match u8::decode(reader)? {
             0 => Ok(false),
             1 => Ok(true),
-            tag => Err(Malformed::Unknown { what: "boolean", tag }),
+            tag => Err(Malformed::Unknown { field: "boolean", tag }),
         }
     }
 }
@@ -364,7 +364,7 @@ impl Encode for Slot {
 
 impl Decode for Slot {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Self::new(u16::decode(reader)?).ok_or(Malformed::OutOfRange { what: "slot" })
+        Self::new(u16::decode(reader)?).ok_or(Malformed::OutOfRange { field: "slot" })
     }
 }
 
@@ -376,7 +376,7 @@ impl Encode for Weight {
 
 impl Decode for Weight {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Self::from_hundredths(u16::decode(reader)?).ok_or(Malformed::OutOfRange { what: "weight" })
+        Self::from_hundredths(u16::decode(reader)?).ok_or(Malformed::OutOfRange { field: "weight" })
     }
 }
 
@@ -423,7 +423,7 @@ pub use encoded_struct;
 /// in the listed order.
 #[macro_export]
 macro_rules! encoded_enum {
-    ($name:ident, $what:literal { $($tag:literal => $variant:ident $({ $($field:ident),* $(,)? })?),* $(,)? }) => {
+    ($name:ident, $label:literal { $($tag:literal => $variant:ident $({ $($field:ident),* $(,)? })?),* $(,)? }) => {
         impl $crate::codec::Encode for $name {
             fn encode(&self, out: &mut Vec<u8>) {
                 match self {
@@ -443,7 +443,7 @@ macro_rules! encoded_enum {
                         $($(let $field = $crate::codec::Decode::decode(reader)?;)*)?
                         Ok(Self::$variant $({ $($field),* })?)
                     })*
-                    tag => Err($crate::codec::Malformed::Unknown { what: $what, tag }),
+                    tag => Err($crate::codec::Malformed::Unknown { field: $label, tag }),
                 }
             }
         }

@@ -174,7 +174,7 @@ impl Leader {
             return out.commands.push(command);
         }
         if self.has_refused_connection(suspect) {
-            mark("accusation.of-refused");
+            mark("report.of-refused");
             return out.commands.push(command);
         }
         if let Decision::Grant(command) = self.arbiter.report_failure(now, report, command, map) {
@@ -271,7 +271,7 @@ impl Leader {
         }
         let is_settled = now.since(self.arbiter.elected_at()) >= TENURE_MIN;
         let own_suspicions = self.arbiter.lost_contact_count(now, self.own, map);
-        if !is_settled || own_suspicions < 2 || without(Rule::Abdication) {
+        if !is_settled || own_suspicions < 2 || without(Rule::LeaderStepDown) {
             return None;
         }
         let others = voters().into_iter().filter(|&member| member != self.own);
@@ -279,7 +279,7 @@ impl Leader {
         let counted =
             heard.map(|member| (self.arbiter.lost_contact_count(now, member, map), member));
         let successor = counted.min().filter(|(against, _)| *against < own_suspicions)?;
-        mark("lead.abdicates");
+        mark("leader.stepped-down");
         Some(successor.1)
     }
 }

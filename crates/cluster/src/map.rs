@@ -87,8 +87,8 @@ impl SlotConfig {
     pub fn transfer_id_of(&self, member: Member) -> Option<MapIdx> {
         self.transfer_targets
             .iter()
-            .find(|filling| filling.member == member)
-            .map(|filling| filling.transfer_id)
+            .find(|target| target.member == member)
+            .map(|target| target.transfer_id)
     }
 }
 
@@ -472,7 +472,7 @@ impl<const CAP: usize, T: Decode> Decode for ArrayVec<T, CAP> {
         let mut list = Self::new();
         for _ in 0..reader.count()? {
             list.try_push(T::decode(reader)?)
-                .map_err(|_| Malformed::OutOfRange { what: "list length" })?;
+                .map_err(|_| Malformed::OutOfRange { field: "list length" })?;
         }
         Ok(list)
     }
@@ -539,7 +539,7 @@ impl Decode for Map {
         while first < slots {
             let count = usize::try_from(u64::decode(reader)?).unwrap_or(usize::MAX);
             if count == 0 || count > slots - first {
-                return Err(Malformed::OutOfRange { what: "slot run length" });
+                return Err(Malformed::OutOfRange { field: "slot run length" });
             }
             runs.push((count, SlotConfig::decode(reader)?));
             first += count;
@@ -567,7 +567,7 @@ impl Decode for Map {
         if is_non_default {
             Ok(map)
         } else {
-            Err(Malformed::OutOfRange { what: "trailing map field" })
+            Err(Malformed::OutOfRange { field: "trailing map field" })
         }
     }
 }
@@ -586,7 +586,7 @@ fn decode_table<K: Decode + Ord, V: Decode>(
 ) -> Result<BTreeMap<K, V>, Malformed> {
     let count = reader.count()?;
     if count > len_max {
-        return Err(Malformed::OutOfRange { what: "table length" });
+        return Err(Malformed::OutOfRange { field: "table length" });
     }
     (0..count).map(|_| Ok((K::decode(reader)?, V::decode(reader)?))).collect()
 }

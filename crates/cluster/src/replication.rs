@@ -8,7 +8,7 @@
 //!
 //! ```text
 //!           transfer starts            transfer ends
-//!    Idle ───────────────────▶ Filling ─────────────▶ Backup ◀───────────────────┐
+//!    Idle ───────────────────▶ Syncing ─────────────▶ Backup ◀───────────────────┐
 //!     ▲                           │ gap, or newer map    │ map names it          │ map names
 //!     └───────────────────────────┴──────────────────────┤ primary               │ another
 //!       map drops the replica                            ▼                       │ primary
@@ -587,7 +587,7 @@ impl Replicas {
             }
             &Body::GaveUp { sid } => self.on_gave_up(now, slot, from, sid),
             // The caller handles this message, because evictions are executed like any other write.
-            Body::Room { .. } => {}
+            Body::Evict { .. } => {}
         }
         self.update_log_sizes(slot, log_size, out);
     }

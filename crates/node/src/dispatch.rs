@@ -414,9 +414,9 @@ impl RequestBatch {
     /// Caches a peer's reply if it comes with a hot-key lease. Call this before passing the reply
     /// to the session.
     pub fn cache_leased_reply(&mut self, ticket: Ticket, outcome: Outcome<'_>) {
-        if let Outcome::Leased(micros, answer) = outcome {
+        if let Outcome::Leased(micros, reply) = outcome {
             let length = Duration::from_micros(micros.into()).min(HOT_KEY_LEASE_MAX);
-            self.hot_keys.insert_leased(ticket, length, answer);
+            self.hot_keys.insert_leased(ticket, length, reply);
         }
     }
 
@@ -430,15 +430,15 @@ impl RequestBatch {
     ///
     /// # Panics
     ///
-    /// If `number` is not less than [`RequestBatch::answers`].
+    /// If `number` is not less than [`RequestBatch::output_count`].
     #[must_use]
     pub fn output_of(&self, number: usize) -> ConnectionOutput<'_> {
-        let answer = &self.output_ranges[number];
+        let reply = &self.output_ranges[number];
         ConnectionOutput {
-            connection: answer.connection,
-            from: answer.bytes.start,
-            to: answer.bytes.end,
-            inserts: &self.output.inserts[answer.inserts.clone()],
+            connection: reply.connection,
+            from: reply.bytes.start,
+            to: reply.bytes.end,
+            inserts: &self.output.inserts[reply.inserts.clone()],
         }
     }
 

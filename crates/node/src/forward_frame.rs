@@ -212,11 +212,11 @@ impl<'a> Frame<'a> {
                     LEASED => Outcome::Leased(u32::decode(&mut reader)?, reader.bytes()?),
                     NOT_PRIMARY => Outcome::NotPrimary(MapIdx::decode(&mut reader)?),
                     RETRY_LATER => Outcome::RetryLater,
-                    tag => return Err(Malformed::Unknown { what: "outcome", tag }),
+                    tag => return Err(Malformed::Unknown { field: "outcome", tag }),
                 };
                 Self::Reply { ticket, map, outcome }
             }
-            tag => return Err(Malformed::Unknown { what: "request", tag }),
+            tag => return Err(Malformed::Unknown { field: "request", tag }),
         };
         match reader.len() {
             0 => Ok(frame),

@@ -132,14 +132,8 @@ impl World {
             process: Process::default(),
             latest_view: LatestView::default(),
         };
-        let turn = RequestBatch::new(&node, 0);
-        Self {
-            node,
-            shards: TestShards(shards),
-            batch: turn,
-            one: SingleSession(session(now)),
-            now,
-        }
+        let batch = RequestBatch::new(&node, 0);
+        Self { node, shards: TestShards(shards), batch, one: SingleSession(session(now)), now }
     }
 
     fn resp() -> Self {

@@ -105,7 +105,7 @@ pub struct Placement {
     /// rounded-down shares; and their total surplus above their rounded-up shares. With equal nodes
     /// the bound is reached. Zones or very unequal weights can force chains of moves that exceed
     /// it.
-    pub copies: ChangeCount,
+    pub replicas: ChangeCount,
     /// Slots whose existing primary is replaced.
     ///
     /// The lower bound is the larger of two numbers: the slots with an ineligible primary plus the
@@ -117,7 +117,7 @@ pub struct Placement {
 
 impl Placement {
     fn is_near_minimal(&self) -> bool {
-        self.copies.is_near_minimum() && self.primaries.is_near_minimum()
+        self.replicas.is_near_minimum() && self.primaries.is_near_minimum()
     }
 }
 
@@ -166,7 +166,7 @@ pub fn place_first_slots(request: &Request<'_>) -> Result<Placement, RingError> 
         if placed.is_near_minimal() {
             return Ok(placed);
         }
-        let count = |it: &Placement| (it.copies.made, it.primaries.made);
+        let count = |it: &Placement| (it.replicas.made, it.primaries.made);
         if best.as_ref().is_none_or(|best| count(&placed) < count(best)) {
             best = Some(placed);
         }
@@ -246,37 +246,37 @@ impl<'a> Task<'a> {
     }
 
     fn run(&self, present: &[Owners]) -> Placement {
-        let (mut copies, mut copies_min) = self.copies();
+        let (mut replicas, mut replicas_min) = self.replicas();
         let missing = |(owners, before): (&Owners, &Owners)| {
             let kept = owners.iter().filter(|owner| before.contains(owner)).count();
             (self.candidates.replicas - kept) as u64
         };
-        let kept = copies.owners.iter().zip(&self.before);
-        copies_min = copies_min.max(kept.map(missing).sum());
+        let kept = replicas.owners.iter().zip(&self.before);
+        replicas_min = replicas_min.max(kept.map(missing).sum());
         let (mut primaries, primaries_min) = self.primaries(present);
-        copies.place(&mut primaries);
-        primaries.place(self, &copies.owners);
-        let made = copies.owners.iter().zip(&self.before).map(missing).sum();
+        replicas.place(&mut primaries);
+        primaries.place(self, &replicas.owners);
+        let made = replicas.owners.iter().zip(&self.before).map(missing).sum();
         let with_primary_first = |(owners, &primary): (&Owners, &Option<NodeIdx>)| {
             let ordered = primary.map_or(*owners, |primary| owners.with_primary(primary));
             self.candidates.to_nodes(&ordered)
         };
         let owners: Vec<Owners> =
-            copies.owners.iter().zip(&primaries.by_slot).map(with_primary_first).collect();
+            replicas.owners.iter().zip(&primaries.by_slot).map(with_primary_first).collect();
         let has_changed = |(before, after): &(&Owners, &Owners)| {
             !before.is_empty() && before.primary() != after.primary()
         };
         let changed = present.iter().zip(&owners).filter(has_changed).count() as u64;
         Placement {
             owners,
-            copies: ChangeCount { made, min: copies_min },
+            replicas: ChangeCount { made, min: replicas_min },
             primaries: ChangeCount { made: changed, min: primaries_min },
         }
     }
 
     /// Returns the replicas that stay in place, and the minimum number of new replicas that the
     /// shares require.
-    fn copies(&self) -> (ReplicaAssignment<'_>, u64) {
+    fn replicas(&self) -> (ReplicaAssignment<'_>, u64) {
         let (candidates, slots) = (self.candidates, self.slots());
         let mut held = alloc::vec![0; candidates.len()];
         let mut zone_max = alloc::vec![slots * candidates.per_zone as u64; candidates.zone_count];

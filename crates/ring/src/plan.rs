@@ -57,7 +57,7 @@ pub struct Plan {
     /// One change per affected slot, in execution order.
     pub changes: Vec<Change>,
     /// Number of replicas to copy.
-    pub copies_moved: u64,
+    pub replicas_moved: u64,
     /// Number of slots whose existing primary is replaced. This is much cheaper than copying a
     /// replica, but not free.
     pub primaries_changed: u64,
@@ -80,7 +80,7 @@ impl Plan {
         let has_primary = |slot: Slot| present.get(slot.index()).is_some_and(|one| !one.is_empty());
         let changed = changes.iter().filter(|one| one.primary.is_some() && has_primary(one.slot));
         Self {
-            copies_moved: changes.iter().map(|change| change.add.len() as u64).sum(),
+            replicas_moved: changes.iter().map(|change| change.add.len() as u64).sum(),
             primaries_changed: changed.count() as u64,
             changes,
         }

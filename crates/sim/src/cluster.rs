@@ -243,7 +243,7 @@ const PLANNED_FAULTS: [(Fault, u64, Range<u64>); 4] = [
     (Fault::Squeeze, 50, 27_000..29_000),
     (Fault::Garble, 25, 0..28_000),
     (Fault::Distant, 25, 0..28_000),
-    (Fault::ManySilent, 10, 0..10_000),
+    (Fault::MassFailure, 10, 0..10_000),
 ];
 /// Hosts from this index on may join late, by up to [`LATE_MAX`].
 const LATE_FROM: u32 = 3;

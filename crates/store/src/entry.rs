@@ -224,7 +224,7 @@ pub enum UpdateError {
     /// Another shard should free memory first.
     ///
     /// The caller evicts one segment from that shard and retries. After repeated failures it calls
-    /// `make_room` on this shard instead. If no shard can evict, it fails with the error from
+    /// `free_memory` on this shard instead. If no shard can evict, it fails with the error from
     /// `Shard::full_error`.
     NeedRoom {
         /// The index of the shard to evict from.

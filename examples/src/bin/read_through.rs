@@ -22,15 +22,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for id in [1, 2, 1, 2, 1] {
         let key = format!("user:{id}");
         let database = Arc::clone(&database);
-        let ask = move || async move {
+        let load = move || async move {
             println!("querying the database for user {id}");
-            let ask = move || {
+            let query = move || {
                 let database = database.lock().expect("the lock is not poisoned");
-                database.query_one("SELECT name FROM users WHERE id = ?", [id], |row| row.get::<_, String>(0))
+                database.query_one("SELECT name FROM users WHERE id = ?", [id], |row| {
+                    row.get::<_, String>(0)
+                })
             };
-            tokio::task::spawn_blocking(ask).await.expect("the query does not panic").map(Some)
+            tokio::task::spawn_blocking(query).await.expect("the query does not panic").map(Some)
         };
-        let name = client.get_or_load(&key, ask).ttl(Duration::from_secs(60)).await?;
+        let name = client.get_or_load(&key, load).ttl(Duration::from_secs(60)).await?;
         println!("user {id} is {:?}", name.expect("the user exists"));
     }
     node.leave(Duration::ZERO).await;

@@ -25,13 +25,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 /// Serves a page that takes a second to render. The page is fresh for a minute. After that,
 /// requests get the stale page immediately while a new one is rendered.
-async fn page(State(client): State<Client>, Path(name): Path<String>) -> Result<Vec<u8>, (StatusCode, String)> {
+async fn page(
+    State(client): State<Client>,
+    Path(name): Path<String>,
+) -> Result<Vec<u8>, (StatusCode, String)> {
     let key = format!("page:{name}");
     let make = || async move {
         tokio::time::sleep(Duration::from_secs(1)).await;
         Ok::<_, Infallible>(Some(format!("Hello, {name}!\n")))
     };
-    let page = client.get_or_load(&key, make).ttl(Duration::from_secs(60)).stale_for(Duration::from_secs(600));
+    let page = client
+        .get_or_load(&key, make)
+        .ttl(Duration::from_secs(60))
+        .stale_for(Duration::from_secs(600));
     match page.await {
         Ok(page) => Ok(page.unwrap_or_default().into()),
         Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),

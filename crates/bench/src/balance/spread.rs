@@ -47,7 +47,7 @@ pub(super) fn measure(binary: &str) -> anyhow::Result<(String, Value)> {
     cluster.command(&["balancer", "pause"])?;
     let mut clients = Clients::new(cluster)?;
     clients.store(0..KEYS, VALUE_LEN)?;
-    let ports = cluster.client_addresses().into_iter().map(|doors| doors.resp.port());
+    let ports = cluster.client_addresses().into_iter().map(|addresses| addresses.resp.port());
     let mut nodes = Nodes {
         ports_and_keys: ports.map(|port| (port, Vec::new())).collect(),
         owner: clients.node_of(HOT_KEY),
@@ -73,9 +73,9 @@ pub(super) fn measure(binary: &str) -> anyhow::Result<(String, Value)> {
         }
         figures.push([&ones, &threes, &ratios, &waits].map(|values| median(values)));
     }
-    let row = |what: &str, [one, three, ratio, waited]: [f64; 4]| {
+    let row = |label: &str, [one, three, ratio, waited]: [f64; 4]| {
         let is_met = verdict(ratio >= SPEEDUP_MIN);
-        format!("| {what} | {one:.0} | {three:.0} | {ratio:.2} × | {is_met} | {waited:.1} |\n")
+        format!("| {label} | {one:.0} | {three:.0} | {ratio:.2} × | {is_met} | {waited:.1} |\n")
     };
     let rows = row("half", figures[0]) + &row("all", figures[1]);
     let text = format!(

@@ -127,17 +127,17 @@ pub(super) fn latency(binary: &str, rounds: usize) -> anyhow::Result<(String, Va
             (BY_LATER_IDLE, &drained_s, &second, drained),
             ("control", &added_s, &first, control),
         ];
-        for (what, took, idle, p99) in rows {
-            figures[rate.to_string()][what] =
+        for (label, took, idle, p99) in rows {
+            figures[rate.to_string()][label] =
                 json!({ "took_s": took, "idle_ms": idle, "p99_ms": p99 });
             let slower: Vec<f64> = p99.iter().zip(idle).map(|(it, idle)| it / idle).collect();
             let is_met = median(&slower) <= SLOWDOWN_MAX;
             let verdict =
-                if ["control", BY_LATER_IDLE].contains(&what) { "" } else { verdict(is_met) };
+                if ["control", BY_LATER_IDLE].contains(&label) { "" } else { verdict(is_met) };
             let [took, idle, p99] = [took, idle, &p99].map(|all| median(all));
             let times = format!("{took:.1} | {idle:.2} | {p99:.2}");
             let slower = with_spread(&slower, 1);
-            writeln!(text, "| {rate} | {what} | {times} | {slower} | {verdict} |")?;
+            writeln!(text, "| {rate} | {label} | {times} | {slower} | {verdict} |")?;
         }
     }
     Ok((text + "\n", figures))

@@ -34,7 +34,7 @@ pub(super) fn decode_long(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     let bits = ends.trailing_zeros() + 1;
     let own = word & (u64::MAX >> (u64::BITS - bits));
     if own >> (bits - 8) == 0 {
-        return Err(Malformed::OutOfRange { what: "number" });
+        return Err(Malformed::OutOfRange { field: "number" });
     }
     reader.take(bits as usize / 8)?;
     Ok(gather(own))
@@ -74,14 +74,14 @@ fn decode_bytewise(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
         let [byte] = reader.array()?;
         let part = u64::from(byte & 0x7F);
         if part << shift >> shift != part || byte == 0 && shift > 0 {
-            return Err(Malformed::OutOfRange { what: "number" });
+            return Err(Malformed::OutOfRange { field: "number" });
         }
         value |= part << shift;
         if byte & 0x80 == 0 {
             return Ok(value);
         }
     }
-    Err(Malformed::OutOfRange { what: "number" })
+    Err(Malformed::OutOfRange { field: "number" })
 }
 
 #[cfg(test)]

@@ -147,10 +147,10 @@ impl Arbiter {
                 .reported
                 .get(&report.by)
                 .is_some_and(|reported| reported.suspicions.suspects.contains(&report.suspect));
-            if is_still_suspected || without(Rule::AccusationLapse) {
+            if is_still_suspected || without(Rule::ReportWithdrawal) {
                 self.decide(now, report, map, granted);
             } else {
-                mark("accusation.taken-back");
+                mark("report.withdrawn");
                 self.holds.remove(&report);
             }
         }
@@ -180,16 +180,16 @@ impl Arbiter {
         let is_held = is_heard || (is_mine || is_new) && has_witness();
         if !is_held {
             mark(if is_mine || is_new {
-                "accusation.without-witness"
+                "report.without-witness"
             } else {
-                "accusation.of-unheard"
+                "report.of-unresponsive"
             });
             return Decision::Grant(Box::new(command));
         }
         mark(match (is_heard, is_mine) {
-            (true, _) => "accusation.held",
-            (false, true) => "accusation.held-of-leader",
-            (false, false) => "accusation.held-after-election",
+            (true, _) => "report.held",
+            (false, true) => "report.held-of-leader",
+            (false, false) => "report.held-after-election",
         });
         let mut hold = Hold {
             began: now,
@@ -209,7 +209,7 @@ impl Arbiter {
         let reports: Vec<_> =
             self.holds.keys().filter(|report| report.suspect == suspect).copied().collect();
         for report in reports {
-            mark("accusation.of-refused");
+            mark("report.of-refused");
             self.grant(report, granted);
         }
     }
@@ -224,7 +224,7 @@ impl Arbiter {
         self.holds.retain(|report, hold| {
             let is_kept = map.is_alive(report.by) && now.since(hold.until) < FRESH;
             if !is_kept {
-                mark("accusation.lapsed");
+                mark("report.expired");
             }
             is_kept
         });
@@ -248,7 +248,7 @@ impl Arbiter {
         }
         // A member that others can hear but the leader cannot counts against the leader, because
         // the fault may be on the leader's side.
-        let unheard = others().filter(|&other| fresh(other).is_none()).filter(|&other| {
+        let unresponsive = others().filter(|&other| fresh(other).is_none()).filter(|&other| {
             let hears_it = |witness: &Member| {
                 *witness != member
                     && fresh(*witness).is_some_and(|reported| !reported.suspicions.contains(other))
@@ -257,12 +257,12 @@ impl Arbiter {
             map.members().any(|witness| hears_it(&witness))
                 && neighbors::peers(map, other).iter().any(hears_it)
         });
-        reported + unheard.count()
+        reported + unresponsive.count()
     }
 
     /// Decides the reports whose suspect the leader cannot hear and a second member also suspects.
     fn decide_seconded(&mut self, now: Instant, map: &Map, granted: &mut Vec<Command>) {
-        let unheard: Vec<_> = self
+        let unresponsive: Vec<_> = self
             .holds
             .iter()
             .filter(|(report, hold)| {
@@ -270,7 +270,7 @@ impl Arbiter {
             })
             .map(|(report, _)| *report)
             .collect();
-        for report in unheard {
+        for report in unresponsive {
             let FailureReport { by, suspect } = report;
             let is_seconded = self.reported.iter().any(|(&member, reported)| {
                 member != by
@@ -279,7 +279,7 @@ impl Arbiter {
                     && reported.suspicions.suspects.contains(&suspect)
             });
             if is_seconded {
-                mark("accusation.seconded");
+                mark("report.corroborated");
                 self.decide(now, report, map, granted);
             }
         }
@@ -302,25 +302,25 @@ impl Arbiter {
         let Some(hold) = self.holds.get_mut(&report) else { return };
         match against_suspect.cmp(&against_reporter) {
             std::cmp::Ordering::Greater => {
-                mark("accusation.won");
+                mark("report.won");
                 self.uphold(report, granted);
             }
             std::cmp::Ordering::Less => {
-                mark("accusation.lost");
+                mark("report.lost");
                 self.holds.remove(&report);
             }
             std::cmp::Ordering::Equal if !hold.is_tie => {
-                mark("accusation.tie");
+                mark("report.tie");
                 hold.is_tie = true;
                 hold.until = now.after(HOLD);
             }
             std::cmp::Ordering::Equal if now < hold.until => {}
             std::cmp::Ordering::Equal => {
                 if counter_began.is_none_or(|began| hold.began <= began) {
-                    mark("accusation.first-of-tie");
+                    mark("report.first-of-tie");
                     self.uphold(report, granted);
                 } else {
-                    mark("accusation.second-of-tie");
+                    mark("report.second-of-tie");
                     self.holds.remove(&report);
                 }
             }

@@ -56,14 +56,14 @@ impl DeadNodeDetector {
 
     /// Updates the timers. Must be called before `declare`.
     pub(crate) fn tick(&mut self, now: Instant, map: &Map) {
-        if now.since(self.ticked_at) > TICK_DELAY_MAX && !without(Rule::LateLeader) {
+        if now.since(self.ticked_at) > TICK_DELAY_MAX && !without(Rule::StalledLeader) {
             self.from = now;
         }
         self.ticked_at = now;
         self.known.retain(|member, _| map.is_alive(*member));
         self.claimed_at.retain(|_, at| now.since(*at) < CLAIM_TTL);
         for member in map.members() {
-            let known = if without(Rule::ClocksAfresh) { Instant(0) } else { now };
+            let known = if without(Rule::TimerAtRegistration) { Instant(0) } else { now };
             self.known.entry(member).or_insert(known);
         }
     }
@@ -103,7 +103,7 @@ impl DeadNodeDetector {
                     && other_since.after(META_DEAD) > unresponsive_since
                     && !self.claimed_at.contains_key(&other)
             });
-            if together.count() > unresponsive_max && !without(Rule::ManySilent) {
+            if together.count() > unresponsive_max && !without(Rule::MassFailure) {
                 is_stuck = true;
                 undeclared.push(member);
             } else {
@@ -116,7 +116,7 @@ impl DeadNodeDetector {
             self.mass_failure_at = Some(now);
         }
         let is_past_mass_failure = self.mass_failure_at.is_none_or(|at| now.since(at) > META_DEAD);
-        if is_past_mass_failure || without(Rule::SilenceAfresh) {
+        if is_past_mass_failure || without(Rule::MassFailureRestart) {
             let declared = dead.into_iter().map(|member| {
                 mark("death.declared");
                 Command::DeclareDead { member, term: Some(term) }

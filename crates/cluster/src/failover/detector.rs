@@ -122,7 +122,7 @@ impl Heartbeats {
     /// `now`.
     pub fn set_peers(&mut self, now: Instant, members: &BTreeSet<Member>) {
         self.peers.retain(|_, peer| members.contains(&peer.member));
-        let since = if without(Rule::ClocksAfresh) { Instant(0) } else { now };
+        let since = if without(Rule::TimerAtRegistration) { Instant(0) } else { now };
         for &member in members {
             let new = Peer { member, heard_at: since, replied_at: since, is_refused: false };
             self.peers.entry(member.node).or_insert(new);

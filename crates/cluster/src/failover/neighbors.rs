@@ -43,5 +43,5 @@ pub fn peers(map: &Map, member: Member) -> BTreeSet<Member> {
 
 /// Returns a slot's in-sync members and transfer targets.
 fn holders(config: &SlotConfig) -> impl Iterator<Item = Member> {
-    config.isr.iter().copied().chain(config.transfer_targets.iter().map(|filling| filling.member))
+    config.isr.iter().copied().chain(config.transfer_targets.iter().map(|target| target.member))
 }

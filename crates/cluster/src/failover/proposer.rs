@@ -70,9 +70,9 @@ impl FailoverProposer {
                 continue;
             }
             if !map.is_alive(member) {
-                mark("accusation.of-dead");
-            } else if now >= may_report_until && !without(Rule::RightToAccuse) {
-                mark("accusation.without-right");
+                mark("report.of-dead");
+            } else if now >= may_report_until && !without(Rule::ReportNeedsLeader) {
+                mark("report.without-leader");
                 continue;
             }
             suspect.reported_at = Some(now);

@@ -33,8 +33,7 @@ pub fn reason(map: &Map, slot: Slot, ring_owners: &[Member]) -> String {
         map.node(member.node).map_or_else(String::new, |record| record.name.as_str().to_owned())
     };
     let names = |members: &[Member]| members.iter().map(name).collect::<Vec<_>>().join(" and ");
-    let syncing: Vec<Member> =
-        config.transfer_targets.iter().map(|filling| filling.member).collect();
+    let syncing: Vec<Member> = config.transfer_targets.iter().map(|target| target.member).collect();
     let skipped: Vec<Member> =
         ring_owners.iter().filter(|member| !config.isr.contains(member)).copied().collect();
     let first = ring_owners.first().filter(|first| config.primary != Some(**first));

@@ -47,9 +47,9 @@ impl Fixture {
 
     fn with_slots(nodes: u32, slots: u16) -> Self {
         let settings = Settings::DEFAULT;
-        let founding = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots };
+        let params = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots };
         let name = |node: u32| NodeName::new(&format!("n{node}")).expect("valid name");
-        let mut map = Map::bootstrap(founding, name(1), announced(1));
+        let mut map = Map::bootstrap(params, name(1), announced(1));
         for node in 2..=nodes {
             let (name, announced) = (name(node), Box::new(announced(node)));
             let register = Command::Register { name, after: Incarnation(0), announced };
@@ -140,8 +140,8 @@ impl Fixture {
         });
         for (slot, by, transfer_target) in transfers.collect::<Vec<_>>() {
             let batch = Batch { slots: SlotSet::from_iter([slot]), as_of: self.map.idx };
-            let (who, transfer_id) = (transfer_target.member, transfer_target.transfer_id);
-            let command = Command::AddReplica { batch, by, target: who, transfer_id };
+            let (target, transfer_id) = (transfer_target.member, transfer_target.transfer_id);
+            let command = Command::AddReplica { batch, by, target, transfer_id };
             self.map.apply(MapIdx(self.map.idx.0 + 1), TERM, &[command]);
         }
     }
@@ -662,14 +662,14 @@ fn node_that_cannot_receive_does_not_take_over_slots() {
 fn each_rule_has_its_history() {
     use crate::testing::mutants::{Rule, fails_without};
 
-    fails_without(Rule::RightToAccuse, node_that_cannot_receive_does_not_take_over_slots);
+    fails_without(Rule::ReportNeedsLeader, node_that_cannot_receive_does_not_take_over_slots);
     fails_without(Rule::Arbitration, failure_report_is_granted_when_more_nodes_share_it);
-    fails_without(Rule::AccusationLapse, failure_report_is_granted_when_more_nodes_share_it);
+    fails_without(Rule::ReportWithdrawal, failure_report_is_granted_when_more_nodes_share_it);
     fails_without(Rule::LeaderHold, isolated_leader_does_not_grant_its_own_takeover);
     fails_without(Rule::ElectionHold, new_leader_waits_for_heartbeats_before_granting_a_report);
-    fails_without(Rule::Abdication, suspected_leader_transfers_to_a_less_suspected_voter);
-    fails_without(Rule::ManySilent, mass_failure_is_left_to_an_operator);
-    fails_without(Rule::SilenceAfresh, failure_timer_restarts_when_a_mass_failure_ends);
-    fails_without(Rule::LateLeader, stalled_leader_restarts_its_failure_timers);
-    fails_without(Rule::ClocksAfresh, failure_timer_starts_at_registration);
+    fails_without(Rule::LeaderStepDown, suspected_leader_transfers_to_a_less_suspected_voter);
+    fails_without(Rule::MassFailure, mass_failure_is_left_to_an_operator);
+    fails_without(Rule::MassFailureRestart, failure_timer_restarts_when_a_mass_failure_ends);
+    fails_without(Rule::StalledLeader, stalled_leader_restarts_its_failure_timers);
+    fails_without(Rule::TimerAtRegistration, failure_timer_starts_at_registration);
 }

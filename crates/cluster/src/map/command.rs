@@ -425,7 +425,7 @@ impl Map {
 
     /// Returns whether slot commands from `by` are accepted.
     fn may_request(&self, by: Member) -> bool {
-        self.is_alive(by) || without(Rule::ByAlive)
+        self.is_alive(by) || without(Rule::SenderAlive)
     }
 
     /// Applies `change` to each slot of the batch that is unchanged since `batch.as_of`. `change`

@@ -74,7 +74,7 @@ impl Encode for NodeName {
 impl Decode for NodeName {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         Self::new(&Arc::<str>::decode(reader)?)
-            .map_err(|InvalidName| Malformed::OutOfRange { what: "node name" })
+            .map_err(|InvalidName| Malformed::OutOfRange { field: "node name" })
     }
 }
 
@@ -95,7 +95,7 @@ impl Decode for Addresses {
             let address = Arc::<str>::decode(reader)?;
             let is_valid = (1..=ADDRESS_LEN_MAX).contains(&address.len());
             if !is_valid || addresses.try_push(address).is_err() {
-                return Err(Malformed::OutOfRange { what: "address" });
+                return Err(Malformed::OutOfRange { field: "address" });
             }
         }
         Ok(Self(addresses))

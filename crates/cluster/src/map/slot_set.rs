@@ -144,7 +144,7 @@ impl Decode for SlotSet {
             let (first, last) =
                 (u16::from_le_bytes(reader.array()?), u16::from_le_bytes(reader.array()?));
             if first < next || last < first || last >= SLOTS {
-                return Err(Malformed::OutOfRange { what: "slot range" });
+                return Err(Malformed::OutOfRange { field: "slot range" });
             }
             (first..=last).filter_map(Slot::new).for_each(|slot| set.insert(slot));
             // Adjacent ranges must be merged. This keeps the encoding unique and bounds the number

@@ -3,7 +3,7 @@
 //! Slots with the same history share a configuration, so a cluster of a few nodes has only hundreds
 //! of rows, however many slots a change touches. A change is computed once per row, and queries
 //! over all slots scan the rows. A new version of the map copies two bytes per slot and one pointer
-//! per row. Simulated clusters use few slots (`Founding::slots`), so the row index that all
+//! per row. Simulated clusters use few slots (`BootstrapParams::slots`), so the row index that all
 //! trailing slots share is stored once.
 //!
 //! Invariants: every slot's row exists; a row's count equals its number of slots, and rows with a

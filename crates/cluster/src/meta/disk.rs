@@ -159,7 +159,7 @@ pub enum DiskFault {
     /// A frame is inconsistent with the earlier ones.
     Inconsistent {
         /// Description of the inconsistency.
-        what: &'static str,
+        reason: &'static str,
     },
     /// The file is truncated before its own commit index.
     CommitLost {
@@ -188,7 +188,7 @@ impl fmt::Display for DiskError {
             }
             DiskFault::Corrupt => f.write_str("corrupt record followed by valid records")?,
             DiskFault::Malformed(cause) => write!(f, "{cause}")?,
-            DiskFault::Inconsistent { what } => write!(f, "{what}")?,
+            DiskFault::Inconsistent { reason } => write!(f, "{reason}")?,
             DiskFault::CommitLost { last, commit } => {
                 write!(f, "the log is truncated at index {last}, but index {commit} is committed")?;
             }
@@ -301,7 +301,7 @@ pub fn recover(bytes: &[u8], expected: Expected) -> Result<Recovered, DiskError>
 
 fn check_header(header: &Header, expected: Expected) -> Result<(), DiskFault> {
     if header.raft_id.0 == 0 {
-        return Err(DiskFault::Inconsistent { what: "invalid voter id 0" });
+        return Err(DiskFault::Inconsistent { reason: "invalid voter id 0" });
     }
     if expected.raft_id.is_some_and(|id| id != header.raft_id) {
         return Err(DiskFault::RaftId { found: header.raft_id });
@@ -328,19 +328,19 @@ fn read_first_record(
 ) -> Result<(Saved, Option<Arc<Map>>), DiskFault> {
     let mut initial_map = None;
     if let Some(map) = &first.map {
-        let what = "invalid initial map";
-        let decoded = decode_map(map).ok_or(DiskFault::Inconsistent { what })?;
+        let reason = "invalid initial map";
+        let decoded = decode_map(map).ok_or(DiskFault::Inconsistent { reason })?;
         if decoded.cluster != header.cluster {
             return Err(DiskFault::Cluster { found: decoded.cluster });
         }
         if !map.membership.is_valid() || map.term == 0 {
             return Err(DiskFault::Inconsistent {
-                what: "invalid membership or term in the initial map",
+                reason: "invalid membership or term in the initial map",
             });
         }
         if first.hard.commit < map.idx {
             return Err(DiskFault::Inconsistent {
-                what: "the initial map is beyond the commit index",
+                reason: "the initial map is beyond the commit index",
             });
         }
         initial_map = Some(Arc::new(decoded));
@@ -356,7 +356,7 @@ fn read_first_record(
 
 /// Validates a later record and merges it into `saved`.
 fn merge_record(saved: &mut Saved, next: Saved) -> Result<(), DiskFault> {
-    let inconsistent = |what| Err(DiskFault::Inconsistent { what });
+    let inconsistent = |reason| Err(DiskFault::Inconsistent { reason });
     if next.map.is_some() {
         return inconsistent("unexpected map after the first record");
     }

@@ -84,7 +84,7 @@ impl Decode for Entries {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let count = reader.count()?;
         if count > ENTRIES_MAX {
-            return Err(Malformed::OutOfRange { what: "entry count" });
+            return Err(Malformed::OutOfRange { field: "entry count" });
         }
         let (mut entries, mut len) = (Vec::with_capacity(count), 0usize);
         for _ in 0..count {
@@ -92,7 +92,7 @@ impl Decode for Entries {
             entry.payload.check_len()?;
             len = len.saturating_add(entry.payload.len());
             if len > ENTRIES_LEN_MAX {
-                return Err(Malformed::OutOfRange { what: "total entry length" });
+                return Err(Malformed::OutOfRange { field: "total entry length" });
             }
             entries.push(entry);
         }
@@ -116,7 +116,7 @@ impl Payload {
             Self::Commands { bytes } => (1..=ENTRY_LEN_MAX).contains(&bytes.len()),
             Self::Membership { changes } => Change::are_valid(changes),
         };
-        if is_valid { Ok(()) } else { Err(Malformed::OutOfRange { what: "entry length" }) }
+        if is_valid { Ok(()) } else { Err(Malformed::OutOfRange { field: "entry length" }) }
     }
 
     /// Returns the encoded commands, which are empty for other payloads.

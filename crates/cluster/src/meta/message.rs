@@ -178,7 +178,7 @@ impl Encode for MetaMessage {
 impl Decode for MetaMessage {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         if reader.len() > MESSAGE_LEN_MAX {
-            return Err(Malformed::OutOfRange { what: "message length" });
+            return Err(Malformed::OutOfRange { field: "message length" });
         }
         Ok(Self {
             to: Decode::decode(reader)?,

@@ -48,7 +48,7 @@ impl Replicas {
         let is_in_sync = config.isr.contains(&me);
         let is_transfer_target = config
             .transfer_id_of(me)
-            .is_some_and(|current| current == transfer_id || without(Rule::Stints));
+            .is_some_and(|current| current == transfer_id || without(Rule::TransferIds));
         if !is_in_sync && !is_transfer_target {
             if replica.role != Role::Idle {
                 self.become_idle(slot, store);
@@ -198,7 +198,7 @@ impl Replicas {
         let is_timed_out =
             replica.full_since.is_some_and(|since| now.since(since) >= OUT_OF_MEMORY_TIMEOUT);
         let body = if is_timed_out {
-            mark("room.backup-gives-up");
+            mark("memory.backup-gives-up");
             Body::GaveUp { sid }
         } else if !has_operations {
             // A message that only announces the commit needs no acknowledgment.
@@ -238,7 +238,7 @@ impl Replicas {
                     replica.full_since = None;
                 }
                 Err(ApplyError::OutOfMemory) => {
-                    mark("room.backup-full");
+                    mark("memory.backup-full");
                     replica.full_since.get_or_insert(now);
                     return true;
                 }
@@ -299,7 +299,7 @@ impl Replicas {
         let PartHeader { slot, from, sid, .. } = header;
         if self.is_next_part(header, store) && store.apply(slot, effect).is_err() {
             // Abandon the transfer when memory runs out. The primary restarts it later.
-            mark("room.transfer-refused");
+            mark("memory.transfer-refused");
             let body = Body::GaveUp { sid };
             out.messages.push((from, Message { slot, body }));
             self.become_idle(slot, store);

@@ -91,7 +91,7 @@ impl Decode for EffectBytes {
         let bytes = reader.take(usize::try_from(len).map_err(|_| Malformed::Truncated)?)?;
         let Some((buffer, to)) = reader.shared_position() else { return Ok(bytes.into()) };
         let place =
-            |at: usize| u32::try_from(at).map_err(|_| Malformed::OutOfRange { what: "frame" });
+            |at: usize| u32::try_from(at).map_err(|_| Malformed::OutOfRange { field: "frame" });
         Ok(Self { buffer: Arc::clone(buffer), from: place(to - bytes.len())?, to: place(to)? })
     }
 }

@@ -59,7 +59,7 @@ impl HotKeyLeases {
     pub(super) fn is_leased(&self, slot: Slot, now: Instant) -> bool {
         !self.by_slot.is_empty()
             && self.by_slot.get(&slot).is_some_and(|lease| now <= lease.until)
-            && !without(Rule::Loans)
+            && !without(Rule::HotKeyLeases)
     }
 
     /// Records a write to `slot`, which reduces the number of waiting writes by one.
@@ -83,8 +83,8 @@ impl Replicas {
     /// requester counts on its own clock from when it sent the request, or `None` if no lease can
     /// be granted now.
     pub fn grant_hot_key_lease(&mut self, slot: Slot, now: Instant) -> Option<Duration> {
-        let loan_ms = self.view.map.balancing.tuning.hot_key_lease_ms;
-        let length = Duration::from_millis(loan_ms.into()).min(HOT_KEY_LEASE_MAX);
+        let lease_ms = self.view.map.balancing.tuning.hot_key_lease_ms;
+        let length = Duration::from_millis(lease_ms.into()).min(HOT_KEY_LEASE_MAX);
         let until = now.after(with_drift_margin(length));
         self.may_read(slot, until).ok()?;
         if now < self.hot_key_leases.suspended_until {
@@ -95,7 +95,7 @@ impl Replicas {
             return None;
         }
         lease.until = lease.until.max(until);
-        mark("loan.given");
+        mark("hot-key-lease.granted");
         Some(length)
     }
 
@@ -107,7 +107,7 @@ impl Replicas {
         // decremented the count in its place.
         lease.waiting += u32::from(is_new || lease.waiting == 0);
         lease.recalled_until = lease.until.max(now).after(RECALL_GRACE);
-        mark("loan.recalled");
+        mark("hot-key-lease.recalled");
     }
 
     /// Suspends new leases while a command walks all slots.

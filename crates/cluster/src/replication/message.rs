@@ -142,7 +142,7 @@ impl Decode for Message {
                 let (slot, [epoch, sid, seq]) = decode_fixed(reader)?;
                 Ok(Self { slot, body: Body::Ack { epoch: Epoch(epoch), sid, seq: Seq(seq) } })
             }
-            tag => Err(Malformed::Unknown { what: "message form", tag }),
+            tag => Err(Malformed::Unknown { field: "message form", tag }),
         }
     }
 }
@@ -174,7 +174,7 @@ fn decode_fixed<const COUNT: usize>(
     for (number, bytes) in numbers.iter_mut().zip(reader.take(8 * COUNT)?.as_chunks().0) {
         *number = u64::from_le_bytes(*bytes);
     }
-    Ok((slot.ok_or(Malformed::OutOfRange { what: "slot" })?, numbers))
+    Ok((slot.ok_or(Malformed::OutOfRange { field: "slot" })?, numbers))
 }
 
 /// The contents of a replication message.
@@ -301,7 +301,7 @@ pub enum Body {
     },
     /// Asks the primary to evict those of the listed entries that are not hot. A backup sends this
     /// when its memory is full and backup data takes more than its share.
-    Room {
+    Evict {
         /// The candidates for eviction.
         entries: Vec<EntryVersion>,
     },
@@ -343,7 +343,7 @@ encoded_enum!(Body, "message" {
     10 => TransferPart { sid, number, effect },
     11 => TransferDone { sid, number, base, tail, stamp },
     12 => GaveUp { sid },
-    13 => Room { entries },
+    13 => Evict { entries },
 });
 
 #[cfg(test)]
@@ -380,8 +380,8 @@ mod tests {
             }
         }
         let outside = [&[form::ACK, 0, 0x40][..], &[0; 24]].concat();
-        assert_eq!(Message::from_bytes(&outside), Err(Malformed::OutOfRange { what: "slot" }));
-        let unknown = Malformed::Unknown { what: "message form", tag: 3 };
+        assert_eq!(Message::from_bytes(&outside), Err(Malformed::OutOfRange { field: "slot" }));
+        let unknown = Malformed::Unknown { field: "message form", tag: 3 };
         assert_eq!(Message::from_bytes(&[3]), Err(unknown));
     }
 }

@@ -149,13 +149,13 @@ impl Replicas {
                 || transfer_id.is_some() && config.transfer_id_of(member) == transfer_id
         };
         let ends = |member: Member, transfer_id: MapIdx| {
-            !without(Rule::Stints) && !is_listed(member, Some(transfer_id))
+            !without(Rule::TransferIds) && !is_listed(member, Some(transfer_id))
         };
         primary.transfers.retain(|transfer| !ends(transfer.member, transfer.transfer_id));
         primary.followers.retain(|follower| {
             required.contains(&follower.member)
                 || config.transfer_id_of(follower.member).is_some_and(|transfer_id| {
-                    follower.transfer_id == transfer_id || without(Rule::Stints)
+                    follower.transfer_id == transfer_id || without(Rule::TransferIds)
                 })
         });
         // Move a single remaining follower back to inline storage. Leaving it on the heap would

@@ -119,9 +119,8 @@ impl Replicas {
         // A proposed member stays required until the configuration changes, so repeat its proposal
         // even if it has fallen behind.
         let repeated =
-            config.transfer_targets.iter().filter(|filling| pending.contains(&filling.member));
-        let repeated: Vec<_> =
-            repeated.map(|filling| (filling.member, filling.transfer_id)).collect();
+            config.transfer_targets.iter().filter(|target| pending.contains(&target.member));
+        let repeated: Vec<_> = repeated.map(|target| (target.member, target.transfer_id)).collect();
         let Some(primary) = &mut self.replica_mut(slot).primary else { return };
         for (target, transfer_id) in ready.into_iter().chain(repeated) {
             if !primary.pending_add.contains(&target)

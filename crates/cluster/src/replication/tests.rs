@@ -108,7 +108,7 @@ fn the_order_of_a_slots_messages_is_not_needed_for_safety() {
 fn each_rule_is_missed_when_commands_are_late() {
     use crate::testing::mutants::{Rule, fails_within};
 
-    fails_within(1000, Rule::ByAlive, lag);
+    fails_within(1000, Rule::SenderAlive, lag);
 }
 
 #[cfg(ringhold_mutants)]
@@ -138,7 +138,7 @@ fn each_rule_is_missed_in_a_storm() {
         Rule::Sealing,
         Rule::TransferTail,
         Rule::SessionIds,
-        Rule::Stints,
+        Rule::TransferIds,
         Rule::NewIncarnation,
     ] {
         fails_within(1000, rule, storm);

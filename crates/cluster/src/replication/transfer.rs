@@ -100,19 +100,19 @@ impl Replicas {
         // Operations retained for a dropped follower may be filling the log and blocking writes.
         self.try_commit(slot, out);
         for _ in 0..TRANSFER_TARGETS_MAX {
-            let Some(filling) = self.next_transfer_target(slot) else { return };
-            self.start_transfer(slot, filling, out);
+            let Some(target) = self.next_transfer_target(slot) else { return };
+            self.start_transfer(slot, target, out);
         }
     }
 
     /// Returns a transfer target whose transfer has not started. Started transfers need no ticks,
     /// which matters because thousands can be queued.
     pub(super) fn next_transfer_target(&self, slot: Slot) -> Option<TransferTarget> {
-        let mut filling = self.view.map.slot(slot).transfer_targets.iter();
-        let next = filling.find(|filling| {
+        let mut target = self.view.map.slot(slot).transfer_targets.iter();
+        let next = target.find(|target| {
             // A7: a required member already has all data, and `TransferStart` would wipe it.
-            !self.replica(slot).has_session_with(filling.member)
-                && !self.required_members(slot).any(|member| member == filling.member)
+            !self.replica(slot).has_session_with(target.member)
+                && !self.required_members(slot).any(|member| member == target.member)
         });
         next.copied()
     }
@@ -140,8 +140,8 @@ impl Replicas {
         });
     }
 
-    fn start_transfer(&mut self, slot: Slot, filling: TransferTarget, out: &mut Outbox) {
-        let TransferTarget { member, transfer_id } = filling;
+    fn start_transfer(&mut self, slot: Slot, target: TransferTarget, out: &mut Outbox) {
+        let TransferTarget { member, transfer_id } = target;
         let sid = self.next_sid();
         let ver = self.view.map.slot(slot).ver;
         let replica = self.replica_mut(slot);

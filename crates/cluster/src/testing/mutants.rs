@@ -39,7 +39,7 @@ rules! {
     /// A read that observed an eviction or an expiry waits until that removal is replicated.
     EvictionGate,
     /// A slot is not modified while a hot-key lease on it is outstanding.
-    Loans,
+    HotKeyLeases,
     /// Only a serving primary evicts entries.
     EvictionPhase,
     /// A suspected member stays required until its removal is committed.
@@ -57,7 +57,7 @@ rules! {
     /// An acknowledgment is valid only in its own session.
     SessionIds,
     /// A transfer completes only under the transfer id that it started with.
-    Stints,
+    TransferIds,
     /// An older map does not change a role that a newer primary assigned.
     AuthVer,
     /// Versions derive from the clock, so a reset slot's versions exceed all earlier ones.
@@ -71,9 +71,9 @@ rules! {
     /// A peer that does not reply is suspected, even if its own messages arrive.
     RoundTrip,
     /// Time before a member was known does not count toward its failure timeout.
-    ClocksAfresh,
+    TimerAtRegistration,
     /// A member reports failures only while the metadata leader is replying to it.
-    RightToAccuse,
+    ReportNeedsLeader,
     /// A failure report against a responsive member is held while the suspicions on both sides are
     /// counted.
     Arbitration,
@@ -83,19 +83,19 @@ rules! {
     /// heartbeats.
     ElectionHold,
     /// A failure report is dropped when its sender withdraws the suspicion.
-    AccusationLapse,
+    ReportWithdrawal,
     /// A leader that other members suspect steps down.
-    Abdication,
+    LeaderStepDown,
     /// Members that become unresponsive in a mass failure are not declared dead.
-    ManySilent,
+    MassFailure,
     /// Failure timers restart when a mass failure ends.
-    SilenceAfresh,
+    MassFailureRestart,
     /// A leader that was stalled itself declares no member dead.
-    LateLeader,
+    StalledLeader,
     /// A leader's observation of a failure is valid only in its own term.
     TermOnDeath,
     /// Commands from a dead member are ignored.
-    ByAlive,
+    SenderAlive,
     /// A metadata log entry commits only once a quorum has it.
     CommitQuorum,
     /// A leader commits entries of earlier terms only together with an entry of its own term.
@@ -103,9 +103,9 @@ rules! {
     /// A vote is durable before it is sent.
     VoteOnDisk,
     /// Clients with a near cache are notified of changes.
-    ChangesTold,
+    InvalidateOnChange,
     /// A slot that a member starts serving is invalidated in near caches.
-    ServingTold,
+    InvalidateOnServe,
 }
 
 #[cfg(ringhold_mutants)]

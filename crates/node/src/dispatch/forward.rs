@@ -224,7 +224,7 @@ impl RequestBatch {
         if let (ProtocolState::Resp(resp), Some(waiting)) =
             (&mut session.protocol, self.waiting.last_mut())
         {
-            waiting.reply.is_silent = resp.reply_mode != ReplyMode::On;
+            waiting.reply.is_suppressed = resp.reply_mode != ReplyMode::On;
             if resp.reply_mode == ReplyMode::SkipNext {
                 resp.reply_mode = ReplyMode::On;
             }

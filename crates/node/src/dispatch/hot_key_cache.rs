@@ -98,7 +98,7 @@ impl HotKeyCache {
             return CacheDecision::RequestLease;
         }
         if now < entry.until {
-            mark("loan.used");
+            mark("hot-key-lease.used");
             return CacheDecision::Hit(&entry.reply);
         }
         CacheDecision::Miss

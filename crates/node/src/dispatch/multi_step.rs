@@ -84,11 +84,15 @@ impl RequestBatch {
         if resp.queue.take().is_some() {
             detach_watched(resp, &mut Access::each(ctx.shards), ctx.now);
         }
-        let is_silent = resp.reply_mode != ReplyMode::On;
+        let is_suppressed = resp.reply_mode != ReplyMode::On;
         if resp.reply_mode == ReplyMode::SkipNext {
             resp.reply_mode = ReplyMode::On;
         }
-        self.apply_next(next, Box::new(RunningCommand { command, connection, is_silent }), session);
+        self.apply_next(
+            next,
+            Box::new(RunningCommand { command, connection, is_suppressed }),
+            session,
+        );
         true
     }
 
@@ -116,7 +120,7 @@ impl RequestBatch {
     fn apply_next(&mut self, next: Next, running: Box<RunningCommand>, session: &Session) {
         let requests = match next {
             Next::Step(requests) => requests,
-            Next::Reply(_) if running.is_silent => return,
+            Next::Reply(_) if running.is_suppressed => return,
             Next::Reply(bytes) => return self.output.bytes.extend_from_slice(&bytes),
         };
         let part = |Request { slot, namespace, bytes, is_write }| {

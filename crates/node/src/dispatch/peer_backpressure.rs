@@ -137,7 +137,7 @@ impl RequestBatch {
             *total += len;
             return self.undelivered.of_sessions.push((connection, origin.from, len));
         }
-        mark("answer.put-off");
+        mark("reply.deferred");
         origin.reply_state = PeerReplyState::Deferred;
         self.output.truncate(from.bytes, from.inserts);
         self.waiting.clear();

@@ -462,7 +462,7 @@ impl RequestBatch {
     pub(super) fn wait(&mut self, from: OutputPosition, first: u32, waits: Dependency) {
         // An executed request without output means that replies are turned off, so errors are
         // suppressed too.
-        let is_silent =
+        let is_suppressed =
             matches!(waits, Dependency::Commits { .. }) && from == self.output.position();
         self.waiting.push(PendingOutput {
             bytes: from.bytes..self.output.bytes.len(),
@@ -470,7 +470,7 @@ impl RequestBatch {
             reply: reply_queue::PendingReply {
                 first_ticket: first,
                 dependency: waits,
-                is_silent,
+                is_suppressed,
                 is_head: false,
             },
         });

@@ -412,9 +412,9 @@ impl Controller {
                 let map = Arc::clone(&self.view.map);
                 let failure_reports =
                     self.failover.report_failures(now, me, &map, suspects.into_iter(), right_until);
-                for (accused, command) in failure_reports {
-                    let accused = Some(accused).filter(|&accused| map.is_alive(accused));
-                    self.propose_to_leader(now, command, accused, out);
+                for (suspect, command) in failure_reports {
+                    let suspect = Some(suspect).filter(|&suspect| map.is_alive(suspect));
+                    self.propose_to_leader(now, command, suspect, out);
                 }
             }
         }
@@ -441,13 +441,13 @@ impl Controller {
         &mut self,
         now: Instant,
         command: Command,
-        accused: Option<Member>,
+        suspect: Option<Member>,
         out: &mut Vec<Output>,
     ) {
         // The leader accepts proposals only from members. A command dropped before registration is
         // retried by its issuer.
         if let Some(leader) = self.leader().filter(|_| self.me.is_some()) {
-            self.send_or_handle(now, leader, Control::Propose { command, suspect: accused }, out);
+            self.send_or_handle(now, leader, Control::Propose { command, suspect }, out);
         }
     }
 
@@ -476,8 +476,8 @@ impl Controller {
             (Control::MapRequest { map_idx: have }, _) => self.send_map(reply_to(from), have, out),
             (Control::MapEntries { entries }, _) => self.on_entries(now, from, &entries, out),
             (Control::MapSnapshot { map }, _) => self.on_map(now, map, out),
-            (Control::Propose { command, suspect: accused }, _) => {
-                self.on_proposal(now, from, command, accused, out);
+            (Control::Propose { command, suspect }, _) => {
+                self.on_proposal(now, from, command, suspect, out);
             }
             (Control::MigrationOrder { action: want, batch }, Sender::Member(_)) => {
                 if let Some(primary) = self.me {
@@ -598,8 +598,8 @@ impl Controller {
             self.proposals.insert(proposal, now);
             let batch = Batch { slots, as_of };
             let command = match proposal {
-                Proposal::Add { target: who, transfer_id } => {
-                    Command::AddReplica { batch, by: me, target: who, transfer_id }
+                Proposal::Add { target, transfer_id } => {
+                    Command::AddReplica { batch, by: me, target, transfer_id }
                 }
                 Proposal::HandOver { to } => Command::HandOver { batch, by: me, to },
                 Proposal::Remove { victim } => {

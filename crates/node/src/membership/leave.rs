@@ -123,8 +123,8 @@ mod tests {
     fn two_nodes() -> Map {
         let name = |text| NodeName::new(text).expect("a valid name");
         let (cluster, settings) = (ClusterId(1), Settings::DEFAULT);
-        let founding = BootstrapParams { cluster, hash_seed: 1, settings, slots: SLOTS };
-        let mut map = Map::bootstrap(founding, name("a"), Announcement::of(1, 1, "a:1"));
+        let params = BootstrapParams { cluster, hash_seed: 1, settings, slots: SLOTS };
+        let mut map = Map::bootstrap(params, name("a"), Announcement::of(1, 1, "a:1"));
         let announced = Box::new(Announcement::of(2, 2, "b:1"));
         apply(&mut map, Command::Register { name: name("b"), after: Incarnation(0), announced });
         map

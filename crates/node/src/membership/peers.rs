@@ -190,7 +190,7 @@ pub(crate) enum PeerOutput {
     Recalled { connection: u64, recall: Recall },
 }
 
-/// The peer connections of one node. The caller assigns ids below `dialled_from` to inbound
+/// The peer connections of one node. The caller assigns ids below `outbound_id_first` to inbound
 /// connections, and this type assigns ids from there upward to outbound ones.
 #[derive(Debug)]
 pub(crate) struct Peers {
@@ -665,7 +665,7 @@ impl Peers {
         }
         if let Target::Recall(node) = target {
             let reply = (frame == RECALL_ACCEPTED).then_some(PeerOutput::RecallAccepted { node });
-            out.push(reply.ok_or(Malformed::OutOfRange { what: "reply to a recall" })?);
+            out.push(reply.ok_or(Malformed::OutOfRange { field: "reply to a recall" })?);
             return Ok(());
         }
         let control = Control::from_bytes(frame)?;
@@ -696,7 +696,7 @@ impl Peers {
             // Do not parse further, since the rest of the frame may have a different format.
             out.push(PeerOutput::VersionMismatch { connection, version });
             out.push(PeerOutput::Send { connection, frame: version_mismatch_reply() });
-            return Err(Malformed::OutOfRange { what: "version" });
+            return Err(Malformed::OutOfRange { field: "version" });
         }
         let mut reader = Reader::new(frame);
         let hello = Hello::decode(&mut reader)?;
@@ -712,7 +712,7 @@ impl Peers {
             | Lane::Relay => hello.to.is_none() || hello.to == self.me,
         };
         if !is_ours || !is_me {
-            return Err(Malformed::OutOfRange { what: "hello" });
+            return Err(Malformed::OutOfRange { field: "hello" });
         }
         if hello.lane == Lane::Probe {
             out.push(PeerOutput::Send { connection, frame: self.nonce.to_bytes() });
@@ -771,7 +771,7 @@ fn on_frame(
             | Lane::Relay,
             _,
         ) => {
-            return Err(Malformed::OutOfRange { what: "frame" });
+            return Err(Malformed::OutOfRange { field: "frame" });
         }
     }
     Ok(())

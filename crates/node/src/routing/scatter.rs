@@ -246,7 +246,7 @@ pub(crate) struct RunningCommand {
     /// Index of the client's connection.
     pub(crate) connection: usize,
     /// Whether the client has turned replies off.
-    pub(crate) is_silent: bool,
+    pub(crate) is_suppressed: bool,
 }
 
 /// The parts of a forwarded request and the rule for merging their replies.

@@ -127,7 +127,7 @@ pub(crate) struct PendingReply {
     pub(crate) first_ticket: u32,
     pub(crate) dependency: Dependency,
     /// Whether the client has turned replies off.
-    pub(crate) is_silent: bool,
+    pub(crate) is_suppressed: bool,
     /// Whether the request is an HTTP `HEAD`, whose response has no body.
     pub(crate) is_head: bool,
 }
@@ -136,7 +136,7 @@ impl PendingReply {
     /// Creates the entry for a write that waits for one commit.
     pub(crate) fn of_write(first: u32) -> Self {
         let dependency = Dependency::Writes { count: 1, missing: 1 };
-        Self { first_ticket: first, dependency, is_silent: false, is_head: false }
+        Self { first_ticket: first, dependency, is_suppressed: false, is_head: false }
     }
 
     /// Extends a run of write replies, `len` bytes in total, by a reply of `next` bytes. The new
@@ -305,8 +305,12 @@ impl ReplyQueue {
         if !bytes.is_empty() || !inserts.is_empty() {
             let first = self.replies.back().map_or(0, Reply::ticket_next);
             let dependency = Dependency::EarlierReplies;
-            let pending_reply =
-                PendingReply { first_ticket: first, dependency, is_silent: false, is_head: false };
+            let pending_reply = PendingReply {
+                first_ticket: first,
+                dependency,
+                is_suppressed: false,
+                is_head: false,
+            };
             self.push(pending_reply, bytes, inserts, at, now);
         }
     }
@@ -404,8 +408,12 @@ impl ReplyQueue {
             let remaining = u32::from(missing >> part & 1 == 1);
             let first = entry.pending_reply.first_ticket.wrapping_add(part);
             let dependency = Dependency::Commits { remaining, is_write: true, retry: None };
-            let pending_reply =
-                PendingReply { first_ticket: first, dependency, is_silent: false, is_head: false };
+            let pending_reply = PendingReply {
+                first_ticket: first,
+                dependency,
+                is_suppressed: false,
+                is_head: false,
+            };
             let (len, inserts) = (entry.len / count as usize, Vec::new());
             self.replies.push_back(Reply { pending_reply, tickets: 1, len, inserts, ..entry });
         }
@@ -541,7 +549,7 @@ impl ReplyQueue {
         let mut released_len = 0;
         while let Some(reply) = self.replies.pop_front_if(|reply| reply.is_finished()) {
             let (start, inserts) = (out.bytes.len(), out.inserts.len());
-            let PendingReply { dependency, is_silent, is_head, .. } = reply.pending_reply;
+            let PendingReply { dependency, is_suppressed, is_head, .. } = reply.pending_reply;
             self.frames_len -= reply.buffered_len;
             self.count -= dependency.replies();
             let own = released_len..released_len + reply.len;
@@ -565,7 +573,7 @@ impl ReplyQueue {
                     out.inserts.extend(reply.inserts.into_iter().map(placed));
                 }
             }
-            if is_silent {
+            if is_suppressed {
                 out.truncate(start, inserts);
             }
         }

@@ -386,10 +386,10 @@ fn plain<'a>(reader: &mut Reader<'a>) -> Result<PlainPut<'a>, Malformed> {
     let value_len = usize::try_from(u32::from_le_bytes([v0, v1, v2, v3])).unwrap_or(usize::MAX);
     let version = Version(u64::from_le_bytes(version));
     if version > VERSION_MAX {
-        return Err(Malformed::OutOfRange { what: "version" });
+        return Err(Malformed::OutOfRange { field: "version" });
     }
     if value_len > VALUE_LEN_CEILING {
-        return Err(Malformed::OutOfRange { what: "value" });
+        return Err(Malformed::OutOfRange { field: "value" });
     }
     Ok(PlainPut {
         namespace: NamespaceId(u16::from_le_bytes([n0, n1])),
@@ -445,17 +445,17 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
                 ttl: Option::<u64>::decode(reader)?.map(Duration::from_millis),
             },
         },
-        tag => return Err(Malformed::Unknown { what: "change", tag }),
+        tag => return Err(Malformed::Unknown { field: "change", tag }),
     })
 }
 
 fn bytes<'a>(
     reader: &mut Reader<'a>,
-    what: &'static str,
+    field: &'static str,
     len_max: usize,
 ) -> Result<&'a [u8], Malformed> {
     let bytes = reader.bytes()?;
-    if bytes.len() > len_max { Err(Malformed::OutOfRange { what }) } else { Ok(bytes) }
+    if bytes.len() > len_max { Err(Malformed::OutOfRange { field }) } else { Ok(bytes) }
 }
 
 /// Decodes and validates a content type. It becomes a response header, so it must not allow header
@@ -465,21 +465,21 @@ fn content_type<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
     if content_types::is_valid_text(text) {
         Ok(text)
     } else {
-        Err(Malformed::OutOfRange { what: "content type" })
+        Err(Malformed::OutOfRange { field: "content type" })
     }
 }
 
 fn version(reader: &mut Reader<'_>) -> Result<Version, Malformed> {
     let version = Version::decode(reader)?;
     if version > VERSION_MAX {
-        return Err(Malformed::OutOfRange { what: "version" });
+        return Err(Malformed::OutOfRange { field: "version" });
     }
     Ok(version)
 }
 
 fn kind(reader: &mut Reader<'_>) -> Result<u8, Malformed> {
     let kind = u8::decode(reader)?;
-    if kind > KIND_MAX { Err(Malformed::OutOfRange { what: "kind" }) } else { Ok(kind) }
+    if kind > KIND_MAX { Err(Malformed::OutOfRange { field: "kind" }) } else { Ok(kind) }
 }
 
 fn deadlines(reader: &mut Reader<'_>) -> Result<Deadlines, Malformed> {

@@ -109,12 +109,12 @@ impl Decode for Invalidations {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         match u8::decode(reader)? {
             FORMAT => {}
-            tag => return Err(Malformed::Unknown { what: "invalidation format", tag }),
+            tag => return Err(Malformed::Unknown { field: "invalidation format", tag }),
         }
         let is_gap = match u8::decode(reader)? {
             0 => false,
             1 => true,
-            tag => return Err(Malformed::Unknown { what: "gap", tag }),
+            tag => return Err(Malformed::Unknown { field: "gap", tag }),
         };
         let cluster = ClusterId(u128::decode(reader)?);
         let next = Position { process: u64::decode(reader)?, number: u64::decode(reader)? };
@@ -227,7 +227,7 @@ impl ChangeMarks {
     /// are never polled.
     #[inline(never)]
     pub(crate) fn mark_change(&mut self, slot: Slot, change: &Change<'_>) {
-        if without(Rule::ChangesTold) {
+        if without(Rule::InvalidateOnChange) {
             return;
         }
         match change {
@@ -254,7 +254,7 @@ impl ChangeMarks {
     /// Marks `slot` as changed because this member's role in it changed, and changes made elsewhere
     /// are not tracked here.
     pub(crate) fn mark_role_change(&mut self, slot: Slot) {
-        if !without(Rule::ServingTold) {
+        if !without(Rule::InvalidateOnServe) {
             self.mark_slot(slot);
         }
     }

@@ -239,9 +239,9 @@ fn detached_watches_end_with_their_transaction() {
 fn expired_watch_aborts_even_if_the_key_is_watched_again() {
     let mut cluster = Cluster::new("PING");
     cluster.run("WATCH a", &[]);
-    let World { now, shards: cells, .. } = &mut cluster.world;
+    let World { now, shards, .. } = &mut cluster.world;
     now.instant = now.instant.after(DETACHED_TIMEOUT);
-    for shard in &cells.0 {
+    for shard in &shards.0 {
         let _tick = shard.borrow_mut().tick(*now, 1);
     }
     assert_eq!(cluster.watched(), 0);
@@ -261,9 +261,9 @@ fn watch_token_from_another_primary_aborts() {
 
 #[test]
 fn oldest_detached_watch_is_evicted_at_the_limit() {
-    let World { shards: cells, now, .. } = World::resp();
+    let World { shards, now, .. } = World::resp();
     let (count_max, mut shard) =
-        (DETACHED_MAX / cells.count(), cells.write(cells.shard_of(Slot::of_key(b"a"))));
+        (DETACHED_MAX / shards.count(), shards.write(shards.shard_of(Slot::of_key(b"a"))));
     let watch = |number| {
         let bytes = format!("{{a}}{number}").into_bytes();
         let at = hash_seed().key(&bytes);

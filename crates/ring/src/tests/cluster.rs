@@ -75,11 +75,11 @@ impl Cluster {
     /// Checks each clause of the placement contract.
     pub(super) fn check(&self, placement: &Placement) {
         let eligible = self.members.iter().filter(|member| member.is_eligible).count();
-        let copies = usize::from(self.replicas).min(eligible);
+        let replica_count = usize::from(self.replicas).min(eligible);
         let per_zone = self.per_zone();
         assert_eq!(placement.owners.len(), self.owners.len());
         for owners in &placement.owners {
-            assert_eq!(owners.len(), copies, "every slot must be fully replicated");
+            assert_eq!(owners.len(), replica_count, "every slot must be fully replicated");
             let mut zones = BTreeMap::new();
             for (idx, owner) in owners.iter().enumerate() {
                 let member = &self.members[owner.index()];
@@ -113,11 +113,11 @@ impl Cluster {
         let pairs = || self.owners.iter().zip(&placement.owners);
         let arrived =
             pairs().map(|(old, new)| new.iter().filter(|node| !old.contains(node)).count());
-        assert_eq!(placement.copies.made, arrived.sum::<usize>() as u64);
+        assert_eq!(placement.replicas.made, arrived.sum::<usize>() as u64);
         let changed =
             pairs().filter(|(old, new)| !old.is_empty() && old.primary() != new.primary());
         assert_eq!(placement.primaries.made, changed.count() as u64);
-        assert!(placement.copies.made >= placement.copies.min, "{:?}", placement.copies);
+        assert!(placement.replicas.made >= placement.replicas.min, "{:?}", placement.replicas);
         assert!(placement.primaries.made >= placement.primaries.min, "{:?}", placement.primaries);
     }
 
@@ -147,10 +147,11 @@ impl Cluster {
         for member in self.members.iter().filter(|member| member.is_eligible) {
             *zones.entry(&member.zone).or_default() += 1;
         }
-        let copies = usize::from(self.replicas).min(zones.values().sum());
-        let fits =
-            |most: &usize| zones.values().map(|&nodes| nodes.min(*most)).sum::<usize>() >= copies;
-        (1..).find(fits).unwrap_or(copies)
+        let replica_count = usize::from(self.replicas).min(zones.values().sum());
+        let fits = |most: &usize| {
+            zones.values().map(|&nodes| nodes.min(*most)).sum::<usize>() >= replica_count
+        };
+        (1..).find(fits).unwrap_or(replica_count)
     }
 
     /// Computes the replica shares independently of the crate, by bisecting on the water level.
@@ -158,7 +159,7 @@ impl Cluster {
         let slots = self.owners.len() as f64;
         let zone_max = slots * self.per_zone() as f64;
         let eligible = self.members.iter().filter(|member| member.is_eligible);
-        let copies = f64::from(self.replicas).min(eligible.count() as f64) * slots;
+        let replica_count = f64::from(self.replicas).min(eligible.count() as f64) * slots;
         let share = |member: &Member, level: f64| {
             let part = (f64::from(member.hundredths) * level).min(slots);
             if member.is_eligible { part } else { 0.0 }
@@ -171,7 +172,7 @@ impl Cluster {
             self.members.iter().map(|member| member.zone.as_str()).collect();
         let all =
             |level: f64| names.iter().map(|name| zone(name, level).min(zone_max)).sum::<f64>();
-        let level = level(slots, |level| all(level) >= copies - 1e-9);
+        let level = level(slots, |level| all(level) >= replica_count - 1e-9);
         let of = |member: &Member| {
             let inside = zone(&member.zone, level);
             if inside <= zone_max + 1e-9 {

@@ -97,7 +97,7 @@ impl Network {
 pub(super) fn replica_moves_min(before: &Cluster) -> u64 {
     let nodes = before.members.len();
     let eligible = before.members.iter().filter(|member| member.is_eligible).count();
-    let copies = signed(usize::from(before.replicas).min(eligible));
+    let replica_count = signed(usize::from(before.replicas).min(eligible));
     let mut zones: Vec<&str> = before.members.iter().map(|member| member.zone.as_str()).collect();
     zones.sort_unstable();
     zones.dedup();
@@ -106,7 +106,7 @@ pub(super) fn replica_moves_min(before: &Cluster) -> u64 {
     let zone_at = |class, zone| 2 + nodes + classes.len() + class * zones.len() + zone;
     let mut network = Network::new(zone_at(classes.len(), 0));
     for (class, (owners, &slots)) in classes.iter().enumerate() {
-        network.edge(0, class_at(class), copies * slots, 0);
+        network.edge(0, class_at(class), replica_count * slots, 0);
         for zone in 0..zones.len() {
             let capacity = signed(before.per_zone()) * slots;
             network.edge(class_at(class), zone_at(class, zone), capacity, 0);
@@ -121,7 +121,8 @@ pub(super) fn replica_moves_min(before: &Cluster) -> u64 {
     for (node, share) in before.shares().into_iter().enumerate() {
         required += network.rounded(node_at(node), share);
     }
-    let cost = network.cost(copies * signed(before.owners.len())) + required * REQUIRED_REWARD;
+    let cost =
+        network.cost(replica_count * signed(before.owners.len())) + required * REQUIRED_REWARD;
     u64::try_from(cost).expect("every node gets its share")
 }
 
@@ -181,14 +182,18 @@ fn check(members: &[Member], slots: usize, replicas: u8) {
 }
 
 fn check_one(before: &Cluster, placed: &Placement) {
-    let copies = replica_moves_min(before);
-    assert!(placed.copies.min <= copies, "{:?}, optimum {copies}: {before}", placed.copies);
-    // Allow one extra move, because shares are rounded before the search for augmenting paths.
-    let made = placed.copies.made;
+    let replica_count = replica_moves_min(before);
     assert!(
-        copies <= made && made <= copies + 1,
-        "{:?}, optimum {copies}: {before}",
-        placed.copies
+        placed.replicas.min <= replica_count,
+        "{:?}, optimum {replica_count}: {before}",
+        placed.replicas
+    );
+    // Allow one extra move, because shares are rounded before the search for augmenting paths.
+    let made = placed.replicas.made;
+    assert!(
+        replica_count <= made && made <= replica_count + 1,
+        "{:?}, optimum {replica_count}: {before}",
+        placed.replicas
     );
     let primaries = primaries_min(before, placed);
     assert_eq!(placed.primaries.made, primaries, "{before}");

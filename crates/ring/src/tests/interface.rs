@@ -26,7 +26,7 @@ fn invalid_requests_are_rejected() {
     let present = alloc::vec![Owners::NONE; 16_384];
     let try_place = |nodes: &[Node<'_>], replicas: u8| {
         let request = Request { nodes, present: &present, replicas, overrides: &[] };
-        place(&request).map(|placed| placed.copies.made)
+        place(&request).map(|placed| placed.replicas.made)
     };
     let long = "n".repeat(256);
     assert_eq!(try_place(&[], 2), Err(RingError::Empty));
@@ -109,7 +109,7 @@ fn removing_a_node_moves_only_its_own_slots() {
     };
     let before: Vec<Vec<String>> = Slot::all().map(|slot| names(&ring, slot)).collect();
     let plan = ring.remove_node("b").expect("the node exists");
-    assert_eq!(plan.copies_moved, 8192);
+    assert_eq!(plan.replicas_moved, 8192);
     for (slot, before) in Slot::all().zip(before) {
         let after = names(&ring, slot);
         assert_eq!(after.len(), 2);

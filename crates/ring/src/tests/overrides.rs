@@ -54,7 +54,7 @@ fn pinned_primary_leaves_the_backups_to_placement() {
     let backup = cluster.owners[77][1];
     let placed = cluster.place(&[pin(slot(number), &[backup.0])]);
     assert_eq!(placed.owners[77].primary(), Some(backup));
-    assert_eq!(placed.copies.made, 0, "the backup already has a replica");
+    assert_eq!(placed.replicas.made, 0, "the backup already has a replica");
     assert_eq!(placed.primaries.made, 1);
     assert_eq!(changed(&placed.owners, &cluster.owners), [77]);
 }

@@ -71,7 +71,7 @@ fn plan_counts_match_placement_counts() {
     cluster.members[1].is_eligible = false;
     let placed = cluster.place(&[]);
     let plan = Plan::between(&cluster.owners, &placed.owners);
-    assert_eq!(plan.copies_moved, placed.copies.made);
+    assert_eq!(plan.replicas_moved, placed.replicas.made);
     assert_eq!(plan.primaries_changed, placed.primaries.made);
 }
 

@@ -68,11 +68,11 @@ fn large_ring_change_moves_within_5_percent_of_the_minimum() {
         let removed = cluster.remove(0);
         let added = cluster.add(random_member(&mut prng, shape, nodes));
         for placed in [removed, added] {
-            let (made, min) = (placed.copies.made, placed.copies.min);
+            let (made, min) = (placed.replicas.made, placed.replicas.min);
             assert!(
                 made * 100 <= min * 105,
                 "{:?} with {nodes} nodes in {zones} zones",
-                placed.copies
+                placed.replicas
             );
             // The lower bound ignores that only an owner can become primary.
             let (made, min) = (placed.primaries.made, placed.primaries.min);
@@ -92,11 +92,11 @@ fn movement_stays_near_minimal_over_a_thousand_changes() {
         } else {
             cluster.remove(usize::try_from(prng.below(nodes)).expect("index fits in usize"))
         };
-        for count in [placed.copies, placed.primaries] {
+        for count in [placed.replicas, placed.primaries] {
             assert!(
                 count.made * 100 <= count.min * 105 + 100,
                 "change {idx}: {placed:?}",
-                placed = (placed.copies, placed.primaries)
+                placed = (placed.replicas, placed.primaries)
             );
         }
     }

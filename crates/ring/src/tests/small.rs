@@ -67,13 +67,13 @@ fn change_among_equal_nodes_moves_only_that_nodes_share() {
             for (idx, newcomer) in case(0, zones).into_iter().enumerate() {
                 let added = cluster.add(newcomer);
                 let nodes = idx as u64 + 1;
-                let copies = u64::from(replicas).min(nodes) * 16_384 / nodes;
-                assert!(added.copies.made - copies <= 1, "{:?} in {cluster}", added.copies);
+                let share = u64::from(replicas).min(nodes) * 16_384 / nodes;
+                assert!(added.replicas.made - share <= 1, "{:?} in {cluster}", added.replicas);
                 assert!(added.primaries.made <= 16_384 / nodes + 1, "{:?}", added.primaries);
                 if nodes > u64::from(replicas) {
                     let held = cluster.loads(&cluster.owners).map(|loads| loads[0]);
                     let removed = cluster.clone().remove(0);
-                    assert_eq!([removed.copies.made, removed.primaries.made], held, "{cluster}");
+                    assert_eq!([removed.replicas.made, removed.primaries.made], held, "{cluster}");
                 }
             }
         }
@@ -89,7 +89,7 @@ fn changing_the_replica_count_causes_no_other_moves() {
         let more = u64::from(replicas.max(cluster.replicas) - cluster.replicas);
         cluster.replicas = replicas;
         let placed = cluster.settle();
-        assert_eq!(placed.copies.made, more * 16_384, "changing to {replicas} replicas");
+        assert_eq!(placed.replicas.made, more * 16_384, "changing to {replicas} replicas");
     }
 }
 
@@ -109,8 +109,8 @@ fn zones_take_priority_over_balance() {
     cluster.members =
         alloc::vec![member("x", 300, "a"), member("y", 600, "a"), member("z", 100, "b")];
     cluster.settle();
-    let [copies, primaries] = cluster.loads(&cluster.owners);
-    assert!((333..=334).contains(&copies[0]) && (666..=667).contains(&copies[1]), "{copies:?}");
-    assert_eq!(copies[2], 1000);
+    let [share, primaries] = cluster.loads(&cluster.owners);
+    assert!((333..=334).contains(&share[0]) && (666..=667).contains(&share[1]), "{share:?}");
+    assert_eq!(share[2], 1000);
     assert_eq!(primaries, [300, 600, 100]);
 }

@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::random::random_u64;
 use crate::settings::ListenAddress;
 
-/// Default request timeout. It exceeds both a failover and a node's `ack_timeout`.
+/// Default request timeout. It exceeds both a failover and a node's `ACK_TIMEOUT`.
 const TIMEOUT: Duration = Duration::from_secs(6);
 /// Default delay before a read is also sent to a second node.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);

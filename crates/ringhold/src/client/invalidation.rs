@@ -90,15 +90,15 @@ async fn poll_node(client: Weak<Inner>, endpoint: Arc<Endpoint>) {
         }
         let sent_at = boot_time();
         let pause = match timeout(POLL_TIMEOUT, fetch_invalidations(&endpoint, since)).await {
-            Ok(Ok(news)) => {
+            Ok(Ok(invalidations)) => {
                 let Some(inner) = client.upgrade() else { return };
                 // Another cluster may now use this address. It has the same slots but different
                 // data.
-                let is_ours = inner.routes().cluster == format!("{:032x}", news.cluster.0);
+                let is_ours = inner.routes().cluster == format!("{:032x}", invalidations.cluster.0);
                 if let Some(near) = inner.near.as_ref().filter(|_| is_ours) {
-                    near.apply_invalidations(sent_at, &news, since.is_none());
+                    near.apply_invalidations(sent_at, &invalidations, since.is_none());
                 }
-                since = is_ours.then_some(news.next);
+                since = is_ours.then_some(invalidations.next);
                 if is_ours { period } else { INVALID_RETRY_DELAY }
             }
             Ok(Err(PollError::Invalid)) => INVALID_RETRY_DELAY,

@@ -176,7 +176,7 @@ impl Client {
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<Option<Bytes>>, ClientError> {
         let keys: Vec<_> = keys.into_iter().collect();
-        let request_for = |ask| move |key| Request::on(&self.path, AsRef::as_ref(key), ask);
+        let request_for = |op| move |key| Request::on(&self.path, AsRef::as_ref(key), op);
         let responses =
             self.exchange_many(keys.iter().map(request_for(self.inner.read_op()))).await;
         let mut responses = responses.into_iter().collect::<Result<Vec<_>, _>>()?;

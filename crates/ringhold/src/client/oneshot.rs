@@ -112,7 +112,7 @@ mod tests {
         assert!(matches!(poll(), Poll::Ready(Event::Late)) && poll().is_pending());
         assert!(!sender.is_closed());
         sender.complete(Ok(Response::of(204)));
-        assert!(matches!(poll(), Poll::Ready(Event::Done(Ok(answer))) if answer.status == 204));
+        assert!(matches!(poll(), Poll::Ready(Event::Done(Ok(response))) if response.status == 204));
     }
 
     #[test]

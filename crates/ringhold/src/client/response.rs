@@ -11,7 +11,7 @@ use super::Problem;
 pub(super) enum Absence {
     No,
     Marked,
-    /// The response does not say. [`Ask::Entry`](super::request::Ask::Entry) resolves it.
+    /// The response does not say. [`Op::Entry`](super::request::Op::Entry) resolves it.
     Unclear,
 }
 

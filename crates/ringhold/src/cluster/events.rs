@@ -186,9 +186,9 @@ fn moves_of(old: &SlotConfig, new: &SlotConfig, mut add: impl FnMut(Move)) {
     if old.primary != new.primary {
         add((if new.is_clean { "hand-over" } else { "failover" }, from, to));
     }
-    for filling in &new.transfer_targets {
-        if old.transfer_id_of(filling.member).is_none() {
-            add(("filling", to, Some(filling.member.node)));
+    for target in &new.transfer_targets {
+        if old.transfer_id_of(target.member).is_none() {
+            add(("filling", to, Some(target.member.node)));
         }
     }
     for member in new.isr.iter().filter(|member| !old.isr.contains(member)) {
@@ -244,20 +244,24 @@ mod tests {
         let name = NodeName::new("b").expect("the name is valid");
         let register = Command::Register { name, after: Incarnation(0), announced };
         apply(&mut events, &mut map, register);
-        let who = map.members().last().expect("the node is registered");
+        let member = map.members().last().expect("the node is registered");
         let all = |as_of| Slots { slots: SlotSet::all(), as_of: MapIdx(as_of) };
-        let fill = Command::SetTransferTargets { batch: all(2), members: vec![who], term: 1 };
+        let fill = Command::SetTransferTargets { batch: all(2), members: vec![member], term: 1 };
         apply(&mut events, &mut map, fill);
         let add = Command::AddReplica {
             batch: all(3),
             by: FIRST_MEMBER,
-            target: who,
+            target: member,
             transfer_id: MapIdx(3),
         };
         apply(&mut events, &mut map, add);
         let one = Slots { slots: [Slot::MIN].into_iter().collect(), as_of: MapIdx(4) };
-        apply(&mut events, &mut map, Command::HandOver { batch: one, by: FIRST_MEMBER, to: who });
-        apply(&mut events, &mut map, Command::DeclareDead { member: who, term: None });
+        apply(
+            &mut events,
+            &mut map,
+            Command::HandOver { batch: one, by: FIRST_MEMBER, to: member },
+        );
+        apply(&mut events, &mut map, Command::DeclareDead { member, term: None });
         apply(&mut events, &mut map, Command::TakeOver { batch: all(6), by: FIRST_MEMBER });
         let chunk = events.after(1);
         let expected = [

@@ -100,8 +100,8 @@ impl RequestTable {
     }
 
     fn insert(&mut self, session: Session) -> usize {
-        let (waker, is_notified, answered) = (None, false, RequestOutput::default());
-        let entry = Some(PendingRequest { session, waker, is_notified, response: answered });
+        let (waker, is_notified, response) = (None, false, RequestOutput::default());
+        let entry = Some(PendingRequest { session, waker, is_notified, response });
         match self.free.pop() {
             Some(idx) => {
                 self.entries[idx] = entry;
@@ -140,11 +140,11 @@ impl LocalWorker {
         self.batch.execute(&mut self.requests, &shared.shards, &shared.node, now);
         self.batch.report_load(&shared.node, now);
         if let Some(entry) = self.requests.entry(idx) {
-            let (output, answered) = (self.batch.output(), &mut entry.response);
-            let start = answered.bytes.len();
+            let (output, response) = (self.batch.output(), &mut entry.response);
+            let start = response.bytes.len();
             let inserts = output.inserts.iter().cloned();
-            answered.large.extend(inserts.map(|insert| (start + insert.at, insert)));
-            answered.bytes.extend_from_slice(&output.bytes);
+            response.large.extend(inserts.map(|insert| (start + insert.at, insert)));
+            response.bytes.extend_from_slice(&output.bytes);
         }
         // Reset the batch now, so that it does not keep this response's values alive until the next
         // request.
@@ -351,16 +351,16 @@ impl State {
     /// cannot be parsed.
     pub(super) async fn serve_received(&self, parts: &Parts, body: Body) -> Option<Reply> {
         let head = plain_head(parts, body.len());
-        let answered =
+        let response =
             self.local.serve(Session::http_with_body(body), [&head, &[]]).response().await;
-        parse_response(answered, head.starts_with(b"HEAD "))
+        parse_response(response, head.starts_with(b"HEAD "))
     }
 
     /// Executes a request that is already encoded as plain HTTP/1.1. Returns `None` if the response
     /// cannot be parsed.
     pub(super) async fn serve_plain(&self, head: &[u8], body: &[u8]) -> Option<Reply> {
-        let answered = self.local.serve(Session::http(), [head, body]).response().await;
-        parse_response(answered, head.starts_with(b"HEAD "))
+        let response = self.local.serve(Session::http(), [head, body]).response().await;
+        parse_response(response, head.starts_with(b"HEAD "))
     }
 
     /// Executes a command in a namespace, on all members involved, and returns its RESP2 reply.
@@ -395,14 +395,14 @@ fn parse_response(RequestOutput { bytes, large }: RequestOutput, is_head: bool) 
         return None;
     }
     let head_len = read.bytes.len();
-    let answered = Bytes::from(bytes);
+    let buffer = Bytes::from(bytes);
     let mut at = head_len;
     for (place, insert) in large {
-        response.body_mut().push(answered.slice(at..place));
+        response.body_mut().push(buffer.slice(at..place));
         response.body_mut().push_large(insert.value, insert.start, insert.len);
         at = place;
     }
-    response.body_mut().push(answered.slice(at..));
+    response.body_mut().push(buffer.slice(at..));
     Some(response)
 }
 

@@ -452,18 +452,18 @@ impl Worker {
     fn send_replies(&mut self, now: Now) {
         for number in 0..self.batch.output_count() {
             let sent = self.uring.sent(&self.batch, number, &mut self.connections);
-            let answer = self.batch.output_of(number);
-            let idx = answer.connection;
+            let replies = self.batch.output_of(number);
+            let idx = replies.connection;
             if idx >= PEER_SESSION_FIRST {
                 self.reply_to_peer(number);
                 continue;
             }
             let Some(connection) = self.connections.get(idx) else { continue };
-            if answer.from < answer.to || !answer.inserts.is_empty() {
-                let (output, bytes) = (self.batch.output(), answer.from..answer.to);
+            if replies.from < replies.to || !replies.inserts.is_empty() {
+                let (output, bytes) = (self.batch.output(), replies.from..replies.to);
                 let flushed = match sent {
                     Some(sent) => connection.queue_remainder(&output.bytes[bytes], sent),
-                    None => connection.send(output, bytes, answer.inserts, now.instant),
+                    None => connection.send(output, bytes, replies.inserts, now.instant),
                 };
                 if flushed == Flushed::Broken {
                     self.close(idx);

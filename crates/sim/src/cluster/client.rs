@@ -298,7 +298,7 @@ impl Client {
         let when = || (past, self.prng.next_u64());
         let outcome = match call.decide(failure, node, table, when, budget) {
             RetryDecision::Retry { after } => {
-                out.cover("cluster.asked-again");
+                out.cover("cluster.retried");
                 let slot = slot_of(key_of(&current.operation));
                 let next = call.target(table, slot, |_| true).expect("the routing table has nodes");
                 self.next_host = Some(HostId(u32::from(next.0)));
@@ -568,7 +568,7 @@ impl Client {
                 Outcome::NotApplied
             }
             ParsedReply::OutOfMemory => {
-                out.cover("cluster.no-room");
+                out.cover("cluster.out-of-memory");
                 Outcome::NotApplied
             }
         };

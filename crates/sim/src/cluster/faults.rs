@@ -38,7 +38,7 @@ const REPORT_WINDOW_MS: [u64; 2] = [650, 950];
 const LOST_PER_MILLE_MAX: u64 = 50;
 /// One-way delay of a slow link. The round trip exceeds the suspicion timeout of 600 ms.
 const SLOW_LINK_DELAY: Duration = Duration::from_millis(330);
-/// Time that the nodes of [`Fault::ManySilent`] stay paused after the first phase.
+/// Time that the nodes of [`Fault::MassFailure`] stay paused after the first phase.
 const MASS_PAUSE: Duration = Duration::from_millis(16_000);
 /// Duration of temporary memory pressure.
 const SQUEEZE: Duration = Duration::from_millis(2500);
@@ -53,7 +53,7 @@ pub(crate) enum Fault {
     /// A node loses contact with every node except the metadata leader, then crashes.
     CutOff,
     /// The metadata leader loses contact with some nodes, then crashes.
-    SickLeader,
+    FaultyLeader,
     /// The metadata leader is paused.
     PausedLeader,
     /// A second process starts with the name of a running node.
@@ -69,7 +69,7 @@ pub(crate) enum Fault {
     Apart,
     /// Like [`Fault::Apart`], but one node crashes after it reports the other and before the leader
     /// decides.
-    Accuser,
+    Reporter,
     /// All nodes have less memory than the clients write, so primaries evict and backups fill up.
     Squeeze,
     /// Like [`Fault::Squeeze`], while one node's outgoing links are cut. Its successors still hold
@@ -82,7 +82,7 @@ pub(crate) enum Fault {
     Distant,
     /// As many nodes as quorum allows are paused for longer than the dead-node timeout. They are
     /// too many to be declared dead.
-    ManySilent,
+    MassFailure,
     /// A majority of the voters is permanently lost; see [`takeover`].
     MajorityGone,
 }
@@ -92,14 +92,14 @@ impl Fault {
     const ALL: [Self; 10] = [
         Self::Deaf,
         Self::CutOff,
-        Self::SickLeader,
+        Self::FaultyLeader,
         Self::PausedLeader,
         Self::Namesake,
         Self::Loss,
         Self::LongGone,
         Self::TwoAtOnce,
         Self::Apart,
-        Self::Accuser,
+        Self::Reporter,
     ];
 
     /// Returns the name of the fault's coverage event.
@@ -107,19 +107,19 @@ impl Fault {
         match self {
             Self::Deaf => "own.deaf-then-dead",
             Self::CutOff => "own.cut-off-then-dead",
-            Self::SickLeader => "own.sick-leader-then-dead",
+            Self::FaultyLeader => "own.faulty-leader-then-dead",
             Self::PausedLeader => "own.paused-leader",
             Self::Namesake => "own.namesake",
             Self::Loss => "own.loss",
             Self::LongGone => "own.long-gone",
             Self::TwoAtOnce => "own.two-at-once",
             Self::Apart => "own.apart",
-            Self::Accuser => "own.accuser-then-dead",
+            Self::Reporter => "own.reporter-then-dead",
             Self::Squeeze => "own.squeeze",
             Self::MuteSqueeze => "own.mute-squeeze",
             Self::Garble => "own.garble",
             Self::Distant => "own.distant",
-            Self::ManySilent => "own.many-silent",
+            Self::MassFailure => "own.mass-failure",
             Self::MajorityGone => "own.majority-gone",
         }
     }
@@ -230,7 +230,7 @@ impl Faults {
         world.note(|| format!("{}, then {phases:?}", fault.event()));
         self.count += 1;
         self.active.insert(self.count, phases);
-        let crashes_after_report = matches!(fault, Fault::Accuser);
+        let crashes_after_report = matches!(fault, Fault::Reporter);
         self.first_length = crashes_after_report.then(|| {
             Duration::from_millis(
                 REPORT_WINDOW_MS[0] + prng.below(REPORT_WINDOW_MS[1] - REPORT_WINDOW_MS[0]),
@@ -286,7 +286,7 @@ fn inject(
             let cuts: Vec<_> = lost.flat_map(|other| both(other, victim)).collect();
             partition_then_crash(world, victim, &cuts, prng)
         }
-        Fault::SickLeader => {
+        Fault::FaultyLeader => {
             let leader = leader.filter(|&leader| is_tolerated(leader))?;
             let mut lost: Vec<HostId> = without(leader).collect();
             while lost.len() > 2 && prng.chance(1, 2) {
@@ -311,7 +311,7 @@ fn inject(
         Fault::MajorityGone => takeover::plan(world, context, prng),
         Fault::Garble => Some(corrupt_messages(&context.design.conditions)),
         Fault::Distant => slow_link(world, without((*leader)?).collect(), prng),
-        Fault::ManySilent => pause_many(world, context),
+        Fault::MassFailure => pause_many(world, context),
         Fault::MuteSqueeze => Some(mute_squeeze(world, context, victim)),
         Fault::Loss => {
             world.lose_segments(1 + prng.below(LOST_PER_MILLE_MAX));
@@ -322,16 +322,16 @@ fn inject(
             let other = without(victim).next().filter(|_| is_another_gone);
             Some(vanish_for_long(world, std::iter::once(victim).chain(other).collect(), prng))
         }
-        Fault::TwoAtOnce | Fault::Accuser if context.is_one_at_a_time => None,
+        Fault::TwoAtOnce | Fault::Reporter if context.is_one_at_a_time => None,
         Fault::TwoAtOnce => {
             let other = without(victim).next_back()?;
             [victim, other].into_iter().for_each(|host| world.kill(host));
             at_end(vec![Action::Start(victim), Action::Start(other)])
         }
-        // `Accuser` counts as two faults: one node is partitioned while another crashes.
-        Fault::Apart | Fault::Accuser => {
+        // `Reporter` counts as two faults: one node is partitioned while another crashes.
+        Fault::Apart | Fault::Reporter => {
             let cuts = mutual_partition(victim, (*leader)?, without(victim).collect(), prng)?;
-            if let Fault::Accuser = fault {
+            if let Fault::Reporter = fault {
                 return partition_then_crash(world, victim, &cuts, prng);
             }
             cuts.iter().for_each(|&(from, to)| world.cut(from, to));

@@ -70,7 +70,7 @@ fn slot_event(old: &SlotConfig, new: &SlotConfig) -> Option<&'static str> {
         std::cmp::Ordering::Greater => Some("map.add-replica"),
         std::cmp::Ordering::Less => Some("map.remove-replica"),
         std::cmp::Ordering::Equal => {
-            (new.transfer_targets != old.transfer_targets).then_some("map.set-filling")
+            (new.transfer_targets != old.transfer_targets).then_some("map.set-transfer-targets")
         }
     }
 }

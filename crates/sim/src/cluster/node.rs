@@ -387,7 +387,7 @@ impl Node {
                 return;
             }
             self.start_delay = None;
-            out.cover("cluster.came-late");
+            out.cover("cluster.started-late");
             return self.start(now, out);
         }
         self.ticks += 1;

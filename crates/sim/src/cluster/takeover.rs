@@ -27,7 +27,7 @@ use crate::world::World;
 /// Maximum time from the partition, or from the restart of one voter, until the majority fails, in
 /// ms.
 const PRELUDE_MS_MAX: u64 = 3000;
-/// Delay that an [`Ambush`] adds to the leader's messages to the survivors.
+/// Delay that a [`TimedCut`] adds to the leader's messages to the survivors.
 const MAP_DELAY: Duration = Duration::from_millis(40);
 /// Range of time until the operator acts, in ms. The takeover may come before or after the metadata
 /// leases expire.

@@ -342,8 +342,8 @@ impl Worker {
 
     /// Third pass of a batch: sends a reply, then keeps, requeues or closes its connection.
     fn send_reply(&mut self, number: usize, shards: &Shards, out: &mut Outputs) {
-        let answer = self.batch.output_of(number);
-        let idx = answer.connection;
+        let output = self.batch.output_of(number);
+        let idx = output.connection;
         if idx >= PEER_SESSION_FIRST {
             match self.peer_sessions.take_reply(&self.batch, number, shards, &self.node) {
                 Some((to, frame)) => shards.send_reply(to, frame),
@@ -352,9 +352,9 @@ impl Worker {
             return;
         }
         let Some(connection) = self.connections.get(idx) else { return };
-        if answer.from < answer.to || !answer.inserts.is_empty() {
+        if output.from < output.to || !output.inserts.is_empty() {
             let mut bytes = out.buffer();
-            copy_output(self.batch.output(), answer, &mut bytes);
+            copy_output(self.batch.output(), output, &mut bytes);
             out.send(connection.conn, bytes);
         }
         let (conn, session) = (connection.conn, &connection.session);

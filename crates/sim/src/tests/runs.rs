@@ -46,7 +46,7 @@ fn cut_link_does_not_stall_clients() {
         let overrides = Overrides { duration_ms: Some(12_000), mode, ..Overrides::default() };
         let report = run(&crate::cluster::ENTRIES[3], seed, &overrides, false);
         assert!(report.anomaly.is_none(), "seed {seed}: {:?}", report.anomaly);
-        relays += report.coverage.of("detour.taken");
+        relays += report.coverage.of("relay.started");
     }
     assert!(relays > 0, "some cut must last long enough to use a relay");
 }
@@ -66,7 +66,7 @@ fn slow_nodes_do_not_trigger_a_relay() {
     let mut faults = 0;
     // Skip seeds with a planned slow link, which occurs regardless of the mix.
     for (seed, report) in reports.filter(|(_, it)| it.coverage.of("own.distant") == 0).take(10) {
-        assert_eq!(report.coverage.of("detour.taken"), 0, "seed {seed}");
+        assert_eq!(report.coverage.of("relay.started"), 0, "seed {seed}");
         faults += slow.iter().map(|kind| report.coverage.of(kind.event())).sum::<u64>();
     }
     assert!(faults > 100, "only {faults} faults slowed a node");

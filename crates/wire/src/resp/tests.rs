@@ -76,7 +76,7 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize], limits: Limits) -> Outcome {
 fn check(bytes: &str, commands: &[&[&str]], error: Option<DecodeError>) {
     let commands: Vec<Vec<Vec<u8>>> = commands
         .iter()
-        .map(|words| words.iter().map(|word| word.as_bytes().to_vec()).collect())
+        .map(|args| args.iter().map(|word| word.as_bytes().to_vec()).collect())
         .collect();
     let expected = (commands, error);
     let bytes = bytes.as_bytes();

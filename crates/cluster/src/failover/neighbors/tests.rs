@@ -51,13 +51,13 @@ fn random_command(map: &Map, prng: &mut Prng) -> Option<Command> {
         members.get(at).copied()
     };
     let (live, in_sync) = (one_of(map.members().collect())?, one_of(config.isr.to_vec())?);
-    let filling = one_of(config.transfer_targets.iter().map(|filling| filling.member).collect());
+    let syncing = one_of(config.transfer_targets.iter().map(|syncing| syncing.member).collect());
     let by = config.primary?;
     Some(match prng.below(8) {
         0 | 1 => Command::SetTransferTargets { batch, members: vec![live], term: TERM },
         2 | 3 => {
-            let who = filling?;
-            Command::AddReplica { batch, by, target: who, transfer_id: config.transfer_id_of(who)? }
+            let target = syncing?;
+            Command::AddReplica { batch, by, target, transfer_id: config.transfer_id_of(target)? }
         }
         4 => Command::RemoveReplica { batch, by, victim: in_sync, is_planned: true },
         5 => Command::TakeOver { batch, by: in_sync },
@@ -78,8 +78,8 @@ fn naive(map: &Map, member: Member) -> BTreeSet<Member> {
     }
     for slot in Slot::all() {
         let config = map.slot(slot);
-        let filling = config.transfer_targets.iter().map(|filling| filling.member);
-        let holders: Vec<Member> = config.isr.iter().copied().chain(filling).collect();
+        let syncing = config.transfer_targets.iter().map(|syncing| syncing.member);
+        let holders: Vec<Member> = config.isr.iter().copied().chain(syncing).collect();
         if holders.contains(&member) && map.is_alive(member) {
             peers.extend(holders.into_iter().filter(|other| map.is_alive(*other)));
         }

@@ -28,12 +28,12 @@ fn three_node_map() -> Map {
         let announced = Box::new(announced(node));
         apply(&mut map, Command::Register { name: name(node), after: Incarnation(0), announced });
     }
-    for who in [member(2), member(3)] {
+    for target in [member(2), member(3)] {
         let batch = Batch { slots: SlotSet::all(), as_of: map.idx };
-        let members = vec![who];
+        let members = vec![target];
         apply(&mut map, Command::SetTransferTargets { batch: batch.clone(), members, term: TERM });
         let (transfer_id, batch) = (map.idx, Batch { as_of: map.idx, ..batch });
-        apply(&mut map, Command::AddReplica { batch, by: FIRST_MEMBER, target: who, transfer_id });
+        apply(&mut map, Command::AddReplica { batch, by: FIRST_MEMBER, target, transfer_id });
     }
     map
 }

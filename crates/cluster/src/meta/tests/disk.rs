@@ -153,7 +153,7 @@ fn foreign_files_are_rejected_with_the_cause() {
     let nobody = Header { raft_id: RaftId(0), ..header(RaftId(1)) };
     assert_eq!(
         fault(&file(&nobody, &first())),
-        DiskFault::Inconsistent { what: "invalid voter id 0" }
+        DiskFault::Inconsistent { reason: "invalid voter id 0" }
     );
 }
 
@@ -173,26 +173,26 @@ fn inconsistent_records_are_rejected() {
             "the term or commit index decreased, or the vote changed",
         ),
     ];
-    for (record, what) in cases {
-        assert_eq!(fault(&file_with(&[record]).0), DiskFault::Inconsistent { what });
+    for (record, reason) in cases {
+        assert_eq!(fault(&file_with(&[record]).0), DiskFault::Inconsistent { reason });
     }
     let bad = |change: fn(&mut Saved)| {
         let mut saved = first();
         change(&mut saved);
         fault(&file_of(&saved))
     };
-    let what = "log entries without an initial map";
-    assert_eq!(bad(|saved| saved.map = None), DiskFault::Inconsistent { what });
-    let what = "invalid initial map";
+    let reason = "log entries without an initial map";
+    assert_eq!(bad(|saved| saved.map = None), DiskFault::Inconsistent { reason });
+    let reason = "invalid initial map";
     let no_map = |saved: &mut Saved| saved.map = Some(SavedMap { idx: 2, ..saved_map() });
-    assert_eq!(bad(no_map), DiskFault::Inconsistent { what });
-    let what = "invalid membership or term in the initial map";
+    assert_eq!(bad(no_map), DiskFault::Inconsistent { reason });
+    let reason = "invalid membership or term in the initial map";
     let no_members = |saved: &mut Saved| {
         saved.map = Some(SavedMap { membership: Membership::default(), ..saved_map() });
     };
-    assert_eq!(bad(no_members), DiskFault::Inconsistent { what });
-    let what = "the initial map is beyond the commit index";
-    assert_eq!(bad(|saved| saved.hard.commit = 0), DiskFault::Inconsistent { what });
+    assert_eq!(bad(no_members), DiskFault::Inconsistent { reason });
+    let reason = "the initial map is beyond the commit index";
+    assert_eq!(bad(|saved| saved.hard.commit = 0), DiskFault::Inconsistent { reason });
     let garbage = |saved: &mut Saved| {
         saved.entries[0].payload = Payload::Commands { bytes: vec![9, 9].into() };
     };

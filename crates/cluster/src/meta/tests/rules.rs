@@ -73,7 +73,7 @@ fn panics_without_validation(log: &mut MetaLog, message: Message) -> bool {
 /// An invalid message between the leader and a follower. Its term is the receiver's plus
 /// `term_ahead`.
 struct Case {
-    what: &'static str,
+    description: &'static str,
     to_leader: bool,
     term_ahead: u64,
     body: fn(&MetaLog) -> Body,
@@ -84,7 +84,7 @@ struct Case {
 
 const CASES: &[Case] = &[
     Case {
-        what: "heartbeat with a commit beyond the log",
+        description: "heartbeat with a commit beyond the log",
         to_leader: false,
         term_ahead: 0,
         body: |_| Body::Heartbeat { commit: FAR, read: None },
@@ -92,7 +92,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "append with a gap",
+        description: "append with a gap",
         to_leader: false,
         term_ahead: 0,
         body: |log| append(log, vec![entry(log.last_idx() + 5, log.term())]),
@@ -100,7 +100,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "append with old indices",
+        description: "append with old indices",
         to_leader: false,
         term_ahead: 100,
         body: |log| append(log, vec![entry(3, log.term() + 100)]),
@@ -108,7 +108,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "append after an entry of term 0 beyond the log",
+        description: "append after an entry of term 0 beyond the log",
         to_leader: false,
         term_ahead: 0,
         body: |log| Body::Append {
@@ -121,7 +121,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "append at the maximum index",
+        description: "append at the maximum index",
         to_leader: false,
         term_ahead: 0,
         body: |log| Body::Append {
@@ -134,7 +134,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "entry of term 0",
+        description: "entry of term 0",
         to_leader: false,
         term_ahead: 0,
         body: |log| append(log, vec![entry(log.last_idx() + 1, 0)]),
@@ -142,7 +142,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "entry of a later term than its leader's",
+        description: "entry of a later term than its leader's",
         to_leader: false,
         term_ahead: 0,
         body: |log| append(log, vec![entry(log.last_idx() + 1, log.term() + 1)]),
@@ -150,7 +150,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "entry with malformed commands",
+        description: "entry with malformed commands",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -159,12 +159,12 @@ const CASES: &[Case] = &[
         },
         rejection: |log| Violation::Entry {
             idx: log.last_idx() + 1,
-            cause: Malformed::Unknown { what: "command", tag: 255 },
+            cause: Malformed::Unknown { field: "command", tag: 255 },
         },
         panics: true,
     },
     Case {
-        what: "entry that is too long",
+        description: "entry that is too long",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -173,12 +173,12 @@ const CASES: &[Case] = &[
         },
         rejection: |log| Violation::Entry {
             idx: log.last_idx() + 1,
-            cause: Malformed::OutOfRange { what: "entry length" },
+            cause: Malformed::OutOfRange { field: "entry length" },
         },
         panics: true,
     },
     Case {
-        what: "entry with too many members",
+        description: "entry with too many members",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -189,12 +189,12 @@ const CASES: &[Case] = &[
         },
         rejection: |log| Violation::Entry {
             idx: log.last_idx() + 1,
-            cause: Malformed::OutOfRange { what: "entry length" },
+            cause: Malformed::OutOfRange { field: "entry length" },
         },
         panics: false,
     },
     Case {
-        what: "append that contradicts a committed entry",
+        description: "append that contradicts a committed entry",
         to_leader: false,
         term_ahead: 5,
         body: |log| Body::Append {
@@ -207,7 +207,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "snapshot that contradicts a committed entry",
+        description: "snapshot that contradicts a committed entry",
         to_leader: false,
         term_ahead: 5,
         body: |log| {
@@ -221,7 +221,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "snapshot from a future term",
+        description: "snapshot from a future term",
         to_leader: false,
         term_ahead: 0,
         body: |log| snapshot(log, |snapshot| snapshot.term += 1),
@@ -229,7 +229,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "snapshot with an invalid membership",
+        description: "snapshot with an invalid membership",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -242,7 +242,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "snapshot without a map",
+        description: "snapshot without a map",
         to_leader: false,
         term_ahead: 0,
         body: |log| snapshot(log, |snapshot| snapshot.map = vec![1, 2, 3].into()),
@@ -250,7 +250,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "snapshot with the map of another index",
+        description: "snapshot with the map of another index",
         to_leader: false,
         term_ahead: 0,
         body: |log| snapshot(log, |snapshot| snapshot.idx += 1),
@@ -258,7 +258,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "snapshot at the maximum index",
+        description: "snapshot at the maximum index",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -272,7 +272,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "snapshot of another cluster",
+        description: "snapshot of another cluster",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -287,7 +287,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "acknowledgment beyond the log",
+        description: "acknowledgment beyond the log",
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::Appended { idx: FAR, commit: 1 },
@@ -295,7 +295,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "rejection with a hint beyond the log",
+        description: "rejection with a hint beyond the log",
         to_leader: true,
         term_ahead: 0,
         body: |log| Body::AppendRejected {
@@ -308,7 +308,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "rejection beyond the log",
+        description: "rejection beyond the log",
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::AppendRejected { idx: FAR, hint: 1, hint_term: 1, commit: 1 },
@@ -316,7 +316,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "heartbeat reply with a commit beyond the log",
+        description: "heartbeat reply with a commit beyond the log",
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::HeartbeatReply { commit: FAR, read: None },
@@ -324,7 +324,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "maximum term",
+        description: "maximum term",
         to_leader: false,
         term_ahead: u64::MAX,
         body: |log| Body::VoteRequest {
@@ -338,7 +338,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "term that is too far ahead",
+        description: "term that is too far ahead",
         to_leader: false,
         term_ahead: TERM_JUMP_MAX + 1,
         body: |_| Body::Heartbeat { commit: 0, read: None },
@@ -346,7 +346,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "read request with a term",
+        description: "read request with a term",
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::ReadRequest { read: ReadContext { reader: RaftId(2), context: 1 } },
@@ -354,7 +354,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "reply to another node's read",
+        description: "reply to another node's read",
         to_leader: false,
         term_ahead: 0,
         body: |_| Body::ReadReply { idx: 1, read: ReadContext { reader: RaftId(77), context: 1 } },
@@ -378,17 +378,17 @@ fn invalid_messages_are_rejected_and_the_node_keeps_working() {
         let (mut world, message, _) = build();
         let log = world.hosts.get_mut(&message.to).and_then(|host| host.log.as_mut());
         let panicked = panics_without_validation(log.expect("the node is up"), message.into_raft());
-        assert_eq!(panicked, case.panics, "{}", case.what);
+        assert_eq!(panicked, case.panics, "{}", case.description);
 
         let (mut world, message, expected) = build();
         let (from, to) = (message.from, message.to);
         let rejection = world.with(to, |log, out| log.step(from, message, out));
-        assert_eq!(rejection, Some(Err(expected)), "{}", case.what);
+        assert_eq!(rejection, Some(Err(expected)), "{}", case.description);
         assert!(!expected.to_string().is_empty());
         let leader = world.established().expect("the cluster still has a leader");
         assert!(world.propose(leader, 500));
         world.run(200_000);
-        assert_eq!(world.log(to).map().settings.transfer_rate, 501, "{}", case.what);
+        assert_eq!(world.log(to).map().settings.transfer_rate, 501, "{}", case.description);
         world.check();
     }
 }
@@ -540,8 +540,11 @@ fn local_message_types_have_no_encoding() {
     }
     for tag in [0, 12, 255] {
         let bytes = [1, 2, 3, tag, 0, 0, 0, 0];
-        let what = "Raft message";
-        assert_eq!(MetaMessage::from_bytes(&bytes), Err(Malformed::Unknown { what, tag }));
+        let description = "Raft message";
+        assert_eq!(
+            MetaMessage::from_bytes(&bytes),
+            Err(Malformed::Unknown { field: description, tag })
+        );
     }
     // Two of these types make `raft` panic.
     for kind in [MessageType::MsgPropose, MessageType::MsgReadIndex] {
@@ -560,16 +563,16 @@ fn message_with_too_many_entries_fails_to_decode() {
     let body = |count| Body::Append { idx: 1, log_term: 1, commit: 1, entries: entries(count) };
     let read = |count| Body::from_bytes(&body(count).to_bytes()).map(drop);
     assert_eq!(read(ENTRIES_MAX as u64), Ok(()));
-    let what = "entry count";
-    assert_eq!(read(ENTRIES_MAX as u64 + 1), Err(Malformed::OutOfRange { what }));
+    let description = "entry count";
+    assert_eq!(read(ENTRIES_MAX as u64 + 1), Err(Malformed::OutOfRange { field: description }));
     let long = |count| {
         let payload = Payload::Commands { bytes: vec![0; ENTRY_LEN_MAX].into() };
         let entries = (1..=count).map(|idx| LogEntry { payload: payload.clone(), ..entry(idx, 1) });
         Entries::from_bytes(&Entries(entries.collect()).to_bytes()).map(drop)
     };
     assert_eq!(long(2), Ok(()));
-    let what = "total entry length";
-    assert_eq!(long(3), Err(Malformed::OutOfRange { what }));
+    let description = "total entry length";
+    assert_eq!(long(3), Err(Malformed::OutOfRange { field: description }));
 }
 
 #[test]

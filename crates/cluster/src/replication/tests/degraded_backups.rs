@@ -132,13 +132,13 @@ fn only_the_slow_backup_is_removed() {
         for (proposal, slots) in proposals {
             if let Proposal::Remove { victim } = proposal {
                 removed.entry(victim).or_insert(ms);
-            } else if let Proposal::Add { target: who, transfer_id } = proposal {
+            } else if let Proposal::Add { target, transfer_id } = proposal {
                 let idx = MapIdx(map.idx.0 + 1);
                 let batch = Batch { slots, as_of: map.idx };
                 map.apply(
                     idx,
                     1,
-                    &[Command::AddReplica { batch, by: FIRST_MEMBER, target: who, transfer_id }],
+                    &[Command::AddReplica { batch, by: FIRST_MEMBER, target, transfer_id }],
                 );
                 replicas.set_view(now, view_of(&map, FIRST_MEMBER), store, &mut out);
             }

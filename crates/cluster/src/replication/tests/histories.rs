@@ -423,12 +423,12 @@ fn each_rule_has_its_history() {
     fails_without(Rule::TransferTail, new_replica_gets_the_uncommitted_log);
     fails_without(Rule::TransferHole, transfer_with_a_missing_part_is_restarted);
     fails_without(Rule::SessionIds, ack_of_an_earlier_transfer_does_not_complete_the_next);
-    fails_without(Rule::Stints, target_removed_and_added_again_gets_a_new_transfer);
+    fails_without(Rule::TransferIds, target_removed_and_added_again_gets_a_new_transfer);
     fails_without(Rule::AuthVer, map_older_than_a_transfer_does_not_abort_it);
     fails_without(Rule::MetaLease, primary_without_a_metadata_lease_does_not_serve);
     fails_without(Rule::EvictionPhase, primary_does_not_evict_before_it_serves);
     fails_without(Rule::NewIncarnation, restarted_process_does_not_count_as_a_replica);
-    fails_without(Rule::ByAlive, late_removal_from_a_dead_primary_is_ignored);
+    fails_without(Rule::SenderAlive, late_removal_from_a_dead_primary_is_ignored);
     fails_without(Rule::RegisterAfter, duplicate_registration_does_not_replace_a_later_process);
     fails_without(Rule::TermOnDeath, declare_dead_from_an_earlier_term_is_ignored);
     fails_without(Rule::RoundTrip, peer_that_sends_but_never_replies_is_suspected);

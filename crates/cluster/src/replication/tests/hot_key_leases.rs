@@ -86,5 +86,5 @@ fn handover_waits_for_hot_key_leases() {
 fn each_rule_of_hot_key_leases_has_its_history() {
     use crate::testing::mutants::{Rule, fails_without};
 
-    fails_without(Rule::Loans, writes_wait_for_a_hot_key_lease);
+    fails_without(Rule::HotKeyLeases, writes_wait_for_a_hot_key_lease);
 }

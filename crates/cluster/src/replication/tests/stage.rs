@@ -190,8 +190,12 @@ impl Stage {
         });
     }
 
-    fn step_node<R>(&mut self, who: Member, step: impl FnOnce(&mut Node, &mut Outbox) -> R) -> R {
-        let node = self.nodes.get_mut(&who).expect("the member is running");
+    fn step_node<R>(
+        &mut self,
+        member: Member,
+        step: impl FnOnce(&mut Node, &mut Outbox) -> R,
+    ) -> R {
+        let node = self.nodes.get_mut(&member).expect("the member is running");
         let mut out = Outbox::default();
         let result = step(node, &mut out);
         node.replicas.flush(self.now, &mut out);
@@ -200,14 +204,14 @@ impl Stage {
                 Event::Release { ticket, release } => drop(self.released.insert(ticket, release)),
                 Event::Invalidated { check, .. } => {
                     assert!(
-                        self.corrupted.remove(&who),
-                        "the replica on {who} failed check {check}"
+                        self.corrupted.remove(&member),
+                        "the replica on {member} failed check {check}"
                     );
                 }
                 Event::Ready { .. } | Event::Deposed { .. } => {}
             }
         }
-        self.in_flight.extend(out.messages.into_iter().map(|(to, message)| (who, to, message)));
+        self.in_flight.extend(out.messages.into_iter().map(|(to, message)| (member, to, message)));
         result
     }
 
@@ -321,8 +325,8 @@ impl Stage {
             node.replicas.propose(now, Additions::Proposed, &mut proposals);
         });
         let as_command = |proposal| match proposal {
-            Proposal::Add { target: who, transfer_id } => {
-                Command::AddReplica { batch: batch.clone(), by, target: who, transfer_id }
+            Proposal::Add { target: member, transfer_id } => {
+                Command::AddReplica { batch: batch.clone(), by, target: member, transfer_id }
             }
             Proposal::Resign => Command::Resign { batch: batch.clone(), by },
             Proposal::HandOver { to } => Command::HandOver { batch: batch.clone(), by, to },

@@ -457,8 +457,8 @@ impl World {
             }
             let batch = Batch { slots, as_of: idx };
             commands.push(match proposal {
-                Proposal::Add { target: who, transfer_id } => {
-                    Command::AddReplica { batch, by: me, target: who, transfer_id }
+                Proposal::Add { target, transfer_id } => {
+                    Command::AddReplica { batch, by: me, target, transfer_id }
                 }
                 Proposal::HandOver { to } => Command::HandOver { batch, by: me, to },
                 Proposal::Remove { victim } => {
@@ -594,8 +594,8 @@ impl World {
                 self.commit(&Command::Reset { batch, to: pick, term });
                 continue;
             }
-            let filling = config.transfer_targets.iter().map(|filling| filling.member);
-            let mut members: Vec<Member> = filling.filter(|member| map.is_alive(*member)).collect();
+            let targets = config.transfer_targets.iter().map(|targets| targets.member);
+            let mut members: Vec<Member> = targets.filter(|member| map.is_alive(*member)).collect();
             let wanted = usize::from(map.settings.replicas).min(live.len());
             let there =
                 config.isr.iter().filter(|member| map.is_alive(**member)).count() + members.len();

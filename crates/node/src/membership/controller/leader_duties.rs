@@ -253,7 +253,7 @@ impl Controller {
         now: Instant,
         from: Sender,
         command: Command,
-        accused: Option<Member>,
+        suspect: Option<Member>,
         out: &mut Vec<Output>,
     ) {
         if self.leading.is_none() {
@@ -275,14 +275,14 @@ impl Controller {
                     self.enqueue_command(command);
                 }
             }
-            (_, Sender::Member(by)) => match accused {
-                Some(accused) => {
+            (_, Sender::Member(by)) => match suspect {
+                Some(suspect) => {
                     let mut lead_out = LeaderOutput::default();
                     if let Some(leading) = &mut self.leading {
                         let lead = &mut leading.lead;
                         lead.report_failure(
                             now,
-                            FailureReport { by, suspect: accused },
+                            FailureReport { by, suspect },
                             command,
                             &self.map,
                             &mut lead_out,

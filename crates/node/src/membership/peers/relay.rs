@@ -291,9 +291,9 @@ impl Contacts {
         }
         let others = self.members.keys().filter(|other| **other != member && is_there(other));
         let others: Vec<Member> = others.copied().collect();
-        let turn = self.ticked_at.since(contact.heard_at).as_nanos() / CUT_AFTER.as_nanos();
-        let turn = usize::try_from(turn).unwrap_or(0).checked_rem(others.len())?;
-        others.get(turn).copied()
+        let attempt = self.ticked_at.since(contact.heard_at).as_nanos() / CUT_AFTER.as_nanos();
+        let attempt = usize::try_from(attempt).unwrap_or(0).checked_rem(others.len())?;
+        others.get(attempt).copied()
     }
 }
 
@@ -444,7 +444,7 @@ impl Peers {
         if contact.sent.is_empty() || now.since(contact.progress_at) < RETRANSMIT_AFTER {
             return;
         }
-        mark("detour.repeated");
+        mark("relay.retransmitted");
         contact.progress_at = now;
         let sent = std::mem::take(&mut contact.sent);
         let mut before = 0;
@@ -465,20 +465,20 @@ impl Peers {
         self.contacts.ticked_at = now;
         let mut members = Vec::new();
         for (&member, contact) in &mut self.contacts.members {
-            let turn = contact.tick(now, is_late);
+            let attempt = contact.tick(now, is_late);
             let is_unreported = contact.last_sent.1 != contact.link_state;
             let is_changed = contact.has_channels != contact.is_direct();
-            if turn != Transition::None
+            if attempt != Transition::None
                 || is_unreported
                 || is_changed
                 || contact.kept_len > 0
                 || contact.path.is_some()
             {
-                members.push((member, turn));
+                members.push((member, attempt));
             }
         }
-        for (member, turn) in members {
-            match turn {
+        for (member, attempt) in members {
+            match attempt {
                 Transition::None => {}
                 Transition::RelayStarted => self.start_relaying(member, out),
                 Transition::RelayTimedOut => self.abandon_relay(member, out),
@@ -518,7 +518,7 @@ impl Peers {
     /// Starts relaying all traffic to `member`. Frames in flight on the direct connections may be
     /// lost.
     fn start_relaying(&mut self, member: Member, out: &mut Vec<PeerOutput>) {
-        mark("detour.taken");
+        mark("relay.started");
         let lanes = [Lane::Data, Lane::Transfers, Lane::Requests];
         // Close the inbound connections. When the link heals, they would deliver stale frames and
         // stale close events.
@@ -546,7 +546,7 @@ impl Peers {
 
     /// Abandons a relay path that has timed out. Its unacknowledged requests are in doubt.
     fn abandon_relay(&mut self, member: Member, out: &mut Vec<PeerOutput>) {
-        mark("detour.dead-end");
+        mark("relay.abandoned");
         if let Some(contact) = self.contacts.members.get_mut(&member) {
             contact.kept_len -= contact.sent.drain(..).map(|(_, frame)| frame.len()).sum::<usize>();
             contact.end_requests(member, out);
@@ -580,14 +580,14 @@ impl Peers {
         let header = RelayHeader::decode(&mut reader)?;
         let RelayHeader { from, to, lane, .. } = header;
         if !matches!(lane, Lane::Control | Lane::Data | Lane::Transfers | Lane::Requests) {
-            return Err(Malformed::OutOfRange { what: "relay frame" });
+            return Err(Malformed::OutOfRange { field: "relay frame" });
         }
         if from == via && Some(to) != self.me {
             out.push(PeerOutput::Relay { to, frame: frame.to_vec() });
             return Ok(());
         }
         if from == via {
-            return Err(Malformed::OutOfRange { what: "relay frame" });
+            return Err(Malformed::OutOfRange { field: "relay frame" });
         }
         let contact = self.contacts.members.get_mut(&from);
         // Drop frames from members that are not currently heartbeat peers. The sender retransmits.

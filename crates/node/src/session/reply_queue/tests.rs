@@ -32,9 +32,9 @@ impl ReplyFormatter for CodeFormatter {
 
 fn view() -> View {
     let settings = Settings { replicas: 1, ..Settings::DEFAULT };
-    let founding = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
+    let params = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
     let name = NodeName::new("a").expect("valid name");
-    let map = Map::bootstrap(founding, name, Announcement::of(1, 1, "a:1"));
+    let map = Map::bootstrap(params, name, Announcement::of(1, 1, "a:1"));
     View { map: Arc::new(map), me: FIRST_MEMBER, leases: Arc::new(Leases::default()) }
 }
 
@@ -55,7 +55,7 @@ impl Fixture {
         let waiting = PendingReply {
             first_ticket: first,
             dependency: waits,
-            is_silent: false,
+            is_suppressed: false,
             is_head: false,
         };
         self.queue.push(waiting, text.as_bytes(), &[], 0, self.now);
@@ -338,16 +338,11 @@ fn member_that_joins_during_a_keyless_command_is_included() {
     let batch = |as_of| Batch { slots: SlotSet::all(), as_of: MapIdx(as_of) };
     let members = vec![new_member];
     map.apply(MapIdx(3), 1, &[Command::SetTransferTargets { batch: batch(2), members, term: 1 }]);
-    let (who, stint) = (new_member, MapIdx(3));
+    let (target, transfer_id) = (new_member, MapIdx(3));
     map.apply(
         MapIdx(4),
         1,
-        &[Command::AddReplica {
-            batch: batch(3),
-            by: FIRST_MEMBER,
-            target: who,
-            transfer_id: stint,
-        }],
+        &[Command::AddReplica { batch: batch(3), by: FIRST_MEMBER, target, transfer_id }],
     );
     let half = Batch { slots: [Slot::MIN].into_iter().collect(), as_of: MapIdx(4) };
     map.apply(MapIdx(5), 1, &[Command::HandOver { batch: half, by: FIRST_MEMBER, to: new_member }]);

@@ -113,7 +113,7 @@ fn malformed_effects_are_rejected() {
     };
     assert!(read(&put(b"text/html", 0, 1)).is_ok());
     assert!(read(&put(b"text/html\nbr", KIND_MAX, VERSION_MAX.0)).is_ok());
-    let out_of_range = |what| Some(Malformed::OutOfRange { what });
+    let out_of_range = |field| Some(Malformed::OutOfRange { field });
     assert_eq!(read(&put(b"a\r\nset-cookie: x", 0, 1)).err(), out_of_range("content type"));
     assert_eq!(read(&put(b"a\nb\nc", 0, 1)).err(), out_of_range("content type"));
     assert_eq!(read(&put(&[b'a'; 256], 0, 1)).err(), out_of_range("content type"));
@@ -121,7 +121,7 @@ fn malformed_effects_are_rejected() {
     assert_eq!(read(&put(b"", 0, VERSION_MAX.0 + 1)).err(), out_of_range("version"));
     assert_eq!(
         read(&[0, 0, 0, 0, 0, 0, 0, 0, 9, 0]),
-        Err(Malformed::Unknown { what: "change", tag: 9 })
+        Err(Malformed::Unknown { field: "change", tag: 9 })
     );
     // The key length exceeds the input.
     assert_eq!(

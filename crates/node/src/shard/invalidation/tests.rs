@@ -52,7 +52,7 @@ impl World {
     }
 
     /// Polls the node and applies the reply immediately.
-    fn ask(&mut self) -> Invalidations {
+    fn poll(&mut self) -> Invalidations {
         let invalidations = self.polls.poll(&self.shards, ClusterId(1), self.since, self.now);
         self.since = Some(invalidations.next);
         self.freshness.apply_invalidations(self.now.instant, &invalidations);
@@ -67,7 +67,7 @@ impl World {
 #[test]
 fn unreported_values_are_confirmed_by_each_poll() {
     let mut world = World::new();
-    assert!(world.ask().is_gap, "the first poll reports a gap");
+    assert!(world.poll().is_gap, "the first poll reports a gap");
     let [mine, other] = ["mine", "other"].map(|key| {
         world.put(key, None);
         world.freshness.read(key.as_bytes(), world.now.instant)
@@ -76,7 +76,7 @@ fn unreported_values_are_confirmed_by_each_poll() {
     assert_eq!(world.age(&mine), Some(SECOND), "the value ages without polls");
     // Writes that preceded the reads are reported after them, so the values are conservatively
     // discarded.
-    let invalidations = world.ask();
+    let invalidations = world.poll();
     assert!(!invalidations.is_gap && invalidations.served == SlotSet::all());
     assert_eq!(invalidations.changed.len(), 2);
     assert_eq!([world.age(&mine), world.age(&other)], [None; 2]);
@@ -84,28 +84,28 @@ fn unreported_values_are_confirmed_by_each_poll() {
         ["mine", "other"].map(|key| world.freshness.read(key.as_bytes(), world.now.instant));
     for _ in 0..20 {
         world.advance(SECOND);
-        assert!(world.ask().changed.is_empty());
+        assert!(world.poll().changed.is_empty());
         assert_eq!([world.age(&mine), world.age(&other)], [Some(Duration::ZERO); 2]);
     }
     world.change("other", Decision::Delete);
     world.advance(SECOND);
     let slot = Slot::of_key(b"other");
-    assert_eq!(world.ask().changed, [(slot, 1 << part_of(b"other"))]);
+    assert_eq!(world.poll().changed, [(slot, 1 << part_of(b"other"))]);
     assert_eq!([world.age(&mine), world.age(&other)], [Some(Duration::ZERO), None]);
 }
 
 #[test]
 fn invalidation_during_a_read_discards_the_value() {
     let mut world = World::new();
-    world.ask();
+    world.poll();
     let stamp = world.freshness.read(b"k", world.now.instant);
     // The read's reply has left the node. A write follows, and the next poll's reply overtakes the
     // read's.
     world.put("k", None);
-    world.ask();
+    world.poll();
     assert_eq!(world.age(&stamp), None);
     let stamp = world.freshness.read(b"k", world.now.instant);
-    world.ask();
+    world.poll();
     assert!(world.age(&stamp).is_some(), "a read after the invalidation is fresh");
     // The client's own writes invalidate values both when they start and when they finish.
     let write_guard = world.freshness.write(b"k");
@@ -121,19 +121,19 @@ fn invalidation_during_a_read_discards_the_value() {
 fn each_rule_has_its_history() {
     use ringhold_cluster::testing::mutants::{Rule, fails_without};
 
-    fails_without(Rule::ChangesTold, invalidation_during_a_read_discards_the_value);
+    fails_without(Rule::InvalidateOnChange, invalidation_during_a_read_discards_the_value);
 }
 
 #[test]
 fn expired_value_is_no_longer_confirmed() {
     let mut world = World::new();
     world.put("k", Some(2 * SECOND));
-    world.ask();
+    world.poll();
     let stamp = world.freshness.read(b"k", world.now.instant).with_ttl(2 * SECOND);
     for age in [0, 0, 1, 2] {
         world.advance(SECOND);
         // The entry is never accessed, so the node has not expired it yet.
-        assert!(world.ask().changed.is_empty());
+        assert!(world.poll().changed.is_empty());
         assert_eq!(world.age(&stamp), Some(age * SECOND));
     }
 }
@@ -141,8 +141,8 @@ fn expired_value_is_no_longer_confirmed() {
 #[test]
 fn every_visible_change_is_reported() {
     let mut world = World::new();
-    world.ask();
-    let changed = |world: &mut World| world.ask().changed.len();
+    world.poll();
+    let changed = |world: &mut World| world.poll().changed.len();
     world.put("k", Some(SECOND));
     assert_eq!(changed(&mut world), 1);
     world.change("k", Decision::Touch(Deadlines { hard: None, soft: None }));
@@ -158,7 +158,7 @@ fn every_visible_change_is_reported() {
     let slot = Slot::of_key(b"k");
     let idx = world.shards.shard_of(slot);
     world.shards.write(idx).clear(NamespaceId::DEFAULT, slot, world.now);
-    assert_eq!(world.ask().changed, [(slot, u8::MAX)]);
+    assert_eq!(world.poll().changed, [(slot, u8::MAX)]);
     world.shards.write(idx).drop_namespace(NamespaceId(3));
     assert_eq!(changed(&mut world), usize::from(SLOTS) / world.shards.count());
 }
@@ -166,7 +166,7 @@ fn every_visible_change_is_reported() {
 #[test]
 fn old_or_foreign_position_reports_a_gap() {
     let mut world = World::new();
-    world.ask();
+    world.poll();
     let stamp = world.freshness.read(b"k", world.now.instant);
     world.advance(TRACKING_TIMEOUT);
     let tick = |world: &World| {
@@ -175,19 +175,19 @@ fn old_or_foreign_position_reports_a_gap() {
         }
     };
     tick(&world);
-    assert!(!world.ask().is_gap, "marks are kept until the timeout");
+    assert!(!world.poll().is_gap, "marks are kept until the timeout");
     assert!(world.age(&stamp).is_some());
     world.advance(TRACKING_TIMEOUT + Duration::from_nanos(1));
     tick(&world);
-    let invalidations = world.ask();
+    let invalidations = world.poll();
     assert!(invalidations.is_gap && invalidations.changed.len() == usize::from(SLOTS));
     assert_eq!(world.age(&stamp), None);
-    assert!(!world.ask().is_gap);
+    assert!(!world.poll().is_gap);
     world.polls = InvalidationPolls::new(8);
-    assert!(world.ask().is_gap, "a position from another process causes a gap");
+    assert!(world.poll().is_gap, "a position from another process causes a gap");
     // A poll number that this process never issued also causes a gap.
     world.since = Some(Position { process: 8, number: 1000 });
-    assert!(world.ask().is_gap);
+    assert!(world.poll().is_gap);
 }
 
 #[test]

@@ -61,7 +61,7 @@ impl ReplicaStore<'_, '_> {
             Some(need) => {
                 *self.needed_len == 0 && self.shard.is_ready_for_replicated(message.slot, need)
             }
-            None => !matches!(message.body, Body::Room { .. }),
+            None => !matches!(message.body, Body::Evict { .. }),
         }
     }
 }
@@ -69,7 +69,7 @@ impl ReplicaStore<'_, '_> {
 impl ShardState {
     /// Handles a message that needs memory to be freed first, or that requests evictions.
     pub(super) fn receive_with_eviction(&mut self, now: Now, from: Member, message: &Message) {
-        if let Body::Room { entries } = &message.body {
+        if let Body::Evict { entries } = &message.body {
             return self.evict_nominated(now, message.slot, from, entries);
         }
         self.free_memory_for_replicas(now, message);
@@ -94,7 +94,7 @@ impl ShardState {
             if !self.evict_one(now) {
                 return;
             }
-            mark("room.made");
+            mark("memory.freed");
         }
     }
 
@@ -131,8 +131,8 @@ impl ShardState {
         for (slot, entries) in nominated {
             let primary = map.slot(slot).primary;
             if let Some(primary) = primary.filter(|_| !replication.is_primary(slot)) {
-                mark("room.asked");
-                let body = Body::Room { entries };
+                mark("memory.eviction-requested");
+                let body = Body::Evict { entries };
                 replication.out.messages.push((primary, Message { slot, body }));
             }
         }
@@ -151,7 +151,7 @@ impl ShardState {
         for &EntryVersion { namespace, hash, version } in nominated {
             let at = KeyHash { slot, hash };
             if self.store.evict_offered(namespace, at, version, &mut self.log) {
-                mark("room.given");
+                mark("memory.evicted-for-backup");
             }
         }
         self.end_step();

@@ -643,5 +643,5 @@ fn each_rule_has_its_history() {
 
     fails_without(Rule::EvictionGate, miss_waits_until_the_removal_is_replicated);
     fails_without(Rule::VersionClock, versions_keep_increasing_after_a_slot_is_reset);
-    fails_without(Rule::ServingTold, promotion_invalidates_the_slot_in_near_caches);
+    fails_without(Rule::InvalidateOnServe, promotion_invalidates_the_slot_in_near_caches);
 }

@@ -82,9 +82,9 @@ fn decoded(bytes: &[u8], kind: Kind, piece: usize) -> Option<String> {
     while end < bytes.len() {
         end = bytes.len().min(end + piece);
         match decoder.decode(&bytes[..end], Some(kind)) {
-            Ok((used, Some(DecodedResponse { response: answer, is_last }))) => {
+            Ok((used, Some(DecodedResponse { response, is_last }))) => {
                 assert_eq!((used, end), (bytes.len(), bytes.len()));
-                let Response { status, version, absence, body, extras: more, .. } = answer;
+                let Response { status, version, absence, body, extras: more, .. } = response;
                 let ResponseExtras { ttl_s, code, .. } = *more.unwrap_or_default();
                 let body = String::from_utf8_lossy(&body).into_owned();
                 let version = version.map_or(0, |Version(version)| version);

@@ -26,13 +26,13 @@ fn pairs<const COUNT: usize>() -> [(UnixStream, UnixStream); COUNT] {
 #[test]
 fn batched_receive_matches_individual_calls() {
     let Some(mut ring) = Ring::open() else { return };
-    let [silent, mut short, mut long, gone, skipped] = pairs();
+    let [idle, mut short, mut long, gone, skipped] = pairs();
     short.1.write_all(b"short").expect("the connection is open");
     long.1.write_all(&[b'l'; 100]).expect("the connection is open");
     drop(gone.1);
     let mut buffers = [[0; 10]; 5];
     let sockets = [
-        Some(silent.0.as_raw_fd()),
+        Some(idle.0.as_raw_fd()),
         Some(short.0.as_raw_fd()),
         Some(long.0.as_raw_fd()),
         Some(gone.0.as_raw_fd()),

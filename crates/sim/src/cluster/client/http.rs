@@ -84,7 +84,7 @@ pub(super) fn parse_response(
         let tag = field("etag").expect("the response has an ETag");
         tag.trim_matches('"').parse().expect("a version is a number")
     };
-    let answer = match (operation, status) {
+    let reply = match (operation, status) {
         (_, "503") => ParsedReply::NotServed,
         (_, "504") => ParsedReply::InDoubt,
         (_, "507") => ParsedReply::OutOfMemory,
@@ -109,5 +109,5 @@ pub(super) fn parse_response(
         _ => panic!("unexpected response to {operation:?}: {text}"),
     };
     stream.clear();
-    Some(answer)
+    Some(reply)
 }

@@ -75,7 +75,7 @@ impl NearCache {
         match self.freshness.age(&cached.reading, now) {
             Some(age) if age < MAX_STALENESS => {}
             Some(_) => {
-                out.cover("near.over");
+                out.cover("near.expired");
                 return false;
             }
             None => {

@@ -40,9 +40,9 @@ pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8
         }
         (Operation::SetMany(pairs), _) => {
             let texts: Vec<String> = pairs.iter().map(|pair| encode_value(pair.1)).collect();
-            let words =
+            let args =
                 pairs.iter().zip(&texts).flat_map(|(pair, text)| [name(&pair.0), text.as_bytes()]);
-            write_command(&std::iter::once(&b"MSET"[..]).chain(words).collect::<Vec<_>>());
+            write_command(&std::iter::once(&b"MSET"[..]).chain(args).collect::<Vec<_>>());
         }
         (Operation::GetMany(keys), _) => {
             write_command(
@@ -176,14 +176,14 @@ fn plain_reply(operation: &Operation, word: RespValue) -> ParsedReply {
         (_, RespValue::Error(text)) => classify_error(&text),
         (Operation::Get(_), RespValue::Bulk(None)) => done(0, 0, true),
         (Operation::Get(_), RespValue::Bulk(Some(text))) => done(decode_value(&text), 0, true),
-        (Operation::GetMany(keys), RespValue::Array(Some(words))) if words.len() == keys.len() => {
+        (Operation::GetMany(keys), RespValue::Array(Some(args))) if args.len() == keys.len() => {
             let value = |word: RespValue| {
                 let RespValue::Bulk(text) = word else {
                     panic!("unexpected element in an MGET reply: {word:?}")
                 };
                 text.map_or(Value::ABSENT, |text| Value(decode_value(&text)))
             };
-            ParsedReply::Values(words.into_iter().map(value).collect())
+            ParsedReply::Values(args.into_iter().map(value).collect())
         }
         (Operation::Delete(_), RespValue::Integer(count)) => done(0, 0, count == 1),
         (Operation::Incr(_), RespValue::Integer(sum)) => done(sum, 0, true),
@@ -223,7 +223,7 @@ fn exec_reply(word: RespValue) -> ParsedReply {
             return ParsedReply::NotServed;
         }
         RespValue::Error(text) => return classify_error(&text),
-        RespValue::Array(Some(words)) => words,
+        RespValue::Array(Some(args)) => args,
         RespValue::Simple(_) | RespValue::Integer(_) | RespValue::Bulk(_) => {
             panic!("unexpected reply to EXEC: {word:?}")
         }
@@ -236,5 +236,5 @@ fn exec_reply(word: RespValue) -> ParsedReply {
         done(0, 0, true)
     });
     let first = results.next().expect("a transaction has commands");
-    if results.all(|answer| answer == first) { first } else { ParsedReply::InDoubt }
+    if results.all(|reply| reply == first) { first } else { ParsedReply::InDoubt }
 }

@@ -196,10 +196,10 @@ impl World {
         let mut proposals = Proposals::new();
         for slot in view.map.slots().filter(|&slot| view.map.slot(slot).primary == Some(view.me)) {
             for target in &view.map.slot(slot).transfer_targets {
-                let (who, transfer_id) = (target.member, target.transfer_id);
-                if self.host_of(who).is_some_and(|other| self.are_connected(host, other)) {
+                let (member, transfer_id) = (target.member, target.transfer_id);
+                if self.host_of(member).is_some_and(|other| self.are_connected(host, other)) {
                     proposals
-                        .entry(Proposal::Add { target: who, transfer_id })
+                        .entry(Proposal::Add { target: member, transfer_id })
                         .or_default()
                         .insert(slot);
                 }
@@ -513,12 +513,12 @@ fn node_restarts(seed: u64) {
     world.run(pause);
     let leader = world.leader().expect("a healthy cluster has a leader");
     let others: Vec<usize> = (0..nodes).filter(|&host| host != leader).collect();
-    let who = others[world.below(others.len())];
+    let member = others[world.below(others.len())];
     let is_process_only = world.prng.chance(1, 2);
-    world.kill(who, is_process_only);
+    world.kill(member, is_process_only);
     let gone_for = world.prng.below(1000);
     world.run(gone_for);
-    world.restart(who, Vec::new());
+    world.restart(member, Vec::new());
     world.run(5000);
     assert_eq!(world.superseded, 0, "a newly registered node must not be declared dead");
     assert_eq!(world.map().members().count(), nodes);
@@ -621,13 +621,13 @@ fn each_rule_is_missed_when_a_node_falls_sick_and_dies() {
         fails_within(1000, rule, partial_failure_then_death);
     }
     fails_within(1000, Rule::ElectionHold, leader_dies_during_detection);
-    fails_within(1000, Rule::AccusationLapse, repeated_partial_failure_then_death);
-    fails_within(1000, Rule::RightToAccuse, follower_stops_receiving_then_dies);
+    fails_within(1000, Rule::ReportWithdrawal, repeated_partial_failure_then_death);
+    fails_within(1000, Rule::ReportNeedsLeader, follower_stops_receiving_then_dies);
     fails_within(1000, Rule::LeaderHold, leader_loses_links_one_by_one);
-    fails_within(1000, Rule::Abdication, permanent_partial_failure);
-    fails_within(1000, Rule::LateLeader, leader_is_paused);
-    fails_within(1000, Rule::ClocksAfresh, node_restarts);
-    for rule in [Rule::ManySilent, Rule::SilenceAfresh] {
+    fails_within(1000, Rule::LeaderStepDown, permanent_partial_failure);
+    fails_within(1000, Rule::StalledLeader, leader_is_paused);
+    fails_within(1000, Rule::TimerAtRegistration, node_restarts);
+    for rule in [Rule::MassFailure, Rule::MassFailureRestart] {
         fails_within(1000, rule, many_nodes_are_unresponsive);
     }
 }

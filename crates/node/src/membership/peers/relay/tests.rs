@@ -312,9 +312,9 @@ fn queued_requests_are_returned_when_a_link_is_cut() {
     let (ticket, protocol) = (ticket(0, 1, 7), ClientProtocol::Resp2);
     let bytes = b"PING\r\n";
     let (map, namespace, wants_lease) = (MapIdx(0), NamespaceId(0), false);
-    let ask = ForwardedRequest { ticket, map, namespace, protocol, wants_lease, bytes };
+    let request = ForwardedRequest { ticket, map, namespace, protocol, wants_lease, bytes };
     let (frame, to, mut out) =
-        (Frame::ForwardedRequest(ask).to_bytes(), net.members[1], Vec::new());
+        (Frame::ForwardedRequest(request).to_bytes(), net.members[1], Vec::new());
     net.peers[0].send_request(net.now, to, frame.clone(), &net.map, &mut out);
     net.handle_outputs(0, out);
     net.advance(2 * DETECT);
