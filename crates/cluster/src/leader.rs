@@ -147,9 +147,9 @@ impl Leader {
         self.deaths.claim(now, member);
     }
 
-    /// Returns the members that have been unresponsive for [`META_DEAD`] but that only an operator
-    /// can declare dead, because too many failed at once or because they may be serving without a
-    /// metadata lease.
+    /// Returns the members that have been unresponsive for [`META_DEAD`](crate::timing::META_DEAD)
+    /// but that only an operator can declare dead, because too many failed at once or because they
+    /// may be serving without a metadata lease.
     #[must_use]
     pub fn undeclared(&self) -> &[Member] {
         &self.deaths.undeclared

@@ -155,7 +155,7 @@ impl Call {
         Self { effect, timeout, attempts: 0, failed_nodes: SmallVec::new(), via_any_node: None }
     }
 
-    /// Lets the first attempt go to any node, for reads of a [hot key](Spread). `number` selects
+    /// Lets the first attempt go to any node, for reads of a [hot key](HotKeySet). `number` selects
     /// the node and can be a request counter, for example.
     #[must_use]
     pub fn via_any_node(self, number: usize) -> Self {

@@ -115,8 +115,8 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Classifies a RESP reply by the error codes that [`crate::commands::fault`] writes. Returns
-    /// `None` for any other reply.
+    /// Classifies a RESP reply by the error codes that [`crate::commands::write_fault`] writes.
+    /// Returns `None` for any other reply.
     pub(crate) fn from_reply(reply: &[u8]) -> Option<Self> {
         match reply.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
             b"TRYAGAIN" | b"NOREPLICAS" => Some(Self::NotServed),

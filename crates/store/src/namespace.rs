@@ -154,7 +154,8 @@ impl ShardContext {
         true
     }
 
-    /// Returns whether [`ShardContext::charge`] of `bytes` could succeed for entries of primary slots.
+    /// Returns whether [`ShardContext::charge`] of `bytes` could succeed for entries of primary
+    /// slots.
     pub(crate) fn can_charge(&self, bytes: u64) -> bool {
         let spare = u64::try_from(self.pool.len().saturating_sub(SPARE_BUFFERS)).unwrap_or(0);
         self.budget.has_capacity(bytes.saturating_sub(spare * self.seg_bytes()))

@@ -28,7 +28,7 @@ pub(super) struct HotKeyCache {
     /// Number of clock faults on this node when the cache was last cleared
     /// ([`Leases::clock_faults`]).
     ///
-    /// [`Leases::clock_faults`]: ringhold_cluster::map::view::Leases::distrusts
+    /// [`Leases::clock_faults`]: ringhold_cluster::map::view::Leases::clock_faults
     clock_faults: u64,
 }
 

@@ -26,8 +26,8 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
 impl RequestBatch {
-    /// Advances a command that [must complete](Session::must_go_on), outside a batch. Executes no
-    /// other request of the session and releases no reply.
+    /// Advances a command that [must complete](Session::must_complete), outside a batch. Executes
+    /// no other request of the session and releases no reply.
     pub fn continue_command<C: ShardLocks>(
         &mut self,
         session: &mut Session,

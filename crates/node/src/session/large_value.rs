@@ -185,7 +185,7 @@ pub fn is_streamed_locally<C: ShardLocks>(shards: &C, slot: Slot, has_other_keys
 ///
 /// Memory is charged to the store page by page, or all at once if the length is known. Dropping the
 /// body releases it. If memory runs out, the body is discarded and the session from
-/// [`Session::http_with_body`](crate::session::Session::http_with) responds with the reason.
+/// [`Session::http_with_body`](crate::session::Session::http_with_body) responds with the reason.
 #[derive(Debug)]
 pub struct Body {
     namespace: NamespaceId,

@@ -40,7 +40,7 @@ pub enum Decoded {
         /// Number of bytes consumed.
         used: usize,
     },
-    /// An inline command. Split its line with [`inline::split_args`](super::inline::words).
+    /// An inline command. Split its line with [`inline::split_args`](super::inline::split_args).
     Inline {
         /// The line without its line feed, as a range of the input.
         line: Range<usize>,

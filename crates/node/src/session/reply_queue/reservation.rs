@@ -37,7 +37,7 @@ pub(crate) enum Claim {
 pub(crate) enum Resume {
     /// The entry that is next in line.
     Next,
-    /// The last entry, which [must complete](ReplyQueue::must_go_on) even though no replies are
+    /// The last entry, which [must complete](ReplyQueue::must_complete) even though no replies are
     /// being sent.
     Last,
 }

@@ -1,5 +1,5 @@
-//! The store as the replication protocol sees it: applies effects on a backup and scans a slot for a
-//! transfer.
+//! The store as the replication protocol sees it: applies effects on a backup and scans a slot for
+//! a transfer.
 
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::replication::message::Stamp;
