@@ -488,7 +488,10 @@ fn dead_node_is_removed_and_no_longer_counts_as_a_voter() {
     }
     b.await_value("greeting", "hello");
     let (code, text) = ringhold(&b, &["cluster", "set", "replicas=3"]);
-    assert!(code == Some(0) && text.contains("warning: slots will have 2 of 3 copies"), "{text}");
+    assert!(
+        code == Some(0) && text.contains("warning: slots will have only 2 of 3 replicas"),
+        "{text}"
+    );
 }
 
 #[test]
