@@ -13,8 +13,8 @@ pub mod balancing;
 pub mod command;
 pub mod health;
 pub mod node;
+mod slot_owners;
 pub mod slot_set;
-mod table;
 pub mod view;
 
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ use crate::codec::{Decode, Encode, Malformed, Reader, encode_list, encoded_enum,
 use crate::map::balancing::Balancing;
 use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
-use table::Table;
+use slot_owners::Table;
 
 /// Maximum size of an in-sync set: the regular replicas plus their replacements during migration.
 pub(crate) const ISR_MAX: usize = 12;

@@ -24,8 +24,8 @@ mod tests;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use ringhold_ring::fallback_order::{Need, route};
 use ringhold_ring::owners::NodeIdx;
-use ringhold_ring::route::{Need, route};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;

@@ -32,6 +32,7 @@ extern crate alloc;
 
 mod augmenting_paths;
 pub mod error;
+pub mod fallback_order;
 pub mod hashes;
 pub mod node;
 pub mod owners;
@@ -40,6 +41,5 @@ pub mod plan;
 pub mod points;
 mod quota;
 pub mod ring;
-pub mod route;
 #[cfg(test)]
 mod tests;

@@ -10,12 +10,12 @@ use ringhold_types::slot::Slot;
 
 use super::cluster::slot;
 use crate::error::RingError;
+use crate::fallback_order::{Need, route};
 use crate::node::Node;
 use crate::owners::{NodeIdx, OWNERS_MAX, Owners};
 use crate::placement::{Override, Request, place};
 use crate::points::{natural_owners, position};
 use crate::ring::Ring;
-use crate::route::{Need, route};
 
 fn node(name: &str) -> Node<'_> {
     Node { name, weight: Weight::ONE, zone: "", is_eligible: true }
