@@ -98,10 +98,11 @@ fn text(value: &Value) -> &str {
 }
 
 fn settings_text(settings: &Value) -> String {
-    let lines = settings.as_object().into_iter().flatten();
+    let is_alias = |name: &str| matches!(name, "spread_from" | "loan_ms");
+    let lines = settings.as_object().into_iter().flatten().filter(|(name, _)| !is_alias(name));
     let line = |(name, value): (&String, &Value)| match value.as_u64() {
-        Some(len) if name == "bytes_per_s" => format!("{name:<13} {}\n", ByteSize(len)),
-        _ => format!("{name:<13} {value}\n"),
+        Some(len) if name == "bytes_per_s" => format!("{name:<21}{}\n", ByteSize(len)),
+        _ => format!("{name:<21}{value}\n"),
     };
     lines.map(line).collect()
 }

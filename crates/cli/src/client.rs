@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use ringhold_types::size::ByteSize;
 use ringhold_wire::http::encode;
 use ringhold_wire::http::response::{Body, Decoder, Framing, Head, RequestMethod};
 use serde_json::Value;
@@ -206,7 +207,11 @@ impl Client {
                 Ok(Err(Exit::Unknown))
             }
             Err(Failure::NotSent(error) | Failure::NoResponse(error)) => {
-                Err(error.context(format!("request to {} failed", self.authority)))
+                Err(error.context(format!(
+                    "request to {} failed (check that a node is running and that --endpoint is its \
+                     --http address)",
+                    self.authority
+                )))
             }
         }
     }
@@ -299,7 +304,9 @@ fn receive_body(
     if let Framing::Length(len) = framing {
         ensure!(
             len <= BODY_LEN_MAX,
-            "response body of {len} bytes exceeds the limit of {BODY_LEN_MAX}"
+            "response body of {} exceeds the limit of {}",
+            ByteSize::from(len),
+            ByteSize::from(BODY_LEN_MAX)
         );
         body.reserve_exact(len);
     }

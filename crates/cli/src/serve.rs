@@ -479,11 +479,12 @@ fn announce(node: &Node, settings: &Settings) {
     let join =
         |all: &[ListenAddress]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     print_stderr(&format!(
-        "ringhold {} · node {} · {} for entries · {} threads",
+        "ringhold {} · node {} · {} for entries · {} {}",
         env!("CARGO_PKG_VERSION"),
         settings.node,
         ByteSize(settings.memory),
-        settings.threads
+        settings.threads,
+        if settings.threads == 1 { "thread" } else { "threads" }
     ));
     print_stderr(&format!("  HTTP  {}", join(node.http())));
     print_stderr(&format!("  RESP  {}", join(node.resp())));

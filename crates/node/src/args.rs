@@ -44,8 +44,8 @@ impl<'a> Args<'a> {
 
     /// Returns the indices of the arguments that are keys of `command`, in order.
     ///
-    /// All key extraction goes through this method, which sees the arguments and not only their
-    /// number.
+    /// The positions depend only on the number of arguments, because no command has a key count
+    /// among them. All key extraction in this crate goes through this method.
     pub(crate) fn key_idxs(self, command: &Command) -> impl Iterator<Item = usize> {
         command.key_idxs(self.len())
     }

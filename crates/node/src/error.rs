@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use ringhold_store::entry::UpdateError;
+use ringhold_types::size::ByteSize;
 use ringhold_wire::resp::table::Command;
 
 use crate::glob::PatternTooLong;
@@ -91,7 +92,9 @@ impl From<UpdateError> for Failure {
                 "ERR there are already {max} namespaces with entries, which is the limit"
             )),
             UpdateError::TooLarge { len, max } => Self::owned(format!(
-                "ERR value of {len} bytes exceeds the limit of {max} bytes (--max-value)"
+                "ERR value of {} exceeds the limit of {} (--max-value)",
+                ByteSize::from(len),
+                ByteSize::from(max)
             )),
             UpdateError::KeyTooLong { len, max } => {
                 Self::owned(format!("ERR key of {len} bytes exceeds the limit of {max} bytes"))

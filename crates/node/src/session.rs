@@ -28,7 +28,7 @@ use crate::session::resp::{ReplyMode, RespSession};
 use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
-/// What happens to a connection after its replies have been sent.
+/// The action to take on a connection after its replies have been sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disposition {
     /// The connection stays open.

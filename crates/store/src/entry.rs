@@ -5,6 +5,7 @@ use core::fmt;
 
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
+use ringhold_types::size::ByteSize;
 use ringhold_types::slot::Slot;
 
 use crate::item::Item;
@@ -240,7 +241,8 @@ impl fmt::Display for UpdateError {
             }
             Self::Full { retry: false } => f.write_str("out of memory"),
             Self::TooLarge { len, max } => {
-                write!(f, "value too large: {len} bytes exceeds the maximum of {max} bytes")
+                let (len, max) = (ByteSize::from(*len), ByteSize::from(*max));
+                write!(f, "value too large: {len} exceeds the maximum of {max}")
             }
             Self::KeyTooLong { len, max } => {
                 write!(f, "key too long: {len} bytes exceeds the maximum of {max} bytes")

@@ -7,6 +7,8 @@
 
 use anyhow::{Context, bail};
 
+use ringhold_types::size::ByteSize;
+
 use crate::bench::keys::{Random, mix, unit};
 
 /// Maximum value length in bytes, equal to Ringhold's upper limit.
@@ -54,7 +56,11 @@ impl Lengths {
             bail!("the range {min}-{max} ends before it starts");
         }
         if max > VALUE_LEN_MAX {
-            bail!("the maximum value length is {VALUE_LEN_MAX} bytes, got {max}");
+            bail!(
+                "the maximum value length is {}, got {}",
+                ByteSize::from(VALUE_LEN_MAX),
+                ByteSize::from(max)
+            );
         }
         Ok(Self::Range { min, max })
     }

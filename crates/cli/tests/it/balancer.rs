@@ -73,12 +73,12 @@ fn balancer_moves_load_and_explains_its_decisions() {
     assert!(run_until_success(a, &["balancer", "why", to]).contains("times its share of the load"));
     let plan = run_until_success(b, &["balancer", "plan"]);
     assert_eq!(plan.matches("times its share\n").count(), 3, "{plan}");
-    assert!(ringhold(a, &["balancer", "pause"]).1.contains("enabled       false"));
+    assert!(ringhold(a, &["balancer", "pause"]).1.contains("enabled              false"));
     assert!(run_until_success(b, &["balancer", "plan"]).contains("The balancer is paused."));
-    assert!(ringhold(b, &["balancer", "resume"]).1.contains("enabled       true"));
+    assert!(ringhold(b, &["balancer", "resume"]).1.contains("enabled              true"));
     for (args, part) in [
         (["balancer", "why", "nobody"], "specify node=NAME"),
-        (["balancer", "set", "goal=2"], "goal must be 1 to threshold"),
+        (["balancer", "set", "goal=2"], "goal must be between 1 and threshold"),
         (["balancer", "set", "speed=2"], "unknown setting"),
     ] {
         let (code, text) = ringhold(a, &args);

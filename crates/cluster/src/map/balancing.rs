@@ -99,17 +99,33 @@ impl Tuning {
     /// Returns whether every setting is within its range.
     #[must_use]
     pub fn is_valid(&self) -> bool {
+        self.check().is_ok()
+    }
+
+    /// Checks the range of each setting.
+    ///
+    /// # Errors
+    ///
+    /// The first rule that is broken, with the setting names that operators use.
+    pub fn check(&self) -> Result<(), &'static str> {
         const DAY_S: u32 = 86_400;
         let LoadWeights { cpu, bytes, operations } = self.mix;
-        (1000..=self.threshold).contains(&self.goal)
-            && self.threshold <= 100_000
-            && self.hold_s <= DAY_S
-            && (1..=DAY_S).contains(&self.settle_s)
-            && self.cooldown_s <= 900
-            && self.copies_max <= 1024
-            && self.rate > 0
-            && (1..=HOT_KEY_LEASE_MAX.as_millis()).contains(&self.hot_key_lease_ms.into())
-            && cpu | bytes | operations > 0
+        let lease_ms = u128::from(self.hot_key_lease_ms);
+        let rules = [
+            (self.threshold <= 100_000, "threshold must be at most 100"),
+            ((1000..=self.threshold).contains(&self.goal), "goal must be between 1 and threshold"),
+            (self.hold_s <= DAY_S, "hold_s must be at most 86400"),
+            ((1..=DAY_S).contains(&self.settle_s), "settle_s must be between 1 and 86400"),
+            (self.cooldown_s <= 900, "cooldown_s must be at most 900"),
+            (self.copies_max <= 1024, "copies must be at most 1024"),
+            (self.rate > 0, "bytes_per_s must be above 0"),
+            (
+                (1..=HOT_KEY_LEASE_MAX.as_millis()).contains(&lease_ms),
+                "hot_key_lease_ms must be between 1 and 50",
+            ),
+            (cpu | bytes | operations > 0, "one of cpu, bytes and operations must be above 0"),
+        ];
+        rules.into_iter().try_for_each(|(holds, rule)| if holds { Ok(()) } else { Err(rule) })
     }
 }
 

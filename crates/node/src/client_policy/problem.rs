@@ -34,6 +34,7 @@ const COMMAND_ERRORS: &[PrefixMapping] = &[
     ("ERR string exceeds maximum allowed size", 413, "value-too-large"),
     ("ERR key of ", 413, "key-too-long"),
     ("ERR there are ", 507, "too-many-namespaces"),
+    ("WRONGTYPE ", 409, "wrong-type"),
     ("OOM ", 507, "no-room"),
     ("INDOUBT ", 504, "in-doubt"),
     ("TRYAGAIN there is no room", 503, "no-room-now"),
@@ -126,6 +127,7 @@ mod tests {
             (UpdateError::TooLarge { len: 2, max: 1 }.into(), 413, "value-too-large"),
             (UpdateError::KeyTooLong { len: 2, max: 1 }.into(), 413, "key-too-long"),
             (Failure::NOT_INTEGER, 409, "not-an-integer"),
+            (Failure::WRONG_TYPE, 409, "wrong-type"),
             (Failure::OVERFLOW, 409, "overflow"),
             (Failure::SYNTAX, 400, "bad-command"),
         ] {

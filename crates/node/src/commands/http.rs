@@ -191,7 +191,7 @@ pub(crate) fn request<C: ShardLocks>(
         response.simple_problem(
             404,
             "no-such-namespace",
-            "namespace not found: create it with PUT /v1/ns/{name}",
+            "namespace not found: create it with `ringhold ns set NAME` or PUT /v1/ns/NAME",
         );
         return response.disposition;
     };

@@ -23,7 +23,7 @@ pub const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A proposal can be lost, so it is repeated at this interval until the map shows its effect.
 const PROPOSAL_PERIOD: Duration = Duration::from_millis(100);
 
-/// What other nodes must have taken over before the node may stop.
+/// The roles that other nodes must take over before the node may stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandOver {
     /// Every replica that the node holds.
@@ -32,7 +32,7 @@ pub enum HandOver {
     Primaries,
 }
 
-/// What the caller of [`GracefulLeave::poll`] does next.
+/// The next action for the caller of [`GracefulLeave::poll`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaveStep {
     /// Propose the command to the metadata leader, then poll again.

@@ -164,8 +164,8 @@ pub(crate) fn has_many_values(id: CommandId) -> bool {
     id.command().streamed == Streamed::Pairs
 }
 
-/// Returns whether a command's value is buffered instead of streamed when other uploads occupy the
-/// memory.
+/// Returns whether the command may fall back to buffering its value in the connection when other
+/// uploads leave no store memory to stream it into.
 pub(crate) fn may_be_buffered(id: CommandId) -> bool {
     matches!(id.command().streamed, Streamed::Pairs | Streamed::Fragment(_))
 }

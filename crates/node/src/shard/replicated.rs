@@ -114,7 +114,8 @@ impl ClockOffset {
 }
 
 impl Clocks {
-    /// Returns the time of `slot` at node time `micros`.
+    /// Returns the clock of `slot` in Unix microseconds: the node's wall clock `micros`, plus any
+    /// offset inherited from a previous primary whose clock was ahead.
     #[inline]
     fn of(&self, slot: Slot, micros: u64) -> u64 {
         if self.ahead.is_empty() {

@@ -134,8 +134,8 @@ impl fmt::Display for Notice {
         match self {
             Self::WrongSecret { address } => write!(
                 f,
-                "peer {address} failed to authenticate because it has a different secret: start \
-                 all nodes of a cluster with the same --secret-file"
+                "peer {address} failed to authenticate: it has a different secret or is not a \
+                 Ringhold node; start all nodes of a cluster with the same --secret-file"
             ),
             Self::CalledInVain { peers } => write!(
                 f,

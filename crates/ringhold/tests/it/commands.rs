@@ -194,8 +194,7 @@ fn oversized_value_is_rejected_and_the_connection_survives() {
     let node = Node::start(&small).expect("the node starts");
     let mut client = Client::connect(&node.resp()[0]);
     let too_long = "v".repeat((1 << 20) + 1);
-    let refused =
-        "-ERR value of 1048577 bytes exceeds the limit of 1048576 bytes (--max-value)\r\n";
+    let refused = "-ERR value of 1.0 MiB exceeds the limit of 1 MiB (--max-value)\r\n";
     client.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1048577\r\n{too_long}\r\nGET k\r\n"));
     client.expect(format!("{refused}$-1\r\n"));
     client.send(format!(

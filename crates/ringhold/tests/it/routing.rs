@@ -89,7 +89,7 @@ fn large_value_is_forwarded_to_its_primary() {
         clients[0].send(&too_long);
         clients[0].send(format!("\r\nSTRLEN k{number}\r\n"));
         let refused = clients[0].line();
-        assert!(refused.starts_with("-ERR value of 9437184 bytes exceeds"), "{refused}");
+        assert!(refused.starts_with("-ERR value of 9 MiB exceeds"), "{refused}");
         clients[0].expect(format!(":{}\r\n", value.len()));
     }
     nodes.into_iter().for_each(Node::stop);

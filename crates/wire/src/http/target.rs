@@ -185,11 +185,11 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
 
 const fn parameters_hint(method: Method) -> &'static str {
     match method {
-        Method::Put => "PUT accepts ttl=30s and stale_for=30s",
+        Method::Put => "PUT accepts ttl and stale_for, for example ttl=30s",
         Method::Delete => "DELETE accepts strict=true",
-        Method::Incr => ":incr accepts by=1, initial=0 and ttl=30s",
-        Method::Touch => ":touch accepts ttl=30s",
-        Method::FillLease => ":fill-lease accepts ttl=30s, fill_within=5s and early=1s",
+        Method::Incr => ":incr accepts by, initial and ttl, for example by=5&ttl=30s",
+        Method::Touch => ":touch accepts ttl, for example ttl=30s",
+        Method::FillLease => ":fill-lease accepts ttl, fill_within and early, for example ttl=30s",
         Method::Get | Method::Head => {
             "a read accepts consistency=eventual or consistency=linearizable"
         }

@@ -53,14 +53,14 @@ struct BalancerChange {
 }
 
 impl BalancerChange {
-    /// Returns `now` with this update applied, or `None` if a value is out of range.
-    fn applied_to(&self, now: Tuning) -> Option<Tuning> {
+    /// Returns `now` with this update applied, or the rule that a value breaks.
+    fn applied_to(&self, now: Tuning) -> Result<Tuning, &'static str> {
         let level = |reported: Option<f64>, now: Level| match reported {
-            None => Some(now),
-            Some(number) => {
-                let number = Duration::try_from_secs_f64(number).ok()?;
-                Level::try_from(number.as_millis()).ok()
-            }
+            None => Ok(now),
+            Some(number) => Duration::try_from_secs_f64(number)
+                .ok()
+                .and_then(|number| Level::try_from(number.as_millis()).ok())
+                .ok_or("threshold, goal and busy must be between 0 and 100"),
         };
         // A client that edits the settings it has read sends both names of a setting, and has
         // changed only the one that it knows.
@@ -88,7 +88,7 @@ impl BalancerChange {
             ),
             hot_key_lease_ms: changed([self.hot_key_lease_ms, self.loan_ms], now.hot_key_lease_ms),
         };
-        tuning.is_valid().then_some(tuning)
+        tuning.check().map(|()| tuning)
     }
 }
 
@@ -166,12 +166,9 @@ impl State {
             Ok(change) => change,
             Err(reply) => return *reply,
         };
-        let Some(tuning) = change.applied_to(map.balancing.tuning) else {
-            let detail = "goal must be 1 to threshold, threshold at most 100, hold_s at most 86400, \
-                 settle_s 1 to 86400, cooldown_s at most 900, copies at most 1024 and \
-                 hot_key_lease_ms 1 to 50; bytes_per_s and at least one of cpu, bytes and \
-                 operations must be above 0";
-            return self.problem(400, "bad-setting", detail);
+        let tuning = match change.applied_to(map.balancing.tuning) {
+            Ok(tuning) => tuning,
+            Err(rule) => return self.problem(400, "bad-setting", rule),
         };
         let is_done = |map: &Map| map.balancing.tuning == tuning;
         if !self.propose(&Command::SetBalancer { tuning }, is_done).await {

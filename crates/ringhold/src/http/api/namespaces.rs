@@ -12,6 +12,7 @@ use ringhold_node::namespaces::{
 use ringhold_node::shard::access::Access;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::size::ByteSize;
 use ringhold_wire::http::decode::{TTL_MAX, duration};
 use ringhold_wire::http::routes::decode_name;
 use serde::{Deserialize, Serialize};
@@ -220,7 +221,8 @@ impl State {
                 let Some(bytes) = bytes.filter(|&bytes| bytes >= min) else {
                     let detail = format!(
                         "quota must be a number of bytes or a size such as 64MiB, and at least \
-                         {min} bytes on this node"
+                         {} ({min} bytes) on this node",
+                        ByteSize(min)
                     );
                     return Err(Box::new(self.problem(400, "bad-quota", &detail)));
                 };

@@ -236,11 +236,14 @@ impl State {
             voters: change.voters.unwrap_or(now.voters),
             transfer_rate: change.transfer_rate.unwrap_or(now.transfer_rate),
         };
-        let is_too_little = |memory| (1..MEMORY_MIN).contains(&memory);
-        if !settings.is_valid() || change.memory.is_some_and(is_too_little) {
+        if change.memory.is_some_and(|memory| (1..MEMORY_MIN).contains(&memory)) {
+            let detail =
+                "memory must be at least 8 MiB, or 0 for a fraction of each machine's memory";
+            return self.problem(400, "bad-setting", detail);
+        }
+        if !settings.is_valid() {
             let detail = "replicas must be 1 to 8, min_insync 1 to replicas, voters 1, 3, 5 or 0 \
-                 (automatic), transfer_rate above 0 bytes per second, and memory at least 8 MiB \
-                 or 0 (a fraction of each machine's memory)";
+                 (automatic), and transfer_rate above 0 bytes per second";
             return self.problem(400, "bad-setting", detail);
         }
         let ack = change.ack.map(|ack| Command::SetAck { ack: ack.into() });
@@ -415,8 +418,8 @@ impl State {
     }
 
     fn no_such_node(&self) -> Reply {
-        let detail =
-            "no live node of this cluster has this id or name: GET /v1/cluster lists the nodes";
+        let detail = "no live node of this cluster has this id or name: `ringhold node list` and \
+             GET /v1/cluster list the nodes";
         self.problem(404, "no-such-node", detail)
     }
 
