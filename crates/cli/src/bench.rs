@@ -16,7 +16,7 @@
 //!
 //! TLS, Unix sockets and commands other than get and set are not supported.
 
-mod clock;
+pub(crate) mod clock;
 mod connection;
 mod keys;
 mod load;

@@ -18,7 +18,7 @@ use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::client::Client;
-use crate::{Exit, print_stderr, serve};
+use crate::{Exit, print_stderr};
 
 /// Distance between the port ranges of consecutive nodes.
 const STRIDE: u16 = 100;
@@ -75,7 +75,7 @@ pub(crate) fn run(args: &DevArgs) -> anyhow::Result<Exit> {
         Signals::new([SIGTERM, SIGINT, SIGCHLD]).context("cannot install signal handlers")?;
     let memory = args
         .memory
-        .map_or_else(|| serve::machine_memory() / 2 / u64::from(args.nodes), |ByteCount(all)| all);
+        .map_or_else(|| crate::machine::memory() / 2 / u64::from(args.nodes), |ByteCount(all)| all);
     let mut dev = Dev { memory, nodes: Vec::new() };
     for (idx, ports) in ports(args)?.into_iter().enumerate() {
         let name = format!("n{}", idx + 1);

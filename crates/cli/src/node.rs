@@ -27,6 +27,9 @@ enum Action {
     Set(SetArgs),
     /// Move a node's data to other nodes and keep it as a standby
     Drain(DrainArgs),
+    /// Check that the node at --endpoint can stop now without losing data or the quorum; exits with
+    /// 1 if not
+    SafeToStop(ListArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -96,6 +99,12 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
         Action::List(args) => {
             let path = "/v1/cluster?slots=false";
             send_and_print(&args.client, Effect::Read, "GET", path, &[], table_of_nodes)
+        }
+        Action::SafeToStop(args) => {
+            let text = |check: &Value| {
+                format!("node {} is safe to stop\n", check["node"].as_str().unwrap_or_default())
+            };
+            send_and_print(&args.client, Effect::Read, "GET", "/v1/node/safe-to-stop", &[], text)
         }
         Action::Add(args) => {
             let mut body = placement_body(args.weight, args.zone.as_deref());

@@ -13,10 +13,14 @@ use ringhold::settings::{
 };
 use ringhold::{MembershipEnd, Node, Notice};
 use ringhold_types::size::ByteSize;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::{Exit, print_stderr};
+use crate::bench::clock;
+use crate::{Exit, machine, print_stderr};
+
+/// The signals that a node handles. `SIGHUP` reloads, and the others stop the node.
+const SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGHUP];
 
 /// The flags of `serve`. A setting can also come from a `RINGHOLD_…` environment variable or from
 /// the `--config` file. Flags override the environment, which overrides the file.
@@ -173,7 +177,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     let config = args.config.clone();
     let mut settings = settings(args)?;
     check(&settings, config.as_deref())?;
-    let mut signals = Signals::new([SIGTERM, SIGINT]).context("cannot install signal handlers")?;
+    let mut signals = Signals::new(SIGNALS).context("cannot install signal handlers")?;
     raise_open_file_limit(&settings);
     // During startup a signal terminates the process at once: there is nothing to drain yet, and
     // joining can take a long time.
@@ -185,7 +189,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     let mut node = Node::start(&settings)?;
     is_starting.store(false, Ordering::Relaxed);
     announce(&node, &settings);
-    while let Some(why) = watch_membership(&node, &mut signals)? {
+    while let Some(why) = watch_membership(&node, &settings, &mut signals)? {
         match &*why {
             MembershipEnd::Superseded => print_stderr(
                 "warning: the cluster declared this node dead while it was unreachable: dropping \
@@ -215,7 +219,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
         .name("drain".to_owned())
         .spawn(move || leave(node, settings.drain_timeout))?;
     while !deadline.is_finished() {
-        if signals.pending().next().is_some() {
+        if signals.pending().any(|signal| signal != SIGHUP) {
             return Ok(Exit::NotDone);
         }
         std::thread::park_timeout(Duration::from_millis(20));
@@ -230,6 +234,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
 /// cluster has released the node.
 fn watch_membership(
     node: &Node,
+    settings: &Settings,
     signals: &mut Signals,
 ) -> anyhow::Result<Option<Arc<MembershipEnd>>> {
     let (membership, waiting) = (node.membership(), signals.handle());
@@ -250,13 +255,25 @@ fn watch_membership(
             }
             None
         })?;
-    if signals.forever().next().is_some() {
-        return Ok(None);
+    for signal in signals.forever() {
+        if signal != SIGHUP {
+            return Ok(None);
+        }
+        reload(node, settings);
     }
     // Register the new handlers before checking the old ones, so that no signal is missed.
-    let next = Signals::new([SIGTERM, SIGINT]).context("cannot install signal handlers")?;
-    let is_signaled = std::mem::replace(signals, next).pending().next().is_some();
+    let next = Signals::new(SIGNALS).context("cannot install signal handlers")?;
+    let is_signaled = std::mem::replace(signals, next).pending().any(|signal| signal != SIGHUP);
     Ok(watch_membership.join().ok().flatten().filter(|_| !is_signaled))
+}
+
+/// Reloads the password file and logs the result.
+fn reload(node: &Node, settings: &Settings) {
+    print_stderr(&match (&settings.password_file, node.reload_passwords()) {
+        (None, _) => "received SIGHUP: nothing to reload without --password-file".to_owned(),
+        (Some(path), Ok(())) => format!("reloaded the passwords from {}", path.display()),
+        (Some(_), Err(error)) => format!("error: {error}; keeping the previous passwords"),
+    });
 }
 
 /// Stops a node whose membership has ended and starts an empty node at the same addresses.
@@ -284,11 +301,9 @@ fn restart_empty(node: Node, settings: &mut Settings) -> anyhow::Result<Node> {
 
 /// Waits up to `within` for all workers to exit and returns whether they did.
 fn await_stopped(node: &Node, within: Duration) -> bool {
-    let step = Duration::from_millis(20);
-    let mut waited = Duration::ZERO;
-    while !node.is_stopped() && waited < within {
-        std::thread::park_timeout(step);
-        waited += step;
+    let start = clock::now();
+    while !node.is_stopped() && clock::now().duration_since(start) < within {
+        std::thread::park_timeout(Duration::from_millis(20));
     }
     node.is_stopped()
 }
@@ -335,7 +350,7 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<Settings> {
     };
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut settings = Settings::defaults(machine_memory(), cores, &host);
+    let mut settings = Settings::defaults(machine::memory(), cores, &host);
     if let Some(http) = args.http.or(file.http) {
         settings.http = http;
     }
@@ -438,16 +453,6 @@ pub(crate) fn check(effective: &Settings, config: Option<&Path>) -> anyhow::Resu
         Some(line) => bail!("{error} ({}, line {line})", path.display()),
         None => Err(error.into()),
     }
-}
-
-/// Returns the machine's memory in bytes, or the cgroup's limit if that is lower.
-pub(crate) fn machine_memory() -> u64 {
-    let info = rustix::system::sysinfo();
-    let machine = info.totalram.saturating_mul(u64::from(info.mem_unit));
-    ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"]
-        .iter()
-        .filter_map(|path| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok())
-        .fold(machine, u64::min)
 }
 
 /// Raises the open file limit to cover `--max-connections`, and warns if it cannot.

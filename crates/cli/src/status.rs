@@ -59,7 +59,8 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         Ok(response) => response,
         Err(exit) => return Ok(exit),
     };
-    let cluster: Value = serde_json::from_slice(&response.body).context("invalid JSON response")?;
+    let mut cluster: Value =
+        serde_json::from_slice(&response.body).context("invalid JSON response")?;
     let running = running_operations(&client);
     let mut out = std::io::stdout().lock();
     if args.client.json {
@@ -75,6 +76,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         ("node", node["node"].as_str().unwrap_or_default().to_owned()),
         ("version", node["version"].as_str().unwrap_or_default().to_owned()),
         ("state", node["state"].as_str().unwrap_or_default().to_owned()),
+        ("quorum", quorum_text(&node).to_owned()),
         ("uptime", format!("{} s", number(&node["uptime_s"]))),
         ("connections", number(&node["connections"]).to_string()),
         ("entries", number(&node["entries"]).to_string()),
@@ -82,6 +84,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     ] {
         writeln!(out, "{name:<12}{text}").context(crate::STDOUT)?;
     }
+    mark_unresponsive(&mut cluster, &node["health"]["unresponsive_nodes"]);
     if cluster["nodes"].as_array().is_some_and(|nodes| nodes.len() > 1) {
         write!(out, "\n{}", table_of_nodes(&cluster)).context(crate::STDOUT)?;
     }
@@ -93,6 +96,26 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         write!(out, "{}", progress(operation)).context(crate::STDOUT)?;
     }
     Ok(Exit::Done)
+}
+
+fn quorum_text(node: &Value) -> &'static str {
+    match node["health"]["quorum_lost"].as_bool() {
+        Some(false) => "ok",
+        Some(true) => {
+            "LOST: restart the missing nodes, or see `ringhold cluster force-takeover --help`"
+        }
+        None => "unknown",
+    }
+}
+
+/// Sets the state of the nodes in `names` to "unresponsive". Without a quorum the map cannot record
+/// their failure.
+fn mark_unresponsive(cluster: &mut Value, names: &Value) {
+    let names = names.as_array().map_or(&[][..], Vec::as_slice);
+    let nodes = cluster["nodes"].as_array_mut().into_iter().flatten();
+    for node in nodes.filter(|node| names.contains(&node["name"])) {
+        node["state"] = "unresponsive".into();
+    }
 }
 
 /// Runs `ringhold status --load`.

@@ -13,6 +13,7 @@ pub mod failover;
 pub mod leader;
 pub mod map;
 pub mod meta;
+pub mod readiness;
 pub mod replication;
 pub mod testing;
 pub mod timing;

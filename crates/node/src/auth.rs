@@ -7,6 +7,7 @@
 //! advice applies: the hash is fast, so use long random passwords.
 
 use std::fmt;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
@@ -18,14 +19,16 @@ pub(crate) const PASSWORDS_MAX: usize = 64;
 pub(crate) const DEFAULT_USER: &[u8] = b"default";
 
 /// The passwords that clients may authenticate with. An empty set disables authentication.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Passwords {
-    digests: Vec<[u8; 32]>,
+    digests: RwLock<Vec<[u8; 32]>>,
+    /// Fixed for the life of the node, so that the request path reads it without the lock.
+    are_required: bool,
 }
 
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Passwords").field("count", &self.digests.len()).finish()
+        f.debug_struct("Passwords").field("count", &self.digests().len()).finish()
     }
 }
 
@@ -77,15 +80,25 @@ impl Passwords {
         }
         match digests.len() {
             0 => Err(PasswordsError::Empty),
-            1..=PASSWORDS_MAX => Ok(Self { digests }),
+            1..=PASSWORDS_MAX => Ok(Self { digests: RwLock::new(digests), are_required: true }),
             _ => Err(PasswordsError::TooMany),
         }
+    }
+
+    /// Replaces the accepted passwords. This does not change [`Self::are_required`].
+    pub fn replace(&self, new: Self) {
+        let new = new.digests.into_inner().unwrap_or_else(PoisonError::into_inner);
+        *self.digests.write().unwrap_or_else(PoisonError::into_inner) = new;
+    }
+
+    fn digests(&self) -> RwLockReadGuard<'_, Vec<[u8; 32]>> {
+        self.digests.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether clients must authenticate.
     #[must_use]
     pub fn are_required(&self) -> bool {
-        !self.digests.is_empty()
+        self.are_required
     }
 
     /// Returns whether `password` is valid. The running time depends only on the length of
@@ -94,7 +107,7 @@ impl Passwords {
     pub fn accept(&self, password: &[u8]) -> bool {
         let digest: [u8; 32] = Sha256::digest(password).into();
         let found = self
-            .digests
+            .digests()
             .iter()
             .fold(Choice::from(0), |found, known| found | known.as_slice().ct_eq(&digest));
         bool::from(found)

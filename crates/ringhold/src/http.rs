@@ -43,7 +43,7 @@ pub(crate) use local_dispatch::{LocalDispatcher, RequestOutput};
 pub(crate) use api::namespaces::Ack;
 pub(crate) use server::handover::HandedOver;
 
-use crate::shared::Shared;
+use crate::shared::{Admission, Shared};
 use crate::worker::mailbox::Mailbox;
 use routes::State;
 use server::idle_timeout::Activity;
@@ -54,6 +54,9 @@ const WAITING_MAX: usize = 1024;
 const BODIES_LEN_MAX: usize = 64 * 1024 * 1024;
 /// Time allowed for a request head, from its first byte. Also the HTTP/2 ping interval.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// A connection accepted beyond the connection limit is closed after this time, so that idle
+/// clients cannot keep health checks out.
+const PROBE_LIFETIME: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
 /// Maximum size of an HTTP/2 header list in bytes: the limits for a request line and for header
@@ -97,8 +100,9 @@ impl ControlPlane {
 
     /// Hands a connection to the control thread, or closes it if the queue is full.
     pub(crate) fn hand_over(&self, connection: HandedOver, shared: &Shared) {
+        let admission = connection.admission;
         if self.sender.try_send(connection).is_err() {
-            shared.connection_closed();
+            shared.release(admission);
         }
     }
 }
@@ -114,6 +118,65 @@ async fn serve(state: State, mut receiver: mpsc::Receiver<HandedOver>, mailbox: 
         }
     }));
     drop(tokio::spawn(Arc::clone(&state).follow_namespaces()));
+    drop(tokio::spawn(Arc::clone(&state).follow_startup()));
+    let builder = connection_builder();
+    let graceful = GracefulShutdown::new();
+    while let Some(connection) = receiver.recv().await {
+        let admission = connection.admission;
+        let activity = Arc::new(Activity::new(&connection.bytes));
+        let Ok(stream) = connection.into_stream(Arc::clone(&activity), Arc::clone(&state.shared))
+        else {
+            state.shared.release(admission);
+            continue;
+        };
+        let service = service_fn({
+            let (state, activity) = (Arc::clone(&state), Arc::clone(&activity));
+            move |mut request: Request<Incoming>| {
+                if let Some(target) = activity.take_target() {
+                    request.extensions_mut().insert(target);
+                }
+                let (state, in_flight) = (Arc::clone(&state), activity.begin());
+                async move {
+                    let is_multiplexed = request.version() >= Version::HTTP_2;
+                    let mut reply = state.handle(request, admission).await?;
+                    let is_last = admission == Admission::ProbeOnly
+                        || state.shared.node.process.is_leaving.load(Relaxed);
+                    if !is_multiplexed && is_last {
+                        reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                    }
+                    reply.body_mut().set_guard(in_flight.send());
+                    Ok::<_, Infallible>(reply)
+                }
+            }
+        });
+        let served = builder.serve_connection(TokioIo::new(stream), service).into_owned();
+        let served = graceful.watch(served);
+        let state = Arc::clone(&state);
+        drop(tokio::spawn(async move {
+            let timed_out = async {
+                match admission {
+                    Admission::Client => activity.timed_out(&state.shared).await,
+                    Admission::ProbeOnly => tokio::time::sleep(PROBE_LIFETIME).await,
+                }
+            };
+            let (mut served, mut timed_out) = (pin!(served), pin!(timed_out));
+            poll_fn(|context| {
+                // Errors are ignored: the client violated the protocol or disconnected.
+                let has_ended = served.as_mut().poll(context).is_ready()
+                    || timed_out.as_mut().poll(context).is_ready();
+                if has_ended { Poll::Ready(()) } else { Poll::Pending }
+            })
+            .await;
+            state.shared.release(admission);
+        }));
+    }
+    // All workers have exited. Finish running requests and close idle connections. In-process
+    // requests have no connection, so wait for them separately.
+    let finished = async { (graceful.shutdown().await, state.local.await_idle().await) };
+    drop(tokio::time::timeout(drain_timeout, finished).await);
+}
+
+fn connection_builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -128,50 +191,5 @@ async fn serve(state: State, mut receiver: mpsc::Receiver<HandedOver>, mailbox: 
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEADER_LIST_LEN_MAX)
         .keep_alive_interval(HEAD_TIMEOUT);
-    let graceful = GracefulShutdown::new();
-    while let Some(connection) = receiver.recv().await {
-        let activity = Arc::new(Activity::new(&connection.bytes));
-        let Ok(stream) = connection.into_stream(Arc::clone(&activity), Arc::clone(&state.shared))
-        else {
-            state.connection_closed();
-            continue;
-        };
-        let service = service_fn({
-            let (state, activity) = (Arc::clone(&state), Arc::clone(&activity));
-            move |mut request: Request<Incoming>| {
-                if let Some(target) = activity.take_target() {
-                    request.extensions_mut().insert(target);
-                }
-                let (state, in_flight) = (Arc::clone(&state), activity.begin());
-                async move {
-                    let is_multiplexed = request.version() >= Version::HTTP_2;
-                    let mut reply = state.handle(request).await?;
-                    if !is_multiplexed && state.shared.node.process.is_leaving.load(Relaxed) {
-                        reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-                    }
-                    reply.body_mut().set_guard(in_flight.send());
-                    Ok::<_, Infallible>(reply)
-                }
-            }
-        });
-        let served = builder.serve_connection(TokioIo::new(stream), service).into_owned();
-        let served = graceful.watch(served);
-        let state = Arc::clone(&state);
-        drop(tokio::spawn(async move {
-            let (mut served, mut timed_out) =
-                (pin!(served), pin!(activity.timed_out(&state.shared)));
-            poll_fn(|context| {
-                // Errors are ignored: the client violated the protocol or disconnected.
-                let has_ended = served.as_mut().poll(context).is_ready()
-                    || timed_out.as_mut().poll(context).is_ready();
-                if has_ended { Poll::Ready(()) } else { Poll::Pending }
-            })
-            .await;
-            state.connection_closed();
-        }));
-    }
-    // All workers have exited. Finish running requests and close idle connections. In-process
-    // requests have no connection, so wait for them separately.
-    let finished = async { (graceful.shutdown().await, state.local.await_idle().await) };
-    drop(tokio::time::timeout(drain_timeout, finished).await);
+    builder
 }

@@ -77,6 +77,7 @@ pub struct Node {
     workers: Vec<JoinHandle<()>>,
     control: Option<JoinHandle<()>>,
     peer: SocketAddr,
+    password_file: Option<PathBuf>,
     /// `None` only during startup and shutdown.
     cluster: Option<Cluster>,
     shared: Arc<Shared>,
@@ -181,6 +182,7 @@ impl Node {
             (ListenerProtocol::RespCluster, resp_cluster),
         ];
         let mut node = Self::run(bound, entry.peer, &shared).map_err(StartError::System)?;
+        node.password_file.clone_from(&settings.password_file);
         match entry.enter(settings, &node.addresses, &shared, shards) {
             Ok(cluster) => {
                 node.cluster = Some(cluster);
@@ -205,6 +207,7 @@ impl Node {
             workers: Vec::new(),
             control: None,
             peer,
+            password_file: None,
             cluster: None,
             shared: Arc::clone(shared),
             local: control.local(),
@@ -313,6 +316,18 @@ impl Node {
     #[must_use]
     pub fn resp_cluster(&self) -> &[ListenAddress] {
         &self.addresses.resp_cluster
+    }
+
+    /// Reads [`Settings::password_file`] again, if there is one. Connections that have already
+    /// authenticated stay open.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError::PasswordFile`] or [`StartError::Passwords`] if the file cannot be read or is
+    /// invalid. The previous passwords then stay in effect.
+    pub fn reload_passwords(&self) -> Result<(), StartError> {
+        self.shared.node.passwords.replace(read_passwords(self.password_file.as_deref())?);
+        Ok(())
     }
 
     /// Moves this node's data to the other nodes while it keeps serving. Call [`Node::stop`]
@@ -475,6 +490,7 @@ fn shared(settings: &Settings, node: NodeState) -> Shared {
         workers: settings.threads,
         watchdog: Watchdog::new(settings.threads),
         unix_listeners: Default::default(),
+        probe_connections: Default::default(),
         client_id_next: AtomicU64::new(1),
         standalone_closed_count: AtomicU64::new(0),
     }

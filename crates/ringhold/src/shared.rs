@@ -1,6 +1,6 @@
 //! The state shared by all threads of a node.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ringhold_node::state::NodeState;
@@ -10,6 +10,19 @@ use crate::cluster::MemberStatus;
 use crate::settings::{Drain, IoUring};
 use crate::shards::Shards;
 use crate::watchdog::Watchdog;
+
+/// Maximum number of HTTP connections that are accepted beyond the connection limit, so that health
+/// checks and metrics scrapes get through. Further ones are refused.
+const PROBE_CONNECTIONS_MAX: usize = 32;
+
+/// The limit that a connection is counted against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// `--max-connections`.
+    Client,
+    /// [`PROBE_CONNECTIONS_MAX`]. The connection may send one health check or metrics request.
+    ProbeOnly,
+}
 
 /// The state that every worker can access.
 #[derive(Debug)]
@@ -36,6 +49,8 @@ pub(crate) struct Shared {
     /// The paths of the Unix socket listeners for HTTP, RESP and cluster RESP, in that order. They
     /// are not announced to other nodes.
     pub(crate) unix_listeners: [Vec<String>; 3],
+    /// Number of open [`Admission::ProbeOnly`] connections.
+    pub(crate) probe_connections: AtomicUsize,
     /// The id of the next client connection.
     pub(crate) client_id_next: AtomicU64,
     /// Number of standalone RESP connections that were closed by a shutdown.
@@ -55,7 +70,23 @@ impl Shared {
         Some(self.client_id_next.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Counts a closed connection.
+    /// Counts a new [`Admission::ProbeOnly`] connection. Returns false if too many are open.
+    pub(crate) fn admit_probe(&self) -> bool {
+        let add = |count: usize| (count < PROBE_CONNECTIONS_MAX).then_some(count + 1);
+        self.probe_connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+    }
+
+    /// Counts a closed connection of either kind.
+    pub(crate) fn release(&self, admission: Admission) {
+        match admission {
+            Admission::Client => self.connection_closed(),
+            Admission::ProbeOnly => {
+                self.probe_connections.fetch_sub(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Counts a closed client connection.
     pub(crate) fn connection_closed(&self) {
         self.node.process.connections.fetch_sub(1, Ordering::Relaxed);
     }

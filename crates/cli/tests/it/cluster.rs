@@ -128,7 +128,7 @@ impl Server {
 
     /// Reads the node's log until a line contains `word`.
     #[track_caller]
-    fn await_line(&self, word: &str) {
+    pub(crate) fn await_line(&self, word: &str) {
         let mut before = Vec::new();
         while !before.last().is_some_and(|line: &String| line.contains(word)) {
             let line = self.lines.recv_timeout(DEADLINE);

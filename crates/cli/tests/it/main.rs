@@ -8,6 +8,7 @@ mod cluster;
 mod dev;
 mod drain;
 mod failover;
+mod health;
 mod keys;
 mod loss;
 mod memory;

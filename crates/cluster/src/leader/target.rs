@@ -97,6 +97,15 @@ impl Progress {
         self.moving.iter().map(lacking).filter(|(_, count)| *count > 0)
     }
 
+    /// Returns the number of slots that `member` should hold but does not in the newest map seen.
+    pub(crate) fn missing_on(&self, member: Member) -> usize {
+        let is_missing = |slot: &Slot| {
+            self.target.owners(*slot).contains(&member)
+                && !self.map.slot(*slot).isr.contains(&member)
+        };
+        self.moving.iter().filter(is_missing).count()
+    }
+
     /// Returns the number of slots that still have to move, which is 0 when migration has finished.
     /// `has_leader` is whether a quorum of voters is responding.
     pub fn remaining(&mut self, now: Instant, map: &Map, has_leader: bool) -> usize {

@@ -46,6 +46,13 @@ impl View {
         now.after(META_LEASE - LEADER_TIMEOUT) < self.leases.meta_until()
     }
 
+    /// Returns whether this node reaches a quorum of voters, as operators are shown. The only node
+    /// of a cluster always does, even before its first heartbeat.
+    #[must_use]
+    pub fn has_quorum(&self, now: Instant) -> bool {
+        self.has_leader(now) || self.map.nodes().all(|(id, _)| id == self.me.node)
+    }
+
     /// Returns whether this node is standalone: no other node holds or may receive a replica, and
     /// writes need no backup.
     #[must_use]

@@ -327,30 +327,33 @@ pub fn check_access(
 ) -> Option<Refusal> {
     let deny =
         |status, code, detail| Some(Refusal { status, code, detail, used: Some(0), ..too_large() });
-    if !host.is_none_or(|host| is_allowed_host(host, node)) {
+    let is_authenticated = node.passwords.are_required() && has_valid_token(authorization, node);
+    // The host check stops DNS rebinding, and a foreign page does not know the password.
+    if !is_authenticated && !host.is_none_or(|host| is_allowed_host(host, node)) {
         return deny(
             403,
             "foreign-host",
-            "host name not allowed: use an IP address, localhost or a name set with --server-name",
+            "host name not allowed: use an IP address, localhost or a name set with --server-name, \
+             or send a valid password",
         );
     }
     if origin.is_some_and(|origin| !is_same_origin(origin, host)) {
         return deny(403, "foreign-origin", "cross-origin requests are not allowed");
     }
-    if node.passwords.are_required() {
-        let token = authorization.and_then(|field| field.split_at_checked(7));
-        let is_valid = token.is_some_and(|(scheme, token)| {
-            scheme.eq_ignore_ascii_case(b"bearer ") && node.passwords.accept(token.trim_ascii())
-        });
-        if !is_valid {
-            return deny(
-                401,
-                "unauthorized",
-                "missing or wrong password: send it as Authorization: Bearer",
-            );
-        }
+    if node.passwords.are_required() && !is_authenticated {
+        return deny(
+            401,
+            "unauthorized",
+            "missing or wrong password: send it as Authorization: Bearer",
+        );
     }
     None
+}
+
+fn has_valid_token(authorization: Option<&[u8]>, node: &NodeState) -> bool {
+    authorization.and_then(|field| field.split_at_checked(7)).is_some_and(|(scheme, token)| {
+        scheme.eq_ignore_ascii_case(b"bearer ") && node.passwords.accept(token.trim_ascii())
+    })
 }
 
 /// Returns whether the request is same-origin: `Origin` (RFC 6454, 7) has the same name and port as

@@ -299,6 +299,7 @@ fn cluster<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("cluster_enabled", u8::from(call.session.is_cluster_view));
     if let Some(view) = call.node.latest_view.get() {
         let (nodes, slots) = (NodeCounts::of(&view.map), SlotCounts::of(&view.map));
+        lines.add("ringhold_cluster_quorum_lost", u8::from(!view.has_quorum(call.now.instant)));
         lines.add("ringhold_cluster_nodes_alive", nodes.alive);
         lines.add("ringhold_cluster_nodes_dead", nodes.dead);
         lines.add("ringhold_cluster_degraded_slots", slots.degraded);

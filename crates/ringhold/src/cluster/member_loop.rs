@@ -300,6 +300,7 @@ impl MemberLoop {
             has_quorum: controller.has_leader(now),
             voters: controller.log().map(|log| log.membership().voters.clone()),
             is_voter: controller.is_voter(),
+            suspects: controller.suspects(now),
             undeclared: controller.undeclared().iter().filter_map(name).collect(),
         };
         if has_lasted(

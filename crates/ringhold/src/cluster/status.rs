@@ -165,6 +165,8 @@ pub(crate) struct VoterStatus {
     /// The names of unresponsive nodes that only an operator may declare dead. Only the leader
     /// fills this in.
     pub(crate) undeclared: Vec<String>,
+    /// Members that this node's failure detector suspects.
+    pub(crate) suspects: Vec<Member>,
 }
 
 impl VoterStatus {

@@ -7,6 +7,7 @@ pub(crate) mod cluster_change;
 pub(crate) mod cluster_keys;
 pub(crate) mod events;
 pub(crate) mod fan_out;
+pub(crate) mod health;
 pub(crate) mod invalidations;
 pub(crate) mod keys;
 pub(crate) mod load;

@@ -3,7 +3,6 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use hyper::body::Incoming;
 use hyper::header::{
@@ -13,9 +12,8 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
-use ringhold_cluster::map::Map;
-use ringhold_cluster::map::health::SlotCounts;
-use ringhold_node::commands::http::check_access;
+use ringhold_cluster::readiness::Readiness;
+use ringhold_node::commands::http::{check_access, too_many_connections};
 use ringhold_node::shard::invalidation::InvalidationPolls;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::size::ByteSize;
@@ -33,7 +31,7 @@ use super::server::long_uri;
 use super::server::read_body::BufferedBody;
 use super::server::upload::Upload;
 use crate::clock::Clock;
-use crate::shared::Shared;
+use crate::shared::{Admission, Shared};
 
 /// State shared by all control plane requests.
 #[derive(Debug)]
@@ -45,9 +43,16 @@ pub(super) struct State {
     pub(super) operations: Arc<Operations>,
     /// State of the invalidation polls of near caches.
     pub(super) invalidation_polls: InvalidationPolls,
+    pub(super) readiness: Mutex<Readiness>,
 }
 
 pub(super) type Reply = Response<ResponseBody>;
+
+/// Returns whether a request is served even at the connection limit.
+fn is_probe(parts: &Parts) -> bool {
+    let resource = routes::resource(long_uri::path(parts));
+    matches!(resource, Some(Resource::Live | Resource::Ready | Resource::Metrics))
+}
 
 impl State {
     pub(super) fn new(local: Arc<LocalDispatcher>, bodies_len_max: usize) -> Self {
@@ -65,12 +70,8 @@ impl State {
         // Seed with the run id, so that poll ids differ between processes.
         let invalidation_polls =
             InvalidationPolls::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
-        Self { shared, local, clock, body_budget, operations, invalidation_polls }
-    }
-
-    /// Records that a connection has closed.
-    pub(super) fn connection_closed(&self) {
-        self.shared.connection_closed();
+        let readiness = Mutex::default();
+        Self { shared, local, clock, body_budget, operations, invalidation_polls, readiness }
     }
 
     pub(super) fn now(&self) -> Now {
@@ -86,9 +87,15 @@ impl State {
     pub(super) async fn handle(
         self: &Arc<Self>,
         request: Request<Incoming>,
+        admission: Admission,
     ) -> Result<Reply, Infallible> {
         let (parts, body) = Upload::from_request(request);
-        let mut reply = self.route(&parts, body).await;
+        let mut reply = if admission == Admission::ProbeOnly && !is_probe(&parts) {
+            let refusal = too_many_connections();
+            self.problem(refusal.status, refusal.code, refusal.detail)
+        } else {
+            self.route(&parts, body).await
+        };
         let headers = reply.headers_mut();
         let is_new = !headers.contains_key("ringhold-node");
         if is_new && let Ok(name) = HeaderValue::from_str(&self.shared.node.name) {
@@ -116,6 +123,7 @@ impl State {
         match resource {
             Resource::Live if is_read => text_reply("text/plain", "ok\n".to_owned()),
             Resource::Ready if is_read => self.ready(parts),
+            Resource::SafeToStop if is_read => self.safe_to_stop(),
             Resource::LandingPage if is_read => self.landing_page(parts),
             Resource::Metrics if is_read => {
                 text_reply(metrics::CONTENT_TYPE, metrics::text(&self.shared, self.now()))
@@ -162,6 +170,7 @@ impl State {
             | Resource::Invalidations
             | Resource::Live
             | Resource::Ready
+            | Resource::SafeToStop
             | Resource::Metrics
             | Resource::OpenApi
             | Resource::LandingPage => self.not_allowed(long_uri::path(parts)),
@@ -216,8 +225,9 @@ impl State {
         let field = |name| parts.headers.get(name).map(HeaderValue::as_bytes);
         let refusal =
             check_access(host_of(parts), field(ORIGIN), field(AUTHORIZATION), &self.shared.node)?;
-        // Health checks never require a password.
-        if is_health && refusal.status == 401 {
+        // Health checks need no password. They also accept any host name, because an orchestrator
+        // probes under names that the node cannot know.
+        if is_health && matches!(refusal.code, "unauthorized" | "foreign-host") {
             return None;
         }
         let mut reply = self.problem(refusal.status, refusal.code, refusal.detail);
@@ -260,40 +270,6 @@ impl State {
             reply.headers_mut().insert(ALLOW, allow);
         }
         reply
-    }
-
-    fn ready(&self, parts: &Parts) -> Reply {
-        let node = &self.shared.node;
-        let view = self.shared.status.view();
-        let is_leaving = view.as_ref().is_some_and(|view| {
-            let record = view.map.node(view.me.node);
-            record.is_some_and(|record| record.state.is_draining())
-        });
-        if is_leaving || node.process.is_draining.load(Relaxed) {
-            return self.problem(503, "draining", "the node is draining: use another node");
-        }
-        let mut text = "ready\n".to_owned();
-        if long_uri::query(parts).starts_with("verbose") {
-            let connections_max = node.tunables.connections_max.load(Relaxed);
-            text = format!(
-                "workers: {}\nconnections: {} of {connections_max}\nmemory: {} of {} bytes\n{}{text}",
-                node.workers,
-                node.connections(),
-                node.budget.used(),
-                node.budget.limit(),
-                view.map(|view| self.degradation_report(&view.map)).unwrap_or_default(),
-            );
-        }
-        text_reply("text/plain", text)
-    }
-
-    /// Reports degraded slots and missing voters, one per line.
-    fn degradation_report(&self, map: &Map) -> String {
-        let slots = format!("degraded slots: {}\n", SlotCounts::of(map).degraded);
-        match self.shared.status.voter_status().missing_voters(map) {
-            Some(voters) => format!("{slots}missing voters: {voters}\n"),
-            None => slots,
-        }
     }
 
     fn landing_page(&self, parts: &Parts) -> Reply {
@@ -343,7 +319,7 @@ fn allowed_methods(path: &str) -> String {
     methods.join(", ").to_ascii_uppercase()
 }
 
-fn text_reply(content_type: &'static str, text: String) -> Reply {
+pub(super) fn text_reply(content_type: &'static str, text: String) -> Reply {
     let mut reply = Response::new(ResponseBody::from(text));
     let headers = reply.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

@@ -12,6 +12,8 @@ use ringhold_types::time::Now;
 use super::connection::{Connection, Stream};
 use super::event_loop::{ListenerProtocol, Worker};
 use super::listen::BACKLOG;
+use crate::http::HandedOver;
+use crate::shared::Admission;
 
 /// Maximum number of connections accepted from one listener per batch, so that a flood of new ones
 /// cannot starve existing ones.
@@ -72,6 +74,11 @@ impl Worker {
             super::socket::tune(socket);
         }
         let Some(client_id) = self.shared.admit(self.idx) else {
+            if matches!(protocol, ListenerProtocol::Http) && self.shared.admit_probe() {
+                let probe =
+                    HandedOver { stream, bytes: Vec::new(), admission: Admission::ProbeOnly };
+                return self.control.hand_over(probe, &self.shared);
+            }
             return self.reject(stream, protocol, now);
         };
         let session = match protocol {

@@ -9,7 +9,7 @@ use ringhold_types::time::{Duration, Now};
 use super::connection::{Connection, Flushed, Linger, is_transient};
 use super::event_loop::Worker;
 use crate::http::HandedOver;
-use crate::shared::Shared;
+use crate::shared::{Admission, Shared};
 
 /// Number of connections checked for timeouts per tick. This adds no noticeable latency and covers
 /// 10,000 connections in four seconds.
@@ -31,7 +31,8 @@ impl Worker {
             self.shared.connection_closed();
             return;
         }
-        self.control.hand_over(HandedOver { stream: connection.stream, bytes }, &self.shared);
+        let (stream, admission) = (connection.stream, Admission::Client);
+        self.control.hand_over(HandedOver { stream, bytes, admission }, &self.shared);
     }
 
     /// Starts a lingering close after the last reply has been sent. Further input is read and

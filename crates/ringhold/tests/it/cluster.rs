@@ -322,13 +322,16 @@ fn three_nodes_keep_two_replicas_and_survive_one_failure() {
 
 /// Repeats an HTTP request until the response body satisfies `predicate`.
 #[track_caller]
-fn poll_until(client: &mut Client, line: &str, predicate: impl Fn(&str) -> bool) {
-    let mut response = String::new();
-    let is_satisfied = (0..100_000).any(|_| {
-        response = send(client, line, "", "").2;
-        predicate(&response)
-    });
-    assert!(is_satisfied, "{line}: {response}");
+pub(crate) fn poll_until(client: &mut Client, line: &str, predicate: impl Fn(&str) -> bool) {
+    let start = Instant::now();
+    loop {
+        let (_, _, response) = send(client, line, "", "");
+        if predicate(&response) {
+            return;
+        }
+        assert!(start.elapsed() < DEADLINE, "{line}: {response}");
+        std::thread::park_timeout(Duration::from_millis(1));
+    }
 }
 
 #[test]
@@ -343,8 +346,9 @@ fn degraded_cluster_is_reported_in_readyz_metrics_and_info() {
     });
     let mut http = Client::connect(&first.http()[0]);
     await_three_voters(&mut http);
-    let (_, _, ready) = send(&mut http, "GET /readyz?verbose", "", "");
-    assert!(ready.contains("\ndegraded slots: 0\nmissing voters: 0\n"), "{ready}");
+    poll_until(&mut http, "GET /readyz?verbose", |response| {
+        response.contains("\ndegraded slots: 0\nmissing voters: 0\n")
+    });
 
     // The node hands nothing over but announces its departure, so the others need not wait for a
     // failure timeout.
@@ -369,7 +373,12 @@ fn degraded_cluster_is_reported_in_readyz_metrics_and_info() {
     for field in ["nodes_alive:2", "nodes_dead:1", "degraded_slots:16384", "slot_resets:0"] {
         assert!(info.contains(&format!("\r\nringhold_cluster_{field}\r\n")), "{field}: {info}");
     }
-    second.stop();
+    assert!(info.contains("\r\nringhold_cluster_quorum_lost:0\r\n"), "{info}");
+
+    second.abandon();
+    poll_until(&mut http, "GET /readyz", |response| response.contains("no-quorum"));
+    let info = Client::connect(&first.resp()[0]).info();
+    assert!(info.contains("\r\nringhold_cluster_quorum_lost:1\r\n"), "{info}");
     first.stop();
 }
 

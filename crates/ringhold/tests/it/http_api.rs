@@ -164,16 +164,18 @@ fn only_health_checks_are_served_without_a_password() {
     }
     for (fields, status) in [
         ("Host: localhost\r\nAuthorization: Bearer secret\r\n", 200),
-        ("Host: evil.example\r\nAuthorization: Bearer secret\r\n", 403),
+        ("Host: cache\r\nAuthorization: Bearer secret\r\n", 200),
+        ("Host: evil.example\r\nAuthorization: Bearer wrong\r\n", 403),
         ("Host: localhost\r\nOrigin: http://evil.example\r\nAuthorization: Bearer secret\r\n", 403),
     ] {
         client.send(format!("GET /v1/node HTTP/1.1\r\n{fields}\r\n"));
         assert!(client.response().0.starts_with(&format!("HTTP/1.1 {status} ")), "{fields}");
     }
-    let password = "Authorization: Bearer secret\r\n";
-    client.send(format!(
-        "GET http://evil.example/v1/node HTTP/1.1\r\nHost: localhost\r\n{password}\r\n"
-    ));
+    for path in ["/livez", "/readyz"] {
+        client.send(format!("GET {path} HTTP/1.1\r\nHost: cache:7380\r\n\r\n"));
+        assert!(client.response().0.starts_with("HTTP/1.1 200 "), "{path} under a service name");
+    }
+    client.send("GET http://evil.example/v1/node HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert!(
         client.response().0.starts_with("HTTP/1.1 403 "),
         "the host in the request line overrides the Host header"

@@ -1,5 +1,6 @@
 //! The `/metrics` endpoint.
 
+use crate::cluster::poll_until;
 use crate::{Client, send, start};
 
 /// Splits a metric sample into its name and the label text between the braces.
@@ -14,6 +15,10 @@ fn name_and_labels(sample: &str) -> (&str, &str) {
 fn metrics_conform_to_openmetrics() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
+    // The voters are published shortly after the node has started.
+    poll_until(&mut client, "GET /metrics", |text| {
+        text.contains("\nringhold_cluster_missing_voters ")
+    });
     let (_, head, text) = send(&mut client, "GET /metrics", "", "");
     let media = "content-type: application/openmetrics-text; version=1.0.0; charset=utf-8\r\n";
     assert!(head.contains(media), "{head}");

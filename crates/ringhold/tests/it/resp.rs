@@ -217,7 +217,7 @@ fn commands_can_be_pipelined_after_auth() {
 }
 
 #[test]
-fn connection_over_the_limit_gets_an_error() {
+fn only_probes_are_served_over_the_connection_limit() {
     let mut few = settings();
     few.connections_max = 1;
     let node = Node::start(&few).expect("the node starts");
@@ -225,8 +225,18 @@ fn connection_over_the_limit_gets_an_error() {
     first.check("PING\r\n", "+PONG\r\n");
     let mut second = Client::connect(&node.resp()[0]);
     assert_eq!(second.rest(), "-ERR max number of clients reached\r\n");
-    let mut web = Client::connect(&node.http()[0]);
-    let refused = web.rest();
+    let get = |path: &str| {
+        let mut web = Client::connect(&node.http()[0]);
+        web.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+        web.rest()
+    };
+    // More requests than the reserve for probes has connections, so each must return its own.
+    for path in ["/livez", "/readyz", "/metrics"].repeat(20) {
+        let response = get(path);
+        assert!(response.starts_with("HTTP/1.1 200 "), "{path}: {response}");
+    }
+    assert_eq!(Client::connect(&node.http()[0]).rest(), "", "an idle connection is closed");
+    let refused = get("/v1/keys/k");
     assert!(
         refused.starts_with("HTTP/1.1 503 ") && refused.contains("retry-after: 1"),
         "{refused}"

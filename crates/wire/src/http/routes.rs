@@ -62,6 +62,8 @@ pub enum Resource<'p> {
     Live,
     /// The readiness check.
     Ready,
+    /// The check whether this node can stop without harm.
+    SafeToStop,
     /// The metrics.
     Metrics,
     /// The `OpenAPI` document.
@@ -113,6 +115,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
         "/v1/hotkeys" => Some(Resource::Load { is_by_key: true }),
         "/v1/cluster/operations" => Some(Resource::Operations),
         "/v1/node" => Some(Resource::Node),
+        "/v1/node/safe-to-stop" => Some(Resource::SafeToStop),
         "/v1/changes" => Some(Resource::Invalidations),
         "/livez" => Some(Resource::Live),
         "/readyz" => Some(Resource::Ready),
@@ -432,7 +435,7 @@ const fn read(
     }
 }
 
-const OTHER_ROUTES: [Route; 11] = [
+const OTHER_ROUTES: [Route; 12] = [
     Route {
         path: "/v1/batch",
         method: "post",
@@ -501,6 +504,16 @@ const OTHER_ROUTES: [Route; 11] = [
             "Reads which keys on this node may have changed since a previous response, for \
              clients with a near cache.",
             &[(200, "the invalidations: see docs/protocol/changes.md", Body::Bytes)],
+        )
+    },
+    Route {
+        problems: &[409, 503],
+        ..read(
+            "/v1/node/safe-to-stop",
+            "checkSafeToStop",
+            "Checks whether this node can stop now without losing data, blocking writes or losing \
+             the quorum. A 409 lists the reasons why not.",
+            &[(200, "the node is safe to stop", Body::Json("SafeToStop"))],
         )
     },
     read(

@@ -81,6 +81,12 @@ impl Controller {
         self.leading.as_ref().map_or(&[], |leading| leading.lead.undeclared())
     }
 
+    /// Returns the members that this node's failure detector suspects.
+    #[must_use]
+    pub fn suspects(&self, now: Instant) -> Vec<Member> {
+        self.heartbeats.suspects(now).collect()
+    }
+
     /// Processes the log's initial outputs and starts an election.
     pub(super) fn start_log(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.with_log(now, out, |log, meta| log.ready(meta));

@@ -27,6 +27,7 @@ struct Snapshot<'s> {
     cluster: Option<(NodeCounts, SlotCounts)>,
     /// `None` if the node does not know the set of voters.
     missing_voters: Option<usize>,
+    has_quorum: bool,
     undeclared: usize,
     cut_links: usize,
     invalidated_replicas: u64,
@@ -75,6 +76,7 @@ families! {
     gauge "uptime_seconds" "Time since the node started." |f| vec![("", f.node.uptime(f.now).as_secs())];
     gauge "shards" "Shards of the storage engine." |f| vec![("", f.shards as u64)];
     gauge "cluster_nodes" "Cluster nodes by state. Dead nodes are those that did not leave gracefully." |f| f.node_samples();
+    gauge "cluster_quorum_lost" "1 if this node is not a member or cannot reach a quorum of voters." |f| vec![("", u64::from(!f.has_quorum))];
     gauge "cluster_degraded_slots" "Slots with fewer replicas than configured." |f| f.slot_samples(|slots| slots.degraded as u64);
     counter "cluster_slot_resets" "Slots that lost all replicas and were reset to empty." |f| f.slot_samples(|slots| slots.resets);
     gauge "cluster_missing_voters" "Voters that are dead. Reported only by voters." |f|
@@ -120,6 +122,7 @@ pub(crate) fn text(shared: &Shared, now: Now) -> String {
         cluster: map.map(|map| (NodeCounts::of(map), SlotCounts::of(map))),
         missing_voters: map.and_then(|map| voter_status.missing_voters(map)),
         undeclared: voter_status.undeclared.len(),
+        has_quorum: view.as_ref().is_some_and(|view| view.has_quorum(now.instant)),
         cut_links: shared.status.cut_links(),
         invalidated_replicas: shared.status.invalidated_replicas(),
         violations: shared.status.violations(),

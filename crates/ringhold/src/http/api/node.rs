@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
 use ringhold_node::shard::access::{Access, ShardLocks as _};
-use ringhold_types::id::NodeId;
+use ringhold_types::id::{Member, NodeId};
 use serde_json::{Value, json};
 
 use super::cluster::node_json;
@@ -64,11 +64,15 @@ impl State {
         names.into_iter().map(|name| (name.to_owned(), node[name].take())).collect()
     }
 
-    /// Returns the indicators that may need an operator's attention. All are 0 or null in a healthy
-    /// cluster.
+    /// Returns the indicators that may need an operator's attention. All are zero, false, empty
+    /// or null in a healthy cluster.
     fn health(&self, view: &View) -> Value {
         let status = &self.shared.status;
+        let name = |member: &Member| Some(view.map.node(member.node)?.name.to_string());
+        let suspects = status.voter_status().suspects;
         json!({
+            "quorum_lost": !view.has_quorum(self.now().instant),
+            "unresponsive_nodes": suspects.iter().filter_map(name).collect::<Vec<_>>(),
             "degraded_slots": SlotCounts::of(&view.map).degraded,
             "missing_voters": status.voter_status().missing_voters(&view.map),
             "cut_links": status.cut_links(),

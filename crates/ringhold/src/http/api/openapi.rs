@@ -199,6 +199,11 @@ fn responses() -> Map<String, Value> {
     let count = json!({ "type": "integer", "minimum": 0 });
     let duration = json!({ "type": ["string", "null"], "examples": ["5m"] });
     let schemas = json!({
+        "SafeToStop": {
+            "type": "object",
+            "required": ["node", "safe"],
+            "properties": { "node": { "type": "string" }, "safe": { "const": true } },
+        },
         "Problem": {
             "type": "object",
             "required": ["type", "title", "status", "detail", "code", "node", "retryable", "outcome"],

@@ -21,7 +21,7 @@ use super::framing::Framer;
 use super::idle_timeout::{Activity, FrameScanner};
 use super::long_uri;
 use crate::clock::Clock;
-use crate::shared::Shared;
+use crate::shared::{Admission, Shared};
 use crate::worker::connection::Stream as WorkerStream;
 
 /// Limit on unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). It is small so that the progress of a
@@ -42,6 +42,7 @@ pub(crate) struct HandedOver {
     pub(crate) stream: WorkerStream,
     /// Bytes that the worker read but did not execute.
     pub(crate) bytes: Vec<u8>,
+    pub(crate) admission: Admission,
 }
 
 /// A stream that replays the bytes already read, then reads from the socket.

@@ -1,0 +1,220 @@
+//! Decides when a starting node is ready, and whether a node can stop without harm.
+//!
+//! An orchestrator restarts the next node as soon as the previous one is ready. So a starting node
+//! is ready only when the cluster can lose a node again: every slot has its replicas, this node
+//! holds its share, and the voters are complete. After that, replicas that are missing elsewhere no
+//! longer affect the node's readiness. Otherwise one degraded slot would take every node out of
+//! service.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use ringhold_types::id::Member;
+use ringhold_types::time::Instant;
+
+use crate::leader::target::Progress;
+use crate::map::{Map, SlotConfig};
+
+/// The facts about its cluster that a member can observe.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation<'a> {
+    pub map: &'a Map,
+    pub me: Member,
+    /// Whether a leader backed by a quorum replied recently.
+    pub has_quorum: bool,
+    /// The Raft ids of the voters. Empty if this member does not hold the metadata log.
+    pub voters: &'a [u64],
+    /// Members that the map shows alive but the failure detector suspects.
+    pub suspects: &'a [Member],
+}
+
+impl Observation<'_> {
+    fn is_up(&self, member: Member) -> bool {
+        self.map.is_alive(member) && !self.suspects.contains(&member)
+    }
+
+    /// Returns the number of in-sync replicas of a slot that are up.
+    fn replica_count(&self, config: &SlotConfig) -> usize {
+        config.isr.iter().filter(|member| self.is_up(**member)).count()
+    }
+
+    /// Returns the number of slots whose configuration satisfies `predicate`.
+    fn slot_count(&self, predicate: impl Fn(&SlotConfig) -> bool) -> usize {
+        let configs = self.map.configs().filter(|(config, _)| predicate(config));
+        configs.map(|(_, count)| usize::from(count)).sum()
+    }
+
+    /// Returns the voters that are up.
+    fn responsive_voters(&self) -> Vec<Member> {
+        let nodes = self.map.nodes();
+        let voters = nodes.filter(|(_, record)| self.voters.contains(&record.announced.raft_id));
+        voters.map(|(id, record)| record.member(id)).filter(|member| self.is_up(*member)).collect()
+    }
+
+    /// Returns whether the leader still has to add or replace a voter, and has a node for it.
+    fn is_voter_change_due(&self) -> bool {
+        let candidates = self.map.nodes().filter(|(id, record)| {
+            let may_vote = record.announced.raft_id != 0 && !record.state.is_draining();
+            may_vote && self.is_up(record.member(*id))
+        });
+        let candidates: Vec<Member> = candidates.map(|(id, record)| record.member(id)).collect();
+        let voters = self.responsive_voters();
+        // A member that is no voter may not know the voters, but of three nodes all must vote.
+        let must_vote =
+            candidates.len() == 3 && candidates.contains(&self.me) && self.map.settings.voters != 1;
+        let is_replaceable =
+            voters.len() < self.voters.len() && candidates.len() >= self.voters.len();
+        must_vote && !voters.contains(&self.me) || is_replaceable
+    }
+
+    /// Returns the reasons why this member must not stop now. Empty if it can be killed without
+    /// losing an acknowledged write, blocking writes or losing the quorum.
+    #[must_use]
+    pub fn stop_risks(&self) -> Vec<StopRisk> {
+        let holds = |config: &SlotConfig| config.isr.contains(&self.me);
+        let others = |config: &SlotConfig| self.replica_count(config).saturating_sub(1);
+        let insync_min = usize::from(self.map.settings.insync_min);
+        let sole = self.slot_count(|config| holds(config) && others(config) == 0);
+        let blocked =
+            self.slot_count(|config| holds(config) && (1..insync_min).contains(&others(config)));
+        let voters = self.responsive_voters();
+        let (left, total) = (voters.len().saturating_sub(1), self.voters.len());
+        let is_quorum_lost = voters.contains(&self.me) && 2 * left <= total;
+        [
+            (!self.has_quorum).then_some(StopRisk::NoQuorum),
+            (sole > 0).then_some(StopRisk::SoleReplica { slots: sole }),
+            (blocked > 0).then_some(StopRisk::WritesBlocked { slots: blocked }),
+            is_quorum_lost.then_some(StopRisk::QuorumLost { left, total }),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
+    }
+}
+
+/// A reason why a member must not stop now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopRisk {
+    /// The member reaches no quorum, so its map may be outdated and no slot can fail over.
+    NoQuorum,
+    /// The member holds the only in-sync replica of this many slots.
+    SoleReplica { slots: usize },
+    /// This many slots would have fewer in-sync replicas than a write needs.
+    WritesBlocked { slots: usize },
+    /// Only `left` of `total` voters would remain, which is no majority.
+    QuorumLost { left: usize, total: usize },
+}
+
+impl fmt::Display for StopRisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoQuorum => f.write_str("the cluster has no quorum, so no slot can fail over"),
+            Self::SoleReplica { slots } => {
+                write!(f, "it holds the only in-sync replica of {slots} slots")
+            }
+            Self::WritesBlocked { slots } => {
+                write!(f, "{slots} slots would fall below min_insync and refuse writes")
+            }
+            Self::QuorumLost { left, total } => {
+                write!(f, "the quorum would be lost, with {left} of {total} voters left")
+            }
+        }
+    }
+}
+
+/// A reason why a member is not ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotReady {
+    /// The member reaches no quorum of voters.
+    NoQuorum,
+    /// The member is starting, and this many slots still lack a replica.
+    Syncing { slots: usize },
+    /// The member is starting, and a voter is still being added or replaced.
+    VotersChanging,
+}
+
+impl fmt::Display for NotReady {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoQuorum => f.write_str(
+                "this node cannot reach a quorum of voters: restart the missing nodes, or see \
+                 `ringhold cluster force-takeover --help`",
+            ),
+            Self::Syncing { slots } => write!(
+                f,
+                "the node is starting and {slots} slots are still syncing: wait, and watch \
+                 `ringhold status`"
+            ),
+            Self::VotersChanging => {
+                f.write_str("the node is starting and a voter is still being added: wait")
+            }
+        }
+    }
+}
+
+/// The readiness of one member over its lifetime.
+#[derive(Debug, Default)]
+pub struct Readiness {
+    has_started: bool,
+    /// The migration toward the target placement, while the member is starting.
+    progress: Option<Progress>,
+}
+
+impl Readiness {
+    /// Returns whether the member has been ready once.
+    #[must_use]
+    pub const fn has_started(&self) -> bool {
+        self.has_started
+    }
+
+    /// Checks whether the member is ready at `now`. While the member is starting, this computes the
+    /// target placement at most once per second.
+    ///
+    /// # Errors
+    ///
+    /// [`NotReady`] with the first unmet condition.
+    pub fn check(&mut self, now: Instant, seen: &Observation<'_>) -> Result<(), NotReady> {
+        if !seen.has_quorum {
+            return Err(NotReady::NoQuorum);
+        }
+        if self.has_started {
+            return Ok(());
+        }
+        let slots = under_replicated_slots(seen).max(self.own_missing_slots(now, seen));
+        if slots > 0 {
+            return Err(NotReady::Syncing { slots });
+        }
+        if seen.is_voter_change_due() {
+            return Err(NotReady::VotersChanging);
+        }
+        *self = Self { has_started: true, progress: None };
+        Ok(())
+    }
+
+    /// Returns the number of slots of this member's share that it does not hold yet.
+    fn own_missing_slots(&mut self, now: Instant, seen: &Observation<'_>) -> usize {
+        if seen.map.members().all(|member| member == seen.me) {
+            return 0;
+        }
+        let progress = self.progress.get_or_insert_with(|| Progress::of(now, seen.map));
+        // The leader's target may differ from this one. `remaining` detects when it has finished.
+        match progress.remaining(now, seen.map, seen.has_quorum) {
+            0 => 0,
+            _ => progress.missing_on(seen.me),
+        }
+    }
+}
+
+/// Returns the number of slots with fewer replicas than the data nodes that are up could hold.
+/// Slots without any replica do not count, because waiting does not bring them back.
+fn under_replicated_slots(seen: &Observation<'_>) -> usize {
+    let is_data_node_up = |member: &Member| {
+        let record = seen.map.node(member.node);
+        record.is_some_and(|record| record.is_live_data_node()) && seen.is_up(*member)
+    };
+    let data_nodes = seen.map.members().filter(is_data_node_up).count();
+    let wanted = usize::from(seen.map.settings.replicas).min(data_nodes);
+    seen.slot_count(|config| (1..wanted).contains(&seen.replica_count(config)))
+}
