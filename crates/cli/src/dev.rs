@@ -159,7 +159,10 @@ impl Dev {
                 let mut has_panicked = false;
                 for line in BufReader::new(lines).lines().map_while(Result::ok) {
                     has_panicked |= line.starts_with("thread '");
-                    if has_panicked || line.starts_with("error") || line.starts_with("warning") {
+                    let level = line.split_whitespace().nth(1);
+                    let is_problem =
+                        line.starts_with("error") || matches!(level, Some("WARN" | "ERROR"));
+                    if has_panicked || is_problem {
                         print_stderr(&format!("{name}: {line}"));
                     }
                 }

@@ -13,6 +13,7 @@ mod dev;
 mod hotkeys;
 mod key;
 mod keys;
+mod log;
 mod machine;
 mod namespaces;
 mod node;

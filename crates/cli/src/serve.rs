@@ -15,8 +15,10 @@ use ringhold::{MembershipEnd, Node, Notice};
 use ringhold_types::size::ByteSize;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use tracing::{error, info, warn};
 
 use crate::bench::clock;
+use crate::log::{Log, LogArgs};
 use crate::{Exit, machine, print_stderr};
 
 /// The signals that a node handles. `SIGHUP` reloads, and the others stop the node.
@@ -139,6 +141,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "RINGHOLD_IO_URING", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
     io_uring: Option<bool>,
+    #[command(flatten)]
+    log: LogArgs,
     /// TOML configuration file, with the flag names as keys
     #[arg(long, env = "RINGHOLD_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -169,6 +173,20 @@ fn parse_bool(text: &str) -> Result<bool, String> {
 ///
 /// Fails if the settings are invalid or the node cannot start. The message names the fix.
 pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
+    let is_json = args.log.is_json();
+    let _log = Log::install(args.log)?;
+    match serve(args) {
+        // Every line of a JSON log must be JSON, including the last.
+        Err(failure) if is_json => {
+            error!("{failure:#}");
+            Ok(Exit::NotDone)
+        }
+        outcome => outcome,
+    }
+}
+
+fn serve(args: ServeArgs) -> anyhow::Result<Exit> {
+    let is_json = args.log.is_json();
     if args.ends_with_parent {
         let signal = Some(rustix::process::Signal::TERM);
         rustix::process::set_parent_process_death_signal(signal)
@@ -188,18 +206,22 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     }
     let mut node = Node::start(&settings)?;
     is_starting.store(false, Ordering::Relaxed);
-    announce(&node, &settings);
+    if is_json {
+        log_start(&node, &settings);
+    } else {
+        announce(&node, &settings);
+    }
     while let Some(why) = watch_membership(&node, &settings, &mut signals)? {
         match &*why {
-            MembershipEnd::Superseded => print_stderr(
-                "warning: the cluster declared this node dead while it was unreachable: dropping \
-                 all entries and rejoining",
+            MembershipEnd::Superseded => warn!(
+                "the cluster declared this node dead while it was unreachable: dropping \
+                 all entries and rejoining"
             ),
             MembershipEnd::CalledBack { peers } => {
-                print_stderr(&format!(
+                info!(
                     "this node was recalled by the cluster of {}: rejoining it",
                     peers.join(", ")
-                ));
+                );
                 settings.join.clone_from(peers);
             }
             MembershipEnd::Removed
@@ -211,9 +233,9 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
         node = restart_empty(node, &mut settings)?;
         is_starting.store(false, Ordering::Relaxed);
     }
-    print_stderr(
+    info!(
         "stopping: handing over slots and finishing requests in flight; send a second signal to \
-         stop immediately",
+         stop immediately"
     );
     let deadline = std::thread::Builder::new()
         .name("drain".to_owned())
@@ -228,7 +250,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     Ok(if is_stopped { Exit::Done } else { Exit::NotDone })
 }
 
-/// Logs membership notices until the node must stop or restart.
+/// Waits until the node must stop or restart, and handles `SIGHUP` meanwhile.
 ///
 /// Returns the reason if the node's membership ended. Returns `None` on a signal, or when the
 /// cluster has released the node.
@@ -247,11 +269,9 @@ fn watch_membership(
                     return Some(why);
                 }
                 if matches!(notice, Notice::LetGo) {
-                    print_stderr(&notice.to_string());
                     waiting.close();
                     return None;
                 }
-                print_stderr(&format!("warning: {notice}"));
             }
             None
         })?;
@@ -269,11 +289,11 @@ fn watch_membership(
 
 /// Reloads the password file and logs the result.
 fn reload(node: &Node, settings: &Settings) {
-    print_stderr(&match (&settings.password_file, node.reload_passwords()) {
-        (None, _) => "received SIGHUP: nothing to reload without --password-file".to_owned(),
-        (Some(path), Ok(())) => format!("reloaded the passwords from {}", path.display()),
-        (Some(_), Err(error)) => format!("error: {error}; keeping the previous passwords"),
-    });
+    match (&settings.password_file, node.reload_passwords()) {
+        (None, _) => info!("received SIGHUP: nothing to reload without --password-file"),
+        (Some(path), Ok(())) => info!("reloaded the passwords from {}", path.display()),
+        (Some(_), Err(failure)) => error!("{failure}; keeping the previous passwords"),
+    }
 }
 
 /// Stops a node whose membership has ended and starts an empty node at the same addresses.
@@ -313,9 +333,9 @@ fn await_stopped(node: &Node, within: Duration) -> bool {
 fn leave(node: Node, drain_timeout: Duration) -> bool {
     let is_handed_over = node.hand_over(drain_timeout);
     if !is_handed_over {
-        print_stderr(
-            "warning: timed out waiting for other nodes to take over all slots: consider raising \
-             --drain-timeout",
+        error!(
+            "timed out waiting for other nodes to take over all slots: consider raising \
+             --drain-timeout"
         );
     }
     node.drain();
@@ -323,9 +343,7 @@ fn leave(node: Node, drain_timeout: Duration) -> bool {
     let closed = node.resp_closed_count();
     if closed > 0 {
         let plural = if closed == 1 { "" } else { "s" };
-        print_stderr(&format!(
-            "closed {closed} RESP connection{plural}: requests sent at that moment got no reply"
-        ));
+        info!("closed {closed} RESP connection{plural}: requests sent at that moment got no reply");
     }
     if is_stopped {
         node.stop();
@@ -473,16 +491,34 @@ fn raise_open_file_limit(settings: &Settings) {
     let is_raised = setrlimit(Resource::Nofile, wanted).is_ok();
     if !is_raised || now.maximum.is_some_and(|max| max < needed) {
         let allowed = now.maximum.or(now.current).unwrap_or(0);
-        print_stderr(&format!(
-            "warning: the open file limit is {allowed}, but {connections} connections need \
+        warn!(
+            "the open file limit is {allowed}, but {connections} connections need \
              {needed}: raise the limit (ulimit -n {needed}) or lower --max-connections"
-        ));
+        );
     }
 }
 
+fn join(addresses: &[ListenAddress]) -> String {
+    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Logs the facts of [`announce`] as one event.
+fn log_start(node: &Node, settings: &Settings) {
+    info!(
+        version = env!("CARGO_PKG_VERSION"),
+        node = settings.node,
+        memory_bytes = settings.memory,
+        threads = settings.threads,
+        http = join(node.http()),
+        resp = join(node.resp()),
+        resp_cluster = join(node.resp_cluster()),
+        peer = %node.peer(),
+        "started"
+    );
+}
+
+/// Prints the node's addresses. Scripts parse these lines, so they have no timestamp or level.
 fn announce(node: &Node, settings: &Settings) {
-    let join =
-        |all: &[ListenAddress]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     print_stderr(&format!(
         "ringhold {} · node {} · {} for entries · {} {}",
         env!("CARGO_PKG_VERSION"),

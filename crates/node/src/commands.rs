@@ -209,7 +209,12 @@ fn admit<C: ShardLocks>(
     id: Option<CommandId>,
     call: &Call<'_, '_, C>,
 ) -> Result<CommandId, Failure> {
-    let id = id.ok_or_else(|| unknown_command(call.args))?;
+    let Some(id) = id else {
+        if call.session.is_authenticated {
+            call.node.process.unknown_commands.record(call.args.get(0));
+        }
+        return Err(unknown_command(call.args));
+    };
     let command = id.command();
     if !command.accepts_arity(call.args.len()) {
         return Err(Failure::arity(command));

@@ -31,6 +31,7 @@ pub mod session;
 pub mod shard;
 pub mod state;
 pub mod stats;
+pub mod unknown_commands;
 
 #[cfg(test)]
 mod tests;

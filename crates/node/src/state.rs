@@ -17,6 +17,7 @@ use crate::load::Load;
 use crate::namespaces::Namespaces;
 use crate::shard::content_types::ContentTypes;
 use crate::stats::Stats;
+use crate::unknown_commands::UnknownCommands;
 
 /// The node-wide state that sessions use.
 #[derive(Debug)]
@@ -188,6 +189,8 @@ pub struct Process {
     pub is_leaving: AtomicBool,
     /// Whether shutdown has begun.
     pub is_draining: AtomicBool,
+    /// The unknown commands that clients have sent, for the log.
+    pub unknown_commands: UnknownCommands,
 }
 
 /// A set of disabled commands.

@@ -45,7 +45,7 @@ fn balancer_moves_load_and_explains_its_decisions() {
     let settings =
         "balancer set busy=0.001 hold_s=0 settle_s=1 cooldown_s=2 threshold=1.02 goal=1.01";
     let (code, text) = ringhold(a, &settings.split(' ').collect::<Vec<_>>());
-    assert!(code == Some(0) && text.contains("threshold     1.02"), "{text}");
+    assert!(code == Some(0) && text.contains("threshold            1.02"), "{text}");
     assert_eq!(ringhold(b, &["balancer", "log"]).1, "no decisions yet\n");
     let mut watch = TcpStream::connect(&b.http).unwrap();
     watch.set_read_timeout(Some(DEADLINE)).unwrap();

@@ -132,7 +132,7 @@ fn admin_subcommands_change_a_running_cluster() {
     // A live node can declare itself dead. It then rejoins as a new incarnation.
     let declared = request(&http(1), "DELETE /v1/cluster/nodes/n2?mode=dead", "");
     assert!(declared.starts_with("HTTP/1.1 20"), "{declared}");
-    dev.line_with("n2: warning: the cluster declared this node dead");
+    dev.line_with("WARN the cluster declared this node dead");
     let is_back = |cluster: &serde_json::Value| {
         let node = &cluster["nodes"][1];
         node["alive"] == true && node["incarnation"] == 2 && node["copies"] == 16_384

@@ -327,7 +327,7 @@ fn stopping_node_logs_the_number_of_closed_resp_connections() {
         let _others = (connect(&node.resp_cluster), TcpStream::connect(&node.http).unwrap());
         node.signal(Signal::TERM);
         let (code, log) = node.await_exit();
-        let lines = log.lines().filter_map(|line| line.strip_prefix("closed ")?.split(':').next());
+        let lines = log.lines().filter_map(|line| line.split_once(" closed ")?.1.split(':').next());
         assert_eq!((code, lines.collect()), (Some(0), Vec::from_iter(expected)), "{log}");
     }
 }

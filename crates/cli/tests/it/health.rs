@@ -1,8 +1,11 @@
-//! Tests what an orchestrator relies on: readiness, the stop check, and signals.
+//! Tests what an orchestrator relies on: readiness, the stop check, signals and logs.
 
-use std::process::Command;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
 use crate::cluster::Server;
 use crate::exclusive_cpu;
@@ -97,4 +100,41 @@ fn sighup_reloads_the_password_file() {
 
     server.signal(Signal::TERM);
     assert_eq!(server.await_exit().0, Some(0));
+}
+
+#[test]
+fn membership_changes_and_unknown_commands_are_logged() {
+    let _machine = exclusive_cpu();
+    let [a, _b, c] = three_ready_nodes();
+    a.await_line(" INFO node{name=a}: node c joined the cluster");
+    drop(c);
+    a.await_line(" WARN node{name=a}: failover of ");
+    TcpStream::connect(&a.resp).unwrap().write_all(b"nosuch k\r\n").unwrap();
+    a.await_line("unknown or disabled command NOSUCH");
+}
+
+#[test]
+fn json_log_has_one_object_per_line_and_respects_the_level() {
+    let log_of = |level: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
+        command.args(["serve", "--log-format", "json", "--log-level", level, "--memory", "64MiB"]);
+        for listener in ["--http", "--resp", "--resp-cluster", "--peer"] {
+            command.args([listener, "127.0.0.1:0"]);
+        }
+        command.env_clear().stderr(Stdio::piped());
+        command
+    };
+    let mut process = log_of("info").spawn().unwrap();
+    let lines = BufReader::new(process.stderr.take().unwrap()).lines();
+    let mut events = lines.map(|line| line.unwrap().parse::<Value>().unwrap());
+    let started = events.find(|event| event["message"] == "started").unwrap();
+    assert!(started["http"].as_str().unwrap().starts_with("127.0.0.1:"), "{started}");
+    assert!(started["level"] == "INFO" && started["timestamp"].is_string(), "{started}");
+    kill_process(Pid::from_child(&process), Signal::TERM).unwrap();
+    assert!(events.any(|event| event["message"].as_str().unwrap().starts_with("stopping")));
+    assert!(process.wait().unwrap().success());
+
+    let failed = log_of("error").args(["--password-file", "/no/such/file"]).output().unwrap();
+    let event: Value = serde_json::from_slice(&failed.stderr).unwrap();
+    assert!(event["level"] == "ERROR" && failed.status.code() == Some(1), "{event}");
 }

@@ -6,6 +6,8 @@
 //! again and misses nothing.
 //!
 //! The newest [`RETAINED_LEN_MAX`] bytes of batches are retained, and there is no per-client state.
+//! Each event and notice is also logged through `tracing`.
+//!
 //! This node's own notices appear between batches. They have no id, and no other node reports them.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -76,6 +78,11 @@ impl Events {
 
     /// Adds a notice from this node.
     pub(super) fn add_notice(&mut self, notice: &Notice) {
+        if matches!(notice, Notice::LetGo) {
+            tracing::info!(notice = notice.name(), "{notice}");
+        } else {
+            tracing::warn!(notice = notice.name(), "{notice}");
+        }
         let mut text = String::new();
         write(
             &mut text,
@@ -135,22 +142,64 @@ fn batch(before: &Map, map: &Map) -> String {
         if let Some(change) = change_of_node(before.node(id), record) {
             let data = json!({ "node": record.name.as_str(), "change": change });
             write(&mut text, "node", &data);
+            log_node_change(record, change);
         }
     }
     if (before.settings, before.ack, before.memory) != (map.settings, map.ack, map.memory) {
-        write(&mut text, "settings", &settings_json(map));
+        let settings = settings_json(map);
+        tracing::info!("the cluster settings changed to {settings}");
+        write(&mut text, "settings", &settings);
     }
     for decision in &map.balancing.decisions {
         if !before.balancing.decisions.contains(decision) {
-            write(&mut text, "balancer", &decision_json(map, decision));
+            let data = decision_json(map, decision);
+            let description = data["text"].as_str().unwrap_or_default();
+            tracing::info!("balancer decision {}: {description}", decision.number);
+            write(&mut text, "balancer", &data);
         }
     }
     let name = |node: Option<NodeId>| node.and_then(|id| Some(map.node(id)?.name.to_string()));
     for ((event, from, to), slots) in moves(before, map) {
         let data = json!({ "slots": slots, "from": name(from), "to": name(to) });
         write(&mut text, event, &data);
+        log_move(event, &data);
     }
     text + &map_event(map)
+}
+
+fn log_node_change(record: &NodeRecord, change: &str) {
+    let node = record.name.as_str();
+    match change {
+        "joined" => tracing::info!(node, "node {node} joined the cluster"),
+        "gone" if record.state.is_draining() => {
+            tracing::info!(node, "node {node} left the cluster");
+        }
+        "gone" => tracing::warn!(node, "node {node} was declared dead"),
+        "weight" | "zone" => tracing::info!(node, "node {node} has a new {change}"),
+        state => tracing::info!(node, "node {node} is now {state}"),
+    }
+}
+
+/// Logs a change of slots. Planned moves are frequent, so they are logged only for debugging.
+fn log_move(event: &str, data: &Value) {
+    let slots = data["slots"].as_u64().unwrap_or_default();
+    let [from, to] = ["from", "to"].map(|field| data[field].as_str().unwrap_or("none"));
+    match event {
+        "failover" => {
+            tracing::warn!(
+                slots,
+                from,
+                to,
+                "failover of {slots} slots from node {from} to node {to}"
+            );
+        }
+        "reset" => tracing::error!(
+            slots,
+            to,
+            "{slots} slots lost every replica and were reset to empty on node {to}"
+        ),
+        _ => tracing::debug!(slots, from, to, "slot change: {event}"),
+    }
 }
 
 fn change_of_node(before: Option<&NodeRecord>, record: &NodeRecord) -> Option<&'static str> {

@@ -108,6 +108,8 @@ pub(super) struct MemberLoop {
     leaderless_since: Option<Instant>,
     /// Since when a voter has been dead.
     voters_missing_since: Option<Instant>,
+    /// The metadata leader that the log last named.
+    logged_leader: Option<Member>,
     is_ended: Arc<AtomicBool>,
     /// Number of replication connections handed to workers, used for round-robin assignment.
     handoff_count: usize,
@@ -159,6 +161,7 @@ impl MemberLoop {
             reachability: Reachability::Unknown,
             leaderless_since: None,
             voters_missing_since: None,
+            logged_leader: None,
             is_ended: init.is_ended,
             handoff_count: 0,
         };
@@ -167,6 +170,8 @@ impl MemberLoop {
 
     /// Runs until the node shuts down or loses its membership.
     pub(super) fn run(mut self) {
+        // The span has the highest level, so that it names the node whichever level is enabled.
+        let _span = tracing::error_span!("node", name = %self.shared.node.name).entered();
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         let now = self.clock.now();
         self.step(now, Input::Start);
@@ -319,6 +324,19 @@ impl MemberLoop {
         }
         if self.machine.clock_offset() > CLOCK_OFFSET_MAX {
             status.note(now, Notice::ClockBehind { by: self.machine.clock_offset() });
+        }
+        if let Some(leader) = voters.leader.filter(|leader| Some(*leader) != self.logged_leader) {
+            // A single node elects itself at every start, which is no news.
+            if let Some(name) = name(&leader).filter(|_| map.nodes().count() > 1) {
+                tracing::info!(leader = %name, "node {name} is the metadata leader");
+                self.logged_leader = Some(leader);
+            }
+        }
+        for command in self.shared.node.process.unknown_commands.take_new() {
+            tracing::warn!(
+                "a client sent the unknown or disabled command {command}: see \
+                 docs/compatibility.md and --disable-command"
+            );
         }
         status.set_voter_status(voters);
         status.set_cut_links(self.machine.cut_links());

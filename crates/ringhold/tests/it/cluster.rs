@@ -322,6 +322,7 @@ fn three_nodes_keep_two_replicas_and_survive_one_failure() {
 
 /// Repeats an HTTP request until the response body satisfies `predicate`.
 #[track_caller]
+#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 pub(crate) fn poll_until(client: &mut Client, line: &str, predicate: impl Fn(&str) -> bool) {
     let start = Instant::now();
     loop {

@@ -1,0 +1,119 @@
+//! The server's log: `tracing` events, written to standard error as text or JSON.
+//!
+//! A separate thread does the writing. The cluster thread logs too, and if it blocked on a full
+//! pipe it would miss heartbeats and cause a failover. Lines are dropped instead, and counted.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::{Args, ValueEnum};
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+/// Maximum number of lines that wait to be written.
+const QUEUED_MAX: usize = 1024;
+/// How long an exiting process waits for its last lines to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The logging flags of `serve`.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct LogArgs {
+    /// Least severe level to log: error, warn, info, debug or trace [default: info]
+    #[arg(long, env = "RINGHOLD_LOG_LEVEL", value_name = "LEVEL")]
+    log_level: Option<Level>,
+    /// Log format; json writes one object per line [default: text]
+    #[arg(long, env = "RINGHOLD_LOG_FORMAT", value_name = "FORMAT")]
+    log_format: Option<Format>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+}
+
+impl LogArgs {
+    pub(crate) fn is_json(self) -> bool {
+        self.log_format == Some(Format::Json)
+    }
+}
+
+enum Message {
+    Line(Vec<u8>),
+    /// Asks for a reply once all earlier lines are written.
+    Flush(SyncSender<()>),
+}
+
+/// The sending side of the queue. The subscriber writes each line with a single call.
+#[derive(Clone)]
+struct Queue {
+    sender: SyncSender<Message>,
+    dropped: Arc<AtomicU64>,
+}
+
+impl Write for Queue {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if self.sender.try_send(Message::Line(line.to_vec())).is_err() {
+            self.dropped.fetch_add(1, Relaxed);
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The installed log. Dropping it waits for the queued lines.
+pub(crate) struct Log(SyncSender<Message>);
+
+impl Log {
+    /// Installs the process's subscriber. Events of other crates are not logged.
+    pub(crate) fn install(args: LogArgs) -> anyhow::Result<Self> {
+        let (sender, receiver) = sync_channel(QUEUED_MAX);
+        let queue = Queue { sender: sender.clone(), dropped: Arc::default() };
+        let dropped = Arc::clone(&queue.dropped);
+        let thread = std::thread::Builder::new().name("log".to_owned());
+        thread.spawn(move || write_lines(&receiver, &dropped)).context("cannot start the log")?;
+
+        let filter = Targets::new().with_target("ringhold", args.log_level.unwrap_or(Level::INFO));
+        let layer =
+            tracing_subscriber::fmt::layer().with_target(false).with_writer(move || queue.clone());
+        let registry = tracing_subscriber::registry().with(filter);
+        if args.is_json() {
+            registry.with(layer.json().flatten_event(true).with_span_list(false)).try_init()?;
+        } else {
+            registry.with(layer).try_init()?;
+        }
+        Ok(Self(sender))
+    }
+}
+
+impl Drop for Log {
+    fn drop(&mut self) {
+        let (done, flushed) = sync_channel(1);
+        if self.0.try_send(Message::Flush(done)).is_ok() {
+            let _is_flushed = flushed.recv_timeout(FLUSH_TIMEOUT).is_ok();
+        }
+    }
+}
+
+fn write_lines(receiver: &Receiver<Message>, dropped: &AtomicU64) {
+    for message in receiver {
+        match message {
+            // A failure cannot be reported anywhere.
+            Message::Line(line) => drop(io::stderr().write_all(&line)),
+            Message::Flush(done) => drop(done.try_send(()).ok()),
+        }
+        let count = dropped.swap(0, Relaxed);
+        if count > 0 {
+            tracing::warn!("dropped {count} log lines because standard error was blocked");
+        }
+    }
+}
