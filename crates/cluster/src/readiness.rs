@@ -53,7 +53,8 @@ impl Observation<'_> {
         voters.map(|(id, record)| record.member(id)).filter(|member| self.is_up(*member)).collect()
     }
 
-    /// Returns whether the leader still has to add or replace a voter, and has a node for it.
+    /// Returns whether the leader still has to add or replace a voter, and has a node for it. With
+    /// more than three nodes, only a member that holds the metadata log can tell.
     fn is_voter_change_due(&self) -> bool {
         let candidates = self.map.nodes().filter(|(id, record)| {
             let may_vote = record.announced.raft_id != 0 && !record.state.is_draining();
@@ -66,7 +67,9 @@ impl Observation<'_> {
             candidates.len() == 3 && candidates.contains(&self.me) && self.map.settings.voters != 1;
         let is_replaceable =
             voters.len() < self.voters.len() && candidates.len() >= self.voters.len();
-        must_vote && !voters.contains(&self.me) || is_replaceable
+        let is_growing =
+            self.voters.len() == 1 && candidates.len() >= 3 && self.map.settings.voters != 1;
+        must_vote && !voters.contains(&self.me) || is_replaceable || is_growing
     }
 
     /// Returns the reasons why this member must not stop now. Empty if it can be killed without

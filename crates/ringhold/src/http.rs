@@ -55,7 +55,7 @@ const BODIES_LEN_MAX: usize = 64 * 1024 * 1024;
 /// Time allowed for a request head, from its first byte. Also the HTTP/2 ping interval.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection accepted beyond the connection limit is closed after this time, so that idle
-/// clients cannot keep health checks out.
+/// clients cannot hold the reserve for health checks for long.
 const PROBE_LIFETIME: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;

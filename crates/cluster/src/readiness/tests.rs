@@ -86,6 +86,15 @@ fn third_node_waits_for_its_vote() {
 }
 
 #[test]
+fn learner_among_four_nodes_waits_for_three_voters() {
+    let mut map = map_of(4, Settings { replicas: 4, ..Settings::DEFAULT });
+    (2..=4).for_each(|node| sync(&mut map, member(node), SlotSet::all()));
+    let mut readiness = Readiness::default();
+    assert_eq!(readiness.check(NOW, &seen(&map, 4, &[1])), Err(NotReady::VotersChanging));
+    assert_eq!(readiness.check(NOW, &seen(&map, 4, &[1, 2, 3])), Ok(()));
+}
+
+#[test]
 fn started_node_ignores_degraded_slots_but_not_quorum_loss() {
     let mut readiness = Readiness::default();
     assert_eq!(readiness.check(NOW, &seen(&map_of(1, Settings::DEFAULT), 1, &[1])), Ok(()));

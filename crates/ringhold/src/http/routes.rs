@@ -225,9 +225,11 @@ impl State {
         let field = |name| parts.headers.get(name).map(HeaderValue::as_bytes);
         let refusal =
             check_access(host_of(parts), field(ORIGIN), field(AUTHORIZATION), &self.shared.node)?;
-        // Health checks need no password. They also accept any host name, because an orchestrator
-        // probes under names that the node cannot know.
-        if is_health && matches!(refusal.code, "unauthorized" | "foreign-host") {
+        // Health checks need no password. Without details they accept any host name, because an
+        // orchestrator probes under names that the node cannot know.
+        let is_verbose = long_uri::query(parts).starts_with("verbose");
+        let is_waived = refusal.status == 401 || refusal.code == "foreign-host" && !is_verbose;
+        if is_health && is_waived {
             return None;
         }
         let mut reply = self.problem(refusal.status, refusal.code, refusal.detail);

@@ -175,6 +175,8 @@ fn only_health_checks_are_served_without_a_password() {
         client.send(format!("GET {path} HTTP/1.1\r\nHost: cache:7380\r\n\r\n"));
         assert!(client.response().0.starts_with("HTTP/1.1 200 "), "{path} under a service name");
     }
+    client.send("GET /readyz?verbose HTTP/1.1\r\nHost: evil.example\r\n\r\n");
+    assert!(client.response().0.starts_with("HTTP/1.1 403 "), "details need a known host name");
     client.send("GET http://evil.example/v1/node HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert!(
         client.response().0.starts_with("HTTP/1.1 403 "),
