@@ -20,7 +20,7 @@
 //! assert!(primary.is_some());
 //!
 //! let plan = ring.add_node("four", 1.0, "a")?;
-//! assert_eq!(plan.copies_moved, 16384 * 2 / 4);
+//! assert_eq!(plan.replicas_moved, 16384 * 2 / 4);
 //! # Ok::<(), ringhold_ring::error::RingError>(())
 //! ```
 //!
