@@ -31,7 +31,9 @@ const ACYCLIC: &str = "crates/cluster/src/";
 /// Crates without `std`.
 const NO_STD: &[&str] = &["types", "ring", "store", "wire"];
 /// Words that identifiers must not contain. docs/glossary.md has the terms to use.
-const FORBIDDEN: &[&str] = &["master", "slave", "resharding", "purge"];
+const FORBIDDEN: &[&str] = &["partition", "master", "slave", "resharding", "purge"];
+/// Identifiers of the standard library that contain a forbidden word.
+const ALLOWED: &[&str] = &["partition_point", "is_partitioned"];
 /// Folders that are not checked.
 const SKIPPED: &[&str] = &["target", ".git", "node_modules"];
 
@@ -121,7 +123,7 @@ fn rust_file(name: &str, text: &str, found: &mut Findings) {
         for word in code.split(|char: char| !char.is_alphanumeric() && char != '_') {
             let lower = word.to_lowercase();
             let is_bad = FORBIDDEN.iter().any(|bad| lower.contains(bad));
-            if is_bad {
+            if is_bad && !ALLOWED.contains(&word) {
                 fail(&format!("`{word}`: see docs/glossary.md for the word"));
             }
         }

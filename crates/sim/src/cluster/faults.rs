@@ -29,7 +29,7 @@ const DEAD_MS_MAX: u64 = 1000;
 const OUTAGE_MS: [u64; 2] = [12_000, 20_000];
 /// Time that two nodes stay partitioned after the fault's first phase, in ms. They suspect each
 /// other after 600 ms, and the leader breaks a tie after another 500 ms.
-const PARTITION_MS: u64 = 2500;
+const CUT_MS: u64 = 2500;
 /// Range of time from a node's partition to its crash, in ms, chosen so that its failure reports
 /// are sent but not yet decided. The node suspects its peers after 600 ms, and the leader holds the
 /// report for 250 ms.
@@ -278,13 +278,13 @@ fn inject(
         Fault::Deaf if !is_tolerated(victim) => None,
         Fault::Deaf => {
             let cuts: Vec<_> = without(victim).map(|other| (other, victim)).collect();
-            partition_then_crash(world, victim, &cuts, prng)
+            cut_then_crash(world, victim, &cuts, prng)
         }
         Fault::CutOff => {
             let leader = leader.filter(|&leader| leader != victim)?;
             let lost = without(victim).filter(|&other| other != leader);
             let cuts: Vec<_> = lost.flat_map(|other| both(other, victim)).collect();
-            partition_then_crash(world, victim, &cuts, prng)
+            cut_then_crash(world, victim, &cuts, prng)
         }
         Fault::FaultyLeader => {
             let leader = leader.filter(|&leader| is_tolerated(leader))?;
@@ -296,7 +296,7 @@ fn inject(
             let directions = [0..1, 1..2, 0..2][random_index(prng, 3)].clone();
             let cuts =
                 lost.into_iter().flat_map(|other| both(other, leader)[directions.clone()].to_vec());
-            partition_then_crash(world, leader, &cuts.collect::<Vec<_>>(), prng)
+            cut_then_crash(world, leader, &cuts.collect::<Vec<_>>(), prng)
         }
         Fault::PausedLeader => {
             let leader = (*leader)?;
@@ -330,13 +330,13 @@ fn inject(
         }
         // `Reporter` counts as two faults: one node is partitioned while another crashes.
         Fault::Apart | Fault::Reporter => {
-            let cuts = mutual_partition(victim, (*leader)?, without(victim).collect(), prng)?;
+            let cuts = mutual_cut(victim, (*leader)?, without(victim).collect(), prng)?;
             if let Fault::Reporter = fault {
-                return partition_then_crash(world, victim, &cuts, prng);
+                return cut_then_crash(world, victim, &cuts, prng);
             }
             cuts.iter().for_each(|&(from, to)| world.cut(from, to));
             let heals = cuts.into_iter().map(|(from, to)| Action::Heal(from, to)).collect();
-            let length = Duration::from_millis(PARTITION_MS);
+            let length = Duration::from_millis(CUT_MS);
             Some(Phases::from([(Vec::new(), length), (heals, Duration::ZERO)]))
         }
     }
@@ -368,7 +368,7 @@ fn slow_link(world: &mut World, mut among: Vec<HostId>, prng: &mut Prng) -> Opti
     world.slow(other, one, SLOW_LINK_DELAY);
     let end = vec![Action::RestoreLatency(one, other), Action::RestoreLatency(other, one)];
     Some(Phases::from([
-        (Vec::new(), Duration::from_millis(PARTITION_MS)),
+        (Vec::new(), Duration::from_millis(CUT_MS)),
         (end, SETTLING),
         (Vec::new(), Duration::ZERO),
     ]))
@@ -420,7 +420,7 @@ fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Phases {
 /// The victim and that node then have no relay between them, and each reports the other with equal
 /// justification. This needs at least four nodes: with three, the other node would receive nothing
 /// at all.
-fn mutual_partition(
+fn mutual_cut(
     victim: HostId,
     leader: HostId,
     others: Vec<HostId>,
@@ -438,7 +438,7 @@ fn mutual_partition(
 
 /// Applies `cuts` and schedules the victim's crash. Returns `None` unless the cuts separate it from
 /// at least two nodes.
-fn partition_then_crash(
+fn cut_then_crash(
     world: &mut World,
     victim: HostId,
     cuts: &[(HostId, HostId)],

@@ -26,7 +26,7 @@ use crate::session::resp::RespSession;
 pub(super) enum Phase {
     /// Reads that check the condition.
     Check,
-    /// The write that decides between competing clients.
+    /// The first write. Of several competing clients, only one can succeed in it.
     First,
     /// The remaining writes.
     Rest,

@@ -339,7 +339,7 @@ impl World {
     }
 
     /// Partitions `host`, in both directions, from all hosts except those in `reachable`.
-    fn partition(&mut self, host: usize, reachable: &[usize]) {
+    fn restrict_links(&mut self, host: usize, reachable: &[usize]) {
         self.cut.retain(|&(one, other)| one != host && other != host);
         for other in (0..self.hosts.len()).filter(|other| !reachable.contains(other)) {
             self.cut.extend([(host, other), (other, host)]);
@@ -450,13 +450,13 @@ fn many_nodes_are_unresponsive(seed: u64) {
         "the partition exceeds the limit for automatic removal"
     );
     for &host in &unresponsive {
-        world.partition(host, &unresponsive);
+        world.restrict_links(host, &unresponsive);
     }
     let unresponsive_ms = 16_000 + world.prng.below(4000);
     world.run(unresponsive_ms);
     while let Some(host) = unresponsive.pop() {
         rest.push(host);
-        world.partition(host, &rest);
+        world.restrict_links(host, &rest);
         let pause = world.prng.below(4000);
         world.run(pause);
     }

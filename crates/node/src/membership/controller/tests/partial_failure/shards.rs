@@ -206,7 +206,7 @@ fn shards_lag_behind_the_map(seed: u64) {
         sharded.run(3000);
         sharded.lag_ms = [100, 400, 1000][sharded.world.below(3)];
         let faulty = sharded.world.below(NODES);
-        sharded.world.partition(faulty, &[faulty]);
+        sharded.world.restrict_links(faulty, &[faulty]);
         let cut_for = 400 + sharded.world.prng.below(600);
         sharded.run(cut_for);
         sharded.world.heal();
