@@ -68,6 +68,8 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(decode_in_chunks(bytes, usize::from(chunk_len).max(1)), whole);
     for command in &whole.0 {
         let Some(id) = command.first().and_then(|name| find(name)) else { continue };
-        assert!(id.command().key_idxs(command.len()).all(|idx| idx < command.len().max(1)));
+        let number_at = |idx: usize| str::from_utf8(command.get(idx)?).ok()?.parse().ok();
+        let mut key_idxs = id.command().key_idxs(command.len(), number_at);
+        assert!(key_idxs.all(|idx| idx < command.len().max(1)));
     }
 });

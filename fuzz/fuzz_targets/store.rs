@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
-use ringhold_store::entry::{
+use ringhold_store::entry::{Eviction, 
     Change, ChangeValue, Decision, Log, Lookup, Put, Role, UpdateError, Value, ValueRef,
 };
 use ringhold_store::hash::HashSeed;
@@ -128,7 +128,7 @@ fuzz_target!(|data: &[u8]| {
             97 => model.is_removal_blocked = op[3] < 32,
             98..=99 => {
                 let quota = (op[3] > 40).then_some(u64::from(op[3]) << 15);
-                let _result = shard.configure(ns, quota, op[4] > 20, now, &mut model);
+                let _result = shard.configure(ns, quota, if op[4] > 20 { Eviction::All } else { Eviction::Off }, now, &mut model);
             }
             100..=102 => {
                 if let Lookup::Hit(entry) = shard.lookup(ns, &key, at, now)

@@ -33,8 +33,8 @@ A client that sends a request too slowly gets an error, and its connection is th
 
 ## Differences in data commands
 
-- `INCRBYFLOAT` uses 64-bit floats and Redis uses 80-bit floats, so results can differ in the 17th
-  digit.
+- `INCRBYFLOAT` uses 80-bit floats on every platform, as Redis does on x86.
+- `LCS` fails if the product of the two lengths exceeds about 160 million.
 - `MSET` becomes visible to other clients atomically. `MGET`, `DEL` and `EXISTS` process one key at
   a time. An `MSET` that runs out of memory partway returns `INDOUBT` with the number of keys
   written.
@@ -91,24 +91,27 @@ A cluster can return these errors:
 
 ## Differences in administrative commands
 
-- `CLIENT PAUSE` does not block `CLIENT`, `QUIT` or `RESET`, and does not affect HTTP clients.
+- `CLIENT PAUSE` does not block `CLIENT`, `QUIT` or `RESET`, and does not affect HTTP clients. On
+  `--resp-cluster` it pauses only the clients of one node.
+  In a cluster, some commands [concern one node](guide/redis.md#the-cluster-as-one-server).
 - `CLIENT LIST` and `CLIENT INFO` report every Redis field. A connection holds buffers only while a
   command is incomplete, a transaction is open or a reply is unread. At other times `qbuf`,
   `multi-mem` and `omem` are 0. `rbs` and `rbp` are always 0. `obl` counts all bytes waiting to be
   sent, and `omem` counts those that are not values in the store.
 - `INFO commandstats` counts calls, rejected calls and failed calls. `usec` is always 0, because
   reading the clock would add more than 1 % to each command. `INFO` has no allocator statistics.
-- In `INFO keyspace`, `expires` and `avg_ttl` are estimates on a node that holds replicas of other
-  nodes' entries. `expired_stale_perc` is always 0, because entries that have expired but have not
-  been removed yet are not counted.
+- In `INFO keyspace`, `avg_ttl` is an estimate in a cluster, as it is in Redis.
+  `expired_stale_perc` is always 0, because entries that have expired but have not been removed yet
+  are not counted.
 - `CONFIG SET` changes `maxclients`, `maxmemory`, `maxmemory-policy` and `timeout`. It also stores
   `maxmemory-samples` and `maxmemory-eviction-tenacity`, which have no effect because eviction does
   not sample.
 - All other settings are read-only. `notify-keyspace-events` is empty, because keyspace events are
   not implemented. `maxmemory-clients` is 0, because no client is disconnected for the total memory
   use of all clients.
-- `maxmemory-policy` is `allkeys-lfu` or `noeviction` and applies to all 16 databases. Every other
-  namespace has its own policy.
+- `maxmemory-policy` applies to all 16 databases, and is `allkeys-lfu` by default. `volatile-*`
+  evicts only keys with a TTL. The suffix of a name has no effect, because the engine has one
+  adaptive policy. Every other namespace has its own setting.
 - `OBJECT FREQ` returns 0 to 3. `OBJECT IDLETIME` fails, as it does in Redis under an LFU policy.
   `OBJECT ENCODING` returns the encoding that Redis would use for the value if it were set in one
   write.

@@ -7,7 +7,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use ringhold_types::size::ByteSize;
@@ -33,7 +33,7 @@ pub(crate) struct ClientArgs {
     /// HTTP address of the node
     #[arg(long, env = "RINGHOLD_ENDPOINT", default_value = "http://127.0.0.1:7380")]
     endpoint: String,
-    /// File whose first line is the password
+    /// File with the password; blank lines and # comments are skipped
     #[arg(long, env = "RINGHOLD_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Namespace to use
@@ -106,13 +106,15 @@ impl Client {
             Some(path) => {
                 let text = std::fs::read_to_string(path)
                     .with_context(|| format!("cannot read the password file {}", path.display()))?;
-                Some(text.lines().next().unwrap_or_default().trim().to_owned())
+                let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+                let line = lines.find(|line| !line.is_empty() && !line.starts_with('#'));
+                Some(line.unwrap_or_default().to_owned())
             }
         };
-        let endpoint = args.endpoint.trim_end_matches('/');
+        let endpoint = args.endpoint.trim().trim_end_matches('/');
         let address = match endpoint.split_once("://") {
             None => endpoint,
-            Some(("http", address)) => address,
+            Some((scheme, address)) if scheme.eq_ignore_ascii_case("http") => address,
             Some((scheme, _)) => bail!("unsupported scheme {scheme}: use http://HOST:PORT"),
         };
         let is_plain = address.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'@');
@@ -257,19 +259,12 @@ impl Client {
     }
 
     fn connect(&self) -> anyhow::Result<TcpStream> {
-        let mut last = anyhow!("no such host");
-        for address in self.authority.to_socket_addrs()? {
-            match TcpStream::connect_timeout(&address, TIMEOUT) {
-                Ok(stream) => {
-                    stream.set_read_timeout(Some(TIMEOUT))?;
-                    stream.set_write_timeout(Some(TIMEOUT))?;
-                    stream.set_nodelay(true)?;
-                    return Ok(stream);
-                }
-                Err(error) => last = error.into(),
-            }
-        }
-        Err(last)
+        let addresses: Vec<_> = self.authority.to_socket_addrs()?.collect();
+        let stream = crate::dial::connect(&addresses, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
     }
 }
 

@@ -7,12 +7,14 @@ use anyhow::Context;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
 use ringhold::settings::{
-    Alone, BrokenLog, ByteCount, Drain, Duty, IoUring, ListenAddress, Settings, SettingsFile,
+    Alone, BrokenLog, ByteCount, ConfigFile, Drain, Duty, IoUring, ListenAddress, NodeConfig,
+    Settings,
 };
 use ringhold_types::size::ByteSize;
 use serde_json::{Map, Value, json};
 
 use crate::Exit;
+use crate::log::LogArgs;
 use crate::serve::{ServeArgs, check, settings};
 
 /// The flags of `config`: all flags of `serve`, plus the output format.
@@ -33,15 +35,13 @@ type SettingRow = (&'static str, Value, bool);
 
 /// Runs `ringhold config`. `matches` must be the subcommand's matches.
 pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Exit> {
-    let file = match args.serve.config() {
-        Some(path) => SettingsFile::read(path)?,
-        None => SettingsFile::default(),
-    };
+    let file = args.serve.read_file()?;
     let effective = settings(args.serve.clone())?;
     check(&effective, args.serve.config())?;
     let mut out = std::io::stdout().lock();
     let mut all = Map::new();
-    for (name, value, is_in_file) in rows(&effective, &file) {
+    let rows = [basic_rows(&effective, &file), other_rows(&effective, args.serve.log, &file)];
+    for (name, value, is_in_file) in rows.into_iter().flatten() {
         let origin = match matches.value_source(&name.replace('-', "_")) {
             Some(ValueSource::CommandLine) => "command line".to_owned(),
             Some(ValueSource::EnvVariable) => {
@@ -60,7 +60,7 @@ pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Ex
         } else {
             // Use the configuration file's syntax, so that the output is a valid file.
             // A size that has no exact unit stays in bytes, with the rounded size in the comment.
-            let is_size = matches!(name, "memory" | "max-value" | "max-in-flight");
+            let is_size = matches!(name, "memory" | "max-value" | "max-in-flight" | "max-pipeline");
             let len = value.as_str().filter(|_| is_size).and_then(|text| text.parse().ok());
             let size = len.map(|len| format!(" ({})", ByteSize(len))).unwrap_or_default();
             writeln!(out, "{:<58} # {origin}{size}", format!("{name} = {value}"))
@@ -73,7 +73,40 @@ pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Ex
     Ok(Exit::Done)
 }
 
-fn rows(settings: &Settings, file: &SettingsFile) -> Vec<SettingRow> {
+fn other_rows(config: &NodeConfig, log: LogArgs, file: &ConfigFile) -> Vec<SettingRow> {
+    let log = log.or_file(file);
+    let log_format = if log.is_json() { "json" } else { "text" };
+    vec![
+        ("announce-http", config.announce_http.clone().into(), file.announce_http.is_some()),
+        ("announce-resp", config.announce_resp.clone().into(), file.announce_resp.is_some()),
+        (
+            "announce-resp-cluster",
+            config.announce_resp_cluster.clone().into(),
+            file.announce_resp_cluster.is_some(),
+        ),
+        ("bootstrap-expect", config.bootstrap_expect.into(), file.bootstrap_expect.is_some()),
+        (
+            "join-timeout",
+            config.join_timeout.unwrap_or_default().as_secs().into(),
+            file.join_timeout.is_some(),
+        ),
+        ("rebuild-delay", config.rebuild_delay.as_secs().into(), file.rebuild_delay.is_some()),
+        (
+            "max-pipeline",
+            ByteCount(config.pipeline_len_max as u64).to_string().into(),
+            file.max_pipeline.is_some(),
+        ),
+        (
+            "maxmemory-policy",
+            config.maxmemory_policy.clone().into(),
+            file.maxmemory_policy.is_some(),
+        ),
+        ("log-level", log.level().as_str().to_lowercase().into(), file.log_level.is_some()),
+        ("log-format", log_format.into(), file.log_format.is_some()),
+    ]
+}
+
+fn basic_rows(settings: &Settings, file: &ConfigFile) -> Vec<SettingRow> {
     let addresses = |all: &[ListenAddress]| -> Value {
         all.iter().map(|address| Value::from(address.to_string())).collect()
     };

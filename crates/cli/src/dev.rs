@@ -73,9 +73,10 @@ struct Dev {
 pub(crate) fn run(args: &DevArgs) -> anyhow::Result<Exit> {
     let mut signals =
         Signals::new([SIGTERM, SIGINT, SIGCHLD]).context("cannot install signal handlers")?;
-    let memory = args
-        .memory
-        .map_or_else(|| crate::machine::memory() / 2 / u64::from(args.nodes), |ByteCount(all)| all);
+    let memory = args.memory.map_or_else(
+        || ringhold::settings::machine_memory() / 2 / u64::from(args.nodes),
+        |ByteCount(all)| all,
+    );
     let mut dev = Dev { memory, nodes: Vec::new() };
     for (idx, ports) in ports(args)?.into_iter().enumerate() {
         let name = format!("n{}", idx + 1);

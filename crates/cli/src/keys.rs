@@ -246,7 +246,7 @@ pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
     let status = response.field("cache-status");
     let seconds = status
         .and_then(|status| status.split("ttl=").nth(1))
-        .and_then(|seconds| seconds.parse::<i64>().ok());
+        .and_then(|rest| rest.split(';').next()?.parse::<i64>().ok());
     if args.client.json {
         let (name, key) = bytes_json("key", args.key.as_ref());
         return print_json(&json!({ name: key, "ttl_s": seconds }));

@@ -3,18 +3,24 @@
 //! A separate thread does the writing. The cluster thread logs too, and if it blocked on a full
 //! pipe it would miss heartbeats and cause a failover. Lines are dropped instead, and counted.
 
+mod repeats;
+
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
+use ringhold::settings::ConfigFile;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+
+use crate::bench::clock;
+use repeats::{Repeats, WINDOW};
 
 /// Maximum number of lines that wait to be written.
 const QUEUED_MAX: usize = 1024;
@@ -39,6 +45,17 @@ enum Format {
 }
 
 impl LogArgs {
+    /// Takes the values that the flags do not set from `file`.
+    pub(crate) fn or_file(self, file: &ConfigFile) -> Self {
+        let level = file.log_level.as_deref().and_then(|name| name.parse().ok());
+        let format = file.log_format.as_deref().and_then(|name| Format::from_str(name, false).ok());
+        Self { log_level: self.log_level.or(level), log_format: self.log_format.or(format) }
+    }
+
+    pub(crate) fn level(self) -> Level {
+        self.log_level.unwrap_or(Level::INFO)
+    }
+
     pub(crate) fn is_json(self) -> bool {
         self.log_format == Some(Format::Json)
     }
@@ -82,7 +99,7 @@ impl Log {
         let thread = std::thread::Builder::new().name("log".to_owned());
         thread.spawn(move || write_lines(&receiver, &dropped)).context("cannot start the log")?;
 
-        let filter = Targets::new().with_target("ringhold", args.log_level.unwrap_or(Level::INFO));
+        let filter = Targets::new().with_target("ringhold", args.level());
         let layer =
             tracing_subscriber::fmt::layer().with_target(false).with_writer(move || queue.clone());
         let registry = tracing_subscriber::registry().with(filter);
@@ -105,11 +122,21 @@ impl Drop for Log {
 }
 
 fn write_lines(receiver: &Receiver<Message>, dropped: &AtomicU64) {
-    for message in receiver {
+    let (mut repeats, mut window_start) = (Repeats::default(), clock::now());
+    loop {
+        let message = receiver.recv_timeout(WINDOW);
+        if clock::now().duration_since(window_start) >= WINDOW {
+            window_start = clock::now();
+            if let count @ 1.. = repeats.end_window() {
+                tracing::warn!("suppressed {count} repeats of recent log lines");
+            }
+        }
         match message {
             // A failure cannot be reported anywhere.
-            Message::Line(line) => drop(io::stderr().write_all(&line)),
-            Message::Flush(done) => drop(done.try_send(()).ok()),
+            Ok(Message::Line(line)) if repeats.admit(&line) => drop(io::stderr().write_all(&line)),
+            Ok(Message::Line(_)) | Err(RecvTimeoutError::Timeout) => {}
+            Ok(Message::Flush(done)) => drop(done.try_send(()).ok()),
+            Err(RecvTimeoutError::Disconnected) => return,
         }
         let count = dropped.swap(0, Relaxed);
         if count > 0 {

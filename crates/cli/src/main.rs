@@ -10,11 +10,12 @@ mod client;
 mod cluster;
 mod config;
 mod dev;
+mod dial;
+mod environment;
 mod hotkeys;
 mod key;
 mod keys;
 mod log;
-mod machine;
 mod namespaces;
 mod node;
 mod operation;
@@ -59,13 +60,17 @@ impl From<Exit> for ExitCode {
 }
 
 fn main() -> ExitCode {
-    let matches = Cli::command().get_matches();
+    let matches = environment::without_empty(Cli::command()).get_matches();
     let command = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli.command,
         Err(error) => error.exit(),
     };
+    let warnings = environment::warnings(&Cli::command(), matches.subcommand_name());
+    if !matches!(command, Command::Serve(_)) {
+        warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+    }
     let outcome = match command {
-        Command::Serve(args) => serve::run(*args),
+        Command::Serve(args) => serve::run(*args, &warnings),
         Command::Dev(args) => dev::run(&args),
         Command::Get(args) => keys::get(&args),
         Command::Set(args) => keys::set(&args),

@@ -2,10 +2,10 @@
 
 use clap::{Args, Subcommand};
 use ringhold_types::size::ByteSize;
-use serde_json::{Map, Value};
+use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, send_and_print};
+use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
 
 /// The flags of `ns`.
 #[derive(Args, Clone, Debug)]
@@ -20,8 +20,10 @@ enum Action {
     List(ListArgs),
     /// Show a namespace's settings and usage
     Get(NameArgs),
-    /// Create a namespace or replace its settings
+    /// Create a namespace or replace all its settings
     Set(SetArgs),
+    /// Change the given settings of a namespace and keep the others
+    Update(SetArgs),
     /// Delete a namespace and all its keys
     Del(NameArgs),
 }
@@ -44,18 +46,21 @@ struct NameArgs {
 struct SetArgs {
     /// Namespace name: lowercase letters, digits, -, _ and .
     name: String,
-    /// Memory limit for the namespace on each node, such as 64MiB [default: no limit]
+    /// Memory limit for the namespace on each node, such as 64MiB or 10%, or none
     #[arg(long, value_name = "AMOUNT")]
     quota: Option<String>,
-    /// Time to live of entries written without one, such as 5m [default: none]
+    /// Time to live of entries written without one, such as 5m, or none
     #[arg(long, value_name = "DURATION")]
     default_ttl: Option<String>,
     /// Reject writes when the namespace is full instead of evicting entries
     #[arg(long)]
     no_eviction: bool,
+    /// Evict entries when the namespace is full, as a new namespace does
+    #[arg(long, conflicts_with = "no_eviction")]
+    eviction: bool,
     /// Acknowledgment mode, which sets the consistency guarantee of writes and reads
-    #[arg(long, value_name = "MODE", value_parser = ["strict", "relaxed", "confirm"], default_value = "strict")]
-    ack: String,
+    #[arg(long, value_name = "MODE", value_parser = ["strict", "relaxed", "confirm"])]
+    ack: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -73,24 +78,36 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
             let path = format!("/v1/ns/{}", encoded(&args.name));
             send_and_print(&args.client, Effect::Read, "GET", &path, &[], table)
         }
-        Action::Set(args) => {
-            let mut settings = Map::new();
-            settings.insert("eviction".to_owned(), (!args.no_eviction).into());
-            settings.insert("ack".to_owned(), args.ack.as_str().into());
-            for (name, text) in [("quota", &args.quota), ("default_ttl", &args.default_ttl)] {
-                if let Some(text) = text {
-                    settings.insert(name.to_owned(), text.as_str().into());
-                }
-            }
+        Action::Set(args) => put(args, &json!({ "ack": "strict", "eviction": true })),
+        Action::Update(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
-            let body = Value::Object(settings).to_string();
-            send_and_print(&args.client, Effect::Write, "PUT", &path, body.as_bytes(), table)
+            match Client::new(&args.client)?.send(Effect::Read, "GET", &path, &[], &[])? {
+                Ok(response) => put(args, &serde_json::from_slice(&response.body)?),
+                Err(exit) => Ok(exit),
+            }
         }
         Action::Del(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
             send_and_print(&args.client, Effect::Write, "DELETE", &path, &[], |_| String::new())
         }
     }
+}
+
+/// Replaces the namespace's settings with the given flags, taking the others from `current`.
+fn put(args: &SetArgs, current: &Value) -> anyhow::Result<Exit> {
+    let value = |text: &str| if text == "none" { Value::Null } else { text.into() };
+    let given = [
+        ("quota", args.quota.as_deref().map(value)),
+        ("default_ttl", args.default_ttl.as_deref().map(value)),
+        ("ack", args.ack.as_deref().map(value)),
+        ("eviction", (args.eviction || args.no_eviction).then(|| args.eviction.into())),
+    ];
+    let merged = |(name, value): (&str, Option<Value>)| {
+        (name.to_owned(), value.unwrap_or_else(|| current[name].clone()))
+    };
+    let body = Value::Object(given.into_iter().map(merged).collect()).to_string();
+    let path = format!("/v1/ns/{}", encoded(&args.name));
+    send_and_print(&args.client, Effect::Write, "PUT", &path, body.as_bytes(), table)
 }
 
 /// Formats a JSON value as plain text, using `none` for null.

@@ -1,10 +1,13 @@
 //! `ringhold node`: lists, adds, changes, drains and removes cluster nodes.
 
+use std::io::Write as _;
+
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::client::{ClientArgs, Effect, encoded, send_and_print};
+use crate::client::{Client, ClientArgs, Effect, encoded, send_and_print};
 use crate::operation::change;
 use crate::status::table_of_nodes;
 
@@ -27,6 +30,8 @@ enum Action {
     Set(SetArgs),
     /// Move a node's data to other nodes and keep it as a standby
     Drain(DrainArgs),
+    /// Check that the node at --endpoint is ready, as /readyz does; exits with 1 if not
+    Ready(ListArgs),
     /// Check that the node at --endpoint can stop now without losing data or the quorum; exits with
     /// 1 if not
     SafeToStop(ListArgs),
@@ -100,6 +105,7 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
             let path = "/v1/cluster?slots=false";
             send_and_print(&args.client, Effect::Read, "GET", path, &[], table_of_nodes)
         }
+        Action::Ready(args) => check_ready(&args.client),
         Action::SafeToStop(args) => {
             let text = |check: &Value| {
                 format!("node {} is safe to stop\n", check["node"].as_str().unwrap_or_default())
@@ -128,6 +134,15 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
             change(&args.client, "PATCH", &path, body.as_bytes())
         }
     }
+}
+
+fn check_ready(args: &ClientArgs) -> anyhow::Result<Exit> {
+    if let Err(exit) = Client::new(args)?.send(Effect::Read, "GET", "/readyz", &[], &[])? {
+        return Ok(exit);
+    }
+    let text = if args.json { r#"{"ready":true}"# } else { "ready" };
+    writeln!(std::io::stdout(), "{text}").context(crate::STDOUT)?;
+    Ok(Exit::Done)
 }
 
 /// Builds a JSON body with the placement settings that were given.

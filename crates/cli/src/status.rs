@@ -195,10 +195,14 @@ fn progress(operation: &Value) -> String {
     format!("{name:<16} {bar} {done} of {total} slots{}{left}\n", bytes_moved(operation))
 }
 
-/// Formats the cluster's nodes as an aligned table, omitting removed nodes.
+/// Formats the cluster's nodes as an aligned table, omitting those that have left.
 pub(crate) fn table_of_nodes(cluster: &Value) -> String {
     let nodes = cluster["nodes"].as_array().into_iter().flatten();
-    let nodes = nodes.filter(|node| node["state"] != "removed");
+    let has_left = |node: &&Value| {
+        node["state"] == "removed"
+            || node["state"] == "draining" && node["alive"] == false && node["copies"] == 0
+    };
+    let nodes = nodes.filter(|node| !has_left(node));
     let head = ["NODE", "STATE", "PRIMARIES", "REPLICAS", "HTTP", "PEER"].map(str::to_owned);
     let rows: Vec<[String; 6]> = std::iter::once(head).chain(nodes.map(row)).collect();
     let line = |row: &[String; 6]| {

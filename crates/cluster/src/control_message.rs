@@ -36,7 +36,7 @@ pub enum Control {
         id: u64,
         /// The leader's Raft term.
         term: u64,
-        /// Whether the leader considers the recipient a voter.
+        /// Whether the recipient is a voter, or may have to become one because a voter is missing.
         is_voter: bool,
     },
     /// Asks which member is the metadata leader.
@@ -71,7 +71,7 @@ pub enum Control {
     },
     /// A Raft message of the metadata log.
     Raft { message: Box<MetaMessage> },
-    /// A load report to the metadata leader.
+    /// A load report to the metadata leader. From the leader, an empty report requests one.
     Load { report: Box<LoadReport> },
     /// Rejects a registration because another live process has the same name.
     NameTaken,

@@ -9,6 +9,9 @@
 
 pub mod explain;
 mod migration;
+mod priority;
+mod rebuild;
+mod restore;
 pub mod target;
 
 #[cfg(test)]
@@ -32,6 +35,7 @@ use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::HEARTBEAT_PERIOD;
 use migration::MigrationPlan;
+use rebuild::RebuildDelay;
 
 /// Time after which a granted metadata lease has expired on every node's clock (section 13).
 const LEASE_EXPIRED_AFTER: Duration = Duration::from_millis(10_800);
@@ -63,6 +67,8 @@ pub struct LeaderOutput {
     /// Members to probe with a new connection. Call [`Leader::on_connection_refused`] if the
     /// connection is refused.
     pub probes: BTreeSet<Member>,
+    /// Members to request a load report from.
+    pub report_requests: Vec<Member>,
     /// The voter to transfer leadership to.
     pub transfer_to: Option<Member>,
 }
@@ -75,6 +81,7 @@ pub struct Leader {
     arbiter: Arbiter,
     deaths: DeadNodeDetector,
     migrations: MigrationPlan,
+    rebuild: RebuildDelay,
     balancer: Balancer,
     /// Members whose process has exited but which the map still lists as alive.
     exited: BTreeSet<Member>,
@@ -82,15 +89,17 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Creates the state of member `own`, elected leader at `now` in Raft term `term`.
+    /// Creates the state of member `own`, elected leader at `now` in Raft term `term`. A rebuild
+    /// that would evict entries waits up to `rebuild_delay` for a lost node to return.
     #[must_use]
-    pub fn new(now: Instant, own: Member, term: u64) -> Self {
+    pub fn new(now: Instant, own: Member, term: u64, rebuild_delay: Duration) -> Self {
         Self {
             own,
             term,
             arbiter: Arbiter::new(own, now),
             deaths: DeadNodeDetector::new(now),
             migrations: MigrationPlan::default(),
+            rebuild: RebuildDelay::new(rebuild_delay),
             balancer: Balancer::new(now),
             exited: BTreeSet::new(),
             polled_at: None,
@@ -157,6 +166,7 @@ impl Leader {
 
     /// Records a member's load report.
     pub fn on_load_report(&mut self, now: Instant, member: Member, report: LoadReport) {
+        self.rebuild.record_report(member, &report);
         self.balancer.record_report(now, member, report);
     }
 
@@ -237,7 +247,19 @@ impl Leader {
             member == self.own
                 || now.since(heard_at) < ABSENT_AFTER && !self.exited.contains(&member)
         };
-        self.migrations.poll(map, self.term, is_present, out);
+        let data_nodes = map.nodes().filter(|(_, record)| record.is_live_data_node());
+        let eligible =
+            data_nodes.map(|(id, record)| record.member(id)).filter(|it| is_present(*it));
+        if self.migrations.update_targets(map, eligible.collect()) {
+            self.rebuild.restart();
+        }
+        // A new leader counts every member as present, including the one whose loss it replaces.
+        let is_unheard = |it: &Member| *it != self.own && self.arbiter.heard_at(*it).is_none();
+        if self.migrations.eligible().iter().any(is_unheard) {
+            self.rebuild.note_unheard(now);
+        }
+        let deferred = self.rebuild.poll(now, map, &self.migrations, &mut out.report_requests);
+        self.migrations.poll(map, self.term, deferred, out);
         self.declare_exited_dead(now, map, &mut out.commands);
         self.balancer.poll(now, map, &mut out.commands);
     }

@@ -15,6 +15,7 @@ pub mod health;
 pub mod node;
 mod slot_owners;
 pub mod slot_set;
+pub mod takeover;
 pub mod view;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use arrayvec::ArrayVec;
 use ringhold_types::id::{Epoch, Generation, Incarnation, MapIdx, Member, NamespaceId, NodeId};
 use ringhold_types::limits::{DATABASES, NAMESPACES_MAX, NODES_MAX, REPLICAS_MAX};
 use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::Now;
 
 use crate::codec::{Decode, Encode, Malformed, Reader, encode_list, encoded_enum, encoded_struct};
 use crate::map::balancing::Balancing;
@@ -38,16 +40,18 @@ pub(crate) const TRANSFER_TARGETS_MAX: usize = 4;
 /// Maximum length of a namespace name, in bytes.
 pub(crate) const NAMESPACE_NAME_LEN_MAX: usize = 128;
 
-/// Base-2 logarithm of the maximum number of entries in one log. Reaching it would take a thousand
-/// years.
-const LOG_LEN_LOG2_MAX: u32 = 40;
-/// Number of epochs that each slot skips when a new log replaces the old one. It exceeds the number
-/// that the old log can have started without the new log's knowledge.
-const EPOCHS_SKIPPED: u64 = 1 << 10;
-
-/// A cluster's identifier, chosen at random by its first node.
+/// A cluster's identifier, chosen by its first node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
+
+impl ClusterId {
+    /// Creates an id from 16 set bits, the time in ms and 64 random bits. An older cluster has a
+    /// lower id, and so has one from a release that drew the whole id at random.
+    #[must_use]
+    pub fn new(now: Now, random: u128) -> Self {
+        Self(0xFFFF << 112 | u128::from(now.unix_micros / 1000) << 64 | random >> 64)
+    }
+}
 
 /// A member that is syncing a slot's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -171,7 +175,7 @@ pub struct Map {
     /// Index of the last applied log entry.
     pub idx: MapIdx,
     pub cluster: ClusterId,
-    /// Increases when an operator forces one node to become the only voter.
+    /// Increases when one node takes over as the only voter after a quorum loss.
     pub cluster_incarnation: u32,
     /// Hash seed of the key tables on every node.
     pub hash_seed: u64,
@@ -269,29 +273,6 @@ impl Map {
         }
     }
 
-    /// Returns the initial map of a replacement log that node `by` starts after the old log's
-    /// voters are permanently lost. Its index is beyond any that the old log can reach, so a node
-    /// that sees both treats this one as newer.
-    ///
-    /// Every slot starts a new epoch. A survivor may have promised an epoch that only the lost
-    /// voters' map contained, and it would never serve or follow at a lower one.
-    #[must_use]
-    pub fn for_replacement_log(&self, by: NodeId) -> Self {
-        // If two nodes do this concurrently, their logs get different numbers and the higher one
-        // wins.
-        let cluster_incarnation = self.cluster_incarnation.saturating_add(1 + by.0);
-        let first = u64::from(cluster_incarnation) << LOG_LEN_LOG2_MAX;
-        let idx = MapIdx(first.max(self.idx.0.saturating_add(1)));
-        let mut map = Self { idx, cluster_incarnation, ..self.clone() };
-        let skipped = EPOCHS_SKIPPED * u64::from(cluster_incarnation - self.cluster_incarnation);
-        map.change_slots(&self.slots().collect(), self.idx, |config, _| {
-            config.epoch = Epoch(config.epoch.0.saturating_add(skipped));
-            config.is_clean = false;
-            true
-        });
-        map
-    }
-
     /// Returns the configuration of `slot`.
     #[inline]
     #[must_use]
@@ -365,6 +346,12 @@ impl Map {
     #[must_use]
     pub fn node_by_name(&self, name: &NodeName) -> Option<(NodeId, &NodeRecord)> {
         self.nodes().find(|(_, record)| record.name == *name)
+    }
+
+    /// Returns the id that the next new node will get. Ids are never reused.
+    #[must_use]
+    pub fn node_next(&self) -> NodeId {
+        self.node_next
     }
 
     /// Returns the id that the next new namespace will get. Ids are never reused.

@@ -12,10 +12,25 @@ mod tests;
 use std::fmt;
 
 use ringhold_types::id::Member;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
 use crate::leader::target::Progress;
 use crate::map::{Map, SlotConfig};
+
+/// Time without a transfer after which a member that holds slots has all that the leader gives it.
+const SYNC_IDLE_MIN: Duration = Duration::from_secs(2);
+
+/// A member's part in the quorum, according to the leader's last reply and the member's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Vote {
+    /// The member is no voter, and no voter is missing.
+    NotNeeded,
+    /// A voter is being added or replaced, which may or may not be this member.
+    #[default]
+    Pending,
+    /// The member is a voter, and its log is up to date.
+    Held,
+}
 
 /// The facts about its cluster that a member can observe.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +41,7 @@ pub struct Observation<'a> {
     pub has_quorum: bool,
     /// The Raft ids of the voters. Empty if this member does not hold the metadata log.
     pub voters: &'a [u64],
+    pub vote: Vote,
     /// Members that the map shows alive but the failure detector suspects.
     pub suspects: &'a [Member],
 }
@@ -53,8 +69,7 @@ impl Observation<'_> {
         voters.map(|(id, record)| record.member(id)).filter(|member| self.is_up(*member)).collect()
     }
 
-    /// Returns whether the leader still has to add or replace a voter, and has a node for it. With
-    /// more than three nodes, only a member that holds the metadata log can tell.
+    /// Returns whether the leader still has to add or replace a voter, and has a node for it.
     fn is_voter_change_due(&self) -> bool {
         let candidates = self.map.nodes().filter(|(id, record)| {
             let may_vote = record.announced.raft_id != 0 && !record.state.is_draining();
@@ -62,14 +77,18 @@ impl Observation<'_> {
         });
         let candidates: Vec<Member> = candidates.map(|(id, record)| record.member(id)).collect();
         let voters = self.responsive_voters();
-        // A member that is no voter may not know the voters, but of three nodes all must vote.
+        // Of three nodes all must vote. A leader of an earlier release does not say so.
         let must_vote =
             candidates.len() == 3 && candidates.contains(&self.me) && self.map.settings.voters != 1;
         let is_replaceable =
             voters.len() < self.voters.len() && candidates.len() >= self.voters.len();
         let is_growing =
             self.voters.len() == 1 && candidates.len() >= 3 && self.map.settings.voters != 1;
-        must_vote && !voters.contains(&self.me) || is_replaceable || is_growing
+        match self.vote {
+            Vote::NotNeeded => must_vote,
+            Vote::Pending => true,
+            Vote::Held => is_replaceable || is_growing,
+        }
     }
 
     /// Returns the reasons why this member must not stop now. Empty if it can be killed without
@@ -163,6 +182,8 @@ pub struct Readiness {
     has_started: bool,
     /// The migration toward the target placement, while the member is starting.
     progress: Option<Progress>,
+    /// Since when the starting member has held slots and has not been a transfer target.
+    sync_idle_since: Option<Instant>,
 }
 
 impl Readiness {
@@ -192,7 +213,7 @@ impl Readiness {
         if seen.is_voter_change_due() {
             return Err(NotReady::VotersChanging);
         }
-        *self = Self { has_started: true, progress: None };
+        *self = Self { has_started: true, ..Self::default() };
         Ok(())
     }
 
@@ -201,8 +222,15 @@ impl Readiness {
         if seen.map.members().all(|member| member == seen.me) {
             return 0;
         }
+        // The leader's target may differ from the one computed here, above all after a balancer
+        // decision, so also watch what the leader does.
+        let is_idle = !seen.map.holds_no_slots(seen.me)
+            && seen.slot_count(|config| config.transfer_id_of(seen.me).is_some()) == 0;
+        self.sync_idle_since = is_idle.then(|| self.sync_idle_since.unwrap_or(now));
+        if self.sync_idle_since.is_some_and(|since| now.since(since) >= SYNC_IDLE_MIN) {
+            return 0;
+        }
         let progress = self.progress.get_or_insert_with(|| Progress::of(now, seen.map));
-        // The leader's target may differ from this one. `remaining` detects when it has finished.
         match progress.remaining(now, seen.map, seen.has_quorum) {
             0 => 0,
             _ => progress.missing_on(seen.me),

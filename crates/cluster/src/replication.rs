@@ -27,6 +27,7 @@ pub mod effect_buffer;
 mod eviction;
 pub(crate) mod hot_key_leases;
 mod log;
+mod log_excess;
 pub mod message;
 mod primary;
 mod propose;
@@ -58,17 +59,18 @@ use crate::testing::mutants::{Rule, without};
 use hot_key_leases::HotKeyLeases;
 pub use log::GatedReply;
 use log::Spares;
+pub use log_excess::LogExcess;
 use received::{Fetched, PartHeader, Replicate, Session, SessionHeader, TransferDone};
 pub use replica::{Phase, Role};
 use replica::{Replica, RequiredSet};
 use scheduler::{NextCheck, Scheduler, SlotBitset};
 use slow_backups::AckLatencies;
 
-/// Timeout after which unacknowledged operations are sent again.
+/// Minimum timeout after which unacknowledged operations are sent again.
 pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(60);
 /// Delay before a transfer restarts because its target ran out of memory or did not acknowledge the
 /// end of the transfer.
-pub(crate) const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(1500);
+pub const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(1500);
 /// A backup gives up a slot after it has lacked memory for the next operation for this long.
 pub(crate) const OUT_OF_MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of operations in a slot's log. Writes wait while the log is full.
@@ -267,6 +269,8 @@ pub enum Admission {
     Held,
     /// The slot has fewer in-sync replicas than `min_insync`.
     TooFewReplicas,
+    /// The write must wait until the backups have acknowledged earlier ones.
+    Throttled,
 }
 
 /// The replication state of one shard's slots.
@@ -298,6 +302,8 @@ pub struct Replicas {
     log_sizes: LogSizes,
     /// Writes wait while the logs of this shard's primary slots hold at least this many bytes.
     logs_len_max: usize,
+    /// The bytes by which all shards of the node exceed that limit.
+    log_excess: Arc<LogExcess>,
 }
 
 /// Size of slot logs in bytes.
@@ -331,6 +337,7 @@ impl Replicas {
             hot_key_leases: HotKeyLeases::default(),
             log_sizes: LogSizes::default(),
             logs_len_max: usize::MAX,
+            log_excess: Arc::default(),
         }
     }
 
@@ -357,9 +364,9 @@ impl Replicas {
     }
 
     /// Makes writes wait while the logs of the primary slots hold `len_max` bytes or more. A single
-    /// larger operation is still admitted.
-    pub fn set_logs_len_max(&mut self, len_max: usize) {
-        self.logs_len_max = len_max;
+    /// larger operation is still admitted, and counts toward `excess`. The logs must be empty.
+    pub fn limit_logs(&mut self, len_max: usize, excess: Arc<LogExcess>) {
+        (self.logs_len_max, self.log_excess) = (len_max, excess);
     }
 
     /// Returns the total size of the slot logs in bytes.
@@ -379,10 +386,15 @@ impl Replicas {
     #[inline]
     fn update_log_sizes(&mut self, slot: Slot, before: LogSizes, out: &mut Outbox) {
         let after = self.log_size_of(slot);
-        let was_full = self.log_sizes.own >= self.logs_len_max;
+        let own_before = self.log_sizes.own;
         self.log_sizes.all = self.log_sizes.all + after.all - before.all;
         self.log_sizes.own = self.log_sizes.own + after.own - before.own;
-        if was_full && self.log_sizes.own < self.logs_len_max {
+        let (own, len_max) = (self.log_sizes.own, self.logs_len_max);
+        if own_before.max(own) < len_max {
+            return;
+        }
+        let excess = |len: usize| len.saturating_sub(len_max);
+        if self.log_excess.change(excess(own_before), excess(own)) || own < len_max {
             out.events.push(Event::Ready { slot });
         }
     }

@@ -12,3 +12,6 @@ pub const META_LEASE: Duration = Duration::from_secs(10);
 pub const META_DEAD: Duration = Duration::from_secs(15);
 /// Maximum duration of a hot-key lease, measured by its holder from the time of the request.
 pub const HOT_KEY_LEASE_MAX: Duration = Duration::from_millis(50);
+/// Maximum time that a stamp is assumed to spend in transit, in microseconds. Connections and
+/// members time out sooner.
+pub const STAMP_DELAY_MAX_US: u64 = 5_000_000;

@@ -6,6 +6,8 @@ use ringhold_store::entry::UpdateError;
 use ringhold_store::large::LargeWriter;
 use ringhold_wire::resp::table::Command;
 
+use crate::number::parse_i64;
+
 /// The arguments of one command. Argument 0 is the command name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Args<'a> {
@@ -44,10 +46,9 @@ impl<'a> Args<'a> {
 
     /// Returns the indices of the arguments that are keys of `command`, in order.
     ///
-    /// The positions depend only on the number of arguments, because no command has a key count
-    /// among them. All key extraction in this crate goes through this method.
+    /// All key extraction in this crate goes through this method.
     pub(crate) fn key_idxs(self, command: &Command) -> impl Iterator<Item = usize> {
-        command.key_idxs(self.len())
+        command.key_idxs(self.len(), move |idx| usize::try_from(parse_i64(self.get(idx))?).ok())
     }
 
     /// Returns the arguments that are keys of `command`, in order.

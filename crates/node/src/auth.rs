@@ -26,6 +26,12 @@ pub struct Passwords {
     are_required: bool,
 }
 
+impl Clone for Passwords {
+    fn clone(&self) -> Self {
+        Self { digests: RwLock::new(self.digests().clone()), are_required: self.are_required }
+    }
+}
+
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Passwords").field("count", &self.digests().len()).finish()
@@ -49,7 +55,10 @@ pub enum PasswordsError {
 impl fmt::Display for PasswordsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Empty => write!(f, "the file contains no password: write one per line"),
+            Self::Empty => write!(
+                f,
+                "the file contains no password: write one per line; a line that starts with `#` is a comment"
+            ),
             Self::BadDigest { line } => {
                 write!(f, "line {line}: `sha256:` must be followed by 64 hexadecimal digits")
             }
@@ -61,16 +70,17 @@ impl fmt::Display for PasswordsError {
 impl std::error::Error for PasswordsError {}
 
 impl Passwords {
-    /// Parses the contents of a password file, skipping empty lines.
+    /// Parses the contents of a password file, skipping blank lines and `#` comments. A byte
+    /// order mark and the spaces around a password are not part of it.
     ///
     /// # Errors
     ///
     /// [`PasswordsError`] if the file has no passwords, too many, or a malformed digest.
     pub fn parse(text: &str) -> Result<Self, PasswordsError> {
         let mut digests = Vec::new();
-        for (idx, line) in text.lines().enumerate() {
-            let line = line.trim_end_matches('\r');
-            if line.is_empty() {
+        for (idx, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+            let line = line.trim();
+            if line.is_empty() || line.starts_with('#') {
                 continue;
             }
             digests.push(match line.strip_prefix("sha256:") {
@@ -134,12 +144,16 @@ mod tests {
     #[test]
     fn accepts_plaintext_and_hashed_lines() {
         let digest = "sha256:5e884898da28047151d0e56f8dc6292773603d0d6aabbdd62a11ef721d1542d8";
-        let passwords =
-            Passwords::parse(&format!("secret\r\n\n{digest}\n")).expect("two passwords");
+        let passwords = Passwords::parse(&format!("\u{feff}# a\n secret \r\n \n{digest}\n"))
+            .expect("two passwords");
         assert!(passwords.are_required());
-        for (password, is_accepted) in
-            [("secret", true), ("password", true), ("", false), ("Secret", false), (digest, false)]
-        {
+        for (password, is_accepted) in [
+            ("secret", true),
+            ("password", true),
+            ("# a", false),
+            ("Secret", false),
+            (digest, false),
+        ] {
             assert_eq!(passwords.accept(password.as_bytes()), is_accepted, "{password}");
         }
         assert_eq!(format!("{passwords:?}"), "Passwords { count: 2 }");

@@ -101,6 +101,13 @@ impl BufferBudget {
         self.bytes() >= self.len_max
     }
 
+    /// Returns whether no more requests of other members may wait on this node. They get half of
+    /// the limit in addition, so that the node's own clients cannot shut them out.
+    #[must_use]
+    pub(crate) fn is_full_for_peers(&self) -> bool {
+        self.bytes() >= self.len_max.saturating_add(self.len_max / 2)
+    }
+
     /// Returns whether a reply of `len` bytes fits, given `before` bytes of earlier replies in the
     /// same batch.
     #[inline]

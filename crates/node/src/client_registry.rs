@@ -449,12 +449,13 @@ impl Clients {
         lock(&self.all).len()
     }
 
-    /// Marks every client that matches `is_match` for closing and returns their number. These
-    /// clients execute no further requests.
+    /// Marks every client that matches `is_match` for closing, unregisters it, and returns their
+    /// number. These clients execute no further requests.
     pub fn kill(&self, mut is_match: impl FnMut(&ClientRecord) -> bool) -> usize {
-        let all = lock(&self.all);
-        let matching = all.values().filter(|record| is_match(record));
-        let count = matching.map(|record| record.is_killed.store(true, Ordering::Relaxed)).count();
+        let mut all = lock(&self.all);
+        let matching = all.extract_if(.., |_, record| is_match(record));
+        let count =
+            matching.map(|(_, record)| record.is_killed.store(true, Ordering::Relaxed)).count();
         drop(all);
         if count > 0 {
             self.kills.fetch_add(1, Ordering::Release);

@@ -9,6 +9,7 @@ mod atomic;
 mod client;
 pub(crate) mod cluster;
 mod command;
+mod compare;
 mod config;
 mod connection;
 mod counters;
@@ -19,17 +20,22 @@ mod hotkeys;
 pub mod http;
 mod info;
 mod internal;
+mod key_counts;
 mod keys;
 pub mod keyspace;
+mod lcs;
 mod load;
 mod object;
 mod ops;
 mod options;
+mod pairs;
 mod ranges;
+mod rewrite_limit;
 mod server;
 mod strings;
 mod transactions;
 mod versions;
+mod wall_time;
 
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
@@ -53,12 +59,19 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
+pub(crate) use config::shared_config_set;
+pub(crate) use connection::changes_protocol;
 pub(crate) use deferral::Deferred;
+pub(crate) use info::has_keyspace_section;
+pub(crate) use internal::header_for_rename;
+pub(crate) use key_counts::KeyCounts;
 pub(crate) use keys::copy_options;
+pub(crate) use lcs::LcsOptions;
 pub use load::{load_report, load_text};
+pub(crate) use pairs::{Pairs, SlotPairs};
 pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
-pub(crate) use transactions::detach_watched;
 pub use transactions::unwatch_all;
+pub(crate) use transactions::{detach_watched, finish_forwarded};
 
 /// Maximum number of bytes of client input that an error message quotes, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
@@ -402,7 +415,7 @@ impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
 }
 
 /// Parses an argument as a database number.
-fn parse_database(arg: &[u8]) -> Result<NamespaceId, Failure> {
+pub(crate) fn parse_database(arg: &[u8]) -> Result<NamespaceId, Failure> {
     let number = number::parse_i64(arg).ok_or(Failure::NOT_INTEGER)?;
     let number = i32::try_from(number).map_err(|_| {
         Failure::text("ERR value is out of range, value must between -2147483648 and 2147483647")

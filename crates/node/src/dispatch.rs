@@ -14,17 +14,20 @@
 //! wait for a later batch.
 
 mod backpressure;
+mod backup_read;
 mod decode;
 mod execute;
 mod forward;
 pub mod forwarded;
 mod hot_key_cache;
+pub(crate) mod intercept;
 mod keyless;
 mod measure;
 mod multi_step;
 mod peer_backpressure;
 pub mod prefetch;
 mod route;
+pub(crate) mod throttle;
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;

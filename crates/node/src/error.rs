@@ -118,6 +118,11 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
+    /// Returns whether a RESP reply is an error that a handover or failover in progress can cause.
+    pub(crate) fn is_transient(reply: &[u8]) -> bool {
+        reply.starts_with(b"-TRYAGAIN ") || reply.starts_with(b"-INDOUBT ")
+    }
+
     /// Classifies a RESP reply by the error codes that [`crate::commands::write_fault`] writes.
     /// Returns `None` for any other reply.
     pub(crate) fn from_reply(reply: &[u8]) -> Option<Self> {

@@ -182,6 +182,7 @@ fn deliver(peers: &mut Peers, frame: &[u8]) -> bool {
             | PeerOutput::ReplicationOpen { connection, .. }
             | PeerOutput::RequestsOpen { connection, .. }
             | PeerOutput::Recalled { connection, .. }
+            | PeerOutput::Surveyed { connection, .. }
             | PeerOutput::VersionMismatch { connection, .. } => {
                 assert_eq!(connection, CONNECTION);
             }

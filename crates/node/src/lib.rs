@@ -8,6 +8,10 @@
 //!
 //! This crate does not use sockets, threads, clocks or files. The server's I/O layer does the
 //! reading, locking and writing, and the simulator does the same with simulated devices.
+#![cfg_attr(
+    not(feature = "membership"),
+    allow(dead_code, reason = "the default build checks this")
+)]
 
 mod args;
 pub mod auth;
@@ -18,10 +22,13 @@ pub mod commands;
 pub mod dispatch;
 pub mod error;
 pub mod forward_frame;
+#[cfg(feature = "membership")]
 pub mod fuzzing;
 mod glob;
 pub mod limits;
 pub mod load;
+mod long_double;
+#[cfg(feature = "membership")]
 pub mod membership;
 pub mod namespaces;
 pub mod number;

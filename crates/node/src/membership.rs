@@ -8,33 +8,42 @@
 //! This module has no sockets, files or timers, so the server and the simulator run the same code.
 
 pub mod controller;
+pub mod discovery;
+mod entry;
 pub mod handshake;
 pub mod leave;
 pub mod peers;
+mod recovery;
+pub mod survey;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
+use ringhold_cluster::clock::ClockSync;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
+use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::view::View;
-use ringhold_cluster::map::{BootstrapParams, ClusterId};
+use ringhold_cluster::map::{BootstrapParams, ClusterId, Map};
 use ringhold_cluster::meta::disk::{self, Header, Recovered};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::meta::output::Persist;
 use ringhold_cluster::replication::message::Message;
 use ringhold_cluster::replication::{Additions, Proposals};
 use ringhold_store::shard::Probe;
+use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::membership::controller::{
-    Controller, Identity, Input as CoreInput, Output as CoreOutput, Sender,
+    Controller, Destination, Identity, Input as CoreInput, Output as CoreOutput, Sender,
 };
 use crate::membership::peers::{Frames, Lane, PeerOutput, Peers, RECALL_ACCEPTED, Recall};
+use crate::membership::survey::{Finding, Survey};
 use crate::shard::ShardState;
+pub use entry::{Rejoin, Seeds};
 
 /// Maximum capacity of an output list that is kept for reuse. A map change can produce messages for
 /// thousands of slots.
@@ -52,6 +61,13 @@ pub trait ShardAccess {
 
     /// Calls `step` on shard `idx` under its lock, then collects the shard's outputs.
     fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState));
+
+    /// Like [`ShardAccess::step`], but does nothing and returns false if the shard stays locked.
+    /// For periodic work, which must not delay heartbeats behind a long transaction.
+    fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
+        self.step(now, idx, step);
+        true
+    }
 
     /// Looks up the entries for `messages` in bulk, so that they are in the CPU cache when each
     /// message is applied.
@@ -73,6 +89,8 @@ pub enum Origin<'a> {
     Recover(&'a Recovered),
     /// Joins an existing cluster through its seeds.
     Join,
+    /// Joins the cluster whose map discovery has fetched.
+    JoinWith(Arc<Map>),
 }
 
 /// An input to a [`MemberMachine`].
@@ -120,6 +138,8 @@ pub enum Input<'a> {
     Operate { command: Command },
     /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
+    /// The survey from [`Output::Survey`] has ended.
+    Findings { findings: Vec<Finding> },
     /// The load of this node's slots, to be reported every
     /// [`ringhold_cluster::balancer::REPORT_INTERVAL`].
     Load {
@@ -182,6 +202,15 @@ pub enum Output {
         /// The peer's version.
         version: u8,
     },
+    /// Run a survey, then report [`Input::Findings`]. Only one runs at a time.
+    Survey { survey: Survey },
+    /// A seed at this address belongs to another cluster.
+    OtherCluster { address: Arc<str> },
+    /// This node has started a new metadata log, because the quorum was permanently lost.
+    TookOver { replicas: Replicas },
+    /// The process must drop all its data and run discovery again. The machine ignores further
+    /// inputs.
+    Rejoin { rejoin: Rejoin },
     /// A peer violated the protocol.
     ProtocolViolation { from: Sender },
     /// Another live process has this node's name, so this process must exit. The machine ignores
@@ -203,6 +232,7 @@ pub enum Write {
 
 /// The state machine of a node that is a cluster member or is joining a cluster.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct MemberMachine {
     controller: Controller,
     peers: Peers,
@@ -214,6 +244,8 @@ pub struct MemberMachine {
     /// The next shard to send transfer data, in round-robin order.
     transfer_shard: usize,
     is_transferring: bool,
+    /// Whether the memory for replicas was nearly used up when it was last checked.
+    is_low_on_memory: bool,
     /// When synced replicas were last added to their slots.
     added_at: Instant,
     /// The cached interval between replica additions, and the index of the map that it was computed
@@ -221,6 +253,7 @@ pub struct MemberMachine {
     add_interval: (MapIdx, Duration),
     overshoot_len: usize,
     clock_offset: Duration,
+    clock: ClockSync,
     /// The pending recall from another cluster, with the connection that it arrived on.
     pending_recall: Option<(u64, Recall)>,
     /// An empty list for the outputs of [`Peers`], kept to reuse its allocation.
@@ -236,13 +269,13 @@ impl MemberMachine {
         now: Now,
         identity: Identity,
         origin: &Origin<'_>,
-        seeds: Vec<Arc<str>>,
+        seeds: Seeds,
         outbound_id_first: u64,
     ) -> Self {
         let (nonce, raft_id) = (identity.announced.nonce, RaftId(identity.announced.raft_id));
         let mut initial_outputs = Vec::new();
         let mut cluster = ClusterId(0);
-        let controller = match origin {
+        let mut controller = match origin {
             Origin::Bootstrap(bootstrap) => {
                 Controller::bootstrap(now.instant, identity, *bootstrap, &mut initial_outputs)
             }
@@ -251,19 +284,27 @@ impl MemberMachine {
                 Controller::recover(now.instant, identity, recovered, &mut initial_outputs)
             }
             Origin::Join => Controller::join(now.instant, identity),
+            Origin::JoinWith(map) => {
+                Controller::join_with_map(now.instant, identity, Arc::clone(map))
+            }
         };
+        let mut peers = Peers::new(nonce, raft_id, seeds.found.clone(), outbound_id_first);
+        peers.set_cluster(controller.map().cluster);
+        controller.set_seeds(seeds);
         Self {
             controller,
-            peers: Peers::new(nonce, raft_id, seeds, outbound_id_first),
+            peers,
             header: Header { raft_id, cluster, nonce },
             is_stopped: false,
             initial_outputs,
             transfer_shard: 0,
             is_transferring: false,
+            is_low_on_memory: false,
             added_at: Instant(0),
             add_interval: (MapIdx(0), ADD_INTERVAL),
             overshoot_len: 0,
             clock_offset: Duration::ZERO,
+            clock: ClockSync::default(),
             pending_recall: None,
             spare: Vec::new(),
         }
@@ -296,6 +337,19 @@ impl MemberMachine {
         self.clock_offset
     }
 
+    /// Makes this machine set `clock`, which the node's other threads read. Call this before the
+    /// first step.
+    #[must_use]
+    pub fn with_clock(self, clock: Arc<NodeClock>) -> Self {
+        Self { clock: ClockSync::new(clock), ..self }
+    }
+
+    /// Returns the state of the clock agreement.
+    #[must_use]
+    pub fn clock(&self) -> &ClockSync {
+        &self.clock
+    }
+
     /// Returns whether the direct links to all heartbeat peers work in both directions.
     #[must_use]
     pub fn are_all_links_direct(&self) -> bool {
@@ -308,7 +362,7 @@ impl MemberMachine {
         self.peers.relayed_members().count()
     }
 
-    /// Applies one input.
+    /// Applies one input. `now` is a reading of the system's clocks.
     pub fn step(
         &mut self,
         now: Now,
@@ -319,6 +373,7 @@ impl MemberMachine {
         if self.is_stopped {
             return;
         }
+        let now = self.clock.read(now);
         let mut peer = std::mem::take(&mut self.spare);
         match input {
             Input::Start => {
@@ -351,6 +406,9 @@ impl MemberMachine {
                 self.step_controller(now, CoreInput::Operate { command }, shards, out);
             }
             Input::TakeOver => self.step_controller(now, CoreInput::TakeOver, shards, out),
+            Input::Findings { findings } => {
+                self.step_controller(now, CoreInput::Findings { findings }, shards, out);
+            }
             Input::Load { report } => {
                 self.step_controller(now, CoreInput::Load { report }, shards, out);
             }
@@ -372,6 +430,11 @@ impl MemberMachine {
         shards: &mut impl Shards,
         out: &mut Vec<Output>,
     ) {
+        if let CoreInput::Received { from: Sender::Member(from), control } = &input
+            && self.clock.receive(*from, control)
+        {
+            return;
+        }
         let mut outputs = Vec::new();
         self.controller.step(now.instant, input, &mut outputs);
         self.handle_controller_outputs(now, outputs, shards, out);
@@ -401,6 +464,7 @@ impl MemberMachine {
                     self.peers.set_map(Some(view.me), &view.map, &mut peer);
                     let contacts = self.controller.peers();
                     self.peers.set_contacts(now.instant, &contacts, &view.map, &mut peer);
+                    self.clock.set_view(&view, &contacts);
                     shards.publish(now, &view);
                     let mut more = Vec::new();
                     let applied = CoreInput::Applied { idx: view.map.idx };
@@ -425,6 +489,13 @@ impl MemberMachine {
                 CoreOutput::Recall { node } => {
                     self.peers.recall(now.instant, node, self.controller.map(), &mut peer);
                 }
+                CoreOutput::VoterMoved { id, address } => {
+                    self.peers.set_voter_address(id, address, self.controller.map());
+                }
+                CoreOutput::Survey { survey } => out.push(Output::Survey { survey }),
+                CoreOutput::OtherCluster { address } => out.push(Output::OtherCluster { address }),
+                CoreOutput::TookOver { replicas } => out.push(Output::TookOver { replicas }),
+                CoreOutput::Rejoin { rejoin } => return self.end(Output::Rejoin { rejoin }, out),
                 CoreOutput::Persist { persist } => out.push(self.write(&persist)),
                 CoreOutput::Superseded => return self.end(Output::Superseded, out),
                 CoreOutput::NameTaken => return self.end(Output::NameTaken, out),
@@ -483,7 +554,7 @@ impl MemberMachine {
                 }
                 PeerOutput::Data { from, messages } => {
                     self.step_controller(now, CoreInput::Heard { from }, shards, out);
-                    receive(now, from, &messages, shards);
+                    self.receive_data(now, from, &messages, shards);
                 }
                 PeerOutput::Relay { to, frame } => {
                     let mut more = Vec::new();
@@ -516,17 +587,15 @@ impl MemberMachine {
                 PeerOutput::VersionMismatch { connection, version } => {
                     out.push(Output::VersionMismatch { connection, version });
                 }
+                PeerOutput::Surveyed { connection, caller } => {
+                    let frame = self.controller.answer_survey(now.instant, &caller);
+                    out.push(Output::Send { connection, frame });
+                }
                 PeerOutput::RecallAccepted { node } => {
                     self.step_controller(now, CoreInput::RecallAccepted { node }, shards, out);
                 }
-                PeerOutput::Recalled { connection, recall }
-                    if self.controller.is_already_joining(&recall) =>
-                {
-                    out.push(Output::Send { connection, frame: RECALL_ACCEPTED.to_vec() });
-                }
                 PeerOutput::Recalled { connection, recall } => {
-                    self.pending_recall = Some((connection, recall));
-                    self.emit_pending_recall(out);
+                    self.on_recall(connection, recall, out);
                 }
                 PeerOutput::Probed { member, outcome } => {
                     self.step_controller(now, CoreInput::Probed { member, outcome }, shards, out);
@@ -537,11 +606,24 @@ impl MemberMachine {
         self.recycle(all);
     }
 
+    fn receive_data(&mut self, now: Now, from: Member, data: &[Message], shards: &mut impl Shards) {
+        self.clock.observe(from, data);
+        receive(now, from, data, shards);
+    }
+
     /// Keeps an empty output buffer for reuse, unless it has grown too large.
     fn recycle(&mut self, buffer: Vec<PeerOutput>) {
         if buffer.capacity() <= SPARE_MAX {
             self.spare = buffer;
         }
+    }
+
+    fn on_recall(&mut self, connection: u64, recall: Recall, out: &mut Vec<Output>) {
+        if self.controller.is_already_joining(&recall) {
+            return out.push(Output::Send { connection, frame: RECALL_ACCEPTED.to_vec() });
+        }
+        self.pending_recall = Some((connection, recall));
+        self.emit_pending_recall(out);
     }
 
     /// Emits the pending recall, if this process may accept it.
@@ -554,12 +636,16 @@ impl MemberMachine {
     }
 
     fn tick(&mut self, now: Now, shards: &mut impl Shards, out: &mut Vec<Output>) {
-        let mut is_low_on_memory = false;
+        let is_low = &mut self.is_low_on_memory;
         if shards.count() > 0 {
-            shards.step(now, 0, |shard| is_low_on_memory = shard.store().is_backup_reserve_low());
+            shards.try_step(now, 0, |shard| *is_low = shard.store().is_backup_reserve_low());
         }
+        let is_low_on_memory = *is_low;
         self.step_controller(now, CoreInput::Tick { is_low_on_memory }, shards, out);
         self.emit_pending_recall(out);
+        if let Some((_, recall)) = &self.pending_recall {
+            self.controller.note_recall(now.instant, recall);
+        }
         let as_of = self.controller.view().map.idx;
         let mut proposals = Proposals::new();
         let additions = if self.should_batch_additions(now.instant) {
@@ -570,7 +656,7 @@ impl MemberMachine {
         };
         (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {
-            shards.step(now, idx, |shard| {
+            shards.try_step(now, idx, |shard| {
                 self.clock_offset = self.clock_offset.max(shard.tick_replication(now));
                 shard.propose(now, additions, &mut proposals);
                 self.is_transferring |= shard.is_transferring();
@@ -580,6 +666,10 @@ impl MemberMachine {
             self.step_controller(now, CoreInput::Propose { proposals, as_of }, shards, out);
         }
         let mut peer = std::mem::take(&mut self.spare);
+        for (to, control) in self.clock.tick() {
+            let (to, map) = (Destination::Member(to), self.controller.map());
+            self.peers.send_control(now.instant, to, &control, map, &mut peer);
+        }
         self.peers.tick(now.instant, self.controller.map(), &mut peer);
         self.controller.set_relayed(self.peers.relayed_members().collect());
         self.handle_peer_outputs(now, peer, shards, out);
@@ -607,7 +697,7 @@ impl MemberMachine {
         (self.is_transferring, self.overshoot_len) = (false, 0);
         for _ in 0..count {
             let idx = self.transfer_shard & (count - 1);
-            shards.step(now, idx, |shard| {
+            shards.try_step(now, idx, |shard| {
                 if shard.is_transferring() {
                     shard.transfer(now, &mut left);
                 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
-use ringhold_store::entry::UpdateError;
+use ringhold_store::entry::{Eviction, UpdateError};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 use ringhold_types::time::{Duration, Now};
@@ -46,6 +46,35 @@ pub struct Namespace {
     /// 1 to [`NAME_LEN_MAX`] lowercase letters, digits, `-`, `_` and `.`.
     pub name: String,
     pub policy: NamespacePolicy,
+    /// The Redis name of the policy that applies while eviction is enabled.
+    pub(crate) eviction_name: &'static str,
+}
+
+/// The policy of a namespace until `CONFIG SET` selects another.
+const EVICTION_NAME_DEFAULT: &str = "allkeys-lfu";
+pub(crate) const NO_EVICTION: &str = "noeviction";
+/// The policy names of Redis. The prefix selects the keys that may be evicted. The engine's own
+/// policy chooses among them, whatever the suffix.
+pub const EVICTION_POLICIES: [&str; 8] = [
+    "volatile-lru",
+    "volatile-lfu",
+    "volatile-random",
+    "volatile-ttl",
+    "allkeys-lru",
+    "allkeys-lfu",
+    "allkeys-random",
+    NO_EVICTION,
+];
+
+impl Namespace {
+    /// Returns which of the namespace's entries may be evicted.
+    pub(crate) fn eviction(&self) -> Eviction {
+        match self.policy.is_evicted {
+            true if self.eviction_name.starts_with("volatile-") => Eviction::Volatile,
+            true => Eviction::All,
+            false => Eviction::Off,
+        }
+    }
 }
 
 impl NamespacePolicy {
@@ -99,6 +128,7 @@ impl Default for Namespaces {
             id: NamespaceId(number),
             name: name(number),
             policy: NamespacePolicy::default(),
+            eviction_name: EVICTION_NAME_DEFAULT,
         };
         let all = (0..DATABASES).map(namespace).collect();
         Self {
@@ -115,6 +145,19 @@ impl Default for Namespaces {
 }
 
 impl Namespaces {
+    /// Creates the table with one of the [`EVICTION_POLICIES`] for all databases. Any other name
+    /// selects the default.
+    #[must_use]
+    pub fn with_eviction_policy(name: &str) -> Self {
+        let namespaces = Self::default();
+        if let Some(name) = EVICTION_POLICIES.into_iter().find(|known| *known == name) {
+            for id in (0..DATABASES).map(NamespaceId) {
+                namespaces.set_eviction(id, (name != NO_EVICTION).then_some(name));
+            }
+        }
+        namespaces
+    }
+
     fn table(&self) -> RwLockReadGuard<'_, NamespaceTable> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -186,7 +229,12 @@ impl Namespaces {
             let policy = NamespacePolicy::of(record);
             match all.iter_mut().find(|namespace| namespace.id == id) {
                 Some(namespace) => namespace.policy = policy,
-                None => all.push(Namespace { id, name: record.name.to_string(), policy }),
+                None => all.push(Namespace {
+                    id,
+                    name: record.name.to_string(),
+                    policy,
+                    eviction_name: EVICTION_NAME_DEFAULT,
+                }),
             }
             if let Some(millis) = self.database_ttl_ms.get(usize::from(id.0)) {
                 millis.store(record.default_ttl_ms.unwrap_or(0), Ordering::Relaxed);
@@ -233,15 +281,17 @@ impl Namespaces {
         if id.0 < DATABASES { Err(NamespaceError::Database) } else { Ok(id) }
     }
 
-    /// Enables or disables eviction for a namespace without changing the rest of its policy.
-    /// Returns the updated namespace, or `None` if it does not exist or already had this setting.
-    pub(crate) fn set_evicted(&self, id: NamespaceId, is_evicted: bool) -> Option<Namespace> {
+    /// Selects a namespace's eviction policy by its Redis name, or disables eviction. Returns the
+    /// updated namespace, or `None` if it does not exist.
+    pub(crate) fn set_eviction(
+        &self,
+        id: NamespaceId,
+        name: Option<&'static str>,
+    ) -> Option<Namespace> {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        let namespace = table
-            .all
-            .iter_mut()
-            .find(|namespace| namespace.id == id && namespace.policy.is_evicted != is_evicted)?;
-        namespace.policy.is_evicted = is_evicted;
+        let namespace = table.all.iter_mut().find(|namespace| namespace.id == id)?;
+        namespace.policy.is_evicted = name.is_some();
+        namespace.eviction_name = name.unwrap_or(EVICTION_NAME_DEFAULT);
         Some(namespace.clone())
     }
 }
@@ -272,7 +322,7 @@ pub fn configure<C: ShardLocks>(
     for idx in 0..shards.count() {
         let mut shard = shards.write(idx);
         is_within &= with_eviction(shards, &mut shard, now, |shard| {
-            shard.configure(namespace.id, quota, namespace.policy.is_evicted, now)
+            shard.configure(namespace.id, quota, namespace.eviction(), now)
         })?;
     }
     Ok(is_within)
@@ -346,11 +396,11 @@ mod tests {
         );
         world.put("db3", Some(5000));
         assert_eq!(world.all.default_ttl(NamespaceId(3)), ttl);
-        let changed = world.all.set_evicted(NamespaceId(3), false).expect("eviction was enabled");
+        let changed = world.all.set_eviction(NamespaceId(3), None).expect("the database exists");
         let policy =
             NamespacePolicy { default_ttl: ttl, is_evicted: false, ..NamespacePolicy::default() };
         assert_eq!(changed.policy, policy, "other settings are unchanged");
-        assert_eq!(world.all.set_evicted(NamespaceId(3), false), None);
+        assert_eq!(changed.eviction(), Eviction::Off);
         assert!(!world.all.has_deleted() && !world.all.is_deleted(NamespaceId(17)));
         world.commit(&Command::DropNamespace { namespace: created });
         assert_eq!(

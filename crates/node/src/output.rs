@@ -70,7 +70,7 @@ pub struct Insert {
 }
 
 impl Output {
-    /// Creates an empty buffer whose responses are dated `now`.
+    /// Creates an empty buffer whose responses are dated `now`, which is a wall time.
     #[must_use]
     pub fn at(now: Now) -> Self {
         let mut output = Self::default();
@@ -78,7 +78,7 @@ impl Output {
         output
     }
 
-    /// Sets the date of subsequent responses.
+    /// Sets the date of subsequent responses to the wall time `now`.
     #[inline]
     pub(crate) fn set_time(&mut self, now: Now) {
         let second = now.unix_micros / 1_000_000;

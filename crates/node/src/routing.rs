@@ -1,5 +1,8 @@
 //! Commands whose keys are on other nodes: splitting, scatter-gather and merging of replies.
 
+pub(crate) mod broadcast;
+pub(crate) mod client_context;
+pub(crate) mod local_commands;
 pub(crate) mod merge;
 pub(crate) mod multi_step;
 pub(crate) mod scatter;

@@ -14,11 +14,13 @@ use std::sync::atomic::Ordering;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Decoder as HttpDecoder;
+use ringhold_wire::resp::count::CommandCounter;
 use ringhold_wire::resp::decode::Decoder as RespDecoder;
 
 use crate::buffer_budget::{BufferBudget, FREE_LEN_MAX, Waiting};
 use crate::client_registry::{ClientRecord, Input};
 use crate::commands::{http as execute_http, unwatch_all, write_overloaded, write_too_slow};
+use crate::dispatch::throttle::Throttled;
 use crate::output::Output;
 use crate::session::http::HttpSession;
 use crate::session::large_value::{Body, StreamedValue};
@@ -72,6 +74,8 @@ pub struct Session {
     pub(crate) reply_queue: Option<Box<ReplyQueue>>,
     /// Time since which the next request has been on hold because no member can execute it.
     pub(crate) held_since: Option<Instant>,
+    /// Set while that request is a write that waits for replication.
+    pub(crate) throttled: Option<Throttled>,
     /// Time at which the session must be polled, even if no event arrives.
     pub(crate) poll_at: Option<Instant>,
     /// Set if the session runs a request that another member forwarded.
@@ -120,6 +124,7 @@ pub(crate) enum HotKeyLease {
 
 /// The protocol-specific state of a connection.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would add a cache miss to every RESP request")]
 pub(crate) enum ProtocolState {
     Resp(RespSession),
     Http(HttpSession),
@@ -177,6 +182,7 @@ impl Session {
             incoming: None,
             reply_queue: None,
             held_since: None,
+            throttled: None,
             poll_at: None,
             forwarded: None,
         }
@@ -189,6 +195,12 @@ impl Session {
             ProtocolState::Resp(resp) => resp.decoder = RespDecoder::new(),
             ProtocolState::Http(http) => http.decoder = HttpDecoder::new(),
         }
+    }
+
+    /// Records that the next request is not on hold.
+    #[inline]
+    pub(crate) fn end_hold(&mut self) {
+        (self.held_since, self.throttled) = (None, None);
     }
 
     /// Returns whether a large value is being received and is still incomplete.
@@ -212,13 +224,51 @@ impl Session {
     /// Returns how many bytes may be read from the connection now. 0 means that it must wait for
     /// the buffer budget.
     pub fn read_allowance(&mut self, node: &NodeState) -> usize {
-        // A streamed value is charged to the store instead. A connection with queued replies must
-        // stay readable, because it gets the replies from other members only when it is read.
-        let is_free = self.awaits_value() || self.reply_queue.is_some();
-        if is_free || !node.buffer_budget.is_full() || self.may_exceed(node) {
+        // A streamed value is charged to the store instead.
+        if self.awaits_value() || !node.buffer_budget.is_full() {
             return usize::MAX;
         }
-        FREE_LEN_MAX.saturating_sub(self.leftover.len())
+        // Priority covers one request, so it does not apply while an earlier one is still buffered.
+        let forwarded_len = self.forwarded_len();
+        if forwarded_len < FREE_LEN_MAX && self.may_exceed(node) {
+            return usize::MAX;
+        }
+        FREE_LEN_MAX.saturating_sub(self.leftover.len().max(forwarded_len))
+    }
+
+    /// Returns the bytes of forwarded requests that are kept until their replies arrive.
+    fn forwarded_len(&self) -> usize {
+        self.reply_queue.as_ref().map_or(0, |queue| queue.frames_len())
+    }
+
+    /// Returns whether input may be buffered while the client is not reading its replies.
+    #[must_use]
+    pub fn may_read_ahead(&self) -> bool {
+        self.disposition == Disposition::Open
+            && matches!(&self.protocol, ProtocolState::Resp(resp) if resp.is_authenticated)
+    }
+
+    /// Returns whether the next command is a transaction that other members are already executing.
+    #[must_use]
+    pub fn has_begun_next_command(&self) -> bool {
+        let ProtocolState::Resp(resp) = &self.protocol else { return false };
+        resp.interception.as_ref().is_some_and(|interception| interception.is_transaction())
+    }
+
+    /// Discards the commands that have not been executed and marks the connection for closing.
+    /// Returns how many of them are complete, and leaves `counter` at the end of the input.
+    pub fn abandon_commands(&mut self, counter: &mut CommandCounter) -> u64 {
+        self.disposition = Disposition::Close;
+        (self.has_work, self.is_paused, self.missing_len) = (false, false, 0);
+        self.end_hold();
+        let mut count = counter.count(&self.take_leftover());
+        if let Some(incoming) = self.incoming.take() {
+            counter.extend_argument(incoming.remaining_len());
+        }
+        if let ProtocolState::Resp(resp) = &mut self.protocol {
+            count += u64::from(resp.wait.take().is_some_and(|wait| wait.has_reply));
+        }
+        count
     }
 
     /// Returns whether the connection may exceed the buffer budget. Takes priority if the
@@ -241,7 +291,10 @@ impl Session {
     /// most of the reply. `unsent_len` is the number of reply bytes not yet sent.
     #[inline]
     pub fn release_priority(&mut self, budget: &BufferBudget, unsent_len: usize) {
-        if self.has_priority && self.is_served && unsent_len <= FREE_LEN_MAX {
+        if self.has_priority
+            && self.is_served
+            && unsent_len.max(self.forwarded_len()) <= FREE_LEN_MAX
+        {
             self.has_priority = false;
             budget.release_priority();
         }
@@ -389,9 +442,9 @@ impl Session {
     pub fn end<C: ShardLocks>(&mut self, shards: &C, node: &NodeState) {
         node.buffer_budget.change(std::mem::take(&mut self.buffered_len), 0);
         self.is_served = true;
-        self.release_priority(&node.buffer_budget, 0);
         self.incoming = None;
         self.reply_queue = None;
+        self.release_priority(&node.buffer_budget, 0);
         if let ProtocolState::Resp(resp) = &mut self.protocol {
             unwatch_all(resp, &mut Access::each(shards));
         }

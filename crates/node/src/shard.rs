@@ -24,7 +24,9 @@ use std::task::Waker;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::budget::{Budget, Geometry};
-use ringhold_store::entry::{Change, Decision, EntryRef, Log, Lookup, Outcome, UpdateError};
+use ringhold_store::entry::{
+    Change, Decision, EntryRef, Eviction, Log, Lookup, Outcome, UpdateError,
+};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_store::large::{Arrival, IncomingValue, LargeWriter};
 use ringhold_store::shard::{Probe, Shard, TickOutcome};
@@ -62,8 +64,8 @@ pub struct ShardState {
 /// observers.
 #[derive(Debug)]
 struct ShardLog {
-    /// Wall clock time of the current call, in Unix microseconds.
-    micros: u64,
+    /// The time of the current call.
+    now: Now,
     /// The latest version of each slot in this shard, indexed by slot number divided by the shard
     /// count.
     versions: Box<[Version]>,
@@ -120,8 +122,8 @@ impl Log for ShardLog {
     #[inline]
     fn append(&mut self, namespace: NamespaceId, slot: Slot, change: Change<'_>) -> Version {
         let micros = match &self.mode {
-            OrderingMode::Standalone => self.micros,
-            OrderingMode::Replicated(replication) => replication.clock_of(slot, self.micros),
+            OrderingMode::Standalone => self.now.unix_micros,
+            OrderingMode::Replicated(replication) => replication.clock_of(slot, self.now),
             OrderingMode::Applying(version) => {
                 let version = *version;
                 // A change from another primary also invalidates local watches. Fill leases are
@@ -176,7 +178,7 @@ impl ShardLog {
     /// Records the time of the current call.
     #[inline]
     fn begin(&mut self, now: Now) {
-        self.micros = now.unix_micros;
+        self.now = now;
         if let OrderingMode::Replicated(replication) = &mut self.mode {
             replication.begin(now.instant);
         }
@@ -187,18 +189,18 @@ impl ShardLog {
     fn clock(&self, slot: Slot, now: Now) -> UnixTime {
         match &self.mode {
             OrderingMode::Replicated(replication) => {
-                UnixTime(replication.clock_of(slot, now.unix_micros) / 1000)
+                UnixTime(replication.clock_of(slot, now) / 1000)
             }
             OrderingMode::Standalone | OrderingMode::Applying(_) => now.unix(),
         }
     }
 
-    /// Returns `now` with its wall clock time replaced by that of `slot`.
+    /// Returns `now` with its deadline clock replaced by that of `slot`.
     #[inline]
     fn now_of(&self, slot: Slot, now: Now) -> Now {
         match &self.mode {
             OrderingMode::Replicated(replication) => {
-                Now { unix_micros: replication.clock_of(slot, now.unix_micros), ..now }
+                Now { unix_micros: replication.clock_of(slot, now), ..now }
             }
             OrderingMode::Standalone | OrderingMode::Applying(_) => now,
         }
@@ -240,7 +242,7 @@ impl ShardState {
             idx,
             store: Shard::new(idx, *geometry, seed, Arc::clone(budget)),
             log: ShardLog {
-                micros: 0,
+                now: Now::default(),
                 versions: vec![Version::default(); slots].into_boxed_slice(),
                 shards_log2: geometry.shards.trailing_zeros(),
                 removed: Removed::default(),
@@ -283,15 +285,10 @@ impl ShardState {
         primary_slots.map(|slot| self.store.slot_stats(namespace, slot).entries).sum()
     }
 
-    /// Returns expiry statistics for the entries that [`Self::entries`] counts. They are an
-    /// estimate if the shard also holds backups.
+    /// Returns expiry statistics for the entries that [`Self::entries`] counts. The count is exact.
     #[must_use]
     pub(crate) fn expiring(&self, namespace: NamespaceId) -> TtlStats {
-        let all = self.store.ttl_stats(namespace);
-        if self.is_standalone() {
-            return all;
-        }
-        all.scaled(self.entries(namespace), self.store.namespace_stats(namespace).entries)
+        self.store.ttl_stats(namespace, self.slots().filter(|&slot| self.is_primary(slot)))
     }
 
     /// Returns the slots of this shard in ascending order.
@@ -368,12 +365,14 @@ impl ShardState {
         let (mut is_delete, mut is_rejected) = (false, false);
         // An entry that cannot be evicted must also fit on the backups, so reject it while one of
         // them is short of memory.
+        let eviction = self.store.eviction(key.namespace);
         let is_backup_full = matches!(&self.log.mode, OrderingMode::Replicated(replication)
-            if !self.store.evicts(key.namespace) && replication.is_replica_low_on_memory(key.at.slot));
+            if eviction != Eviction::All && replication.is_replica_low_on_memory(key.at.slot));
         let decide = |old: Option<EntryRef<'_>>| {
             let decision = decide(old);
             is_delete = matches!(decision, Decision::Delete);
-            is_rejected = is_backup_full && matches!(decision, Decision::Put(_));
+            is_rejected = is_backup_full
+                && matches!(&decision, Decision::Put(put) if !eviction.applies_to(put.deadlines.hard));
             if is_rejected { Decision::Keep } else { decision }
         };
         let clock = self.log.clock(key.at.slot, now);
@@ -523,7 +522,7 @@ impl ShardState {
         self.log.leases.wait(key.namespace, key.at, now, waker)
     }
 
-    /// Sets a namespace's quota in this shard, in bytes, and whether its entries can be evicted.
+    /// Sets a namespace's quota in this shard, in bytes, and which entries can be evicted.
     /// Returns whether the namespace is within the quota. Call it again until it is.
     ///
     /// # Errors
@@ -533,11 +532,11 @@ impl ShardState {
         &mut self,
         namespace: NamespaceId,
         quota: Option<u64>,
-        is_evicted: bool,
+        eviction: Eviction,
         now: Now,
     ) -> Result<bool, UpdateError> {
         self.log.begin(now);
-        self.store.configure(namespace, quota, is_evicted, now.unix(), &mut self.log)
+        self.store.configure(namespace, quota, eviction, now.unix(), &mut self.log)
     }
 
     /// Removes all entries and fill leases of a namespace from this shard.

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use ringhold_cluster::map::view::View;
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::hash::HashSeed;
+use ringhold_types::clock::NodeClock;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
@@ -31,6 +32,8 @@ pub struct NodeState {
     pub run_id: String,
     /// When the node started.
     pub started: Now,
+    /// The deadline clock and the wall time.
+    pub clock: Arc<NodeClock>,
     /// The port of the first RESP listener, or 0 if there is none.
     pub resp_port: u16,
     /// The number of workers.

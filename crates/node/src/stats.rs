@@ -11,6 +11,8 @@ use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use std::time::Duration;
 
+use crate::shard::Removed;
+
 /// A counted event or quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
@@ -238,6 +240,8 @@ pub struct Stats {
     rows: Box<[WorkerCounters]>,
     /// The totals at the last reset, which are subtracted from all readings.
     base: WorkerCounters,
+    /// The numbers of expired and evicted entries at the last reset.
+    removed_base: [AtomicU64; 2],
     commands: Rate,
     bytes_in: Rate,
     bytes_out: Rate,
@@ -300,6 +304,7 @@ impl Stats {
         Self {
             rows: (0..workers).map(|_| WorkerCounters::zero()).collect(),
             base: WorkerCounters::zero(),
+            removed_base: Default::default(),
             commands: Rate::default(),
             bytes_in: Rate::default(),
             bytes_out: Rate::default(),
@@ -357,8 +362,24 @@ impl Stats {
         })
     }
 
-    /// Resets all reported totals to zero.
-    pub fn reset(&self) {
+    /// Returns how many of the entries that the shards have `removed` count since the last reset.
+    #[must_use]
+    pub fn removed_since_reset(&self, removed: Removed) -> Removed {
+        let [expired, evicted] = self.removed_base.each_ref().map(|it| it.load(Ordering::Relaxed));
+        Removed {
+            expired: removed.expired.saturating_sub(expired),
+            evicted: removed.evicted.saturating_sub(evicted),
+        }
+    }
+
+    /// Resets all reported totals and rates to zero. `removed` are the shards' current totals.
+    pub fn reset(&self, removed: Removed) {
+        self.removed_base[0].store(removed.expired, Ordering::Relaxed);
+        self.removed_base[1].store(removed.evicted, Ordering::Relaxed);
+        for (rate, count) in self.rates() {
+            rate.last_count.store(count, Ordering::Relaxed);
+            rate.samples.iter().for_each(|sample| sample.store(0, Ordering::Relaxed));
+        }
         for (idx, base) in self.base.counters.iter().enumerate() {
             let sum = self.rows.iter().map(|row| row.counters[idx].load(Ordering::Relaxed)).sum();
             base.store(sum, Ordering::Relaxed);
@@ -376,9 +397,16 @@ impl Stats {
     /// Samples the per-second rates. One worker must call this every 100 ms.
     pub fn sample(&self, now: Instant) {
         let elapsed = now.since(Instant(self.sampled_at.swap(now.0, Ordering::Relaxed)));
-        self.commands.sample(self.sum(Counter::Commands) + self.sum(Counter::Requests), elapsed);
-        self.bytes_in.sample(self.sum(Counter::BytesIn), elapsed);
-        self.bytes_out.sample(self.sum(Counter::BytesOut), elapsed);
+        self.rates().into_iter().for_each(|(rate, count)| rate.sample(count, elapsed));
+    }
+
+    /// Returns each rate with the current total that it is computed from.
+    fn rates(&self) -> [(&Rate, u64); 3] {
+        [
+            (&self.commands, self.sum(Counter::Commands) + self.sum(Counter::Requests)),
+            (&self.bytes_in, self.sum(Counter::BytesIn)),
+            (&self.bytes_out, self.sum(Counter::BytesOut)),
+        ]
     }
 
     /// Returns the recent rate of RESP commands and HTTP requests per second.
@@ -464,7 +492,7 @@ mod tests {
         assert_eq!(seen, expected);
         assert_eq!(stats.errors().collect::<Vec<_>>(), [("OOM", 2), ("OTHER", 2)]);
         assert_eq!(stats.total(Counter::Errors), 4);
-        stats.reset();
+        stats.reset(Removed::default());
         assert_eq!(stats.total(Counter::Hits), 0);
         assert_eq!((stats.calls().count(), stats.errors().count()), (0, 0));
         stats.add(1, Counter::Commands, 16);

@@ -4,6 +4,7 @@ mod commands;
 mod multi_step;
 mod value_types;
 mod versions;
+mod wall_time;
 
 use std::cell::{Ref, RefCell, RefMut};
 use std::sync::Arc;
@@ -112,6 +113,7 @@ impl World {
             http_fields: http_fields("test"),
             run_id: String::new(),
             started: now,
+            clock: Arc::default(),
             resp_port: 0,
             workers: 1,
             hash_seed: seed,

@@ -1,5 +1,7 @@
 //! An in-process cache: the storage engine without networking.
 
+mod shards;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use ringhold_types::time::{Instant, Now, UnixTime};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::random::random_u64;
-use crate::shards::Shards;
+use shards::Shards;
 
 /// About one write in `WRITES_PER_TICK` also removes expired entries from its shard, examining at
 /// most `TICK_ITEMS` entries.
@@ -97,7 +99,7 @@ impl Cache {
         let budget = Budget::new(&geometry);
         let shards = (0..geometry.shards).map(|idx| ShardState::new(idx, &geometry, seed, &budget));
         let unix_start = micros(ClockId::Realtime).saturating_sub(micros(ClockId::Monotonic));
-        Ok(Self { shards: Shards::new(shards.collect()), seed, unix_start, budget })
+        Ok(Self { shards: Shards::new(shards), seed, unix_start, budget })
     }
 
     /// Returns a copy of the value of `key`, or `None` if the key is missing.

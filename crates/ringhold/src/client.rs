@@ -10,6 +10,7 @@ mod builder;
 mod cluster;
 mod codec;
 mod connection;
+mod dial;
 mod endpoint;
 mod error;
 mod events;
@@ -19,6 +20,7 @@ mod incr;
 mod invalidation;
 mod keys;
 mod limiter;
+#[cfg_attr(not(feature = "node"), path = "client/no_local.rs")]
 mod local;
 mod map;
 mod near;
@@ -29,6 +31,7 @@ mod resp;
 mod response;
 mod servers;
 mod set;
+mod typed_load;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -59,14 +62,15 @@ pub use keys::{Entry, Keys};
 pub use near::NearStats;
 pub use servers::{HashFunc, Servers};
 pub use set::{Always, Conditional, Set};
+pub use typed_load::TypedLoader;
 
 use crate::clock::{CoarseInstant, boot_time};
-use crate::http::LocalDispatcher;
 use crate::random::random_u64;
 use connection::TransportError;
 use endpoint::Endpoint;
 use get_or_load::PendingLoads;
 use limiter::Limiter;
+use local::LocalNode;
 use near::NearCache;
 use oneshot::Event;
 use pool::Sent;
@@ -139,7 +143,7 @@ struct Inner {
     /// The nodes given at connection time. They may be the only ones that this client can reach.
     seeds: Vec<Arc<Endpoint>>,
     /// The in-process node, if this client belongs to one.
-    local: Option<Arc<LocalDispatcher>>,
+    local: Option<Arc<LocalNode>>,
     settings: ClientBuilder,
     budget: RetryBudget,
     limiter: Limiter,

@@ -1,7 +1,9 @@
 //! The node's clock, and the only place that reads real time.
 //!
-//! It feeds `CLOCK_BOOTTIME` and the system's wall clock into a [`NodeClock`].
+//! It reads `CLOCK_BOOTTIME` and the system's wall clock. A node's deadline clock and wall time are
+//! derived from the former through its [`NodeClock`].
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -12,67 +14,85 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// Upper bound on the lag of the coarse system clock, in nanoseconds: one timer interrupt period.
 const COARSE_NANOS: u64 = 10_000_000;
-/// How long a [`SharedClock`] reuses one full reading, in nanoseconds.
+/// How long a [`SharedClock`] goes without a check for a jump, in nanoseconds.
 const CACHE_NANOS: u64 = 1_000_000;
+/// Maximum error of a measured offset between the two system clocks, in nanoseconds.
+const MEASURE_NANOS: u64 = 1_000_000;
 
-/// A clock for one thread. Each worker owns one, and they agree within the error of the system
-/// clocks.
+/// A clock for one thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
-    node: NodeClock,
-    /// Wall time minus boot time at the last check, in nanoseconds.
+    /// `None` if this clock returns the system's wall time.
+    node: Option<Arc<NodeClock>>,
+    /// The system's wall time minus boot time at the last measurement, in nanoseconds.
     wall_offset: u64,
+    has_jumped: bool,
 }
 
 impl Clock {
-    /// Creates a clock that starts at the system's current wall time.
+    /// Creates a clock that returns the system's wall time, steps included.
     #[must_use]
     pub(crate) fn start() -> Self {
-        Self {
-            node: NodeClock::new(boot_nanos(), wall_nanos()),
-            wall_offset: measure_wall_offset(),
-        }
+        Self { node: None, wall_offset: measure_wall_offset(), has_jumped: false }
+    }
+
+    /// Creates a clock that returns the time on the deadline clock of a node.
+    #[must_use]
+    pub(crate) fn of(node: &Arc<NodeClock>) -> Self {
+        Self { node: Some(Arc::clone(node)), ..Self::start() }
     }
 
     /// Reads the boot time and the wall time. Takes about 60 ns.
     pub(crate) fn now(&mut self) -> Now {
-        self.node.read(boot_nanos(), wall_nanos())
+        let boot = boot_nanos();
+        if boot.wrapping_add(self.wall_offset).abs_diff(wall_nanos()) > MEASURE_NANOS {
+            self.measure();
+        }
+        let instant = Instant(boot);
+        match &self.node {
+            Some(node) => node.at(instant),
+            None => Now { instant, unix_micros: boot.wrapping_add(self.wall_offset) / 1000 },
+        }
     }
 
-    /// Returns whether the wall clock has jumped relative to boot time since the last call. See
-    /// [`NodeClock::take_jump`].
+    /// Returns whether the system clocks have diverged since the last call.
+    ///
+    /// Either the wall clock was set or the boot-time clock stopped, as in a paused virtual
+    /// machine. The two cases are indistinguishable.
     pub(crate) fn has_jumped(&mut self) -> bool {
-        if !self.node.take_jump() {
-            return false;
-        }
-        // Measure again to rule out that this thread was preempted between the two readings.
+        std::mem::take(&mut self.has_jumped)
+    }
+
+    /// Measures the offset again, since this thread may only have been preempted between two
+    /// readings.
+    #[cold]
+    fn measure(&mut self) {
         let before = std::mem::replace(&mut self.wall_offset, measure_wall_offset());
-        self.wall_offset.abs_diff(before) > JUMP_NANOS
+        self.has_jumped |=
+            self.wall_offset.wrapping_sub(before).cast_signed().unsigned_abs() > JUMP_NANOS;
     }
 }
 
-/// A clock shared by many threads. Almost all reads take no lock.
+/// A node's deadline clock, shared by many threads. Almost all reads take no lock.
 #[derive(Debug)]
 pub(crate) struct SharedClock {
+    node: Arc<NodeClock>,
     clock: Mutex<Clock>,
-    /// The node's wall time minus boot time at the last reading of `clock`, in nanoseconds.
-    node_offset: AtomicU64,
     /// The system's wall time minus boot time at the last check for a jump, in nanoseconds.
     checked_offset: AtomicU64,
-    /// The boot time until which the cached offsets are valid.
+    /// The boot time at which the next check is due.
     until: AtomicU64,
 }
 
 impl SharedClock {
-    /// Creates a clock that starts at the system's current wall time, like [`Clock::start`].
-    pub(crate) fn start() -> Self {
-        let (clock, [node_offset, checked_offset, until]) =
-            (Mutex::new(Clock::start()), Default::default());
-        Self { clock, node_offset, checked_offset, until }
+    /// Creates a clock like [`Clock::of`].
+    pub(crate) fn of(node: &Arc<NodeClock>) -> Self {
+        let (clock, [checked_offset, until]) = (Mutex::new(Clock::of(node)), Default::default());
+        Self { node: Arc::clone(node), clock, checked_offset, until }
     }
 
     /// Returns the time, calling `check` first if the wall clock may have jumped since the last
-    /// check. The returned wall time can go back by a few microseconds.
+    /// check.
     #[inline]
     pub(crate) fn now(&self, check: impl FnOnce(&mut Clock)) -> Now {
         let boot = boot_nanos();
@@ -92,15 +112,10 @@ impl SharedClock {
         self.cached(boot_nanos()).unwrap_or_else(|| self.read(check))
     }
 
-    /// Converts `boot` to a time using the cached offset, or returns `None` if the cache has
-    /// expired.
+    /// Converts `boot` to a time, or returns `None` if a check is due.
     #[inline]
     fn cached(&self, boot: u64) -> Option<Now> {
-        if boot >= self.until.load(Ordering::Acquire) {
-            return None;
-        }
-        let unix = boot.wrapping_add(self.node_offset.load(Ordering::Relaxed));
-        Some(Now { instant: Instant(boot), unix_micros: unix / 1000 })
+        (boot < self.until.load(Ordering::Acquire)).then(|| self.node.at(Instant(boot)))
     }
 
     #[cold]
@@ -112,8 +127,6 @@ impl SharedClock {
         let wall_offset = wall_nanos().wrapping_sub(boot_nanos());
         let now = clock.now();
         check(&mut clock);
-        let node_offset = (now.unix_micros * 1000).wrapping_sub(now.instant.0);
-        self.node_offset.store(node_offset, Ordering::Relaxed);
         self.checked_offset.store(wall_offset, Ordering::Release);
         self.until.store(now.instant.0 + CACHE_NANOS, Ordering::Release);
         now
@@ -152,8 +165,8 @@ fn measure_wall_offset() -> u64 {
     let mut wall_offset = 0;
     for _ in 0..100 {
         let (before, wall, after) = (boot_nanos(), wall_nanos(), boot_nanos());
-        wall_offset = wall.saturating_sub(before);
-        if after - before < 1_000_000 {
+        wall_offset = wall.wrapping_sub(before);
+        if after - before < MEASURE_NANOS {
             break;
         }
     }
@@ -181,7 +194,9 @@ mod tests {
 
     #[test]
     fn shared_clock_matches_a_private_one_and_checks_after_a_jump() {
-        let (shared, mut own) = (SharedClock::start(), Clock::start());
+        let (node, mut own) = (Arc::<NodeClock>::default(), Clock::start());
+        node.start(own.now());
+        let shared = SharedClock::of(&node);
         let mut last = shared.now(|_| ());
         for _ in 0..100_000 {
             let (now, own) = (shared.now_unchecked(|_| ()), own.now());
@@ -209,8 +224,16 @@ mod tests {
         let (first, second) = (clock.now(), clock.now());
         assert!(first.instant <= second.instant && first.unix_micros <= second.unix_micros);
         assert!(first.unix_micros.abs_diff(wall_nanos() / 1000) < 1_000_000);
-        // Simulate preemption between the two readings.
-        clock.node.read(boot_nanos(), wall_nanos() + 2 * JUMP_NANOS);
+        // Preemption between the two readings causes a measurement.
+        clock.measure();
         assert!(!clock.has_jumped(), "preemption is not mistaken for a clock jump");
+    }
+
+    #[test]
+    fn step_of_the_wall_clock_is_followed_at_once_and_reported_once() {
+        let mut clock = Clock::start();
+        clock.wall_offset -= 3_600_000_000_000;
+        assert!(clock.now().unix_micros.abs_diff(wall_nanos() / 1000) < 1_000_000);
+        assert_eq!([clock.has_jumped(), clock.has_jumped()], [true, false]);
     }
 }

@@ -13,8 +13,10 @@
 //! [`RequestBatch`]: ringhold_node::dispatch::RequestBatch
 
 pub(crate) mod api;
-mod json;
 mod local_dispatch;
+mod pipeline;
+mod query;
+mod request_body;
 mod routes;
 pub(crate) mod server;
 
@@ -37,7 +39,6 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::GracefulShutdown;
 use tokio::sync::mpsc;
 
-pub(crate) use json::bytes_of;
 pub(crate) use local_dispatch::{LocalDispatcher, RequestOutput};
 
 pub(crate) use api::namespaces::Ack;

@@ -7,9 +7,11 @@
 //! | [`Node`] | An in-process cluster member that also serves HTTP and RESP; [`Node::client`] accesses it without a connection | programs that form the cache themselves |
 //!
 //! The library runs on Linux. [`Client`] and [`Node`] need a tokio runtime built with `enable_all`
-//! (tokio features `rt`, `net` and `time`). Values are returned as [`Bytes`](https://docs.rs/bytes)
-//! from version 1 of the `bytes` crate. For the compatibility policy, see docs/guide/rust.md in the
-//! repository.
+//! (tokio features `rt`, `net` and `time`). Values are returned as [`Bytes`] from version 1 of the
+//! `bytes` crate. For the compatibility policy, see docs/guide/rust.md in the repository.
+//!
+//! All three are built by default. With `default-features = false` the crate provides only
+//! [`Cache`], and the features `client` and `node` add the others.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -37,31 +39,67 @@
 //! This crate is the I/O layer: it owns the sockets, threads, locks, clocks and files, and drives
 //! the deterministic core crates. It does not depend on the command line.
 #![warn(missing_docs, rustdoc::private_intra_doc_links)]
+#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "the default build checks this"))]
 
 mod cache;
+#[cfg(feature = "client")]
 pub mod client;
+#[cfg(feature = "client")]
 mod clock;
+#[cfg(feature = "node")]
 mod cluster;
+#[cfg(feature = "node")]
 mod http;
+#[cfg(feature = "client")]
+mod json;
+#[cfg(feature = "node")]
 mod locks;
+#[cfg(feature = "client")]
+mod loopback;
 pub mod memory;
+#[cfg(feature = "node")]
 mod node;
+#[cfg(feature = "node")]
 mod peer;
+#[cfg(feature = "node")]
 mod process;
 mod random;
+#[cfg(feature = "node")]
 pub mod settings;
+#[cfg(feature = "node")]
 mod shards;
+#[cfg(feature = "node")]
 mod shared;
+#[cfg(test)]
+mod test_sockets;
+#[cfg(feature = "node")]
 mod watchdog;
+#[cfg(feature = "node")]
 mod worker;
 
+#[cfg(feature = "client")]
+#[doc(no_inline)]
+pub use bytes::Bytes;
 pub use cache::{Cache, CacheError};
+#[cfg(feature = "client")]
 pub use client::{Client, ClientError, LoadError};
+#[cfg(feature = "node")]
 pub use cluster::{
     ClusterError, ClusterSnapshot, DataDirError, Membership, MembershipEnd, NodeSnapshot, Notice,
     OtherVersion, Unreachable,
 };
+#[cfg(feature = "node")]
 pub use node::{Node, NodeBuilder, StartError};
+#[cfg(feature = "node")]
 pub use ringhold_cluster::map::health::SlotCounts;
+#[cfg(feature = "node")]
+pub use ringhold_cluster::meta::disk::{DiskError, DiskFault};
+#[cfg(feature = "node")]
+pub use ringhold_node::auth::PasswordsError;
+#[cfg(feature = "node")]
+pub use ringhold_node::membership::handshake::TooShort;
+pub use ringhold_store::budget::ConfigError;
+pub use ringhold_store::entry::UpdateError;
 pub use ringhold_types::entry::Version;
+#[cfg(feature = "node")]
 pub use worker::listen::ListenError;

@@ -29,4 +29,8 @@ impl<T> RwLock<T> {
     pub(crate) fn try_write(&self) -> Option<RwLockWriteGuard<'_, T>> {
         self.0.try_write().ok()
     }
+
+    pub(crate) fn try_write_for(&self, _: std::time::Duration) -> Option<RwLockWriteGuard<'_, T>> {
+        self.try_write()
+    }
 }

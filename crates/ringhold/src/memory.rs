@@ -28,7 +28,7 @@ mod tests;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 use prefault::PrefaultedChunks;
 
@@ -62,6 +62,9 @@ const SCANNED_CHUNKS_MAX: usize = 64;
 const RESTORED_CHUNKS_MAX: usize = 16;
 /// Maximum number of spare chunks that stay resident.
 const SPARE_WARM_MAX: usize = 1;
+/// Up to this engine size in bytes, freed buffers are not kept for reuse. That makes values of
+/// several MiB slower, but the buffers would otherwise take more memory than the entries.
+const SMALL_ENGINE_MAX: u64 = 512 << 20;
 
 /// A global allocator tuned for the storage engine. See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -150,7 +153,12 @@ static EXPECTED: AtomicUsize = AtomicUsize::new(0);
 /// Call this several times per second: it also starts the [`prefault`] thread when that is first
 /// needed.
 pub(crate) fn expect(bytes: u64) {
+    static TUNED: Once = Once::new();
     EXPECTED.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
+    // Without a block in use, the program may have another allocator, which is left alone.
+    if bytes <= SMALL_ENGINE_MAX && !TUNED.is_completed() && blocks().used > 0 {
+        TUNED.call_once(system::release_large_buffers);
+    }
     prefault::start();
 }
 
@@ -583,6 +591,8 @@ mod system {
     pub(super) fn page_len() -> usize {
         super::STEP
     }
+
+    pub(super) fn release_large_buffers() {}
 
     pub(super) fn reserve(_page_len: usize) -> Option<(usize, usize)> {
         None

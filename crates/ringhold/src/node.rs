@@ -1,6 +1,8 @@
 //! Starts and stops an in-process node.
 
 mod builder;
+mod instance;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 
@@ -9,50 +11,25 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub use builder::NodeBuilder;
-use mio::Poll;
 use ringhold_node::auth::{Passwords, PasswordsError};
-use ringhold_node::buffer_budget::BufferBudget;
-use ringhold_node::client_registry::Clients;
-use ringhold_node::load::Load;
-use ringhold_node::shard::ShardState;
-use ringhold_node::state::{
-    DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
-};
-use ringhold_node::stats::Stats;
-use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
-use ringhold_store::hash::HashSeed;
+use ringhold_node::membership::leave;
+use ringhold_store::budget::ConfigError;
 
 use crate::client::Client;
-use crate::clock::{Clock, thread_cpu_nanos};
-use crate::cluster::{
-    self, Cluster, ClusterError, ClusterSnapshot, MemberStatus, Membership, Startup,
-};
-use crate::http::{ControlPlane, LocalDispatcher};
-use crate::process;
-use crate::random::random_u64;
-use crate::settings::{ListenAddress, MemoryBy, Settings, SettingsError};
-use crate::shards::Shards;
-use crate::shared::Shared;
-use crate::watchdog::Watchdog;
-use crate::worker::event_loop::{ListenerProtocol, Worker};
-use crate::worker::listen::{Bound, ListenError, Listener, bind, bind_peer};
-use crate::worker::mailbox::{Mail, Mailbox};
-
-/// Time after which a connection with a partial request or an unread reply is closed.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a departing node closes HTTP connections with their next response, before it closes the
-/// remaining ones.
-const DISCONNECT_GRACE: Duration = Duration::from_secs(1);
-/// Interval between checks for remaining connections.
-const DISCONNECT_POLL_PERIOD: Duration = Duration::from_millis(10);
+use crate::cluster::{self, ClusterError, ClusterSnapshot, Membership, StartContext, read_secret};
+use crate::settings::{ListenAddress, NodeConfig, Settings, SettingsError};
+use crate::worker::listen::ListenError;
+use instance::Instance;
+pub(crate) use supervisor::LocalNode;
+use supervisor::Supervisor;
 
 /// The bound client addresses, with port 0 resolved to the actual port.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ListenAddresses {
     /// The HTTP listeners.
     pub(crate) http: Vec<ListenAddress>,
@@ -64,6 +41,9 @@ pub(crate) struct ListenAddresses {
 
 /// A running node. It runs until [`Node::leave`], [`Node::stop`] or [`Node::abandon`].
 ///
+/// A node that its cluster declares dead, or whose cluster merges into another, drops its entries
+/// and rejoins by itself. Its addresses, clients and handles stay valid.
+///
 /// **Dropping a node is equivalent to [`Node::abandon`]**: any data that only this node holds is
 /// lost. That includes an early return through `?`. Keep the value alive for as long as the node
 /// should serve, and shut it down with [`Node::leave`].
@@ -73,15 +53,10 @@ pub(crate) struct ListenAddresses {
 #[derive(Debug)]
 pub struct Node {
     addresses: ListenAddresses,
-    mailboxes: Vec<Arc<Mailbox>>,
-    workers: Vec<JoinHandle<()>>,
-    control: Option<JoinHandle<()>>,
     peer: SocketAddr,
-    password_file: Option<PathBuf>,
-    /// `None` only during startup and shutdown.
-    cluster: Option<Cluster>,
-    shared: Arc<Shared>,
-    local: Arc<LocalDispatcher>,
+    supervisor: Arc<Supervisor>,
+    /// The supervisor's thread.
+    thread: Option<JoinHandle<()>>,
 }
 
 /// An error from starting a node. No part of the node is left running.
@@ -138,7 +113,8 @@ impl fmt::Display for StartError {
 impl std::error::Error for StartError {}
 
 impl Node {
-    /// Starts a node and blocks until it serves clients. Joining a cluster can take a while.
+    /// Starts a node and blocks until it serves clients. Joining a cluster can take up to 30 s; see
+    /// [`NodeConfig::join_timeout`].
     ///
     /// # Errors
     ///
@@ -158,93 +134,29 @@ impl Node {
     /// # Ok::<(), ringhold::StartError>(())
     /// ```
     pub fn start(settings: &Settings) -> Result<Self, StartError> {
-        settings.check().map_err(StartError::Settings)?;
-        let passwords = read_passwords(settings.password_file.as_deref())?;
-        let geometry = Geometry::new(&EngineConfig {
-            limit: settings.memory,
-            cores: settings.threads,
-            value_len_max: settings.value_len_max,
-        })
-        .map_err(StartError::Memory)?;
-        let http = bind_all(&settings.http, settings.threads)?;
-        let resp = bind_all(&settings.resp, settings.threads)?;
-        let resp_cluster = bind_all(&settings.resp_cluster, settings.threads)?;
-        let (peer_listener, peer) = bind_peer(&settings.peer).map_err(StartError::Peer)?;
-        let entry = Startup::prepare(settings, peer_listener, peer).map_err(StartError::Cluster)?;
-        let state = state(settings, passwords, geometry, port_of(&resp), entry.hash_seed);
-        let mut shared = shared(settings, state.map_err(StartError::System)?);
-        shared.unix_listeners = [&http, &resp, &resp_cluster].map(|bound| unix_of(bound));
-        let shared = Arc::new(shared);
-        let shards = entry.shards(&shared);
-        let bound = [
-            (ListenerProtocol::Http, http),
-            (ListenerProtocol::Resp, resp),
-            (ListenerProtocol::RespCluster, resp_cluster),
-        ];
-        let mut node = Self::run(bound, entry.peer, &shared).map_err(StartError::System)?;
-        node.password_file.clone_from(&settings.password_file);
-        match entry.enter(settings, &node.addresses, &shared, shards) {
-            Ok(cluster) => {
-                node.cluster = Some(cluster);
-                Ok(node)
-            }
-            Err(error) => {
-                node.stop();
-                Err(StartError::Cluster(error))
-            }
-        }
+        Self::start_with(&NodeConfig::from(settings.clone()))
     }
 
-    fn run(
-        bound: [(ListenerProtocol, Vec<Bound>); 3],
-        peer: SocketAddr,
-        shared: &Arc<Shared>,
-    ) -> io::Result<Self> {
-        let (control, thread) = ControlPlane::start(Arc::clone(shared))?;
-        let mut node = Self {
-            addresses: ListenAddresses::default(),
-            mailboxes: Vec::new(),
-            workers: Vec::new(),
-            control: None,
-            peer,
-            password_file: None,
-            cluster: None,
-            shared: Arc::clone(shared),
-            local: control.local(),
+    /// Like [`Node::start`], with the further options of a [`NodeConfig`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::start`].
+    pub fn start_with(settings: &NodeConfig) -> Result<Self, StartError> {
+        settings.check().map_err(StartError::Settings)?;
+        let _span = tracing::error_span!("node", name = %settings.node).entered();
+        let passwords = read_passwords(settings.password_file.as_deref())?;
+        let secret = match &settings.secret {
+            Some(Ok(secret)) => secret.clone(),
+            _ => read_secret(settings.secret_file.as_deref()).map_err(StartError::Cluster)?,
         };
-        node.control = Some(thread);
-        let mut listeners: Vec<Vec<(Listener, ListenerProtocol)>> =
-            (0..shared.workers).map(|_| Vec::new()).collect();
-        for (protocol, all) in bound {
-            let addresses = all.iter().map(|bound| bound.address.clone()).collect();
-            match protocol {
-                ListenerProtocol::Http => node.addresses.http = addresses,
-                ListenerProtocol::Resp => node.addresses.resp = addresses,
-                ListenerProtocol::RespCluster => node.addresses.resp_cluster = addresses,
-            }
-            for bound in all {
-                for (idx, socket) in bound.sockets.into_iter().enumerate() {
-                    listeners[idx].push((socket, protocol));
-                }
-            }
-        }
-        for (idx, listeners) in listeners.into_iter().enumerate() {
-            let poll = Poll::new()?;
-            let mailbox = Arc::new(Mailbox::new(&poll)?);
-            let worker = Worker::new(
-                idx,
-                poll,
-                listeners,
-                Arc::clone(&mailbox),
-                control.clone(),
-                Arc::clone(shared),
-            )?;
-            let thread = std::thread::Builder::new().name(format!("worker-{idx}"));
-            node.workers.push(thread.spawn(move || worker.run())?);
-            node.mailboxes.push(mailbox);
-        }
-        let mailboxes = node.mailboxes.iter().cloned().chain([control.mailbox()]);
-        shared.shards.outbox.connect_workers(mailboxes.collect());
+        let context = StartContext { secret: &secret, rejoin: None, is_canceled: &|| false };
+        let instance = Instance::start(settings, &passwords, context)?;
+        let (addresses, peer) = (instance.addresses.clone(), instance.peer);
+        let supervisor = Arc::new(Supervisor::new(settings, secret, instance));
+        let mut node = Self { addresses, peer, supervisor: Arc::clone(&supervisor), thread: None };
+        let thread = std::thread::Builder::new().name("supervisor".to_owned());
+        node.thread = Some(thread.spawn(move || supervisor.run()).map_err(StartError::System)?);
         Ok(node)
     }
 
@@ -277,21 +189,22 @@ impl Node {
         Client::builder().of(self)
     }
 
-    pub(crate) fn local(&self) -> Arc<LocalDispatcher> {
-        Arc::clone(&self.local)
+    pub(crate) fn local(&self) -> Arc<LocalNode> {
+        Arc::clone(&self.supervisor.local)
     }
 
-    /// Returns this node's current view of its cluster.
+    /// Returns this node's current view of its cluster, or its last one while it is rejoining.
     #[must_use]
     pub fn cluster(&self) -> ClusterSnapshot {
-        let view = self.shared.status.view().expect("a started node is a cluster member");
-        ClusterSnapshot::of(&view.map, view.me)
+        let status = &self.supervisor.local.shared().status;
+        let view = status.view().expect("a started node is a cluster member");
+        ClusterSnapshot::of(&view.map, view.me, &status.unlisted_nodes(&view.map))
     }
 
     /// Returns a handle for receiving membership notices, such as warnings for the operator.
     #[must_use]
     pub fn membership(&self) -> Membership {
-        Membership::of(&self.shared)
+        Membership::of(&self.supervisor.local)
     }
 
     /// Returns the bound peer address, with the actual port.
@@ -326,7 +239,8 @@ impl Node {
     /// [`StartError::PasswordFile`] or [`StartError::Passwords`] if the file cannot be read or is
     /// invalid. The previous passwords then stay in effect.
     pub fn reload_passwords(&self) -> Result<(), StartError> {
-        self.shared.node.passwords.replace(read_passwords(self.password_file.as_deref())?);
+        let passwords = read_passwords(self.supervisor.config.password_file.as_deref())?;
+        self.supervisor.local.shared().node.passwords.replace(passwords);
         Ok(())
     }
 
@@ -335,36 +249,34 @@ impl Node {
     ///
     /// Blocks for up to `within`, until the hand-over reaches the state that [`Settings::drain`]
     /// selects, and returns whether it did. It also returns `true` if there is no other node, in
-    /// which case stopping loses all data.
+    /// which case stopping loses all data, and if the other nodes serve every slot but have no
+    /// memory for more replicas (see [`NodeConfig::rebuild_delay`]).
     ///
     /// If other nodes remain, this node then stops accepting connections and, for up to a second,
     /// closes HTTP connections with their next response. It receives no more data until it is
     /// restarted.
     pub fn hand_over(&self, within: Duration) -> bool {
-        let is_done = cluster::hand_over(&self.shared, within);
+        self.supervisor.finalize();
+        if self.supervisor.instance.lock().is_none() {
+            // A rejoining node holds no data.
+            return true;
+        }
+        let is_done = cluster::hand_over(&self.supervisor.local.shared(), within);
         if self.cluster().nodes.iter().any(|node| node.is_alive && !node.is_self) {
-            self.disconnect_clients();
+            self.supervisor.instance.lock().iter().for_each(Instance::disconnect_clients);
         }
         is_done
     }
 
-    /// Moves clients to other nodes. A client that sends nothing within [`DISCONNECT_GRACE`] has no
-    /// request in flight when its connection closes.
-    ///
-    /// The listeners close first. Otherwise the newest client could be disconnected before its
-    /// request arrives.
-    fn disconnect_clients(&self) {
-        self.shared.node.process.is_leaving.store(true, Ordering::Relaxed);
-        for mailbox in &self.mailboxes {
-            mailbox.put(Mail::CloseListeners);
-        }
-        for _ in 0..DISCONNECT_GRACE.as_millis() / DISCONNECT_POLL_PERIOD.as_millis() {
-            // Sleep before checking, since the newest connection may not have been accepted yet.
-            std::thread::park_timeout(DISCONNECT_POLL_PERIOD);
-            if self.shared.node.connections() == 0 {
-                break;
-            }
-        }
+    /// Returns the number of slots of which this node holds a replica and no node that stays
+    /// does, although the cluster has another data node. Stopping now loses their entries.
+    #[must_use]
+    pub fn stranded_slot_count(&self) -> usize {
+        // A rejoining node holds no data.
+        let is_member = self.supervisor.instance.lock().is_some();
+        let status = &self.supervisor.local.shared().status;
+        let Some(view) = status.view().filter(|_| is_member) else { return 0 };
+        leave::stranded_slot_count(&view.map, view.me, &status.voter_status().suspects)
     }
 
     /// Stops the node gracefully and blocks until its last connection has closed.
@@ -376,32 +288,29 @@ impl Node {
     /// # Panics
     ///
     /// Panics if a worker thread has panicked.
-    pub fn stop(mut self) {
-        self.drain();
-        for worker in self.workers.drain(..) {
-            assert!(worker.join().is_ok(), "a worker thread panicked");
+    pub fn stop(self) {
+        if let Some(instance) = self.take_instance() {
+            instance.stop();
         }
-        if let Some(control) = self.control.take() {
-            assert!(control.join().is_ok(), "the control thread panicked");
-        }
-        if self.cluster.is_some() {
-            cluster::announce_departure(&self.shared);
-        }
+    }
+
+    /// Takes the current instance for good. Returns `None` if the node was rejoining.
+    fn take_instance(&self) -> Option<Instance> {
+        self.supervisor.finalize();
+        self.supervisor.instance.lock().take()
     }
 
     /// Leaves the cluster without notifying the other nodes, which see a crash. Data that only this
     /// node holds is lost. Client connections close as with [`Node::drain`].
-    pub fn abandon(mut self) {
-        self.cluster = None;
+    pub fn abandon(self) {
+        drop(self);
     }
 
     /// Starts draining client connections and returns immediately. The node remains a cluster
     /// member until it is dropped.
     pub fn drain(&self) {
-        self.shared.node.process.is_draining.store(true, Ordering::Relaxed);
-        for mailbox in &self.mailboxes {
-            mailbox.put(Mail::Drain);
-        }
+        self.supervisor.finalize();
+        self.supervisor.instance.lock().iter().for_each(Instance::drain);
     }
 
     /// Returns the number of [`Node::resp`] connections closed since [`Node::drain`]. The count is
@@ -411,19 +320,24 @@ impl Node {
     /// most one pipeline, are in doubt.
     #[must_use]
     pub fn resp_closed_count(&self) -> u64 {
-        self.shared.standalone_closed_count.load(Ordering::Relaxed)
+        self.supervisor.local.shared().standalone_closed_count.load(Ordering::Relaxed)
     }
 
     /// Returns whether all worker threads have exited.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.workers.iter().chain(&self.control).all(JoinHandle::is_finished)
+        match &*self.supervisor.instance.lock() {
+            Some(instance) => instance.is_stopped(),
+            None => self.thread.as_ref().is_none_or(JoinHandle::is_finished),
+        }
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.drain();
+        drop(self.take_instance());
+        // The thread ends promptly: the instance has stopped, or its rejoin is canceled.
+        drop(self.thread.take().map(JoinHandle::join));
         let ListenAddresses { http, resp, resp_cluster } = &self.addresses;
         for address in [http, resp, resp_cluster].into_iter().flatten() {
             if let ListenAddress::Unix(path) = address {
@@ -433,102 +347,10 @@ impl Drop for Node {
     }
 }
 
-/// Builds the state shared by the node's sessions.
-fn state(
-    settings: &Settings,
-    passwords: Passwords,
-    geometry: Geometry,
-    resp_port: u16,
-    hash_seed: u64,
-) -> io::Result<NodeState> {
-    let process = Process::default();
-    process.id.store(u64::from(std::process::id()), Ordering::Relaxed);
-    process::measure(&process);
-    process::measure_capacity(&process, settings.threads);
-    let idle_ms = u64::try_from(settings.idle_timeout.as_millis()).unwrap_or(u64::MAX);
-    let started = Clock::start().now();
-    Ok(NodeState {
-        name: settings.node.clone(),
-        http_fields: http_fields(&settings.node),
-        run_id: run_id()?,
-        started,
-        resp_port,
-        workers: settings.threads,
-        hash_seed: HashSeed::new(hash_seed),
-        budget: Budget::new(&geometry),
-        geometry,
-        passwords,
-        server_names: settings.server_names.clone(),
-        disabled_commands: DisabledCommands::of(&settings.disabled_commands).unwrap_or_default(),
-        namespaces: ringhold_node::namespaces::Namespaces::default(),
-        content_types: Arc::default(),
-        tunables: Tunables::new(idle_ms, settings.connections_max),
-        clients: Clients::default(),
-        buffer_budget: BufferBudget::new(settings.in_flight_len_max),
-        stats: Stats::new(settings.threads),
-        load: Load::new(started.instant, thread_cpu_nanos),
-        operations: Default::default(),
-        process,
-        latest_view: LatestView::default(),
-    })
-}
-
-/// Builds the state shared by the workers, with empty shards.
-fn shared(settings: &Settings, node: NodeState) -> Shared {
-    let (geometry, seed, budget) = (&node.geometry, node.hash_seed, &node.budget);
-    let shard_states =
-        (0..geometry.shards).map(|idx| ShardState::new(idx, geometry, seed, budget)).collect();
-    Shared {
-        shards: Shards::new(shard_states),
-        node,
-        status: MemberStatus::default(),
-        memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),
-        stall_timeout: STALL_TIMEOUT,
-        drain_timeout: settings.drain_timeout,
-        drain: settings.drain,
-        io_uring: settings.io_uring,
-        workers: settings.threads,
-        watchdog: Watchdog::new(settings.threads),
-        unix_listeners: Default::default(),
-        probe_connections: Default::default(),
-        client_id_next: AtomicU64::new(1),
-        standalone_closed_count: AtomicU64::new(0),
-    }
-}
-
-fn bind_all(addresses: &[ListenAddress], workers: usize) -> Result<Vec<Bound>, StartError> {
-    addresses
-        .iter()
-        .map(|address| bind(address, workers))
-        .collect::<Result<_, _>>()
-        .map_err(StartError::Listen)
-}
-
 fn read_passwords(path: Option<&Path>) -> Result<Passwords, StartError> {
     let Some(path) = path else { return Ok(Passwords::default()) };
     let text = std::fs::read_to_string(path)
         .map_err(|source| StartError::PasswordFile { path: path.to_owned(), source })?;
     Passwords::parse(&text)
         .map_err(|source| StartError::Passwords { path: path.to_owned(), source })
-}
-
-/// Returns the Unix socket addresses in `bound`, formatted as in the settings.
-fn unix_of(bound: &[Bound]) -> Vec<String> {
-    let is_unix = |address: &&ListenAddress| matches!(address, ListenAddress::Unix(_));
-    bound.iter().map(|bound| &bound.address).filter(is_unix).map(ToString::to_string).collect()
-}
-
-/// Returns the port of the first TCP address, or 0 if there is none.
-fn port_of(bound: &[Bound]) -> u16 {
-    let port = |bound: &Bound| match &bound.address {
-        ListenAddress::Tcp(address) => Some(address.port()),
-        ListenAddress::Unix(_) => None,
-    };
-    bound.iter().find_map(port).unwrap_or(0)
-}
-
-/// Generates a random run id of 40 hexadecimal digits.
-fn run_id() -> io::Result<String> {
-    let (high, middle, low) = (random_u64()?, random_u64()?, random_u64()?);
-    Ok(format!("{high:016x}{middle:016x}{:08x}", low >> 32))
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod connections;
+mod dial;
 pub(crate) mod dns;
 pub(crate) mod outbox;
 pub(crate) mod replication_reader;

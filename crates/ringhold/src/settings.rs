@@ -5,12 +5,17 @@
 //! that it is given.
 
 mod address;
+mod announced;
 mod bytes;
+mod config;
 mod file;
+mod machine;
 
 pub use address::ListenAddress;
 pub use bytes::ByteCount;
-pub use file::{FileError, SettingsFile};
+pub use config::NodeConfig;
+pub use file::{ConfigFile, FileError, SettingsFile};
+pub use machine::machine_memory;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,8 +38,8 @@ pub const IN_FLIGHT_MIN: usize = 1024 * 1024;
 /// The effective settings of a node. The defaults given for each field are those of
 /// [`Settings::defaults`].
 ///
-/// Future releases may add fields, so start from the defaults:
-/// `Settings { zone, ..Settings::defaults(memory, cores, name) }`.
+/// Start from the defaults: `Settings { zone, ..Settings::defaults(memory, cores, name) }`.
+/// [`NodeConfig`] has further options.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The node's name, sent as `Ringhold-Node` in every HTTP response. Default: the host name
@@ -250,6 +255,11 @@ impl Settings {
     /// Returns a [`SettingsError`] that names the first invalid setting and describes the valid
     /// values.
     pub fn check(&self) -> Result<(), SettingsError> {
+        self.check_with_secret(self.secret_file.is_some())
+    }
+
+    /// Validates the settings of a node that has a cluster secret, from whichever source, or none.
+    fn check_with_secret(&self, has_secret: bool) -> Result<(), SettingsError> {
         if self.memory < MEMORY_MIN {
             return Err(SettingsError::new(
                 "memory",
@@ -297,7 +307,7 @@ impl Settings {
         }
         self.check_listeners()?;
         self.check_cluster()?;
-        self.check_exposure()
+        self.check_exposure(has_secret)
     }
 
     fn check_listeners(&self) -> Result<(), SettingsError> {
@@ -376,21 +386,18 @@ impl Settings {
                 format!("must be at most {ZONE_LEN_MAX} bytes long, got {}", self.zone.len()),
             );
         }
-        let announced = self.announce_peer.iter().map(|address| ("announce-peer", address));
-        for (setting, address) in announced.chain(self.join.iter().map(|it| ("join", it))) {
-            let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-            if port.is_none_or(|port| port == 0) || address.len() > ADDRESS_LEN_MAX {
-                return error(setting, format!("invalid address `{address}`: expected HOST:PORT"));
-            }
+        if let Some(address) = &self.announce_peer {
+            // Wildcards and scoped addresses work on one machine, and releases have accepted them.
+            check_host_and_port("announce-peer", address)?;
         }
-        Ok(())
+        self.join.iter().try_for_each(|address| check_host_and_port("join", address))
     }
 
-    fn check_exposure(&self) -> Result<(), SettingsError> {
+    fn check_exposure(&self, has_secret: bool) -> Result<(), SettingsError> {
         if self.is_insecure {
             return Ok(());
         }
-        if !self.peer.is_local() && self.secret_file.is_none() {
+        if !self.peer.is_local() && !has_secret {
             return Err(SettingsError::new(
                 "peer",
                 format!(
@@ -419,6 +426,16 @@ impl Settings {
         }
         Ok(())
     }
+}
+
+/// Checks that `address` has the form `HOST:PORT`.
+fn check_host_and_port(setting: &'static str, address: &str) -> Result<(), SettingsError> {
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    if port.is_none_or(|port| port == 0) || address.len() > ADDRESS_LEN_MAX {
+        let reason = format!("invalid address `{address}`: expected HOST:PORT");
+        return Err(SettingsError::new(setting, reason));
+    }
+    Ok(())
 }
 
 /// An invalid setting.

@@ -13,7 +13,7 @@ use ringhold_node::forward_frame::SizeClass;
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Duration, Now};
 
 use crate::clock::Clock;
 use crate::locks::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -77,6 +77,15 @@ impl Shards {
     #[inline]
     pub(crate) fn is_routed(&self) -> bool {
         self.is_routed.load(Ordering::Relaxed)
+    }
+
+    /// Locks shard `idx` for writing, unless that takes longer than `wait`.
+    pub(crate) fn write_within(
+        &self,
+        idx: usize,
+        wait: Duration,
+    ) -> Option<RwLockWriteGuard<'_, ShardState>> {
+        self.shards[idx].0.try_write_for(wait)
     }
 
     /// Drops the leases that this node holds if the clock has jumped.

@@ -1,5 +1,6 @@
 //! The state shared by all threads of a node.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use crate::cluster::MemberStatus;
 use crate::settings::{Drain, IoUring};
 use crate::shards::Shards;
 use crate::watchdog::Watchdog;
+use crate::worker::backlog::BacklogBudget;
 
 /// Maximum number of HTTP connections that are accepted beyond the connection limit, so that health
 /// checks and metrics scrapes get through. Further ones are refused.
@@ -36,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) memory: Option<u64>,
     /// Timeout for a connection that stalls in the middle of a request or does not read its reply.
     pub(crate) stall_timeout: Duration,
+    /// The memory for commands that were read ahead of their execution.
+    pub(crate) backlog_budget: Arc<BacklogBudget>,
     /// How long a shutdown waits for control plane requests.
     pub(crate) drain_timeout: Duration,
     /// Which data other nodes must take over before this node leaves.

@@ -1,6 +1,7 @@
 //! Client I/O: listeners, connections and the workers' event loops.
 
 mod accept;
+pub(crate) mod backlog;
 mod closing;
 pub(crate) mod connection;
 mod connections;
@@ -9,6 +10,7 @@ mod forwarded;
 pub(crate) mod listen;
 pub(crate) mod mailbox;
 mod peer_readers;
+mod read_ahead;
 pub(crate) mod slow_client;
 mod socket;
 mod uring;

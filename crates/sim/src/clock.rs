@@ -3,9 +3,8 @@
 //! The monotonic clock starts at an arbitrary origin and runs within ±[`RATE_MAX_PPM`] of true
 //! time, at a rate that may change. Like `CLOCK_BOOTTIME`, it keeps running while the process is
 //! paused. The wall clock follows the monotonic clock at an offset that may jump in either
-//! direction. As in production, a process reads both through a [`NodeClock`].
+//! direction.
 
-use ringhold_types::clock::NodeClock;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
 
@@ -27,8 +26,6 @@ pub(crate) struct HostClock {
     rate: u64,
     /// Wall time at local time 0, in microseconds since the Unix epoch. May be far from the truth.
     wall_offset: u64,
-    /// Clock of the running process, created on its first read.
-    node: Option<NodeClock>,
 }
 
 impl HostClock {
@@ -36,13 +33,7 @@ impl HostClock {
     #[must_use]
     #[cfg(test)]
     pub(crate) fn exact(wall_micros: u64) -> Self {
-        Self {
-            base: Moment::ZERO,
-            base_local: 0,
-            rate: 1_000_000,
-            wall_offset: wall_micros,
-            node: None,
-        }
+        Self { base: Moment::ZERO, base_local: 0, rate: 1_000_000, wall_offset: wall_micros }
     }
 
     /// Creates a clock with a random uptime of up to 30 days and a wall time within 100 ms of the
@@ -52,7 +43,7 @@ impl HostClock {
         let base_local = prng.below(30 * 86_400 * SECOND);
         let wall = 1_767_225_600_000_000 + prng.below(100_000);
         let wall_offset = wall - base_local / 1000;
-        Self { base: Moment::ZERO, base_local, rate: 1_000_000, wall_offset, node: None }
+        Self { base: Moment::ZERO, base_local, rate: 1_000_000, wall_offset }
     }
 
     /// Sets the clock rate to `rate_ppm` from time `at` on. A rate of 1,000,000 means no drift.
@@ -72,11 +63,6 @@ impl HostClock {
         self.wall_offset = self.wall_offset.saturating_add_signed(micros);
     }
 
-    /// Resets the process clock, so that a new process starts from the host's current wall time.
-    pub(crate) fn process_started(&mut self) {
-        self.node = None;
-    }
-
     /// Returns the monotonic time at `at`, which must not precede the last rate change.
     #[must_use]
     pub(crate) fn local(&self, at: Moment) -> Instant {
@@ -88,11 +74,9 @@ impl HostClock {
     }
 
     /// Reads both clocks as the process sees them.
-    pub(crate) fn read(&mut self, at: Moment) -> Now {
-        let boot_nanos = self.local(at).0;
-        let wall_nanos = self.wall_offset * 1000 + boot_nanos;
-        let node = self.node.get_or_insert_with(|| NodeClock::new(boot_nanos, wall_nanos));
-        node.read(boot_nanos, wall_nanos)
+    pub(crate) fn read(&self, at: Moment) -> Now {
+        let instant = self.local(at);
+        Now { instant, unix_micros: self.wall_offset + instant.0 / 1000 }
     }
 
     /// Returns the first true time at which the monotonic clock reaches `local` at its current
@@ -113,7 +97,7 @@ impl HostClock {
 /// node when its primary changes.
 #[derive(Clone, Debug, Default)]
 pub struct ClockSkew {
-    /// Latest offset of each node's wall clock from true time, in microseconds, indexed by host.
+    /// Latest offset of each host's deadline clock from true time, in microseconds.
     nodes: Vec<Option<i64>>,
     /// The minimum offset, recorded whenever it changes.
     minimum: Vec<(Moment, i64)>,

@@ -8,6 +8,7 @@ pub mod balance;
 pub mod client;
 pub mod conditions;
 pub mod coverage;
+pub mod deployment;
 pub(crate) mod faults;
 pub(crate) mod invariants;
 pub mod journal;
@@ -16,6 +17,8 @@ pub mod memory;
 pub mod node;
 pub(crate) mod operator;
 pub(crate) mod replicas;
+pub mod restarts;
+pub(crate) mod rolling;
 pub mod shards;
 pub(crate) mod takeover;
 pub mod trace;
@@ -160,7 +163,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 9] = [
+pub const ENTRIES: [SystemEntry; 10] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -215,6 +218,7 @@ pub const ENTRIES: [SystemEntry; 9] = [
         is_correct: true,
         make: || Box::new(Cluster { variant: Variant::Evicting, ..Cluster::default() }),
     },
+    rolling::ENTRY,
 ];
 
 const WEIGHTS: Weights = Weights {
@@ -491,6 +495,7 @@ impl System for Cluster {
             name_of: None,
             ack: if self.variant == Variant::Relaxed { AckMode::Relaxed } else { AckMode::Strict },
             is_staggered: has_specific_faults,
+            deployment: None,
             witness: (self.variant == Variant::Witness).then_some(WITNESS),
         };
         self.design = Some(design.clone());

@@ -431,7 +431,9 @@ impl Injector {
             }
             FaultKind::WallJump => {
                 let micros = self.prng.below(20_000_000);
-                world.jump_wall(victim, 10_000_000_i64.saturating_sub_unsigned(micros));
+                // Half of the steps are up to ten seconds, and the others up to an hour.
+                let scale = if micros.is_multiple_of(2) { 1 } else { 360 };
+                world.jump_wall(victim, scale * 10_000_000_i64.saturating_sub_unsigned(micros));
             }
             FaultKind::LateTicks => {
                 let late = Duration::from_nanos(self.prng.below(150 * MILLISECOND));

@@ -199,7 +199,6 @@ impl Host {
 
     /// Returns the number of processes that ran on this host before the current one.
     #[must_use]
-    #[cfg(test)]
     pub(crate) fn incarnation(&self) -> u32 {
         self.started.saturating_sub(1)
     }

@@ -250,9 +250,15 @@ impl Outputs {
 
 /// A deterministic state machine.
 pub(crate) trait Machine: Any {
-    /// Applies one input. `now` is read after the input arrives and never decreases within one
-    /// process.
+    /// Applies one input. `now` is a reading of the host's clocks, taken after the input arrives.
     fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs);
+
+    /// Returns the time at `instant` on the clock by which the machine expires entries, if it has
+    /// one.
+    fn deadline_clock(&self, instant: Instant) -> Option<Now> {
+        let _: Instant = instant;
+        None
+    }
 
     /// Returns `n` if the machine needs only every `n`th tick. A machine that requests its own
     /// wake-ups needs few ticks.

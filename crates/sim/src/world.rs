@@ -414,9 +414,6 @@ impl World {
         let state = &mut self.hosts[host.idx()];
         let Some(mut machine) = state.machine.take() else { return };
         let now = state.clock.read(self.now);
-        if state.kind() != HostKind::Client {
-            self.history.clocks.record(host, self.now, now);
-        }
         let [kind, id] = delivery.digest_words();
         self.digest.add(self.now.0);
         self.digest.add(u64::from(host.0) << 40 | kind << 32 | id);
@@ -427,6 +424,9 @@ impl World {
             self.note(|| format!("{host} {}", describe_input(&delivery.input())));
         }
         machine.step(now, delivery.input(), &mut self.outputs);
+        if let Some(now) = machine.deadline_clock(now.instant) {
+            self.history.clocks.record(host, self.now, now);
+        }
         self.hosts[host.idx()].machine = Some(machine);
         self.counts.steps += 1;
         self.stepped.push(host);

@@ -28,6 +28,8 @@ const SHARD_SEGMENTS_FLOOR: u64 = 40;
 const QUOTA_SEGMENTS_MIN: u64 = 8;
 /// The limit divided by this (4%) is reserved for entries of backup slots.
 const RESERVE_DIVISOR: u64 = 25;
+/// The limit divided by this (3%) is kept free of entries that may not be evicted.
+const HEADROOM_DIVISOR: u64 = 32;
 /// The table directories of all namespaces may use at most the limit divided by this.
 const DIRECTORIES_DIVISOR: u64 = 2;
 /// Values that are still being received may use at most the limit divided by this.
@@ -35,6 +37,8 @@ const WRITING_DIVISOR: u64 = 8;
 /// New large writes are rejected while removed values that readers still hold exceed the limit
 /// divided by this.
 const PINNED_DIVISOR: u64 = 4;
+/// Typical extra bytes of an entry whose value is stored outside the log.
+const LARGE_OVERHEAD: usize = 256;
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 const GIB: u64 = 1024 * MIB;
@@ -161,6 +165,19 @@ impl Geometry {
         slot.index() & (self.shards - 1)
     }
 
+    /// Returns whether an item of `len` bytes is stored in the log with its key and value.
+    ///
+    /// Besides long items, this excludes lengths that would leave over a tenth of a segment unused
+    /// if all items had that length, and that waste less as large values.
+    #[inline]
+    pub(crate) fn is_inline(&self, len: usize) -> bool {
+        len <= self.large_len_min / 4
+            || len <= self.large_len_min && {
+                let (count, unused) = (self.seg_len / len, self.seg_len % len);
+                unused <= self.seg_len / 10 || unused <= count * LARGE_OVERHEAD
+            }
+    }
+
     /// Returns the number of slots in each shard.
     #[must_use]
     pub(crate) fn slots_per_shard(&self) -> usize {
@@ -209,6 +226,11 @@ pub struct Budget {
     directories: AtomicU64,
     /// Bytes charged to each shard. Excludes `writing` and `pinned`, which eviction cannot free.
     shard_bytes: Box<[AtomicU64]>,
+    /// The part of each shard's bytes that neither eviction nor compaction can free.
+    shard_protected: Box<[AtomicU64]>,
+    /// Bytes that the entries that may not be evicted would take without dead space, if each had a
+    /// TTL.
+    committed: AtomicU64,
     /// Minimum and maximum limit that this geometry supports, in bytes.
     limits: (u64, u64),
     /// Fault injection: the nth charge from now fails even if memory is free. 0 disables it.
@@ -231,6 +253,8 @@ impl Budget {
             backups: AtomicU64::new(0),
             directories: AtomicU64::new(0),
             shard_bytes: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
+            shard_protected: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
+            committed: AtomicU64::new(0),
             limits: (min, Geometry::limit_max(shards, seg_len)),
             #[cfg(test)]
             fail_countdown: AtomicU64::new(0),
@@ -323,6 +347,34 @@ impl Budget {
             }
             BudgetClass::Normal | BudgetClass::Backup => limit,
         }
+    }
+
+    /// Returns the bytes of `shard` that eviction or compaction may be able to free.
+    pub(crate) fn shard_bytes_freeable(&self, shard: usize) -> u64 {
+        let protected = self.shard_protected.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
+        self.shard_bytes(shard).saturating_sub(protected)
+    }
+
+    /// Records the `protected` bytes of `shard`, and that its committed bytes changed from `before`
+    /// to `now`.
+    pub(crate) fn report_protected(&self, shard: usize, protected: u64, before: u64, now: u64) {
+        if let Some(bytes) = self.shard_protected.get(shard) {
+            bytes.store(protected, Relaxed);
+        }
+        if now != before {
+            self.committed.fetch_add(now.wrapping_sub(before), Relaxed);
+        }
+    }
+
+    /// Returns the bytes that are kept free of entries that may not be evicted.
+    pub(crate) fn headroom(&self) -> u64 {
+        self.limit() / HEADROOM_DIVISOR
+    }
+
+    /// Returns whether `bytes` more of entries that may not be evicted leave `headroom` bytes free.
+    pub(crate) fn can_commit(&self, bytes: u64, headroom: u64) -> bool {
+        let committed = self.committed.load(Relaxed).saturating_add(bytes);
+        committed.saturating_add(headroom) <= self.ceiling(BudgetClass::Normal)
     }
 
     /// Returns whether `shard` holds at least its fair share less `slack` bytes.

@@ -7,6 +7,7 @@ use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::size::ByteSize;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::UnixTime;
 
 use crate::item::Item;
 use crate::large::{Large, LargeWriter};
@@ -171,6 +172,9 @@ pub enum Decision<'v> {
     Keep,
     /// Stores a new value.
     Put(Put<'v>),
+    /// Stores a value that the caller then removes from another key. Unlike a put, this succeeds in
+    /// memory that is full of entries that may not be evicted.
+    Move(Put<'v>),
     /// Changes the deadlines and keeps the version. Has no effect if the entry does not exist.
     Touch(Deadlines),
     /// Removes the entry if it exists, even if it has expired and was retained.
@@ -256,6 +260,31 @@ impl fmt::Display for UpdateError {
 }
 
 impl core::error::Error for UpdateError {}
+
+/// The entries of a namespace that may be evicted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Eviction {
+    /// Every entry.
+    #[default]
+    All,
+    /// Only entries that have a TTL.
+    Volatile,
+    /// None.
+    Off,
+}
+
+impl Eviction {
+    /// Returns whether an entry with or without a hard deadline may be evicted.
+    #[inline]
+    #[must_use]
+    pub fn applies_to(self, deadline: Option<UnixTime>) -> bool {
+        match self {
+            Self::All => true,
+            Self::Volatile => deadline.is_some(),
+            Self::Off => false,
+        }
+    }
+}
 
 /// This node's replication role for a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,13 +1,14 @@
 //! Eviction by segment evacuation: each entry of a segment is copied forward or dropped, and the
 //! segment is then freed.
 //!
-//! The policy is S3-FIFO (Yang et al., SOSP 2023) with two changes:
+//! The policy is S3-FIFO (Yang et al., SOSP 2023) with three changes:
 //!
 //! - Small entries receive credits, starting with their first write.
-//! - Main is kept populated. While it holds less than 80% of the memory, it adopts the oldest
-//!   segments of Small unchanged. Plain S3-FIFO admits an entry to Main only if it is reused while
-//!   still cached, so it retains nothing of a loop that is larger than memory. A populated Main
-//!   retains its part of the loop, because nothing displaces it.
+//! - Small's share of the memory adapts to the workload ([`crate::adapt`]).
+//! - Main is kept populated. While it is well below its share, it adopts the oldest segments of
+//!   Small unchanged. Plain S3-FIFO admits an entry to Main only if it is reused while still
+//!   cached, so it retains nothing of a loop that is larger than memory. A populated Main retains
+//!   its part of the loop, because nothing displaces it.
 //!
 //! An evacuation that runs out of memory for copies stops. The remaining items stay in place.
 
@@ -17,7 +18,7 @@ use ringhold_types::prefetch::prefetch;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::BudgetClass;
-use crate::entry::{Change, Log, Role};
+use crate::entry::{Change, Eviction, Log, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
 use crate::namespace::{NamespaceStore, SEG_CHARGE, SEGS_MAX, SPARE_BUFFERS, ShardContext};
@@ -38,10 +39,12 @@ const EXPIRED_SHARE_MIN: u64 = 256 / 4;
 /// shard and samples a large one.
 const SEGS_SAMPLED: usize = 256;
 
-/// Main adopts segments from Small while it holds less than this many tenths of both queues.
-/// Eviction from Main starts at nine tenths. In between, Main admits only entries that the policy
-/// selects.
-const MAIN_TENTHS_MIN: u64 = 8;
+/// Main adopts segments from Small while it is below its share by both queues' bytes divided by
+/// this. Closer to its share, Main admits only entries that the policy selects.
+const ADOPTION_GAP_DIVISOR: u64 = 10;
+/// Number of cached entries per ghost. With one ghost per entry, scanned keys that return late
+/// displace more valuable entries (docs/design/engine.md).
+const ENTRIES_PER_GHOST: u64 = 2;
 /// Maximum number of segments that Main adopts before one evacuation. Equal to the number of
 /// evacuations per call.
 const ADOPTED_MAX: usize = 4;
@@ -123,8 +126,8 @@ impl NamespaceStore {
         };
     }
 
-    /// Tries to free one segment and returns whether it succeeded. `mode` applies to live entries
-    /// and is `EvacuationMode::Policy` or `EvacuationMode::Force`.
+    /// Tries to free one segment, or as many bytes of large values, and returns whether it
+    /// succeeded. `mode` applies to live entries and is `Policy` or `Force`.
     pub(crate) fn evict_segment(
         &mut self,
         context: &mut ShardContext,
@@ -137,21 +140,23 @@ impl NamespaceStore {
         let may_compact = mode == EvacuationMode::Policy
             || (context.pool.len() >= SPARE_BUFFERS && context.may_apply_policy());
         if may_compact
-            && (mode == EvacuationMode::Policy || !self.evicts)
+            && (mode == EvacuationMode::Policy || !self.can_evict())
             && let Some(id) = self.pick_segment_to_compact(context, log, now)
         {
             return self.evacuate(context, log, now, id, EvacuationMode::Compact);
         }
-        if !self.evicts {
+        if !self.can_evict() {
             return false;
         }
+        self.small_share.update(self.entries);
         self.fill_main(context);
-        let [small, main] = self.primary_bytes(context);
+        let [small, main] = self.evictable_bytes(context);
+        let small_target = self.small_share.of(small + main);
+        // Forced eviction drops new entries rather than reused ones, as long as Small is within a
+        // twentieth of the memory of its target.
+        let slack = if mode == EvacuationMode::Force { (small + main) / 20 } else { 0 };
+        let is_main_full = small + slack < small_target;
         let small_share = ((small + main) / 10).max(context.seg_bytes());
-        // Forced eviction drops new entries rather than reused ones, as long as Small holds half of
-        // its target share.
-        let spares_main = mode == EvacuationMode::Force && small > (small + main) / 20;
-        let is_main_full = main > (small + main) / 10 * 9 && !spares_main;
         let order = if self.promoted > small_share {
             [Queue::Backup, Queue::Small, Queue::Main]
         } else if small == 0 || is_main_full {
@@ -177,31 +182,56 @@ impl NamespaceStore {
         false
     }
 
-    /// Returns the sizes of Small and Main in bytes, counting whole segments and large values.
-    pub(crate) fn primary_bytes(&self, context: &ShardContext) -> [u64; 2] {
+    /// Returns the bytes of Small and Main that eviction applies to, counting whole segments and
+    /// large values.
+    fn evictable_bytes(&self, context: &ShardContext) -> [u64; 2] {
         [Queue::Small, Queue::Main].map(|queue| {
-            self.seg_count[queue.idx()] * context.seg_bytes() + self.large_bytes[queue.idx()]
+            let usage = match self.eviction {
+                Eviction::Volatile => self.usage.queue_with_ttl(queue),
+                Eviction::All | Eviction::Off => self.usage.queue(queue),
+            };
+            usage.bytes(context.seg_bytes())
         })
+    }
+
+    /// Returns the oldest sealed segment of `queue` that eviction applies to, and brings it to the
+    /// front. The order of the segments that it passes does not matter, because they are not
+    /// evicted.
+    fn front(&mut self, queue: Queue) -> Option<u32> {
+        let ids = &mut self.queues[queue.idx()];
+        if self.eviction == Eviction::Volatile {
+            let has_ttl = |id: &u32| self.segs[*id as usize].class != 0;
+            let open = self.open[queue.idx()][1..].iter().filter(|id| **id != 0).count();
+            if self.usage.queue_with_ttl(queue).segs == open as u64 {
+                return None;
+            }
+            let skipped = ids.iter().position(has_ttl)?;
+            ids.rotate_left(skipped);
+        }
+        ids.front().copied()
     }
 
     /// Moves the oldest segments of Small to Main while Main is below its minimum share. No item is
     /// copied.
     fn fill_main(&mut self, context: &ShardContext) {
         for _ in 0..ADOPTED_MAX {
-            let [small, main] = self.primary_bytes(context);
-            if main >= (small + main) / 10 * MAIN_TENTHS_MIN {
+            let [small, main] = self.evictable_bytes(context);
+            if small <= self.small_share.of(small + main) + (small + main) / ADOPTION_GAP_DIVISOR {
                 return;
             }
-            let Some(id) = self.queues[Queue::Small.idx()].pop_front() else { return };
+            let Some(id) = self.front(Queue::Small) else { return };
             self.adopt(id);
         }
     }
 
-    /// Appends to Main a sealed segment that was just removed from Small.
+    /// Moves a sealed segment from Small to the end of Main.
     fn adopt(&mut self, id: u32) {
+        self.dequeue(id);
+        let from = self.segs[id as usize].kind();
+        let to = SegmentKind { queue: Queue::Main, ..from };
         let len = self.segs[id as usize].len as usize;
         let mut offset = 0;
-        while self.large_bytes[Queue::Small.idx()] > 0 && offset < len {
+        while self.usage.of(from).large_bytes > 0 && offset < len {
             let location = Location::new(id, offset);
             let item = self.item(location);
             offset += item.len();
@@ -210,13 +240,13 @@ impl NamespaceStore {
             if let Some((_, handle)) =
                 large_entry.filter(|(large_entry, _)| large_entry.location == location)
             {
-                self.move_large(handle, location, Queue::Main);
+                self.move_large(handle, location, to);
             }
         }
         self.segs[id as usize].queue = Queue::Main;
-        self.seg_count[Queue::Small.idx()] -= 1;
-        self.seg_count[Queue::Main.idx()] += 1;
-        self.queues[Queue::Main.idx()].push_back(id);
+        self.usage.of(from).segs -= 1;
+        self.usage.of(to).segs += 1;
+        self.enqueue(id);
     }
 
     /// Finds a segment to compact before any live entry is evicted.
@@ -230,15 +260,13 @@ impl NamespaceStore {
         log: &dyn Log,
         now: UnixTime,
     ) -> Option<u32> {
-        let is_fragmented = self.dead * DEAD_DIVISOR > self.used_segments() * context.seg_bytes();
-        if self.ttl_segs == 0 && !is_fragmented {
+        let is_fragmented = self.is_dead_above(context, DEAD_DIVISOR);
+        if self.usage.with_ttl().segs == 0 && !is_fragmented {
             return None;
         }
-        let count = self.segs.len();
         let (mut expired, mut least) = (None, None);
         let (mut share_max, mut live_min) = (EXPIRED_SHARE_MIN, u32::MAX);
-        for step in 0..count.min(SEGS_SAMPLED) {
-            let idx = (self.compact_cursor + step) % count;
+        for idx in self.next_sample() {
             let seg = &self.segs[idx];
             if seg.state != SegmentState::Sealed {
                 continue;
@@ -251,17 +279,26 @@ impl NamespaceStore {
                 (least, live_min) = (Some(idx), seg.live);
             }
         }
-        self.compact_cursor = (self.compact_cursor + SEGS_SAMPLED.min(count)) % count;
         let least = least.filter(|&idx| is_fragmented && live_min <= self.segs[idx].len / 4 * 3);
         let expired = expired.filter(|&idx| self.may_sweep(context, log, idx));
         expired.or(least).and_then(|idx| u32::try_from(idx).ok())
     }
 
-    /// Returns the oldest segment of `queue`, sealing it first if it is still open.
+    /// Returns the ids of the next [`SEGS_SAMPLED`] segments.
+    pub(crate) fn next_sample(&mut self) -> impl Iterator<Item = usize> + use<> {
+        let (first, count) = (self.compact_cursor, self.segs.len());
+        let end = first + SEGS_SAMPLED.min(count);
+        self.compact_cursor = end % count;
+        (first..end).map(move |idx| idx % count)
+    }
+
+    /// Returns the oldest segment of `queue` that eviction applies to, sealing it first if it is
+    /// still open.
     fn oldest(&mut self, queue: Queue) -> Option<u32> {
-        let front = self.queues[queue.idx()].front().copied();
+        let front = self.front(queue);
+        let first_class = usize::from(self.eviction == Eviction::Volatile);
         let born = |id: u32| self.segs[id as usize].creation_seq;
-        let open = self.open[queue.idx()].iter().copied().filter(|&id| id != 0);
+        let open = self.open[queue.idx()][first_class..].iter().copied().filter(|&id| id != 0);
         let open = open.min_by_key(|&id| born(id));
         match (front, open) {
             (Some(front), Some(open)) if born(front) <= born(open) => Some(front),
@@ -276,6 +313,9 @@ impl NamespaceStore {
     }
 
     /// Empties and frees a sealed segment. Returns false if it ran out of memory for copies.
+    ///
+    /// The large values of one segment can fill a whole shard. An eviction therefore pauses once it
+    /// has freed a segment's worth of them, and the next one resumes there.
     pub(crate) fn evacuate(
         &mut self,
         context: &mut ShardContext,
@@ -286,8 +326,12 @@ impl NamespaceStore {
     ) -> bool {
         context.work.evacuations += 1;
         self.dequeue(id);
-        let len = self.segs[id as usize].len as usize;
-        let mut offset = 0;
+        let Segment { len, queue, creation_seq, .. } = self.segs[id as usize];
+        let (len, (paused_seq, paused_at)) = (len as usize, self.evict_cursors[queue.idx()]);
+        let mut offset = if paused_seq == creation_seq { paused_at } else { 0 };
+        let large_bytes = self.usage.total().large_bytes;
+        let pause_at = large_bytes.checked_sub(context.seg_bytes());
+        let pause_at = pause_at.filter(|_| mode != EvacuationMode::Compact);
         while offset < len {
             let mut batch = [None; EVACUATION_BATCH];
             for batch_item in &mut batch {
@@ -307,6 +351,15 @@ impl NamespaceStore {
                 run.hint().into_iter().for_each(|run_start| run_start.fetch(0));
             }
             for &batch_item in batch.iter().flatten() {
+                if pause_at.is_some_and(|bytes| self.usage.total().large_bytes <= bytes)
+                    && self.segs[id as usize].live > 0
+                    && self.restore_spares(context)
+                {
+                    self.evict_cursors[queue.idx()] = (creation_seq, batch_item.location.offset());
+                    self.enqueue(id);
+                    self.queues[queue.idx()].rotate_right(1);
+                    return true;
+                }
                 if !self.evacuate_item(context, log, now, batch_item, mode) {
                     self.enqueue(id);
                     return false;
@@ -315,6 +368,25 @@ impl NamespaceStore {
         }
         let buf = mem::take(&mut self.bufs[id as usize]);
         self.free_segment(context, id, buf);
+        true
+    }
+
+    /// Replaces the spare buffers and segment ids that an evacuation has taken for its copies.
+    /// Returns false if there is not enough memory.
+    fn restore_spares(&mut self, context: &mut ShardContext) -> bool {
+        while context.pool.len() < SPARE_BUFFERS {
+            let Some(buf) = context.take_buffer(usize::MAX, BudgetClass::Backup) else {
+                return false;
+            };
+            context.pool.push(buf);
+        }
+        while self.free_ids.len() < SPARE_BUFFERS {
+            if self.segs.len() >= SEGS_MAX || !context.charge(SEG_CHARGE, BudgetClass::Backup) {
+                return false;
+            }
+            let id = self.new_segment_id();
+            self.free_ids.push(id);
+        }
         true
     }
 
@@ -354,9 +426,14 @@ impl NamespaceStore {
             return true;
         };
         let queue = self.segs[location.seg()].queue;
-        let is_removable = match self.item(location).is_expired(now) {
+        let item = self.item(location);
+        let is_removable = match item.is_expired(now) {
             true => log.may_remove(key_hash.slot),
-            false => mode != EvacuationMode::Compact && log.may_evict(key_hash.slot),
+            false => {
+                mode != EvacuationMode::Compact
+                    && self.eviction.applies_to(item.hard())
+                    && log.may_evict(key_hash.slot)
+            }
         };
         let located = LocatedEntry { key_hash, table_idx, idx, table_entry };
         match self.verdict(table_entry, queue, context.role(key_hash.slot), now, mode, is_removable)
@@ -372,9 +449,7 @@ impl NamespaceStore {
                 context.work.evicted += 1;
                 self.remove_entry(context, log, located, |key| Change::Evict { key });
                 self.shrink_table(context, table_idx, key_hash.fragment());
-                if queue == Queue::Small {
-                    self.add_ghost(context, key_hash.hash);
-                }
+                self.add_ghosts(context, queue, key_hash.hash);
                 true
             }
         }
@@ -436,7 +511,11 @@ impl NamespaceStore {
         let LocatedEntry { key_hash, table_idx, idx, table_entry } = located;
         let Survivor { queue, freq, credit } = survivor;
         let source = table_entry.location();
-        let (len, class) = (self.item(source).len(), self.segs[source.seg()].class);
+        let item = self.item(source);
+        // An entry that has lost its TTL leaves the segments that volatile eviction visits.
+        let is_persisted = self.eviction == Eviction::Volatile && item.hard().is_none();
+        let (len, class) =
+            (item.len(), if is_persisted { 0 } else { self.segs[source.seg()].class });
         if !self.ensure_open_segment(context, SegmentKind { queue, class }, len, now, 0) {
             return false;
         }
@@ -451,7 +530,7 @@ impl NamespaceStore {
         let item = self.item(location);
         if item.is_large() {
             let handle = item.handle();
-            self.move_large(handle, source, queue);
+            self.move_large(handle, source, SegmentKind { queue, class });
             self.handles.relocate(handle, location);
         }
         // Allocating space for the copy does not modify any table, so `idx` is still valid.
@@ -474,25 +553,20 @@ impl NamespaceStore {
         let entry = self.entry(table_entry);
         let (len, deadline) = (entry.item.len(), entry.item.hard());
         log.append(self.ns, key_hash.slot, change(entry.key()));
-        self.expiring.record_change(deadline, None);
+        self.record_deadline(table_idx, deadline, None);
         self.unlink(table_idx, idx, len);
         self.mark_dead(context, table_entry.location());
     }
 
-    fn add_ghost(&mut self, context: &ShardContext, hash: u64) {
-        if self.ghosts.wants_row(self.entries) {
-            let charge = crate::ghost::Ghosts::BLOCK_CHARGE;
-            let needs_block = self.ghosts.needs_block();
-            if !needs_block || context.budget.charge_shard(context.idx, charge, BudgetClass::Normal)
-            {
-                self.ghosts.add_row();
-                self.charged_bytes += if needs_block { charge } else { 0 };
-            }
-        }
-        self.ghosts.insert(hash);
-        if self.ghosts.shrink(self.entries) {
-            self.charged_bytes -= crate::ghost::Ghosts::BLOCK_CHARGE;
-            context.release(crate::ghost::Ghosts::BLOCK_CHARGE);
+    /// Remembers a key that was evicted from `queue`.
+    fn add_ghosts(&mut self, context: &ShardContext, queue: Queue, hash: u64) {
+        let own = (&mut self.ghosts, self.entries / ENTRIES_PER_GHOST);
+        let own = (queue == Queue::Small).then_some(own);
+        let sampled = self.small_share.record_eviction(queue, hash, self.entries);
+        for (ghosts, count) in own.into_iter().chain(sampled) {
+            let before = ghosts.charge();
+            ghosts.insert(context, hash, count);
+            self.charged_bytes = self.charged_bytes + ghosts.charge() - before;
         }
     }
 

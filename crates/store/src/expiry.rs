@@ -3,7 +3,7 @@
 use ringhold_types::prefetch::prefetch;
 use ringhold_types::time::UnixTime;
 
-use crate::entry::Log;
+use crate::entry::{Eviction, Log};
 use crate::evict::{DEAD_DIVISOR, EvacuationMode};
 use crate::item::{self, Item};
 use crate::namespace::{NamespaceStore, ShardContext, WorkCounters};
@@ -24,6 +24,9 @@ const SCANNED_BYTES_MAX: usize = 256 * 1024;
 
 /// Number of segments whose metadata one tick examines before it yields to clients.
 const SEGS_SWEPT: usize = 256;
+
+/// Replaces [`DEAD_DIVISOR`] for a namespace without eviction while memory is short.
+const SHORT_DEAD_DIVISOR: u64 = 64;
 
 /// Prefetch distance, in items, when walking a cleared table.
 const PREFETCH_DISTANCE: usize = 16;
@@ -72,7 +75,7 @@ impl NamespaceStore {
             self.sweep_left = self.segs.len();
         }
         for _ in 0..SEGS_SWEPT {
-            if self.ttl_segs == 0 || self.sweep_left == 0 {
+            if self.usage.with_ttl().segs == 0 || self.sweep_left == 0 {
                 self.sweep_left = 0;
                 return false;
             }
@@ -135,7 +138,7 @@ impl NamespaceStore {
     /// applies. The result can be up to [`DUE_STEP_MS`] early.
     fn due(&self, idx: usize, now: UnixTime) -> u64 {
         let due = self.due_by(idx, now, |_, item| item::weight(item.len(), None));
-        if self.large_bytes.iter().all(|&bytes| bytes == 0) {
+        if self.usage.with_ttl().large_bytes == 0 {
             return due;
         }
         due.min(self.due_by(idx, now, |location, item| {
@@ -214,12 +217,20 @@ impl NamespaceStore {
         work: TickBudget,
     ) {
         loop {
-            let is_fragmented =
-                self.dead * DEAD_DIVISOR > self.used_segments() * context.seg_bytes();
-            if !is_fragmented || work.is_exhausted(context) {
+            if work.is_exhausted(context) {
                 return;
             }
-            let Some(id) = self.pick_segment_to_compact(context, log, now) else { return };
+            // Entries that cannot be evicted rely on compaction to restore the headroom.
+            let is_short = self.eviction != Eviction::All
+                && !context.budget.has_capacity(context.budget.headroom() / 2);
+            let id = if self.is_dead_above(context, DEAD_DIVISOR) {
+                self.pick_segment_to_compact(context, log, now)
+            } else if is_short && self.is_dead_above(context, SHORT_DEAD_DIVISOR) {
+                self.pick_sparsest()
+            } else {
+                None
+            };
+            let Some(id) = id else { return };
             if !context.may_copy(u64::from(self.segs[id as usize].live)) {
                 return;
             }
@@ -287,6 +298,7 @@ impl NamespaceStore {
                 context.release(detached.table.charge());
             }
         }
+        self.cleared_entries -= handled;
         handled
     }
 

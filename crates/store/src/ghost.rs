@@ -1,25 +1,29 @@
-//! The ghost table: fingerprints of keys that were recently evicted from the Small queue.
+//! A ghost table: fingerprints of keys that were recently evicted.
 //!
 //! Each row holds eight 16-bit fingerprints, newest first. Rows are addressed by linear hashing
 //! (Litwin, VLDB 1980), so the table grows and shrinks one row at a time and is never rebuilt.
 
 use alloc::boxed::Box;
-use alloc::vec;
 use alloc::vec::Vec;
+use core::mem;
+use core::sync::atomic::{AtomicU16, Ordering::Relaxed};
+
+use crate::budget::BudgetClass;
+use crate::namespace::ShardContext;
 
 /// Number of fingerprints per row.
 const ROW_LEN: usize = 8;
-/// Number of cached entries per ghost. With one ghost per entry, scanned keys that return late
-/// displace more valuable entries (docs/design/engine.md).
-const ENTRIES_PER_GHOST: usize = 2;
 /// Number of rows per block, the unit of allocation and accounting.
-const BLOCK_ROWS: usize = 256;
+const BLOCK_ROWS: usize = 64;
+/// Bytes charged per block.
+const BLOCK_CHARGE: u64 = (BLOCK_ROWS * ROW_LEN * 2 + 32) as u64;
 
-type GhostRow = [u16; ROW_LEN];
+/// A row is atomic so that a lookup can remove a ghost under a shared lock.
+type GhostRow = [AtomicU16; ROW_LEN];
 
 const _: () = assert!(size_of::<GhostRow>() == 2 * ROW_LEN, "a ghost takes two bytes");
 
-/// The ghost table of one namespace in one shard.
+/// A table of ghosts.
 #[derive(Debug, Default)]
 pub(crate) struct Ghosts {
     blocks: Vec<Box<[GhostRow]>>,
@@ -27,77 +31,70 @@ pub(crate) struct Ghosts {
 }
 
 impl Ghosts {
-    /// Bytes charged per block.
-    pub(crate) const BLOCK_CHARGE: u64 = (BLOCK_ROWS * ROW_LEN * 2 + 32) as u64;
-
-    /// Returns whether a namespace with `entries` entries should have another row.
-    pub(crate) fn wants_row(&self, entries: u64) -> bool {
-        entries > u64::try_from(self.rows * ROW_LEN * ENTRIES_PER_GHOST).unwrap_or(u64::MAX)
+    /// Returns the bytes charged for the table.
+    pub(crate) fn charge(&self) -> u64 {
+        self.blocks.len() as u64 * BLOCK_CHARGE
     }
 
-    /// Returns whether adding a row requires a new block.
-    pub(crate) fn needs_block(&self) -> bool {
-        self.rows == self.blocks.len() * BLOCK_ROWS
-    }
-
-    pub(crate) fn block_count(&self) -> usize {
-        self.blocks.len()
-    }
-
-    /// Adds a row by copying the row whose hash range it splits.
-    pub(crate) fn add_row(&mut self) {
-        if self.needs_block() {
-            self.blocks.push(vec![[0; ROW_LEN]; BLOCK_ROWS].into_boxed_slice());
+    /// Records the fingerprint of `hash`, displacing the oldest one if its row is full. Also grows
+    /// or shrinks the table by a row toward `count` ghosts, and charges or releases the difference.
+    pub(crate) fn insert(&mut self, context: &ShardContext, hash: u64, count: u64) {
+        let rows_needed = usize::try_from(count).unwrap_or(usize::MAX).div_ceil(ROW_LEN);
+        if self.rows < rows_needed {
+            self.add_row(context);
+        } else if self.rows > rows_needed + rows_needed / 4 + 1 {
+            self.drop_row(context);
         }
-        let new = self.rows;
-        self.rows += 1;
-        if new > 0 {
-            let parent = new - (1 << new.ilog2());
-            let row = *self.row(parent);
-            *self.row(new) = row;
-        }
-    }
-
-    /// Drops the last row if there are far more rows than `entries` entries need. Returns true if
-    /// that freed a block.
-    pub(crate) fn shrink(&mut self, entries: u64) -> bool {
-        let rows_needed =
-            usize::try_from(entries).unwrap_or(usize::MAX) / (ROW_LEN / 2 * ENTRIES_PER_GHOST);
-        if self.rows == 0 || self.rows <= rows_needed + BLOCK_ROWS {
-            return false;
-        }
-        self.rows -= 1;
-        if self.rows <= (self.blocks.len() - 1) * BLOCK_ROWS {
-            return self.blocks.pop().is_some();
-        }
-        false
-    }
-
-    /// Records the fingerprint of `hash`, displacing the oldest one in its row.
-    pub(crate) fn insert(&mut self, hash: u64) {
-        if let Some(at) = self.row_of(hash) {
-            let row = self.row(at);
-            row.copy_within(..ROW_LEN - 1, 1);
-            row[0] = fingerprint(hash);
+        let Some(at) = self.row_of(hash) else { return };
+        let mut carried = fingerprint(hash);
+        for position in &mut self.blocks[at / BLOCK_ROWS][at % BLOCK_ROWS] {
+            carried = mem::replace(position.get_mut(), carried);
+            if carried == 0 {
+                break;
+            }
         }
     }
 
     /// Returns whether the fingerprint of `hash` is present.
-    pub(crate) fn contains(&mut self, hash: u64) -> bool {
-        let Some(at) = self.row_of(hash) else { return false };
-        self.row(at).contains(&fingerprint(hash))
+    pub(crate) fn contains(&self, hash: u64) -> bool {
+        self.find(hash).is_some()
     }
 
     /// Removes the fingerprint of `hash` and returns whether it was present.
-    pub(crate) fn take(&mut self, hash: u64) -> bool {
-        let Some(at) = self.row_of(hash) else { return false };
-        let row = self.row(at);
-        let Some(found) = row.iter().position(|&seen| seen == fingerprint(hash)) else {
-            return false;
-        };
-        row.copy_within(found + 1.., found);
-        row[ROW_LEN - 1] = 0;
-        true
+    pub(crate) fn take(&self, hash: u64) -> bool {
+        self.find(hash).inspect(|position| position.store(0, Relaxed)).is_some()
+    }
+
+    #[inline]
+    fn find(&self, hash: u64) -> Option<&AtomicU16> {
+        let row = self.row(self.row_of(hash)?);
+        row.iter().find(|position| position.load(Relaxed) == fingerprint(hash))
+    }
+
+    /// Adds a row, if memory allows, by copying the row whose hash range it splits.
+    fn add_row(&mut self, context: &ShardContext) {
+        if self.rows == self.blocks.len() * BLOCK_ROWS {
+            if !context.budget.charge_shard(context.idx, BLOCK_CHARGE, BudgetClass::Normal) {
+                return;
+            }
+            self.blocks.push((0..BLOCK_ROWS).map(|_| GhostRow::default()).collect());
+        }
+        let new = self.rows;
+        self.rows += 1;
+        if new > 0 {
+            let parent = self.row(new - (1 << new.ilog2()));
+            for (to, from) in self.row(new).iter().zip(parent) {
+                to.store(from.load(Relaxed), Relaxed);
+            }
+        }
+    }
+
+    fn drop_row(&mut self, context: &ShardContext) {
+        self.rows -= 1;
+        if self.rows.is_multiple_of(BLOCK_ROWS) {
+            self.blocks.pop();
+            context.release(BLOCK_CHARGE);
+        }
     }
 
     fn row_of(&self, hash: u64) -> Option<usize> {
@@ -107,8 +104,8 @@ impl Ghosts {
         Some(if wide < self.rows { wide } else { low & ((1 << top) - 1) })
     }
 
-    fn row(&mut self, at: usize) -> &mut GhostRow {
-        &mut self.blocks[at / BLOCK_ROWS][at % BLOCK_ROWS]
+    fn row(&self, at: usize) -> &GhostRow {
+        &self.blocks[at / BLOCK_ROWS][at % BLOCK_ROWS]
     }
 }
 

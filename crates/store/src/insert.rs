@@ -139,19 +139,17 @@ impl NamespaceStore {
             self.handles.relocate(handle, location);
         }
         let table_idx = context.table_idx(key_hash.slot);
-        let bytes = u64::try_from(len).unwrap_or(u64::MAX);
         let deadline = self.item(location).hard();
         if let Some((idx, table_entry)) = old {
             let item = self.item(table_entry.location());
             let (before, deadline_before) = (item.len(), item.hard());
-            let before = u64::try_from(before).unwrap_or(u64::MAX);
-            self.expiring.record_change(deadline_before, deadline);
+            self.record_deadline(table_idx, deadline_before, deadline);
             let table = &mut self.tables[table_idx];
             table.set(
                 idx,
                 TableEntry::new(key_hash.fragment(), table_entry.with_hit().freq(), location),
             );
-            table.item_bytes = table.item_bytes + bytes - before;
+            table.record_len(before, len);
             self.mark_dead(context, table_entry.location());
         } else {
             let table = &mut self.tables[table_idx];
@@ -159,9 +157,9 @@ impl NamespaceStore {
                 table.insert(TableEntry::new(key_hash.fragment(), 0, location)),
                 "the caller reserved table capacity"
             );
-            table.item_bytes += bytes;
+            table.record_len(0, len);
             self.entries += 1;
-            self.expiring.record_change(None, deadline);
+            self.record_deadline(table_idx, None, deadline);
         }
     }
 }

@@ -22,19 +22,31 @@ use crate::budget::Budget;
 
 /// Page size, in bytes.
 pub(crate) const PAGE_LEN: usize = 64 * 1024;
-/// The last page of a value is rounded up to a multiple of this many bytes.
+/// The last page of a value is rounded up to a multiple of this many bytes, which the block
+/// allocator serves, unless that wastes more than the value's length divided by [`WASTE_DIVISOR`].
 const PAGE_STEP: usize = 4 * 1024;
+const WASTE_DIVISOR: usize = 12;
+/// Any other last page is rounded up to a multiple of this many bytes.
+const FINE_STEP: usize = 32;
 /// Bytes charged per value for its `Arc` and allocator overhead.
 const FIXED_CHARGE: u64 = 128;
 /// Bytes charged per page for metadata.
 const PAGE_CHARGE: u64 = 32;
 
+/// Returns the total size of the pages of a value of `len` bytes. It never decreases with `len`.
+fn capacity_of(len: usize) -> usize {
+    let rounded = len.next_multiple_of(PAGE_STEP);
+    if rounded - len <= len / WASTE_DIVISOR { rounded } else { len.next_multiple_of(FINE_STEP) }
+}
+
+/// Returns the size of page `idx` of a value of `len` bytes.
+fn page_len(len: usize, idx: usize) -> usize {
+    capacity_of(len).saturating_sub(idx * PAGE_LEN).min(PAGE_LEN)
+}
+
 /// Returns the bytes charged for a value of `len` bytes.
 pub(crate) fn charge_of(len: usize) -> u64 {
-    let pages = len.div_ceil(PAGE_LEN);
-    let last = (len % PAGE_LEN).next_multiple_of(PAGE_STEP);
-    let whole = (len / PAGE_LEN) * PAGE_LEN;
-    to_u64(whole) + to_u64(last) + to_u64(pages) * PAGE_CHARGE + FIXED_CHARGE
+    to_u64(capacity_of(len)) + to_u64(len.div_ceil(PAGE_LEN)) * PAGE_CHARGE + FIXED_CHARGE
 }
 
 /// Returns the largest value length whose charge is guaranteed not to exceed `bytes`.
@@ -165,7 +177,7 @@ impl Large {
     /// Resizes the last allocated page for a value of `len` bytes.
     fn fit_last_page(&mut self, len: usize) {
         let Some(idx) = self.pages.len().checked_sub(1) else { return };
-        let page_len = len.saturating_sub(idx * PAGE_LEN).next_multiple_of(PAGE_STEP).min(PAGE_LEN);
+        let page_len = page_len(len, idx);
         let page = &mut self.pages[idx];
         if page.len() != page_len {
             let mut bytes = mem::take(page).into_vec();
@@ -235,7 +247,7 @@ impl LargeWriter {
         let page_idx = self.filled / PAGE_LEN;
         let page_start = page_idx * PAGE_LEN;
         if self.filled < value.len && page_idx == value.pages.len() {
-            let len = (value.len - page_start).next_multiple_of(PAGE_STEP).min(PAGE_LEN);
+            let len = page_len(value.len, page_idx);
             // Allocate zeroed memory: the block allocator serves only zeroed requests from huge
             // pages (docs/design/engine.md).
             value.pages.push(vec![0; len].into_boxed_slice());

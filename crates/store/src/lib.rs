@@ -8,6 +8,7 @@
 
 extern crate alloc;
 
+mod adapt;
 mod atomic;
 pub mod budget;
 pub mod entry;
@@ -29,3 +30,4 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub mod ttl_stats;
+mod usage;

@@ -13,17 +13,20 @@ use core::mem;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::prefetch::PrefetchHint;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::UnixTime;
 
+use crate::adapt::SmallShare;
 use crate::budget::{Budget, BudgetClass, Geometry};
-use crate::entry::{EntryRef, Role};
+use crate::entry::{EntryRef, Eviction, Role};
 use crate::ghost::Ghosts;
 use crate::handles::{Handles, LargeEntry};
 use crate::hash::{HashSeed, KeyHash};
 use crate::item::Item;
-use crate::segment::{Queue, Segment, SegmentState, TTL_CLASSES};
+use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
 use crate::shard::{EVACUATIONS_MAX, Stats};
 use crate::table::{Location, Table, TableEntry};
 use crate::ttl_stats::TtlStats;
+use crate::usage::UsageTable;
 
 /// Number of spare buffers reserved for evacuations, one for each queue that an evacuation can
 /// write to.
@@ -67,6 +70,9 @@ pub(crate) struct ShardContext {
     /// Number of table entries that the current call moves if it has to grow its key's table. This
     /// much of the work limit is unavailable for shrinking other tables.
     pub(crate) growth_moves: u64,
+    /// Whether the current call only changes an entry's deadlines or key, so that the space it
+    /// takes is about to be freed elsewhere.
+    pub(crate) is_relocating: bool,
     /// Whether the shard has so few segments that it uses a reduced set of TTL classes.
     pub(crate) has_coarse_ttl_classes: bool,
 }
@@ -113,7 +119,7 @@ impl ShardContext {
     /// Starts a new call by resetting the per-call work limits.
     pub(crate) fn begin_call(&mut self) {
         self.work_at_call_start = self.work;
-        (self.incoming_charge, self.growth_moves) = (0, 0);
+        (self.incoming_charge, self.growth_moves, self.is_relocating) = (0, 0, false);
     }
 
     /// Returns the number of segments that the current call may still evacuate.
@@ -224,9 +230,13 @@ pub(crate) struct NamespaceStore {
     pub(crate) queues: [VecDeque<u32>; 3],
     /// Id of the open segment for each queue and TTL class, or 0 if there is none.
     pub(crate) open: [[u32; TTL_CLASSES]; 3],
+    /// Ghosts of the keys evicted from Small, which go to Main if they return.
     pub(crate) ghosts: Ghosts,
+    pub(crate) small_share: SmallShare,
     pub(crate) handles: Handles,
     pub(crate) detached: VecDeque<DetachedTable>,
+    /// Number of entries in the detached tables that have not been marked dead yet.
+    pub(crate) cleared_entries: u64,
     /// Running mean of the entry size, in sixteenths of a byte. 0 before the first insert.
     pub(crate) size_mean: u64,
     pub(crate) entries: u64,
@@ -234,18 +244,14 @@ pub(crate) struct NamespaceStore {
     pub(crate) expiring: TtlStats,
     /// Total bytes charged for this namespace.
     pub(crate) charged_bytes: u64,
-    /// Bytes of large values and their keys, per queue.
-    pub(crate) large_bytes: [u64; 3],
-    /// Number of segments in use, per queue.
-    pub(crate) seg_count: [u64; 3],
-    /// Dead bytes in sealed segments.
-    pub(crate) dead: u64,
-    /// Number of segments that hold entries with a TTL.
-    pub(crate) ttl_segs: u64,
+    pub(crate) usage: UsageTable,
     /// Upper bound on the bytes in the Backup queue that belong to slots since promoted to primary.
     pub(crate) promoted: u64,
     pub(crate) quota: Option<u64>,
-    pub(crate) evicts: bool,
+    pub(crate) eviction: Eviction,
+    /// Position at which the paused eviction of each queue resumes: the segment's sequence number
+    /// and an offset in it.
+    pub(crate) evict_cursors: [(u64, usize); 3],
     /// Position of the expiry sweep. `sweep_left` counts the segments remaining in its pass.
     pub(crate) sweep_cursor: usize,
     pub(crate) sweep_left: usize,
@@ -281,19 +287,19 @@ impl NamespaceStore {
             queues: Default::default(),
             open: [[0; TTL_CLASSES]; 3],
             ghosts: Ghosts::default(),
+            small_share: SmallShare::default(),
             handles: Handles::default(),
             detached: VecDeque::new(),
+            cleared_entries: 0,
             size_mean: 0,
             entries: 0,
             expiring: TtlStats::default(),
             charged_bytes: Self::fixed_charge(geometry),
-            large_bytes: [0; 3],
-            seg_count: [0; 3],
-            dead: 0,
-            ttl_segs: 0,
+            usage: UsageTable::default(),
             promoted: 0,
             quota: None,
-            evicts: true,
+            eviction: Eviction::All,
+            evict_cursors: [(0, 0); 3],
             sweep_cursor: 0,
             sweep_left: 0,
             compact_cursor: 0,
@@ -347,9 +353,12 @@ impl NamespaceStore {
     /// count.
     pub(crate) fn is_within_quota(&self, context: &ShardContext, bytes: u64) -> bool {
         let Some(quota) = self.quota else { return true };
-        let backup = Queue::Backup.idx();
-        let backups = self.seg_count[backup] * context.seg_bytes() + self.large_bytes[backup];
-        (self.charged_bytes - backups).saturating_add(bytes) <= quota
+        let backups = self.usage.queue(Queue::Backup).bytes(context.seg_bytes());
+        // Without eviction, new deadlines and keys are the way out of a full quota. The dead space
+        // that they leave is compacted from an eighth on.
+        let may_exceed = context.is_relocating && self.eviction != Eviction::All;
+        let excess = if may_exceed { quota / 4 } else { 0 };
+        (self.charged_bytes - backups).saturating_add(bytes) <= quota.saturating_add(excess)
     }
 
     /// Returns whether less than a quarter of the namespace's quota or of the engine's memory is
@@ -361,9 +370,46 @@ impl NamespaceStore {
             || !self.is_within_quota(context, self.quota.map_or(0, quarter))
     }
 
-    /// Returns the number of segments in use.
-    pub(crate) fn used_segments(&self) -> u64 {
-        self.seg_count.iter().sum()
+    /// Returns whether the namespace may have entries that can be evicted.
+    pub(crate) fn can_evict(&self) -> bool {
+        match self.eviction {
+            Eviction::All => true,
+            Eviction::Volatile => self.usage.with_ttl().segs > 0,
+            Eviction::Off => false,
+        }
+    }
+
+    /// Returns whether more than the segments' bytes divided by `divisor` are dead.
+    pub(crate) fn is_dead_above(&self, context: &ShardContext, divisor: u64) -> bool {
+        let total = self.usage.total();
+        total.dead * divisor > total.segs * context.seg_bytes()
+    }
+
+    /// Records that the deadline of an entry in table `table_idx` changed from `before` to `after`.
+    #[inline]
+    pub(crate) fn record_deadline(
+        &mut self,
+        table_idx: usize,
+        before: Option<UnixTime>,
+        after: Option<UnixTime>,
+    ) {
+        if before.is_some() || after.is_some() {
+            self.expiring.record_change(before, after);
+            self.tables[table_idx].record_deadline(before, after);
+        }
+    }
+
+    /// Allocates a segment id, whose metadata the caller has charged.
+    pub(crate) fn new_segment_id(&mut self) -> u32 {
+        if self.segs.len() == self.segs.capacity() {
+            let more = (self.segs.len() / 8).max(SEGS_GROWTH_MIN);
+            self.segs.reserve_exact(more);
+            self.bufs.reserve_exact(more);
+        }
+        self.segs.push(Segment::FREE);
+        self.bufs.push(Box::default());
+        self.charged_bytes += SEG_CHARGE;
+        u32::try_from(self.segs.len() - 1).expect("segment ids fit in 20 bits")
     }
 
     /// Opens a segment on `buf` and returns its id. If `is_new`, allocates a new id, whose metadata
@@ -371,18 +417,9 @@ impl NamespaceStore {
     pub(crate) fn add_segment(&mut self, seg: Segment, buf: Box<[u8]>, is_new: bool) -> u32 {
         let (queue, class) = (seg.queue.idx(), usize::from(seg.class));
         self.charged_bytes += u64::try_from(buf.len()).unwrap_or(u64::MAX);
-        self.seg_count[queue] += 1;
-        self.ttl_segs += u64::from(seg.class != 0);
+        self.usage.of(seg.kind()).segs += 1;
         let id = if is_new {
-            if self.segs.len() == self.segs.capacity() {
-                let more = (self.segs.len() / 8).max(SEGS_GROWTH_MIN);
-                self.segs.reserve_exact(more);
-                self.bufs.reserve_exact(more);
-            }
-            self.segs.push(Segment::FREE);
-            self.bufs.push(Box::default());
-            self.charged_bytes += SEG_CHARGE;
-            u32::try_from(self.segs.len() - 1).expect("segment ids fit in 20 bits")
+            self.new_segment_id()
         } else {
             self.free_ids.pop().expect("the caller checked for a free segment id")
         };
@@ -405,7 +442,7 @@ impl NamespaceStore {
     pub(crate) fn enqueue(&mut self, id: u32) {
         let seg = &mut self.segs[id as usize];
         seg.state = SegmentState::Sealed;
-        self.dead += seg.dead();
+        self.usage.of(seg.kind()).dead += seg.dead();
         self.queues[seg.queue.idx()].push_back(id);
     }
 
@@ -414,7 +451,7 @@ impl NamespaceStore {
         let seg = &mut self.segs[id as usize];
         assert!(seg.state == SegmentState::Sealed, "only sealed segments are evacuated");
         seg.state = SegmentState::Evacuating;
-        self.dead -= seg.dead();
+        self.usage.of(seg.kind()).dead -= seg.dead();
         let queue = &mut self.queues[seg.queue.idx()];
         if let Some(at) = queue.iter().position(|&queued| queued == id) {
             queue.remove(at);
@@ -424,8 +461,7 @@ impl NamespaceStore {
     /// Frees an evacuated segment and returns its buffer to the pool.
     pub(crate) fn free_segment(&mut self, context: &mut ShardContext, id: u32, buf: Box<[u8]>) {
         let seg = mem::replace(&mut self.segs[id as usize], Segment::FREE);
-        self.seg_count[seg.queue.idx()] -= 1;
-        self.ttl_segs -= u64::from(seg.class != 0);
+        self.usage.of(seg.kind()).segs -= 1;
         self.charged_bytes -= u64::try_from(buf.len()).unwrap_or(u64::MAX);
         self.free_ids.push(id);
         context.pool.push(buf);
@@ -444,7 +480,7 @@ impl NamespaceStore {
         let seg = &mut self.segs[location.seg()];
         seg.live -= u32::try_from(len).expect("items are shorter than a segment");
         if seg.state == SegmentState::Sealed {
-            self.dead += u64::try_from(len).unwrap_or(u64::MAX);
+            self.usage.of(seg.kind()).dead += u64::try_from(len).unwrap_or(u64::MAX);
             if seg.live == 0 {
                 self.dequeue(id);
                 let buf = mem::take(&mut self.bufs[location.seg()]);
@@ -463,8 +499,7 @@ impl NamespaceStore {
             // The segment's expired share may have grown, so make the next tick recompute it.
             seg.due = 0;
         }
-        let queue = seg.queue.idx();
-        self.large_bytes[queue] -= key_charge + value_charge;
+        self.usage.of(seg.kind()).large_bytes -= key_charge + value_charge;
         self.charged_bytes -= key_charge + value_charge;
         context.release(key_charge);
         large_entry.value.orphan();
@@ -475,25 +510,24 @@ impl NamespaceStore {
     pub(crate) fn unlink(&mut self, table_idx: usize, idx: usize, item_len: usize) {
         let table = &mut self.tables[table_idx];
         table.remove(idx);
-        table.item_bytes -= u64::try_from(item_len).unwrap_or(u64::MAX);
+        table.record_len(item_len, 0);
         self.entries -= 1;
     }
 
-    /// Moves the accounting for the large value of the item at `location` to `queue`.
-    pub(crate) fn move_large(&mut self, handle: u32, location: Location, queue: Queue) {
+    /// Moves the accounting for the large value of the item at `location` to `kind`.
+    pub(crate) fn move_large(&mut self, handle: u32, location: Location, kind: SegmentKind) {
         let Some(large_entry) = self.handles.get(handle) else { return };
         let bytes = large_entry.value.charge() + LargeEntry::key_charge(large_entry.key.len());
-        let from = self.segs[location.seg()].queue;
-        self.large_bytes[from.idx()] -= bytes;
-        self.large_bytes[queue.idx()] += bytes;
+        self.usage.of(self.segs[location.seg()].kind()).large_bytes -= bytes;
+        self.usage.of(kind).large_bytes += bytes;
     }
 
     /// Returns the namespace's entry count and memory usage.
     pub(crate) fn stats(&self) -> Stats {
-        let in_log: u64 = self.tables.iter().map(|table| table.item_bytes).sum();
+        let in_log: u64 = self.tables.iter().map(Table::item_bytes).sum();
         Stats {
             entries: self.entries,
-            item_bytes: in_log + self.large_bytes.iter().sum::<u64>(),
+            item_bytes: in_log + self.usage.total().large_bytes,
             table_bytes: self.tables.iter().map(Table::charge).sum(),
             charged_bytes: self.charged_bytes,
         }
@@ -505,16 +539,22 @@ impl NamespaceStore {
         let (mut entries, mut expiring) = (0, TtlStats::default());
         for table in &self.tables {
             table.check_invariants();
+            let expiring_before = expiring.count;
             for table_entry in table.iter(0) {
                 let item = self.item(table_entry.location());
                 live[table_entry.location().seg()] += u64::try_from(item.len()).unwrap_or(0);
                 entries += 1;
                 expiring.record_change(None, item.hard());
             }
+            assert!(
+                table.expiring_count() == expiring.count - expiring_before,
+                "each slot counts its entries with a deadline"
+            );
         }
         assert!(entries == self.entries, "the entry count matches the tables");
         assert!(
-            self.expiring.is_estimated || expiring == self.expiring,
+            expiring.count == self.expiring.count
+                && (self.expiring.is_estimated || expiring == self.expiring),
             "the TTL statistics match the entries"
         );
         let mut actual_bytes = Self::fixed_charge_of(self.tables.len());
@@ -537,9 +577,10 @@ impl NamespaceStore {
         actual_bytes += count(self.segs.len() - 1 - SPARE_BUFFERS) * SEG_CHARGE;
         actual_bytes += self.tables.iter().map(Table::charge).sum::<u64>();
         actual_bytes += self.detached.iter().map(|detached| detached.table.charge()).sum::<u64>();
-        actual_bytes += count(self.ghosts.block_count()) * Ghosts::BLOCK_CHARGE;
+        actual_bytes += self.ghosts.charge();
+        actual_bytes += self.small_share.ghosts.iter().map(Ghosts::charge).sum::<u64>();
         actual_bytes += count(self.handles.block_count()) * Handles::BLOCK_CHARGE;
-        actual_bytes += self.large_bytes.iter().sum::<u64>();
+        actual_bytes += self.usage.total().large_bytes;
         assert!(
             actual_bytes == self.charged_bytes,
             "charged bytes {} match actual usage {actual_bytes}",

@@ -128,6 +128,11 @@ impl Segment {
         Self { state: SegmentState::Open, queue, class, creation_seq, opened: now.0, ..Self::FREE }
     }
 
+    #[inline]
+    pub(crate) fn kind(&self) -> SegmentKind {
+        SegmentKind { queue: self.queue, class: self.class }
+    }
+
     /// Returns the number of written bytes that are no longer live.
     pub(crate) fn dead(&self) -> u64 {
         u64::from(self.len - self.live)

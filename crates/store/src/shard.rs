@@ -5,6 +5,7 @@
 //! fills.
 
 mod backup_memory;
+mod headroom;
 mod ops;
 mod probe;
 #[cfg(test)]
@@ -20,7 +21,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::{Budget, BudgetClass, Geometry};
-use crate::entry::{EntryRef, Log, Lookup, Role, UpdateError};
+use crate::entry::{EntryRef, Eviction, Log, Lookup, Role, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::expiry::TickBudget;
 use crate::hash::{HashSeed, KeyHash};
@@ -49,8 +50,11 @@ const FORCED_EVACUATIONS: u64 = 1;
 pub struct Shard {
     normal: ShardContext,
     stores: Vec<NamespaceStore>,
-    /// Namespaces with eviction disabled, recorded here while they have no storage in this shard.
-    eviction_disabled: Vec<NamespaceId>,
+    /// The namespaces that protect some or all entries from eviction, whether or not they have
+    /// storage in this shard.
+    protected: Vec<(NamespaceId, Eviction)>,
+    /// This shard's part of the budget's committed bytes.
+    committed: u64,
     /// Index of the namespace that a tick processes first. Rotates with every tick.
     first_store: usize,
     prng: Prng,
@@ -129,6 +133,7 @@ impl Shard {
             work_at_call_start: WorkCounters::default(),
             incoming_charge: 0,
             growth_moves: 0,
+            is_relocating: false,
             has_coarse_ttl_classes: geometry.limit / shards < COARSE_TTL_SEGMENTS * seg_bytes,
         };
         for _ in 0..SPARE_BUFFERS {
@@ -138,7 +143,8 @@ impl Shard {
         Self {
             normal: context,
             stores: Vec::new(),
-            eviction_disabled: Vec::new(),
+            protected: Vec::new(),
+            committed: 0,
             first_store: 0,
             prng,
         }
@@ -154,7 +160,13 @@ impl Shard {
         key_hash: KeyHash,
         now: UnixTime,
     ) -> Lookup<'_> {
-        self.lookup_with(ns, key, key_hash, now, |table, idx| table.record_hit(idx))
+        let lookup = self.lookup_with(ns, key, key_hash, now, Table::record_hit);
+        if let Lookup::Miss = lookup
+            && let Some(store) = self.store(ns)
+        {
+            store.small_share.record_miss(key_hash.hash);
+        }
+        lookup
     }
 
     /// Looks up an entry without changing its access frequency.
@@ -246,14 +258,15 @@ impl Shard {
         }
         let table = core::mem::take(&mut store.tables[table_idx]);
         self.normal.creation_seq += 1;
-        let left = store.entries - u64::try_from(table.len()).unwrap_or(0);
-        store.expiring = store.expiring.scaled(left, store.entries);
-        store.entries = left;
+        store.expiring = store.expiring.subset(store.expiring.count - table.expiring_count());
+        store.entries -= table.len() as u64;
+        store.cleared_entries += table.len() as u64;
         store.detached.push_back(DetachedTable {
             table,
             cleared_seq: self.normal.creation_seq,
             next_fragment: 0,
         });
+        self.report_protected();
     }
 
     /// Performs background work: reclaims expired and cleared entries, compacts dead space and
@@ -300,7 +313,7 @@ impl Shard {
             } else {
                 EvacuationMode::Force
             };
-            if !self.evict_from(None, now, log, mode) {
+            if !self.evict_from(None, now, log, mode) && !self.reclaim_any(None, now, log) {
                 break;
             }
             tick.is_urgent = true;
@@ -312,6 +325,7 @@ impl Shard {
                 tick.is_urgent |= !self.evict_to_quota(idx, now, log);
             }
         }
+        self.report_protected();
         TickOutcome {
             handled: walked + work.items(&self.normal),
             has_more: tick.has_more || tick.is_urgent,
@@ -327,7 +341,7 @@ impl Shard {
 
     /// Returns whether a namespace exceeds its quota and has eviction enabled.
     fn is_over_quota(&self, store: &NamespaceStore) -> bool {
-        store.evicts && !store.is_within_quota(&self.normal, 0)
+        store.can_evict() && !store.is_within_quota(&self.normal, 0)
     }
 
     /// Evicts one segment and releases its memory for use by any shard. Returns false if nothing
@@ -347,7 +361,10 @@ impl Shard {
     }
 
     fn evict_here(&mut self, now: UnixTime, log: &mut dyn Log) -> bool {
-        self.evict_from(None, now, log, self.evacuation_mode())
+        let is_freed = self.evict_from(None, now, log, self.evacuation_mode())
+            || self.reclaim_any(None, now, log);
+        self.report_protected_if_needed();
+        is_freed
     }
 
     /// Returns the mode for the next evacuation. Without a full set of spare buffers it has nowhere
@@ -369,7 +386,7 @@ impl Shard {
             (Role::Backup, Role::Primary) => {
                 self.normal.budget.drop_backup();
                 for store in &mut self.stores {
-                    store.promoted += store.tables[table_idx].item_bytes;
+                    store.promoted += store.tables[table_idx].item_bytes();
                 }
             }
             (Role::Primary, Role::Primary) | (Role::Backup, Role::Backup) => {}
@@ -382,7 +399,7 @@ impl Shard {
         self.normal.role(slot)
     }
 
-    /// Sets a namespace's quota in this shard, in bytes, and whether its entries may be evicted.
+    /// Sets a namespace's quota in this shard, in bytes, and which of its entries may be evicted.
     /// Entries of backup slots do not count toward the quota.
     ///
     /// Returns false if the namespace still has to evict to meet its quota. Each call evicts a few
@@ -397,25 +414,28 @@ impl Shard {
         &mut self,
         ns: NamespaceId,
         quota: Option<u64>,
-        evicts: bool,
+        eviction: Eviction,
         now: UnixTime,
         log: &mut impl Log,
     ) -> Result<bool, UpdateError> {
         self.normal.begin_call();
-        if quota.is_none() && self.store(ns).is_none() {
-            self.eviction_disabled.retain(|&other| other != ns);
-            if !evicts {
-                self.eviction_disabled.push(ns);
-            }
-            return Ok(true);
+        let mut store_idx = None;
+        if quota.is_some() || self.store(ns).is_some() {
+            self.check_namespace_limits(ns)?;
+            store_idx = Some(self.with_eviction(now, log, EvictionLimits::LAST_STEP, |shard| {
+                shard.store_idx(ns, BudgetClass::Normal).ok_or((None, Shortage::Engine))
+            })?);
         }
-        self.check_namespace_limits(ns)?;
-        let idx = self.with_eviction(now, log, EvictionLimits::LAST_STEP, |shard| {
-            shard.store_idx(ns, BudgetClass::Normal).ok_or((None, Shortage::Engine))
-        })?;
+        self.protected.retain(|(other, _)| *other != ns);
+        if eviction != Eviction::All {
+            self.protected.push((ns, eviction));
+        }
+        let Some(idx) = store_idx else { return Ok(true) };
         self.stores[idx].quota = quota;
-        self.stores[idx].evicts = evicts;
-        Ok(!evicts || self.evict_to_quota(idx, now, log))
+        self.stores[idx].eviction = eviction;
+        let is_within = !self.stores[idx].can_evict() || self.evict_to_quota(idx, now, log);
+        self.report_protected();
+        Ok(is_within)
     }
 
     /// Evacuates one segment ahead of need, once the open segment is half full.
@@ -472,10 +492,11 @@ impl Shard {
     /// Drops all data of a namespace without logging any change. Returns true if the namespace had
     /// storage in this shard.
     pub fn drop_namespace(&mut self, ns: NamespaceId) -> bool {
-        self.eviction_disabled.retain(|&other| other != ns);
+        self.protected.retain(|(other, _)| *other != ns);
         let Some(at) = self.stores.iter().position(|store| store.ns == ns) else { return false };
         let store = self.stores.swap_remove(at);
         store.release_all(&self.normal);
+        self.report_protected();
         true
     }
 
@@ -509,10 +530,15 @@ impl Shard {
         self.store(ns).map_or_else(Stats::default, NamespaceStore::stats)
     }
 
-    /// Returns the TTL statistics of one namespace. O(1).
+    /// Returns the TTL statistics of one namespace in some of the shard's slots. The count is
+    /// exact, and the mean is that of the whole shard. O(slots).
     #[must_use]
-    pub fn ttl_stats(&self, ns: NamespaceId) -> TtlStats {
-        self.store(ns).map_or_else(TtlStats::default, |store| store.expiring)
+    pub fn ttl_stats(&self, ns: NamespaceId, slots: impl Iterator<Item = Slot>) -> TtlStats {
+        let Some(store) = self.store(ns).filter(|store| store.expiring.count > 0) else {
+            return TtlStats::default();
+        };
+        let counts = slots.map(|slot| store.tables[self.normal.table_idx(slot)].expiring_count());
+        store.expiring.subset(counts.sum())
     }
 
     /// Returns the statistics of one slot in one namespace. O(parts of the slot's table).
@@ -521,9 +547,9 @@ impl Shard {
         let table = self.store(ns).map(|store| &store.tables[self.normal.table_idx(slot)]);
         table.map_or_else(Stats::default, |table| Stats {
             entries: u64::try_from(table.len()).unwrap_or(u64::MAX),
-            item_bytes: table.item_bytes,
+            item_bytes: table.item_bytes(),
             table_bytes: table.charge(),
-            charged_bytes: table.item_bytes + table.charge(),
+            charged_bytes: table.item_bytes() + table.charge(),
         })
     }
 
@@ -562,9 +588,9 @@ impl Shard {
             self.normal.budget.drop_directory(charge);
             return None;
         }
-        let evicts = !self.eviction_disabled.contains(&ns);
+        let eviction = self.eviction(ns);
         self.stores
-            .push(NamespaceStore { evicts, ..NamespaceStore::new(ns, &self.normal.geometry) });
+            .push(NamespaceStore { eviction, ..NamespaceStore::new(ns, &self.normal.geometry) });
         Some(self.stores.len() - 1)
     }
 
@@ -587,7 +613,8 @@ impl Shard {
     /// Returns the error for a write that fails because no shard can evict anything.
     #[must_use]
     pub fn full_error(&self) -> UpdateError {
-        let retry = self.normal.budget.in_flight() > 0 || self.stores.iter().any(|s| s.evicts);
+        let retry =
+            self.normal.budget.in_flight() > 0 || self.stores.iter().any(NamespaceStore::can_evict);
         UpdateError::Full { retry }
     }
 
@@ -635,8 +662,11 @@ impl Shard {
             if mode != EvacuationMode::Force && self.normal.work.evacuations > before {
                 continue;
             }
+            if left > 0 && self.reclaim_any(only, now, log) {
+                continue;
+            }
             return Err(match (only, self.fullest_other()) {
-                (Some(idx), _) => UpdateError::Full { retry: self.stores[idx].evicts },
+                (Some(idx), _) => UpdateError::Full { retry: self.stores[idx].can_evict() },
                 (None, Some(shard)) => UpdateError::NeedRoom { shard },
                 (None, None) => self.full_error(),
             });
@@ -676,19 +706,20 @@ impl Shard {
         }
     }
 
-    /// Returns the shard, other than this one, that holds the most memory.
+    /// Returns the shard, other than this one, that can free the most memory.
     fn fullest_other(&self) -> Option<usize> {
         let others = (0..self.normal.geometry.shards).filter(|&idx| idx != self.normal.idx);
-        others.max_by_key(|&idx| self.normal.budget.shard_bytes(idx))
+        others.max_by_key(|&idx| self.normal.budget.shard_bytes_freeable(idx))
     }
 
-    /// Samples four random shards and returns the fullest, if it holds more memory than this one.
+    /// Samples four random shards and returns the fullest, if it can free more than this one.
     fn fullest_of_four(&mut self) -> Option<usize> {
         let shards = u64::try_from(self.normal.geometry.shards).unwrap_or(1);
         let mut best = self.normal.idx;
         for _ in 0..4 {
             let drawn = usize::try_from(self.prng.below(shards)).unwrap_or(0);
-            if self.normal.budget.shard_bytes(drawn) > self.normal.budget.shard_bytes(best) {
+            let freeable = |idx| self.normal.budget.shard_bytes_freeable(idx);
+            if freeable(drawn) > freeable(best) {
                 best = drawn;
             }
         }
@@ -701,6 +732,7 @@ impl Drop for Shard {
         for store in core::mem::take(&mut self.stores) {
             store.release_all(&self.normal);
         }
+        self.report_protected();
         let pool = u64::try_from(self.normal.pool.len()).unwrap_or(0);
         self.normal.release(pool * self.normal.seg_bytes());
         for _ in self.normal.roles.iter().filter(|&&role| role == Role::Backup) {

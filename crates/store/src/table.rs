@@ -25,9 +25,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::mem;
 
+use ringhold_types::time::UnixTime;
+
 use crate::hash::FRAGMENT_BITS;
+use crate::item::ALIGN;
 pub(crate) use part::Run;
-use part::{PART_LEN_MAX, Part};
+use part::{PART_CAP_MAX, PART_LEN_MAX, Part};
 
 const FREQ_SHIFT: u32 = 36;
 const LOCATION_MASK: u64 = (1 << FREQ_SHIFT) - 1;
@@ -103,9 +106,14 @@ impl Location {
 #[derive(Debug)]
 pub(crate) struct Table {
     parts: TableStorage,
-    /// Total bytes of the slot's items, for statistics.
-    pub(crate) item_bytes: u64,
+    /// The slot's statistics, packed so that the directory stays small: the total length of its
+    /// items in units of [`ALIGN`], and above [`ITEM_UNITS_BITS`] the number that have a deadline.
+    totals: u64,
 }
+
+/// Enough for a whole shard: 2^20 segments of 2^16 units. The remaining bits count four times as
+/// many entries as there are fragments.
+const ITEM_UNITS_BITS: u32 = 36;
 
 const _: () = assert!(size_of::<Table>() == 32, "the directory takes 32 bytes per slot");
 
@@ -146,7 +154,7 @@ fn split_charge(parts: usize, rows: usize) -> u64 {
 
 impl Default for Table {
     fn default() -> Self {
-        Self { parts: TableStorage::One(Part::default()), item_bytes: 0 }
+        Self { parts: TableStorage::One(Part::default()), totals: 0 }
     }
 }
 
@@ -214,6 +222,41 @@ impl Table {
             TableStorage::One(part) => part.len() as usize,
             TableStorage::Many(split) => split.len,
         }
+    }
+
+    /// Returns the total bytes of the slot's items.
+    pub(crate) fn item_bytes(&self) -> u64 {
+        (self.totals & ((1 << ITEM_UNITS_BITS) - 1)) * ALIGN as u64
+    }
+
+    /// Returns the number of the slot's entries that have a deadline.
+    pub(crate) fn expiring_count(&self) -> u64 {
+        self.totals >> ITEM_UNITS_BITS
+    }
+
+    /// Records that an item's length changed from `before` to `after` bytes, where 0 means no item.
+    #[inline]
+    pub(crate) fn record_len(&mut self, before: usize, after: usize) {
+        let (before, after) = ((before / ALIGN) as u64, (after / ALIGN) as u64);
+        self.totals = self.totals.wrapping_add(after).wrapping_sub(before);
+    }
+
+    /// Records that an entry's deadline changed from `before` to `after`.
+    #[inline]
+    pub(crate) fn record_deadline(&mut self, before: Option<UnixTime>, after: Option<UnixTime>) {
+        let one_if = |deadline: Option<UnixTime>| u64::from(deadline.is_some()) << ITEM_UNITS_BITS;
+        self.totals = self.totals.wrapping_add(one_if(after)).wrapping_sub(one_if(before));
+    }
+
+    /// Returns an upper bound on the extra memory that the table needs at any moment while `count`
+    /// entries are inserted, not counting the new entries' own positions. O(1).
+    pub(crate) fn growth_charge_max(&self, count: usize) -> u64 {
+        let TableStorage::Many(split) = &self.parts else { return 3 * self.charge() };
+        // One part is rebuilt at a time, while its old array still exists. Each insert may leave a
+        // part larger by a step, which is at most an eighth and a split's spare positions.
+        let part = u64::from(PART_CAP_MAX) * size_of::<TableEntry>() as u64;
+        let grown = count.min(split.parts.len()) as u64;
+        2 * part + grown * (part / 4) + 3 * split.charge()
     }
 
     /// Returns the bytes charged for the table. O(parts).

@@ -118,7 +118,11 @@ impl Fixture {
         let before = self.shard.work();
         let incoming_len = match &decision {
             Decision::Put(Put { value: Value::Bytes(bytes), .. }) => bytes.len() + key.len() + 64,
-            Decision::Put(_) | Decision::Touch(_) | Decision::Delete | Decision::Keep => 0,
+            Decision::Put(_)
+            | Decision::Touch(_)
+            | Decision::Delete
+            | Decision::Move(_)
+            | Decision::Keep => 0,
         };
         let result =
             self.shard.update(NS, key.as_bytes(), at, self.now, &mut self.model, |_| decision);

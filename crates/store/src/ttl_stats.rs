@@ -9,8 +9,8 @@ pub struct TtlStats {
     pub count: u64,
     /// Sum of their deadlines, in Unix milliseconds.
     sum_ms: u128,
-    /// Whether the statistics are estimates. Clearing a slot scales them down instead of reading
-    /// the slot's entries.
+    /// Whether the sum is an estimate. Clearing a slot scales it down instead of reading the slot's
+    /// entries. The count is always exact.
     pub(crate) is_estimated: bool,
 }
 
@@ -19,8 +19,11 @@ impl TtlStats {
     /// for an insert and as `after` for a removal.
     pub(crate) fn record_change(&mut self, before: Option<UnixTime>, after: Option<UnixTime>) {
         if let Some(UnixTime(before)) = before {
-            self.count = self.count.saturating_sub(1);
+            self.count -= 1;
             self.sum_ms = self.sum_ms.saturating_sub(u128::from(before));
+            if self.count == 0 {
+                *self = Self::default();
+            }
         }
         if let Some(UnixTime(after)) = after {
             self.count += 1;
@@ -28,17 +31,14 @@ impl TtlStats {
         }
     }
 
-    /// Estimates the statistics of an arbitrary subset of `part` out of `all` entries.
+    /// Returns the statistics of `count` of these entries, assuming that they have the same mean.
     #[must_use]
-    pub fn scaled(self, part: u64, all: u64) -> Self {
-        if part == all {
+    pub(crate) fn subset(self, count: u64) -> Self {
+        if count == self.count {
             return self;
         }
-        let (part, all) = (u128::from(part), u128::from(all.max(1)));
-        let count = u128::from(self.count) * part / all;
-        let sum_ms = if count == 0 { 0 } else { self.sum_ms / all * part };
-        let count = u64::try_from(count).unwrap_or(u64::MAX);
-        Self { count, sum_ms, is_estimated: part > 0 }
+        let sum_ms = self.sum_ms * u128::from(count) / u128::from(self.count.max(1));
+        Self { count, sum_ms, is_estimated: count > 0 }
     }
 
     /// Combines the statistics of two disjoint sets of entries.
@@ -73,10 +73,10 @@ mod tests {
         assert_eq!((all.count, all.ttl_mean(UnixTime(500))), (2, Duration::from_secs(2)));
         all.record_change(Some(UnixTime(4_000)), Some(UnixTime(2_000)));
         assert_eq!(all.ttl_mean(UnixTime(500)), Duration::from_secs(1));
-        let half = all.scaled(5, 10);
+        let half = all.subset(1);
         assert_eq!((half.count, half.ttl_mean(UnixTime(500))), (1, Duration::from_secs(1)));
         assert_eq!(half.merge(half).count, 2);
-        assert_eq!(all.scaled(0, 10), TtlStats::default());
+        assert_eq!(all.subset(0), TtlStats::default());
         all.record_change(Some(UnixTime(1_000)), None);
         all.record_change(Some(UnixTime(2_000)), None);
         assert_eq!(all, TtlStats::default());

@@ -1,104 +1,101 @@
-//! A node's clock, derived from the system's boot-time clock and wall clock.
+//! The time that all threads of a node use.
 //!
-//! Durations use the boot-time clock, which keeps running while the machine is suspended. The wall
-//! time used for deadlines starts at the system's wall time and follows it by slewing, at a rate of
-//! at most [`SLEW_PER_MILLE`] per mille. Setting the system clock back therefore never revives an
-//! expired entry, and setting it forward never expires the whole working set at once.
+//! Deadlines are times on the *deadline clock*, which is the monotonic clock plus a constant.
+//! Setting the system's wall clock does not move it, so every entry keeps its remaining time. The
+//! *wall time* that clients send and see is the deadline clock plus an offset, which is 0 until a
+//! wall clock is corrected.
 //!
-//! This module does not read the system clocks. The I/O layer or the simulator supplies the
-//! readings.
+//! This module only stores the two offsets. `ringhold_cluster::clock` chooses them.
+
+use core::ops::RangeInclusive;
+use core::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use crate::time::{Instant, Now};
-
-/// Maximum rate at which the node's wall time converges on the system's, in thousandths of the
-/// elapsed time.
-pub(crate) const SLEW_PER_MILLE: u64 = 10;
 
 /// Divergence of the two system clocks between readings, in nanoseconds, above which one of them is
 /// assumed to have been paused or set.
 pub const JUMP_NANOS: u64 = 50_000_000;
 
-/// A clock whose wall time never jumps.
-#[derive(Clone, Debug)]
+/// The times at which a deadline clock may start, in Unix microseconds: 2025 to 2050. The store
+/// holds deadlines from 2025 to 2059, and a machine without a battery may boot in 1970.
+const START_MICROS: RangeInclusive<u64> = 1_735_689_600_000_000..=2_524_608_000_000_000;
+
+/// A node's deadline clock and its offset to wall time. One thread sets it, and any thread reads
+/// it.
+#[derive(Debug, Default)]
 pub struct NodeClock {
-    /// The last reading of the boot-time clock, in nanoseconds.
-    boot_nanos: u64,
-    /// The node's slewed wall time at the last reading, in Unix nanoseconds.
-    unix_nanos: u64,
-    /// The system's wall time at the last reading, in Unix nanoseconds.
-    wall_nanos: u64,
-    has_jumped: bool,
+    /// The deadline clock minus the monotonic clock in microseconds, or 0 before the start.
+    base_us: AtomicU64,
+    /// Wall time minus the deadline clock, in milliseconds.
+    wall_offset_ms: AtomicI64,
 }
 
 impl NodeClock {
-    /// Creates a clock that starts at the system's wall time.
+    /// Starts the clock at `system`, a reading of the system's clocks, unless it is running.
+    pub fn start(&self, system: Now) {
+        if self.base_us.load(Ordering::Relaxed) == 0 {
+            let micros = system.unix_micros.clamp(*START_MICROS.start(), *START_MICROS.end());
+            self.set(Now { unix_micros: micros, ..system });
+            self.set_wall_offset_ms(system.unix_micros.wrapping_sub(micros).cast_signed() / 1000);
+        }
+    }
+
+    /// Returns the time on the deadline clock at `instant`.
+    #[inline]
     #[must_use]
-    pub fn new(boot_nanos: u64, wall_nanos: u64) -> Self {
-        Self { boot_nanos, unix_nanos: wall_nanos, wall_nanos, has_jumped: false }
+    pub fn at(&self, instant: Instant) -> Now {
+        let base_us = self.base_us.load(Ordering::Relaxed);
+        Now { instant, unix_micros: base_us.wrapping_add(instant.0 / 1000) }
     }
 
-    /// Advances the clock to the given system readings and returns the node's time. Both readings
-    /// are in nanoseconds, and `wall_nanos` is Unix time.
-    pub fn read(&mut self, boot_nanos: u64, wall_nanos: u64) -> Now {
-        let elapsed = boot_nanos.saturating_sub(self.boot_nanos);
-        self.boot_nanos = self.boot_nanos.max(boot_nanos);
-        self.has_jumped |=
-            (self.wall_nanos.saturating_add(elapsed)).abs_diff(wall_nanos) > JUMP_NANOS;
-        self.wall_nanos = wall_nanos;
-        self.unix_nanos = slewed(self.unix_nanos, elapsed, wall_nanos);
-        Now { instant: Instant(boot_nanos), unix_micros: self.unix_nanos / 1000 }
+    /// Converts a time on the deadline clock to wall time.
+    #[inline]
+    #[must_use]
+    pub fn wall(&self, now: Now) -> Now {
+        let offset_us = self.wall_offset_ms().saturating_mul(1000);
+        Now { unix_micros: now.unix_micros.saturating_add_signed(offset_us), ..now }
     }
 
-    /// Returns whether the system clocks have diverged since the last call, and clears the flag.
-    ///
-    /// Either the wall clock was set or the boot-time clock stopped, as in a paused virtual
-    /// machine. The two cases are indistinguishable.
-    pub const fn take_jump(&mut self) -> bool {
-        core::mem::replace(&mut self.has_jumped, false)
+    /// Returns wall time minus the deadline clock, in milliseconds.
+    #[inline]
+    #[must_use]
+    pub fn wall_offset_ms(&self) -> i64 {
+        self.wall_offset_ms.load(Ordering::Relaxed)
     }
-}
 
-/// Advances the wall time `before` by `elapsed` nanoseconds and moves it toward `target` within the
-/// slew limit.
-fn slewed(before: u64, elapsed: u64, target: u64) -> u64 {
-    let unslewed = before.saturating_add(elapsed);
-    let step = elapsed / 1000 * SLEW_PER_MILLE;
-    if target >= unslewed {
-        target.min(unslewed.saturating_add(step))
-    } else {
-        target.max(unslewed - step)
+    /// Steps the deadline clock, so that it shows `now.unix_micros` at `now.instant`.
+    pub fn set(&self, now: Now) {
+        self.base_us.store(now.unix_micros.wrapping_sub(now.instant.0 / 1000), Ordering::Relaxed);
+    }
+
+    /// Steps the wall time, which changes no entry's remaining time.
+    pub fn set_wall_offset_ms(&self, offset_ms: i64) {
+        self.wall_offset_ms.store(offset_ms, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{NodeClock, slewed};
+    use super::{Instant, NodeClock, Now, START_MICROS};
 
     #[test]
-    fn clock_jump_is_reported_once() {
-        let mut clock = NodeClock::new(1_000, 5_000);
-        clock.read(1_000_001_000, 1_020_005_000);
-        assert!(!clock.take_jump(), "a drift of 20 ms in one second is not a jump");
-        // The machine was paused for a minute, during which its boot-time clock stopped.
-        clock.read(1_001_001_000, 61_020_005_000);
-        assert!(clock.take_jump() && !clock.take_jump());
-        clock.read(1_002_001_000, 61_021_005_000);
-        assert!(!clock.take_jump());
+    fn clock_starts_once_and_then_follows_only_the_monotonic_clock() {
+        let clock = NodeClock::default();
+        let start = Now { instant: Instant(5_000), unix_micros: 1_800_000_000_000_000 };
+        clock.start(start);
+        clock.start(Now { unix_micros: 1_900_000_000_000_000, ..start });
+        assert_eq!((clock.at(start.instant), clock.wall(start)), (start, start));
+        assert_eq!(clock.at(Instant(7_000)).unix_micros, start.unix_micros + 2);
     }
 
     #[test]
-    fn small_wall_clock_drift_is_followed_exactly() {
-        assert_eq!(slewed(1_000_000, 5_000, 1_005_000), 1_005_000);
-        assert_eq!(slewed(1_000_000, 100_000, 1_100_900), 1_100_900);
-    }
-
-    #[test]
-    fn wall_clock_set_back_slows_time_without_reversing_it() {
-        assert_eq!(slewed(1_000_000, 100_000, 0), 1_100_000 - 1_000);
-    }
-
-    #[test]
-    fn wall_clock_set_forward_is_approached_at_one_percent() {
-        assert_eq!(slewed(1_000_000, 100_000, u64::MAX), 1_100_000 + 1_000);
+    fn deadline_clock_starts_within_the_range_of_the_store() {
+        for unix_micros in [0, 9_000_000_000_000_000] {
+            let (clock, system) = (NodeClock::default(), Now { instant: Instant(0), unix_micros });
+            clock.start(system);
+            let now = clock.at(system.instant);
+            assert!(START_MICROS.contains(&now.unix_micros));
+            assert_eq!(clock.wall(now), system);
+        }
     }
 }

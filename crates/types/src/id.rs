@@ -70,11 +70,27 @@ impl Epoch {
     }
 }
 
-/// The number of times a slot was reset to empty. A change indicates data loss.
+/// Identifies a slot's contents between two resets. It never decreases.
+///
+/// The lower 32 bits count the resets, starting at 1. The upper bits keep a replacement metadata
+/// log from reusing a generation of the log that was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 
 impl Generation {
+    /// Returns the number of times that the slot has lost its data.
+    #[must_use]
+    pub const fn resets(self) -> u64 {
+        (self.0 & 0xFFFF_FFFF).saturating_sub(1)
+    }
+
+    /// Returns a generation with the same number of resets that no metadata log before
+    /// `cluster_incarnation` can have used.
+    #[must_use]
+    pub const fn in_log(self, cluster_incarnation: u32) -> Self {
+        Self((cluster_incarnation as u64) << 32 | self.0 & 0xFFFF_FFFF)
+    }
+
     /// Returns the next generation.
     #[must_use]
     pub const fn next(self) -> Self {

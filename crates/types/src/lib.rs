@@ -13,6 +13,7 @@ pub mod limits;
 pub mod node;
 pub mod prefetch;
 pub mod prng;
+pub mod quantity;
 pub mod size;
 pub mod slot;
 pub mod time;

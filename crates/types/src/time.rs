@@ -58,12 +58,13 @@ impl UnixTime {
 pub struct Now {
     /// The monotonic time.
     pub instant: Instant,
-    /// The wall-clock time in Unix microseconds. Never decreases within a process.
+    /// The time in Unix microseconds. This is the [deadline clock](crate::clock), except where a
+    /// function states that it takes or returns wall time or a reading of the system's clocks.
     pub unix_micros: u64,
 }
 
 impl Now {
-    /// Returns the wall-clock time in milliseconds, the resolution of deadlines.
+    /// Returns the time in Unix milliseconds, the resolution of deadlines.
     #[must_use]
     pub fn unix(self) -> UnixTime {
         UnixTime(self.unix_micros / 1000)

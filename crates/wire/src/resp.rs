@@ -1,6 +1,7 @@
 //! RESP, versions 2 and 3 (the redis.io protocol specification).
 
 pub mod command;
+pub mod count;
 pub mod decode;
 pub mod encode;
 pub mod inline;

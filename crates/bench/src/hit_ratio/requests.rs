@@ -107,6 +107,13 @@ impl Requests {
             Self::generate("half once", move |prng, at| {
                 if at % 2 == 0 { KEYS / 2 + at / 2 } else { once.draw(prng) }
             }),
+            Self::generate("tokens 3k", |_, at| token(at, 3_000)),
+            Self::generate("tokens 12k", |_, at| token(at, 12_000)),
+            Self::generate("tokens 30k", |_, at| token(at, 30_000)),
+            // A session is used four times on average while it is among the newest 15,000.
+            Self::generate("sessions", |prng, at| {
+                at / 4 + u32::try_from(prng.below(15_000)).unwrap_or(0)
+            }),
         ]
     }
 
@@ -137,6 +144,12 @@ impl Requests {
         });
         Replay { keys: keys.collect(), count: copies * self.count, copies }
     }
+}
+
+/// Returns request `at` of a workload in which only recency counts: each key is written, read once
+/// `lag` new keys later, and never used again.
+fn token(at: u32, lag: u32) -> u32 {
+    if at.is_multiple_of(2) { lag + at / 2 } else { at / 2 }
 }
 
 /// The requests of one run.

@@ -18,7 +18,7 @@ use crate::bench::protocol::{Codec, DecoderState, Operation, PendingRequest, Sin
 use crate::bench::tally::Tally;
 
 /// Timeout for connecting, and for the reply to the greeting.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Decoder limits for the reply to the greeting, which is a single line.
 const GREETING_LIMITS: Limits = Limits { bulk_len_max: 1024, elements_max: 0 };
 

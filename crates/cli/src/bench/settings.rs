@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
+use ringhold_types::quantity::parse_duration;
 
+use crate::bench::connection::OPEN_TIMEOUT;
 use crate::bench::keys::{KeyPattern, Sampler};
 use crate::bench::protocol::{Codec, ProtocolName};
 use crate::bench::values::{Lengths, Values};
@@ -235,7 +237,7 @@ impl BenchArgs {
             bail!("the memcached text protocol does not support --password");
         }
         if let Some(password) = &self.password {
-            ensure!(is_visible(password), "--password must be printable ASCII");
+            ensure!(is_visible(&password.replace(' ', "")), "--password must be printable ASCII");
         }
         Ok(Framing {
             host: host.to_owned(),
@@ -259,28 +261,16 @@ pub(crate) struct Framing {
     pub(crate) password: Option<String>,
 }
 
+/// Returns the address of `host`. Of several, it returns the one that accepts a connection.
 fn resolve(host: &str) -> anyhow::Result<SocketAddr> {
-    let mut addresses = host
+    let addresses: Vec<SocketAddr> = host
         .to_socket_addrs()
-        .with_context(|| format!("cannot resolve `{host}`: expected HOST:PORT"))?;
-    addresses.next().with_context(|| format!("`{host}` does not resolve to any address"))
-}
-
-/// Parses a duration such as `500ms`, `30s`, `5m` or `2h`. A bare number is in seconds.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits_len = text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
-    let (number, unit) = text.split_at(digits_len);
-    let seconds = match unit {
-        "" | "s" => 1.0,
-        "ms" => 0.001,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(format!("unknown unit `{unit}`: expected ms, s, m or h")),
-    };
-    let number: f64 = number
-        .parse()
-        .map_err(|_| "expected a number with an optional unit, such as 30s".to_owned())?;
-    Duration::try_from_secs_f64(number * seconds).map_err(|error| error.to_string())
+        .with_context(|| format!("cannot resolve `{host}`: expected HOST:PORT"))?
+        .collect();
+    let reached = || crate::dial::connect(&addresses, OPEN_TIMEOUT).ok()?.peer_addr().ok();
+    let address =
+        (addresses.len() > 1).then(reached).flatten().or_else(|| addresses.first().copied());
+    address.with_context(|| format!("`{host}` does not resolve to any address"))
 }
 
 impl ValueEnum for ProtocolName {

@@ -54,11 +54,20 @@ impl Server {
         flags: Vec<String>,
         [http, peer]: [&String; 2],
     ) -> Result<Self, String> {
+        let mut server = Self::spawn(name, flags, [http, peer]);
+        server.await_banner()?;
+        Ok(server)
+    }
+
+    /// Starts a node at the given addresses without waiting for it to join.
+    pub(crate) fn spawn(name: &str, flags: Vec<String>, [http, peer]: [&String; 2]) -> Self {
         let mut process = Command::new(env!("CARGO_BIN_EXE_ringhold"))
-            .args(["serve", "--node", name, "--http", http, "--peer", peer, "--memory", "64MiB"])
-            .args(["--resp", "127.0.0.1:0", "--resp-cluster", "127.0.0.1:0", "--threads", "2"])
+            .args(["serve", "--node", name, "--http", http, "--peer", peer])
+            .args(["--resp-cluster", "127.0.0.1:0", "--threads", "2"])
             .args(&flags)
             .env_clear()
+            .env("RINGHOLD_RESP", "127.0.0.1:0")
+            .env("RINGHOLD_MEMORY", "64MiB")
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
@@ -71,24 +80,42 @@ impl Server {
                 }
             })
             .unwrap();
-        let (name, http, peer) = (name.to_owned(), String::new(), String::new());
+        let (name, http, peer) = (name.to_owned(), http.clone(), peer.clone());
         let (resp, resp_cluster) = (String::new(), String::new());
-        let mut server = Self { name, flags, process, lines, http, resp, resp_cluster, peer };
-        let mut before = String::new();
-        while server.peer.is_empty() {
-            let Ok(line) = server.lines.recv_timeout(DEADLINE) else { return Err(before) };
+        Self { name, flags, process, lines, http, resp, resp_cluster, peer }
+    }
+
+    /// Reads the node's addresses from its log. Returns the log as the error if it has none.
+    fn await_banner(&mut self) -> Result<(), String> {
+        let (start, mut before) = (now(), String::new());
+        while let Some(line) = self.lines.recv_timeout(DEADLINE).ok().filter(|_| is_in_time(start))
+        {
             let mut words = line.split_whitespace();
             match words.next() {
-                Some("HTTP") => server.http = words.next().unwrap().to_owned(),
-                Some("RESP") => server.resp = words.next().unwrap().to_owned(),
+                Some("HTTP") => self.http = words.next().unwrap().to_owned(),
+                Some("RESP") => self.resp = words.next().unwrap().to_owned(),
                 Some(address) if line.ends_with("Redis Cluster") => {
-                    address.clone_into(&mut server.resp_cluster);
+                    address.clone_into(&mut self.resp_cluster);
                 }
-                Some("peer") => server.peer = words.next().unwrap().to_owned(),
+                Some("peer") => {
+                    words.next().unwrap().clone_into(&mut self.peer);
+                    return Ok(());
+                }
                 _ => before = format!("{before}{line}\n"),
             }
         }
-        Ok(server)
+        Err(before)
+    }
+
+    /// Kills the node and waits for its exit.
+    pub(crate) fn kill(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+
+    /// Starts a killed node again with the same flags, without waiting for it to join.
+    pub(crate) fn respawn(&mut self) {
+        *self = Self::spawn(&self.name, self.flags.clone(), [&self.http, &self.peer]);
     }
 
     /// Kills the node and restarts it with the same flags, retrying as a supervisor would.
@@ -191,7 +218,7 @@ impl Server {
     }
 
     #[track_caller]
-    fn await_value(&self, key: &str, value: &str) {
+    pub(crate) fn await_value(&self, key: &str, value: &str) {
         let line = format!("GET /v1/keys/{key}");
         self.request_until(&line, "", |status, body| status == 200 && body == value);
     }
@@ -219,7 +246,7 @@ pub(crate) fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-fn alive_count(cluster: &Value) -> usize {
+pub(crate) fn alive_count(cluster: &Value) -> usize {
     cluster["nodes"].as_array().unwrap().iter().filter(|node| node["alive"] == true).count()
 }
 
@@ -251,7 +278,7 @@ fn three_with(flags: &[&str]) -> [Server; 3] {
     [a, b, c]
 }
 
-fn is_healthy(cluster: &Value) -> bool {
+pub(crate) fn is_healthy(cluster: &Value) -> bool {
     let voters = cluster["metadata"]["voters"].as_array().map_or(0, Vec::len);
     alive_count(cluster) == 3 && cluster["replicated"] == SLOTS && voters == 3
 }
@@ -269,27 +296,9 @@ fn killed_bootstrap_node_rejoins_with_its_original_flags() {
     }
 }
 
-#[test]
-fn node_recalled_late_keeps_its_own_entries() {
-    let [mut a, b, c] = three_nodes();
-    a.put("greeting", "hello");
-    [&b, &c].into_iter().for_each(|node| node.signal(Signal::STOP));
-    a.restart();
-    a.put("own", "mine");
-    [&b, &c].into_iter().for_each(|node| node.signal(Signal::CONT));
-    a.await_line("is recalling this node");
-    a.await_value("own", "mine");
-    b.await_value("greeting", "hello");
-    assert_eq!(alive_count(&a.await_cluster(|_| true)), 1, "the node stays in its own cluster");
-
-    a.request_until("DELETE /v1/keys/own", "", |status, _| matches!(status, 204 | 404));
-    a.await_value("greeting", "hello");
-    a.await_cluster(is_healthy);
-}
-
 /// Returns distinct addresses that were free a moment ago. The ports are below the ephemeral range,
 /// which starts at 32768 (`ip_local_port_range` in ip(7)), so a bind to port 0 cannot take them.
-fn free_addresses<const COUNT: usize>() -> [String; COUNT] {
+pub(crate) fn free_addresses<const COUNT: usize>() -> [String; COUNT] {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     std::array::from_fn(|_| {
         loop {

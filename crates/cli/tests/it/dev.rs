@@ -1,15 +1,18 @@
 //! Tests of `ringhold dev`: startup, node restart, administration and shutdown.
 
-use std::io::{BufRead, BufReader, Lines, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, sync_channel};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+
+use crate::cluster::DEADLINE;
 
 /// A `ringhold dev` process. Dropping it stops the process and its nodes.
 struct Dev {
     process: Child,
-    lines: Lines<BufReader<ChildStderr>>,
+    lines: Receiver<String>,
 }
 
 impl Drop for Dev {
@@ -27,16 +30,19 @@ impl Dev {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let lines = BufReader::new(process.stderr.take().unwrap()).lines();
+        let log = BufReader::new(process.stderr.take().unwrap()).lines();
+        let (to, lines) = sync_channel(4096);
+        let forward = move || log.map_while(Result::ok).for_each(|line| drop(to.send(line)));
+        std::thread::Builder::new().spawn(forward).unwrap();
         Self { process, lines }
     }
 
     /// Reads the log until a line contains `word`, and returns that line.
-    fn line_with(&mut self, word: &str) -> String {
+    fn line_with(&self, word: &str) -> String {
         let mut before = Vec::new();
         loop {
-            let Some(line) = self.lines.next() else { panic!("no {word} in {before:#?}") };
-            let line = line.unwrap();
+            let line = self.lines.recv_timeout(DEADLINE);
+            let line = line.unwrap_or_else(|_| panic!("no {word} in {before:#?}"));
             if line.contains(word) {
                 return line;
             }
@@ -103,7 +109,7 @@ fn run(http: &str, args: &[&str]) -> (i32, String) {
 
 #[test]
 fn admin_subcommands_change_a_running_cluster() {
-    let mut dev = Dev::start("2");
+    let dev = Dev::start("2");
     let nodes: Vec<String> = ["n1", "n2"].map(|name| dev.line_with(name)).into();
     let http = |idx: usize| after(&nodes[idx], "HTTP ");
     let first = http(0);
@@ -132,7 +138,7 @@ fn admin_subcommands_change_a_running_cluster() {
     // A live node can declare itself dead. It then rejoins as a new incarnation.
     let declared = request(&http(1), "DELETE /v1/cluster/nodes/n2?mode=dead", "");
     assert!(declared.starts_with("HTTP/1.1 20"), "{declared}");
-    dev.line_with("WARN the cluster declared this node dead");
+    dev.line_with("WARN node{name=n2}: the cluster declared this node dead");
     let is_back = |cluster: &serde_json::Value| {
         let node = &cluster["nodes"][1];
         node["alive"] == true && node["incarnation"] == 2 && node["copies"] == 16_384

@@ -106,6 +106,9 @@ fn sigterm_hands_over_sole_replicas_without_failed_requests() {
     assert_eq!(clients.map(|client| client.has_switched), [true, false, false]);
     let cluster = b.await_cluster(|cluster| cluster["nodes"][0]["alive"] == false);
     assert_eq!((&cluster["nodes"][0]["copies"], &cluster["served"]), (&0.into(), &SLOTS.into()));
+    let (_, list) = crate::cluster::ringhold(&b, &["node", "list"]);
+    assert!(list.contains("\nb ") && !list.contains("\na "), "{list}");
+    b.await_cluster(|cluster| cluster["nodes"].as_array().unwrap().len() == 2);
 }
 
 /// Frame types (RFC 9113, 6).

@@ -140,6 +140,11 @@ fn namespaces_are_created_and_deleted_from_the_command_line() {
     let ttl = node.run(&["ttl", "-n", "tenant-1.a_b", "k"]).stdout;
     let ttl: u64 = String::from_utf8_lossy(&ttl).trim().parse().unwrap();
     assert!((3590..=3600).contains(&ttl), "{ttl}");
+    let updated = node.run(&["ns", "update", "tenant-1.a_b", "--ack", "confirm", "--json"]);
+    let updated: serde_json::Value = serde_json::from_slice(&updated.stdout).unwrap();
+    assert_eq!((&updated["ack"], &updated["eviction"]), (&"confirm".into(), &false.into()));
+    assert_eq!(updated["default_ttl"], made["default_ttl"]);
+    node.check(&["ns", "update", "missing", "--ack", "confirm"], 1, "");
     let list = String::from_utf8_lossy(&node.run(&["ns", "list"]).stdout).into_owned();
     assert!(list.contains("default ") && list.contains("tenant-1.a_b "), "{list}");
     let got =

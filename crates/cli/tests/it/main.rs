@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod addresses;
 mod balancer;
 mod cluster;
 mod dev;
@@ -12,8 +13,10 @@ mod health;
 mod keys;
 mod loss;
 mod memory;
+mod recovery;
 mod released;
 mod resp;
+mod restart;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -325,7 +325,7 @@ impl LoadModel {
             } else if copied.excess() < chosen.excess() {
                 rejected.push(outcome(&copied, Strategy::Copies));
             }
-            if chosen.excess() + STEP_GAIN_MIN > self.excess() {
+            if chosen.excess() + STEP_GAIN_MIN > self.excess() || !chosen.relieves(self) {
                 (chosen, means) = (self.clone(), Strategy::Nothing);
             }
         }
@@ -360,6 +360,15 @@ impl LoadModel {
             moves,
         };
         (decision, overrides)
+    }
+
+    /// Returns whether a node that was at or above the threshold in `before` has less load now.
+    /// Evening out nodes that would not have started the balancer is no reason to move slots.
+    fn relieves(&self, before: &Self) -> bool {
+        (0..self.nodes.len()).any(|idx| {
+            let level = before.level(idx);
+            level >= self.tuning.threshold && self.level(idx).saturating_add(STEP_GAIN_MIN) <= level
+        })
     }
 
     /// Returns the level that node `idx` would have with `load`, given its weight.

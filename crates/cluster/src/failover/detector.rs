@@ -52,9 +52,30 @@ pub enum HeartbeatMessage {
         /// The map index that the sender has applied, read after it extended the grant.
         idx: MapIdx,
     },
+    /// The sender's clocks, for the clock agreement (`clock::ClockSync`).
+    Clock { reading: ClockReading },
 }
 
-crate::codec::encoded_enum!(HeartbeatMessage, "heartbeat" { 0 => Request { id, idx, is_low_on_memory }, 1 => Reply { id, idx } });
+crate::codec::encoded_enum!(HeartbeatMessage, "heartbeat" {
+    0 => Request { id, idx, is_low_on_memory },
+    1 => Reply { id, idx },
+    2 => Clock { reading },
+});
+
+/// A member's clocks at one moment. All times are in Unix microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockReading {
+    /// The time on the deadline clock at which the timeline started, which identifies it.
+    pub(crate) origin_us: u64,
+    /// The deadline clock.
+    pub(crate) clock_us: u64,
+    /// The wall time that the member reports to clients.
+    pub(crate) wall_us: u64,
+    /// The wall clock of the member's system.
+    pub(crate) system_us: u64,
+}
+
+crate::codec::encoded_struct!(ClockReading { origin_us, clock_us, wall_us, system_us });
 
 /// The action that the caller must take after a heartbeat message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -193,10 +214,13 @@ impl Heartbeats {
         applied: impl Fn() -> MapIdx,
     ) -> Reaction {
         self.heard(now, from);
-        let (HeartbeatMessage::Request { idx, .. } | HeartbeatMessage::Reply { idx, .. }) =
-            heartbeat;
-        leases.note_applied(from, idx);
+        if let HeartbeatMessage::Request { idx, .. } | HeartbeatMessage::Reply { idx, .. } =
+            heartbeat
+        {
+            leases.note_applied(from, idx);
+        }
         match heartbeat {
+            HeartbeatMessage::Clock { .. } => Reaction::None,
             HeartbeatMessage::Request { id, idx, is_low_on_memory } => {
                 leases.set_low_on_memory(from, is_low_on_memory);
                 // Extend the grant before reading the index. A map applied in between then either
@@ -247,6 +271,12 @@ impl Heartbeats {
                 || now.since(peer.replied_at) > DETECT + 2 * HEARTBEAT_PERIOD
                     && !without(Rule::RoundTrip));
         peer.is_refused || is_unresponsive
+    }
+
+    /// Returns the peers that have not answered any heartbeat sent within `age_max`.
+    pub fn overdue(&self, now: Instant, age_max: Duration) -> impl Iterator<Item = Member> + '_ {
+        let is_overdue = move |peer: &&Peer| now.since(peer.replied_at) > age_max;
+        self.peers.values().filter(is_overdue).map(|peer| peer.member)
     }
 
     /// Returns the peers that are suspected to be dead.

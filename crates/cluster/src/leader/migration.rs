@@ -2,7 +2,7 @@
 //!
 //! A slot moves in steps, none of which reduces its redundancy. First the new owner is synced and
 //! added to the in-sync set. Then the primary hands over, if the plan names a different one.
-//! Finally the surplus replica is removed.
+//! Finally the surplus replica is removed. [`super::priority`] decides which steps go first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ use ringhold_types::id::Member;
 use ringhold_types::limits::REPLICAS_MAX;
 use ringhold_types::slot::Slot;
 
+use super::priority::{DrainStage, Priorities};
+use super::restore::restored_owners;
 use super::{Groups, LeaderOutput, MigrationOrder};
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeRecord;
@@ -34,7 +36,10 @@ pub(super) struct MigrationPlan {
     eligible: Vec<Member>,
     /// Target owners of each slot.
     targets: Vec<TargetOwners>,
-    /// The next step of each slot, and the slots grouped by step.
+    /// The priorities that the steps were computed with.
+    stage: DrainStage,
+    deferred: BTreeSet<Member>,
+    /// The next step of each slot, and the slots grouped by step. Empty after a new placement.
     steps: Vec<Option<Step>>,
     groups: Groups<Step>,
     /// The steps as commands and orders. They are repeated until the map changes.
@@ -49,6 +54,8 @@ impl Default for MigrationPlan {
             map: Map::unknown(),
             eligible: Vec::new(),
             targets: Vec::new(),
+            stage: DrainStage::Rest,
+            deferred: BTreeSet::new(),
             steps: Vec::new(),
             groups: Groups::default(),
             commands: Vec::new(),
@@ -58,36 +65,32 @@ impl Default for MigrationPlan {
 }
 
 impl MigrationPlan {
-    /// Updates the plan and emits the commands and orders that move slots toward their target
-    /// owners.
-    pub(super) fn poll(
-        &mut self,
-        map: &Map,
-        term: u64,
-        is_present: impl Fn(Member) -> bool,
-        out: &mut LeaderOutput,
-    ) {
-        let eligible: Vec<Member> = map
-            .nodes()
-            .filter(|(_, record)| record.is_live_data_node())
-            .map(|(id, record)| record.member(id))
-            .filter(|&member| is_present(member))
-            .collect();
-        if eligible.is_empty() {
-            return;
-        }
-        if let [only] = eligible[..]
-            && map.configs().all(|(config, _)| {
+    /// Returns the members that may own slots in this plan.
+    pub(super) fn eligible(&self) -> &[Member] {
+        &self.eligible
+    }
+
+    /// Returns each slot with its target owners.
+    pub(super) fn targets(&self) -> impl Iterator<Item = (Slot, &TargetOwners)> {
+        Slot::all().zip(&self.targets)
+    }
+
+    /// Runs placement again if the nodes or the settings have changed, and returns whether it did.
+    /// Call [`MigrationPlan::poll`] next, with the same map.
+    pub(super) fn update_targets(&mut self, map: &Map, eligible: Vec<Member>) -> bool {
+        let owns_everything = |only: Member| {
+            map.configs().all(|(config, _)| {
                 config.isr[..] == [only]
                     && config.primary == Some(only)
                     && config.transfer_targets.is_empty()
             })
-        {
-            // A single node already owns every slot, so drop the plan, which takes two megabytes.
+        };
+        if eligible.is_empty() || matches!(eligible[..], [only] if owns_everything(only)) {
+            // Nothing can move, so drop the plan, which takes two megabytes.
             if !self.eligible.is_empty() {
                 *self = Self::default();
             }
-            return;
+            return false;
         }
         let is_new = eligible != self.eligible
             || map.settings != self.map.settings
@@ -95,21 +98,46 @@ impl MigrationPlan {
         if is_new {
             self.targets = target_owners(map, &eligible);
             self.eligible = eligible;
+            self.steps.clear();
+        }
+        is_new
+    }
+
+    /// Emits the commands and orders that move slots toward their target owners. The members in
+    /// `deferred` get only the new replicas that cannot wait.
+    pub(super) fn poll(
+        &mut self,
+        map: &Map,
+        term: u64,
+        deferred: &BTreeSet<Member>,
+        out: &mut LeaderOutput,
+    ) {
+        if self.eligible.is_empty() {
+            return;
+        }
+        let older = self.map.clone();
+        // Update only the slots that the balancer moved, without running placement again.
+        if !self.steps.is_empty() && !Arc::ptr_eq(&map.balancing, &older.balancing) {
+            for slot in map.balancing.changed_since(&older.balancing).iter() {
+                self.apply_override(map, slot);
+                self.update_step(map, slot);
+            }
+        }
+        let stage = if self.steps.is_empty() || map.idx != older.idx {
+            DrainStage::of(map, &self.eligible)
+        } else {
+            self.stage
+        };
+        let is_new = self.steps.is_empty() || stage != self.stage || *deferred != self.deferred;
+        if is_new {
+            (self.stage, self.deferred) = (stage, deferred.clone());
             self.groups.clear();
             self.steps = vec![None; self.targets.len()];
             Slot::all().take(self.targets.len()).for_each(|slot| self.update_step(map, slot));
         } else {
-            let older = self.map.clone();
-            // Update only the slots that the balancer moved, without running placement again.
-            if !Arc::ptr_eq(&map.balancing, &older.balancing) {
-                for slot in map.balancing.changed_since(&older.balancing).iter() {
-                    self.apply_override(map, slot);
-                    self.update_step(map, slot);
-                }
-            }
             map.changed_since(&older).for_each(|slot| self.update_step(map, slot));
         }
-        if is_new || map.idx != self.map.idx {
+        if is_new || map.idx != older.idx {
             self.map = map.clone();
             self.rebuild_output(map, term);
         }
@@ -140,7 +168,13 @@ impl MigrationPlan {
         else {
             return;
         };
-        let next = step(map, map.slot(slot), target_owners);
+        let priorities = Priorities {
+            map,
+            eligible: &self.eligible,
+            stage: self.stage,
+            deferred: &self.deferred,
+        };
+        let next = priorities.step(map.slot(slot), target_owners);
         if *before == next {
             return;
         }
@@ -202,14 +236,21 @@ pub(super) enum Step {
     Order(Member, MigrationStep),
 }
 
-pub(super) fn step(map: &Map, config: &SlotConfig, target_owners: &[Member]) -> Option<Step> {
+/// Returns the next step of a slot. Of the target owners that lack the slot, only those for which
+/// `may_sync` returns true become transfer targets.
+pub(super) fn step(
+    map: &Map,
+    config: &SlotConfig,
+    target_owners: &[Member],
+    may_sync: impl FnMut(&Member) -> bool,
+) -> Option<Step> {
     let &first = target_owners.first()?;
     if config.isr.iter().all(|&member| !map.is_alive(member)) {
         return Some(Step::Reset(first));
     }
     let missing = target_owners.iter().copied().filter(|member| !config.isr.contains(member));
     let mut transfer_targets: ArrayVec<Member, TRANSFER_TARGETS_MAX> =
-        missing.take(TRANSFER_TARGETS_MAX).collect();
+        missing.clone().filter(may_sync).take(TRANSFER_TARGETS_MAX).collect();
     let is_set = transfer_targets.len() == config.transfer_targets.len()
         && transfer_targets.iter().all(|&member| config.transfer_id_of(member).is_some());
     if !is_set {
@@ -217,7 +258,7 @@ pub(super) fn step(map: &Map, config: &SlotConfig, target_owners: &[Member]) -> 
         return Some(Step::Sync(transfer_targets));
     }
     let primary = config.primary.filter(|&primary| map.is_alive(primary))?;
-    if !transfer_targets.is_empty() {
+    if missing.count() > 0 {
         return None;
     }
     if primary != first {
@@ -297,5 +338,6 @@ pub(super) fn target_owners(map: &Map, eligible: &[Member]) -> Vec<TargetOwners>
     let named = |owners: &Owners| {
         owners.iter().filter_map(|node| members.get(node.index()).copied()).collect()
     };
-    owners.iter().map(named).collect()
+    let targets: Vec<TargetOwners> = owners.iter().map(named).collect();
+    restored_owners(map, eligible, &targets).unwrap_or(targets)
 }

@@ -49,7 +49,8 @@ impl TargetPlacement {
     fn is_moving(&self, map: &Map, slot: Slot) -> bool {
         let config = map.slot(slot);
         let is_off = |target_owners: &TargetOwners| {
-            !config.transfer_targets.is_empty() || step(map, config, target_owners).is_some()
+            !config.transfer_targets.is_empty()
+                || step(map, config, target_owners, |_| true).is_some()
         };
         self.0.get(slot.index()).is_some_and(is_off)
     }

@@ -1,6 +1,7 @@
 //! Tests of the leader: declaring members dead, arbitrating failure reports, and migrating slots.
 
 mod load;
+mod restart;
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ use crate::timing::{HEARTBEAT_PERIOD, META_DEAD};
 const TERM: u64 = 3;
 const TICK: Duration = Duration::from_millis(10);
 
-fn member(node: u32) -> Member {
+const fn member(node: u32) -> Member {
     Member { node: NodeId(node), incarnation: Incarnation(1) }
 }
 
@@ -56,7 +57,7 @@ impl Fixture {
             map.apply(MapIdx(map.idx.0 + 1), TERM, &[register]);
         }
         let now = Instant(1_000_000_000);
-        Self { map, leader: Leader::new(now, FIRST_MEMBER, TERM), now }
+        Self { map, leader: Leader::new(now, FIRST_MEMBER, TERM, Duration::ZERO), now }
     }
 
     fn apply(&mut self, command: Command) {
@@ -560,7 +561,7 @@ fn isolated_leader_does_not_grant_its_own_takeover() {
 fn new_leader_waits_for_heartbeats_before_granting_a_report() {
     let mut fixture = Fixture::of(5);
     fixture.settle(&(1..=5).map(member).collect::<Vec<_>>());
-    fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM + 1);
+    fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM + 1, Duration::ZERO);
     // The reporter is the faulty node.
     let reports: [(u32, &[u32]); 5] = [(1, &[]), (2, &[3]), (3, &[2, 4]), (4, &[3]), (5, &[])];
     assert!(!fixture.grants(3, 2, &reports));

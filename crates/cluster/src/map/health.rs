@@ -53,7 +53,7 @@ impl SlotCounts {
         let data_nodes = map.nodes().filter(|(_, record)| record.is_data_node()).count();
         let mut slots = Self::default();
         for (config, count) in map.configs() {
-            slots.resets += config.generation.0.saturating_sub(1) * u64::from(count);
+            slots.resets += config.generation.resets() * u64::from(count);
             let count = usize::from(count);
             let replicas = config.isr.iter().filter(|member| map.is_alive(**member)).count();
             let is_served = config.primary.is_some_and(|primary| map.is_alive(primary));

@@ -97,7 +97,7 @@ impl Deadline {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Peer {
     /// The incarnation that granted the lease in `held_until`.
     member: Member,
@@ -109,6 +109,8 @@ struct Peer {
     is_low_on_memory: Arc<AtomicBool>,
     /// The newest map index that the peer is known to have applied.
     applied: Arc<AtomicU64>,
+    /// Microseconds that replication messages currently wait in the send queue to the peer.
+    send_delay_us: Arc<AtomicU64>,
 }
 
 impl Leases {
@@ -122,13 +124,10 @@ impl Leases {
                 Some(peer) if peer.member == member => {}
                 Some(peer) => {
                     peer.member = member;
-                    (peer.held_until, peer.applied) = Default::default();
+                    (peer.held_until, peer.applied, peer.send_delay_us) = Default::default();
                 }
                 None => {
-                    let (held_until, granted_until, is_low_on_memory, applied) = Default::default();
-                    let peer =
-                        Peer { member, held_until, granted_until, is_low_on_memory, applied };
-                    peers.insert(member.node, peer);
+                    peers.insert(member.node, Peer { member, ..Peer::default() });
                 }
             }
         }
@@ -172,6 +171,21 @@ impl Leases {
     pub fn set_low_on_memory(&self, member: Member, is_low_on_memory: bool) {
         if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
             peer.is_low_on_memory.store(is_low_on_memory, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns how long replication messages currently wait in the send queue to `member`.
+    #[must_use]
+    pub(crate) fn send_delay(&self, member: Member) -> Duration {
+        let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
+        Duration::from_micros(peer.map_or(0, |peer| peer.send_delay_us.load(Ordering::Relaxed)))
+    }
+
+    /// Records how long replication messages currently wait in the send queue to `member`.
+    pub fn set_send_delay(&self, member: Member, delay: Duration) {
+        if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
+            let micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
+            peer.send_delay_us.store(micros, Ordering::Relaxed);
         }
     }
 

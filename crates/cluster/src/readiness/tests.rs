@@ -42,7 +42,8 @@ fn sync(map: &mut Map, target: Member, slots: SlotSet) {
 }
 
 fn seen<'a>(map: &'a Map, node: u32, voters: &'a [u64]) -> Observation<'a> {
-    Observation { map, me: member(node), has_quorum: true, voters, suspects: &[] }
+    let vote = if voters.contains(&node.into()) { Vote::Held } else { Vote::NotNeeded };
+    Observation { map, me: member(node), has_quorum: true, voters, vote, suspects: &[] }
 }
 
 #[test]
@@ -73,6 +74,16 @@ fn starting_node_waits_for_its_share_of_a_fully_replicated_cluster() {
 }
 
 #[test]
+fn starting_node_is_ready_when_the_leader_gives_it_no_more_slots() {
+    let (mut map, mut readiness) = (map_of(3, Settings::DEFAULT), Readiness::default());
+    sync(&mut map, member(2), SlotSet::all());
+    sync(&mut map, member(3), Slot::all().take(100).collect());
+    let seen = seen(&map, 3, &[1, 2, 3]);
+    assert!(matches!(readiness.check(NOW, &seen), Err(NotReady::Syncing { .. })));
+    assert_eq!(readiness.check(NOW.after(SYNC_IDLE_MIN), &seen), Ok(()));
+}
+
+#[test]
 fn third_node_waits_for_its_vote() {
     let mut map = map_of(3, Settings { replicas: 3, ..Settings::DEFAULT });
     sync(&mut map, member(2), SlotSet::all());
@@ -90,8 +101,21 @@ fn learner_among_four_nodes_waits_for_three_voters() {
     let mut map = map_of(4, Settings { replicas: 4, ..Settings::DEFAULT });
     (2..=4).for_each(|node| sync(&mut map, member(node), SlotSet::all()));
     let mut readiness = Readiness::default();
-    assert_eq!(readiness.check(NOW, &seen(&map, 4, &[1])), Err(NotReady::VotersChanging));
+    let learner = Observation { vote: Vote::Pending, ..seen(&map, 4, &[1]) };
+    assert_eq!(readiness.check(NOW, &learner), Err(NotReady::VotersChanging));
     assert_eq!(readiness.check(NOW, &seen(&map, 4, &[1, 2, 3])), Ok(()));
+}
+
+#[test]
+fn non_voter_follows_the_leader_and_not_its_own_log() {
+    let mut map = map_of(4, Settings { replicas: 4, ..Settings::DEFAULT });
+    (2..=4).for_each(|node| sync(&mut map, member(node), SlotSet::all()));
+    let mut readiness = Readiness::default();
+    let without_log = Observation { vote: Vote::Pending, ..seen(&map, 4, &[]) };
+    assert_eq!(readiness.check(NOW, &without_log), Err(NotReady::VotersChanging));
+    // The log is from before the node lost its seat, and lists a process that is long gone.
+    let outdated = Observation { vote: Vote::NotNeeded, ..seen(&map, 4, &[1, 4, 9]) };
+    assert_eq!(readiness.check(NOW, &outdated), Ok(()));
 }
 
 #[test]

@@ -22,14 +22,17 @@ impl Replicas {
             let primary = self.view.map.slot(slot).primary;
             return Err(Admission::Elsewhere(primary.filter(|member| *member != self.view.me)));
         };
-        let is_full = replica.is_log_full() || self.log_sizes.own >= self.logs_len_max;
         let is_ready = phase == Phase::Serving && self.has_meta_lease(now);
-        if !is_ready || is_full || self.hot_key_leases.is_leased(slot, now) {
+        if !is_ready || self.hot_key_leases.is_leased(slot, now) {
             return Err(Admission::Held);
         }
         let insync_min = usize::from(self.view.map.settings.insync_min);
         if insync_min > 1 && self.view.map.slot(slot).isr.len() < insync_min {
             return Err(Admission::TooFewReplicas);
+        }
+        let is_full = replica.is_log_full() || self.log_sizes.own >= self.logs_len_max;
+        if is_full || self.log_excess.is_full() {
+            return Err(Admission::Throttled);
         }
         Ok(())
     }

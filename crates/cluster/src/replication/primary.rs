@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringhold_types::id::{Epoch, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
 use super::hot_key_leases::GRANTED_MAX;
 use super::log::{GatedReply, TOUCHES_ALL};
@@ -23,6 +23,8 @@ use crate::testing::mutants::{Rule, without};
 
 /// Maximum bytes of operations in one message. A single larger operation is sent alone.
 const MESSAGE_LEN_MAX: usize = 256 << 10;
+/// The rate at which a busy backup is expected to receive and apply operations: 16 MB/s.
+const TRANSIT_LEN_PER_MICROSECOND: u64 = 16;
 
 impl Replicas {
     /// Applies the new configuration of `slot`. `old` is its configuration in the previously
@@ -682,8 +684,10 @@ impl Replicas {
     /// Retransmits unacknowledged operations, and announces the commit to up-to-date followers that
     /// have not received it.
     fn retransmit(&mut self, now: Instant, slot: Slot, store: &impl SlotStore, out: &mut Outbox) {
-        let replica = self.replica_mut(slot);
+        let idx = self.index(slot);
+        let (Some(replica), leases) = (self.slots.get_mut(idx), &self.view.leases) else { return };
         let (epoch, commit, last) = (replica.promised, replica.commit, replica.log.last());
+        let log_len = replica.log.len();
         let Some(primary) = &mut replica.primary else { return };
         let mut is_behind = false;
         let mut late = None;
@@ -691,7 +695,9 @@ impl Replicas {
             if let Some((_, at)) = follower.latency_sample.filter(|(_, at)| now.since(*at) > LATE) {
                 late = Some((follower.member, now.since(at)));
             }
-            if now.since(follower.sent_at) < RESEND_AFTER {
+            if now.since(follower.sent_at)
+                < resend_after(log_len, leases.send_delay(follower.member))
+            {
                 continue;
             }
             if follower.matched < last.seq {
@@ -745,6 +751,14 @@ impl Replicas {
                     || primary.migration_step.is_some()
                     || self.next_transfer_target(slot).is_some())
     }
+}
+
+/// Returns the retransmission timeout for a log of `log_len` bytes. Sending operations again while
+/// they are still queued or being applied would fill the send queue with duplicates.
+fn resend_after(log_len: usize, send_delay: Duration) -> Duration {
+    let transit = Duration::from_micros(log_len as u64 / TRANSIT_LEN_PER_MICROSECOND);
+    // The acknowledgment waits in the backup's queue, which is under similar load.
+    RESEND_AFTER + transit + 2 * send_delay
 }
 
 /// Returns the outcome of a reply that was waiting for a commit when its primary stepped down.

@@ -96,6 +96,8 @@ rules! {
     TermOnDeath,
     /// Commands from a dead member are ignored.
     SenderAlive,
+    /// An automatic takeover keeps replicas only if their holders saw the lost members exit.
+    ExitsWitnessed,
     /// A metadata log entry commits only once a quorum has it.
     CommitQuorum,
     /// A leader commits entries of earlier terms only together with an entry of its own term.

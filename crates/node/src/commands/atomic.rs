@@ -1,6 +1,6 @@
 //! Runs multi-key commands and transactions with all their shards locked.
 
-use ringhold_wire::resp::table::{CommandId, Traits};
+use ringhold_wire::resp::table::CommandId;
 
 use super::Call;
 use crate::session::queue::Queue;
@@ -52,10 +52,10 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
         };
         let watched = self.session.watched.values();
         let mut idxs: Vec<usize> = watched.map(|key| shards.shard_of(key.at.slot)).collect();
+        if queue.locks_all_shards() {
+            return (0..shards.count()).collect();
+        }
         for (id, args) in queue.iter() {
-            if id.command().traits.has(Traits::LOCKS_ALL_SHARDS) {
-                return (0..shards.count()).collect();
-            }
             idxs.extend(args.keys(id.resolve(args.get(1))).map(shard_of));
         }
         if idxs.is_empty() {

@@ -47,6 +47,7 @@ pub(super) fn client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
         b"pause" => pause(call)?,
         b"unpause" => {
             call.node.clients.unpause();
+            check_broadcast(call)?;
             call.reply().ok();
         }
         b"reply" => reply(call)?,
@@ -247,8 +248,20 @@ fn pause<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     }
     let until = call.now.unix().after(Duration::from_millis(millis));
     call.node.clients.pause(until, pauses_all, call.now);
+    check_broadcast(call)?;
     call.reply().ok();
     Ok(())
+}
+
+/// Fails if the command was also sent to the other nodes and some of them did not confirm it.
+pub(super) fn check_broadcast<C: ShardLocks>(call: &Call<'_, '_, C>) -> CommandResult {
+    match call.session.broadcast.as_ref().map_or(0, |result| result.missing_count) {
+        0 => Ok(()),
+        count => Err(Failure::owned(format!(
+            "INDOUBT the command took effect here, but {count} of the other nodes did not confirm \
+             it, retry"
+        ))),
+    }
 }
 
 /// `CLIENT REPLY ON | OFF | SKIP`

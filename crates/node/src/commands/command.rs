@@ -116,7 +116,7 @@ fn describe(command: &Command, reply: &mut Encoder<'_>) {
 fn key_positions(keys: &[KeySpec]) -> [i64; 3] {
     let signed = |position: usize| i64::try_from(position).unwrap_or(0);
     match (keys.first(), keys.last()) {
-        (Some(first), Some(last)) => {
+        (Some(first), Some(last)) if !first.is_counted => {
             let end = if last.last < 0 {
                 i64::from(last.last)
             } else {
@@ -152,9 +152,14 @@ fn describe_keys(spec: &KeySpec, reply: &mut Encoder<'_>) {
     reply.bulk(b"find_keys");
     reply.map(2);
     reply.bulk(b"type");
-    reply.bulk(b"range");
+    reply.bulk(if spec.is_counted { b"keynum" } else { b"range" });
     reply.bulk(b"spec");
     reply.map(3);
+    if spec.is_counted {
+        field(reply, "keynumidx", 0);
+        field(reply, "firstkey", 1);
+        return field(reply, "keystep", signed(spec.step));
+    }
     field(reply, "lastkey", i64::from(spec.last));
     field(reply, "keystep", signed(spec.step));
     field(reply, "limit", 0);
@@ -286,6 +291,9 @@ fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> Co
         return Err(Failure::text("ERR Invalid number of arguments specified for command"));
     }
     let key_idxs: Vec<usize> = requested.key_idxs(command).collect();
+    if key_idxs.is_empty() {
+        return Err(Failure::text("ERR Invalid arguments specified for command"));
+    }
     let access = |arg: usize| {
         // As in Redis, the flags of `SET` depend on its arguments: it reads only with `GET`.
         let is_get = |idx: usize| requested.is(idx, "get");

@@ -4,9 +4,10 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use super::{Call, CommandResult};
+use crate::args::Args;
 use crate::error::Failure;
 use crate::glob::Pattern;
-use crate::namespaces::Namespace;
+use crate::namespaces::{EVICTION_POLICIES, NO_EVICTION, Namespace};
 use crate::number;
 use crate::shard::ShardState;
 use crate::shard::access::{ShardLocks, with_eviction};
@@ -71,11 +72,12 @@ const SETTINGS: &[Setting] = &[
         get: |node| policy(node).to_owned(),
         // Only validates. The `set` handler applies the policy, because it has access to the
         // shards.
-        set: Some(|_, text| match text {
-            EVICTION | NO_EVICTION => Ok(()),
-            _ => {
-                Err(format!("argument(s) must be one of the following: {EVICTION}, {NO_EVICTION}"))
-            }
+        set: Some(|_, text| match EVICTION_POLICIES.contains(&text) {
+            true => Ok(()),
+            false => Err(format!(
+                "argument(s) must be one of the following: {}",
+                EVICTION_POLICIES.join(", ")
+            )),
         }),
     },
     Setting {
@@ -108,25 +110,24 @@ const SETTINGS: &[Setting] = &[
 const INT_MAX: u64 = i32::MAX as u64;
 
 const POLICY: &str = "maxmemory-policy";
-const EVICTION: &str = "allkeys-lfu";
-const NO_EVICTION: &str = "noeviction";
 
 /// Returns the Redis name of the eviction policy: `noeviction` if no database evicts.
 pub(super) fn policy(node: &NodeState) -> &'static str {
     let mut databases =
         node.namespaces.all().into_iter().filter(|namespace| namespace.id.0 < DATABASES);
-    if databases.any(|namespace| namespace.policy.is_evicted) { EVICTION } else { NO_EVICTION }
+    databases.find(|it| it.policy.is_evicted).map_or(NO_EVICTION, |it| it.eviction_name)
 }
 
-/// Enables or disables eviction for all databases. Rolls back if a shard runs out of memory.
-fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, is_evictable: bool) -> CommandResult {
-    let mut switched = Vec::new();
+/// Sets the eviction policy of all databases. Rolls back if a shard runs out of memory.
+fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, name: &'static str) -> CommandResult {
+    let before = call.node.namespaces.all();
+    let name = (name != NO_EVICTION).then_some(name);
     for id in (0..DATABASES).map(NamespaceId) {
-        let Some(namespace) = call.node.namespaces.set_evicted(id, is_evictable) else { continue };
-        switched.push(id);
+        let Some(namespace) = call.node.namespaces.set_eviction(id, name) else { continue };
         if let Err(error) = configure_shards(call, &namespace) {
-            for id in switched {
-                if let Some(namespace) = call.node.namespaces.set_evicted(id, !is_evictable) {
+            for old in before.iter().filter(|old| old.id <= id) {
+                let name = old.policy.is_evicted.then_some(old.eviction_name);
+                if let Some(namespace) = call.node.namespaces.set_eviction(old.id, name) {
                     // A shard that has no memory for the rollback never received the change.
                     let _is_applied: Result<(), _> = configure_shards(call, &namespace);
                 }
@@ -149,7 +150,7 @@ fn configure_shards<C: ShardLocks>(
             let shards = u64::try_from(locks.count()).unwrap_or(u64::MAX);
             let quota = namespace.policy.quota.map(|quota| quota / shards);
             let configure = |shard: &mut ShardState| {
-                shard.configure(namespace.id, quota, namespace.policy.is_evicted, now)
+                shard.configure(namespace.id, quota, namespace.eviction(), now)
             };
             with_eviction(locks, shard, now, configure).map(|_is_within| ())
         })?;
@@ -190,7 +191,7 @@ pub(super) fn config<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
         b"get" => get(call)?,
         b"set" => set(call)?,
         b"resetstat" => {
-            call.node.stats.reset();
+            super::info::reset_stats(call);
             call.reply().ok();
         }
         _ => super::command::help(call, CommandId::Config),
@@ -222,6 +223,15 @@ fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
+/// Returns the part of a valid `CONFIG SET` that applies to every node, or `None` if there is none.
+/// `maxmemory` is left out, because machines differ.
+pub(crate) fn shared_config_set(args: Args<'_>) -> Option<Vec<&[u8]>> {
+    let names = (2..args.len()).step_by(2).filter(|&idx| !args.is(idx, "maxmemory"));
+    let idxs = [0, 1].into_iter().chain(names.flat_map(|idx| [idx, idx + 1]));
+    let shared: Vec<_> = idxs.map(|idx| args.get(idx)).collect();
+    (args.len().is_multiple_of(2) && shared.len() > 2).then_some(shared)
+}
+
 /// `CONFIG SET`: applies all settings or none. If a value is rejected, earlier changes are rolled
 /// back.
 fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
@@ -249,8 +259,16 @@ fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
             None => return Err(set_failure(setting, "can't set immutable config")),
         }
     }
+    // Only a transaction holds shards here.
+    let is_one_server = call.access.is_replicated() && !call.session.is_cluster_view;
+    if is_one_server && changes.iter().any(|(setting, ..)| setting.name != "maxmemory") {
+        return Err(Failure::text(
+            "ERR CONFIG SET inside MULTI would change only one node of the cluster: send it \
+             outside the transaction",
+        ));
+    }
     let mut changed: Vec<(Setter, String)> = Vec::new();
-    let mut is_evictable = None;
+    let mut policy = None;
     let undo = |node: &NodeState, changed: Vec<(Setter, String)>| {
         for (change, before) in changed.into_iter().rev() {
             let _is_restored: Result<(), _> = change(node, &before);
@@ -264,16 +282,17 @@ fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         }
         changed.push((change, before));
         if setting.name == POLICY {
-            is_evictable = Some(value == EVICTION);
+            policy = EVICTION_POLICIES.into_iter().find(|name| *name == value);
         }
     }
     // Apply the policy last, because its effects on the shards cannot be undone.
-    if let Some(is_evictable) = is_evictable
-        && let Err(failure) = set_policy(call, is_evictable)
+    if let Some(policy) = policy
+        && let Err(failure) = set_policy(call, policy)
     {
         undo(call.node, changed);
         return Err(failure);
     }
+    super::client::check_broadcast(call)?;
     call.reply().ok();
     Ok(())
 }

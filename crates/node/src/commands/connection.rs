@@ -5,10 +5,12 @@ use ringhold_wire::resp::Protocol;
 
 use super::transactions::unwatch_all;
 use super::{Call, CommandResult};
+use crate::args::Args;
 use crate::auth::DEFAULT_USER;
 use crate::error::Failure;
 use crate::number;
 use crate::shard::access::ShardLocks;
+use crate::state::NodeState;
 
 /// The Redis version that the node reports and whose behavior clients can rely on.
 pub(super) const REDIS_VERSION: &str = "7.2.5";
@@ -73,29 +75,30 @@ pub(super) fn auth<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
         ));
     }
-    authenticate(call, user, password)?;
+    check_password(call.node, user, password)?;
+    call.session.is_authenticated = true;
     call.reply().ok();
     Ok(())
 }
 
-fn authenticate<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    user: &[u8],
-    password: &[u8],
-) -> CommandResult {
-    let is_valid = !call.node.passwords.are_required() || call.node.passwords.accept(password);
-    if user != DEFAULT_USER || !is_valid {
-        return Err(WRONG_PASSWORD);
-    }
-    call.session.is_authenticated = true;
-    Ok(())
+fn check_password(node: &NodeState, user: &[u8], password: &[u8]) -> CommandResult {
+    let is_valid = !node.passwords.are_required() || node.passwords.accept(password);
+    if user == DEFAULT_USER && is_valid { Ok(()) } else { Err(WRONG_PASSWORD) }
 }
 
-/// `HELLO [version [AUTH username password] [SETNAME name]]`
-pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    let mut protocol = call.session.protocol;
-    if call.args.len() > 1 {
-        protocol = match number::parse_i64(call.args.get(1)) {
+/// The valid arguments of a `HELLO`.
+#[derive(Default)]
+struct Hello {
+    protocol: Option<Protocol>,
+    /// Whether it has a correct password.
+    has_password: bool,
+    name: Option<Box<str>>,
+}
+
+fn parse_hello(args: Args<'_>, node: &NodeState) -> Result<Hello, Failure> {
+    let mut hello = Hello::default();
+    if args.len() > 1 {
+        hello.protocol = Some(match number::parse_i64(args.get(1)) {
             Some(2) => Protocol::Two,
             Some(3) => Protocol::Three,
             Some(_) => return Err(Failure::text("NOPROTO unsupported protocol version")),
@@ -104,23 +107,36 @@ pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
                     "ERR Protocol version is not an integer or out of range",
                 ));
             }
-        };
+        });
     }
-    let mut name = None;
     let mut idx = 2;
-    while idx < call.args.len() {
-        let (arg, left) = (call.args.get(idx), call.args.len() - idx - 1);
+    while idx < args.len() {
+        let (arg, left) = (args.get(idx), args.len() - idx - 1);
         if arg.eq_ignore_ascii_case(b"auth") && left >= 2 {
-            authenticate(call, call.args.get(idx + 1), call.args.get(idx + 2))?;
+            check_password(node, args.get(idx + 1), args.get(idx + 2))?;
+            hello.has_password = true;
             idx += 3;
         } else if arg.eq_ignore_ascii_case(b"setname") && left >= 1 {
-            name = Some(valid_name(call.args.get(idx + 1))?);
+            hello.name = Some(valid_name(args.get(idx + 1))?);
             idx += 2;
         } else {
             let arg = String::from_utf8_lossy(arg).into_owned();
             return Err(Failure::owned(format!("ERR Syntax error in HELLO option '{arg}'")));
         }
     }
+    Ok(hello)
+}
+
+/// Returns whether a `HELLO` of an authenticated client succeeds and selects a protocol version.
+pub(crate) fn changes_protocol(args: Args<'_>, node: &NodeState) -> bool {
+    parse_hello(args, node).is_ok_and(|hello| hello.protocol.is_some())
+}
+
+/// `HELLO [version [AUTH username password] [SETNAME name]]`
+pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let Hello { protocol, has_password, name } = parse_hello(call.args, call.node)?;
+    let protocol = protocol.unwrap_or(call.session.protocol);
+    call.session.is_authenticated |= has_password;
     if !call.session.is_authenticated {
         return Err(Failure::text(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",

@@ -7,7 +7,7 @@ use super::ops::{self, Increment, NotAdded, TtlOptions};
 use super::options::Expiry;
 use super::{Call, CommandResult};
 use crate::error::Failure;
-use crate::number;
+use crate::long_double::{LongDouble, TEXT_LEN_MAX};
 use crate::shard::access::ShardLocks;
 use crate::shard::content_types::OwnedContentType;
 
@@ -50,9 +50,9 @@ fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> CommandResult {
     Ok(())
 }
 
-/// `INCRBYFLOAT key increment`: uses 64-bit floating point, whereas Redis uses 80 bits.
+/// `INCRBYFLOAT key increment`
 pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    let by = number::parse_f64(call.args.get(2)).ok_or(NOT_FLOAT)?;
+    let by = LongDouble::parse(call.args.get(2)).ok_or(NOT_FLOAT)?;
     let (target, ttl_options) = (call.target(1, ValueType::String), keep_ttl(call));
     let mut buffers = (Err(NOT_FLOAT), OwnedContentType::NONE);
     call.access.write(target.key.at.slot, |shard, shards| {
@@ -78,14 +78,17 @@ pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandR
 }
 
 /// Returns the decimal text of the entry's value plus `by`. A missing key counts as 0.
-fn float_sum(old: Option<&EntryRef<'_>>, by: f64) -> Result<String, Failure> {
+fn float_sum(old: Option<&EntryRef<'_>>, by: LongDouble) -> Result<String, Failure> {
     let before = match old.map(EntryRef::value) {
-        None => Some(0.0),
-        Some(ValueRef::Bytes(bytes)) => number::parse_f64(bytes),
+        None => Some(LongDouble::ZERO),
+        Some(ValueRef::Bytes(bytes)) => LongDouble::parse(bytes),
+        Some(ValueRef::Large(large)) if large.len() <= TEXT_LEN_MAX => {
+            LongDouble::parse(&large.chunks().collect::<Vec<_>>().concat())
+        }
         Some(ValueRef::Large(_)) => None,
     };
-    let sum = before.ok_or(NOT_FLOAT)? + by;
-    if sum.is_finite() { Ok(number::format_f64(sum)) } else { Err(NOT_FINITE) }
+    let sum = before.ok_or(NOT_FLOAT)?.checked_add(by).ok_or(NOT_FINITE)?;
+    Ok(sum.to_string())
 }
 
 /// Returns the options of a write that keeps the TTL. A new key gets its namespace's default TTL.

@@ -13,32 +13,39 @@ use crate::shard::access::ShardLocks;
 /// `TTL key`
 pub(super) fn ttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     // Redis rounds to the nearest second.
-    reply_with_deadline(call, |deadline, now| (deadline.saturating_sub(now).max(0) + 500) / 1000)
+    reply_with_deadline(call, |deadline, clock| (remaining(deadline, clock) + 500) / 1000)
 }
 
 /// `PTTL key`
 pub(super) fn pttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    reply_with_deadline(call, |deadline, now| deadline.saturating_sub(now).max(0))
+    reply_with_deadline(call, remaining)
 }
 
 /// `EXPIRETIME key`
 pub(super) fn expiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    reply_with_deadline(call, |deadline, _| (deadline + 500) / 1000)
+    let wall = call.wall_time();
+    reply_with_deadline(call, |deadline, clock| (wall.to_unix(deadline, clock) + 500) / 1000)
 }
 
 /// `PEXPIRETIME key`
 pub(super) fn pexpiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    reply_with_deadline(call, |deadline, _| deadline)
+    let wall = call.wall_time();
+    reply_with_deadline(call, |deadline, clock| wall.to_unix(deadline, clock))
 }
 
-/// Replies with `figure(deadline, now)` for the key in argument 1, where both times are Unix
-/// milliseconds. Replies -1 if the key has no TTL and -2 if it does not exist.
+/// Returns the milliseconds from `clock` until `deadline`.
+fn remaining(deadline: i64, clock: UnixTime) -> i64 {
+    deadline.saturating_sub(millis(clock)).max(0)
+}
+
+/// Replies with `convert(deadline, now)` for the key in argument 1, where both times are on its
+/// slot's clock. Replies -1 if the key has no TTL and -2 if it does not exist.
 fn reply_with_deadline<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
-    convert: impl Fn(i64, i64) -> i64,
+    convert: impl Fn(i64, UnixTime) -> i64,
 ) -> CommandResult {
     let number = call.read(call.target(1, ValueType::Any), Usage::Peek, |entry, clock, _| {
-        entry.deadlines().hard.map_or(-1, |hard| convert(millis(hard), millis(clock)))
+        entry.deadlines().hard.map_or(-1, |hard| convert(millis(hard), clock))
     })?;
     call.reply().integer(number.unwrap_or(-2));
     Ok(())
@@ -129,9 +136,10 @@ fn set_deadline<C: ShardLocks>(
     let condition = Condition::parse(call)?;
     let number = call.integer(2)?;
     let number = unit.millis(number).ok_or_else(invalid)?;
+    let wall = call.wall_time();
     let deadline_at = |clock: UnixTime| match base {
         Base::Now => number.checked_add(millis(clock)),
-        Base::Epoch => Some(number),
+        Base::Epoch => Some(wall.to_deadline(number, clock)),
     };
     deadline_at(call.now.unix()).ok_or_else(invalid)?;
     update_deadline(call, |deadlines, clock| {

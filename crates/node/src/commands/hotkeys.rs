@@ -59,7 +59,8 @@ pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
             call.reply().ok();
         }
         b"get" => {
-            let report = call.node.load.tracking().report(now, cpu(call));
+            let mut report = call.node.load.tracking().report(now, cpu(call));
+            report.iter_mut().for_each(|it| it.started_at = call.node.clock.wall(it.started_at));
             let Some(report) = report else {
                 call.reply().null();
                 return Ok(());

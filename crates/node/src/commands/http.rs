@@ -21,9 +21,9 @@ use super::options::Expiry;
 use crate::args::LargeArg;
 use crate::output::Output;
 use crate::session::Disposition;
-use crate::shard::Key;
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::content_types::OwnedContentType;
+use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 use ringhold_store::entry::EntryRef;
@@ -391,26 +391,7 @@ fn read<C: ShardLocks>(
             false
         }
         Lookup::Hit(entry) => {
-            response.is_hit = Some(true);
-            let clock = shard.clock(key.at.slot, now);
-            let version = entry.version();
-            let preconditions_hold =
-                |list, comparison| matches_version(list, version.0, comparison);
-            if !request
-                .if_match
-                .as_deref()
-                .is_none_or(|list| preconditions_hold(list, Comparison::Strong))
-            {
-                response.precondition_failed(Some(version));
-            } else if request
-                .if_none_match
-                .as_deref()
-                .is_some_and(|list| preconditions_hold(list, Comparison::Weak))
-            {
-                response.not_modified(&entry, clock);
-            } else {
-                response.value(&entry, clock);
-            }
+            respond_to_hit(request, &entry, shard.clock(key.at.slot, now), response);
             false
         }
         Lookup::Miss => {
@@ -425,6 +406,49 @@ fn read<C: ShardLocks>(
         access.write(key.at.slot, |shard, _| shard.remove_if_expired(key, now));
         response.not_found();
     }
+}
+
+/// Responds to a read that found `entry` at slot time `clock`.
+fn respond_to_hit(
+    request: &Request<'_>,
+    entry: &EntryRef<'_>,
+    clock: UnixTime,
+    response: &mut ResponseWriter<'_>,
+) {
+    response.is_hit = Some(true);
+    let version = entry.version();
+    let names = |list, comparison| matches_version(list, version.0, comparison);
+    if !request.if_match.as_deref().is_none_or(|list| names(list, Comparison::Strong)) {
+        response.precondition_failed(Some(version));
+    } else if request.if_none_match.as_deref().is_some_and(|list| names(list, Comparison::Weak)) {
+        response.not_modified(entry, clock);
+    } else {
+        response.value(entry, clock);
+    }
+}
+
+/// Responds to an authorized `consistency=eventual` read from the backup in `shard`. Returns
+/// whether the connection stays open.
+///
+/// Returns `None` and appends nothing for any other request, and unless the backup has a value. A
+/// miss or an expiry is left to the primary.
+pub(crate) fn read_backup(
+    head: &[u8],
+    at: KeyHash,
+    shard: &ShardState,
+    RequestContext { node, now, counts, out }: RequestContext<'_>,
+) -> Option<Disposition> {
+    let request = Decoder::new().decode(head).ok()?.filter(|request| request.is_eventual)?;
+    let key = Key { namespace: namespace_of(&request, node)?, bytes: &request.key, at };
+    let Lookup::Hit(entry) = shard.lookup(key, now) else { return None };
+    if !ValueType::String.accepts(&entry) {
+        return None;
+    }
+    let mut response = ResponseWriter::to(&request, at, node, out);
+    respond_to_hit(&request, &entry, shard.clock(at.slot, now), &mut response);
+    counts.add(Counter::Requests, 1);
+    counts.add(Counter::Hits, 1);
+    Some(response.disposition)
 }
 
 /// Returns whether a write's preconditions hold for the current entry version (RFC 9110, 13.2.2).

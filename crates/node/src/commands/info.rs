@@ -9,13 +9,14 @@ use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
 use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
+use ringhold_wire::resp::table::CommandId;
 
 use super::connection::REDIS_VERSION;
-use super::keyspace::entries;
-use super::{Call, CommandResult};
+use super::{Call, CommandResult, KeyCounts};
+use crate::args::Args;
 use crate::shard::Removed;
 use crate::shard::access::ShardLocks;
-use crate::stats::{CallStats, Counter};
+use crate::stats::{CallId, CallStats, Counter};
 
 /// A function that writes one section.
 type Section<C> = fn(&Call<'_, '_, C>, &mut Lines);
@@ -50,14 +51,7 @@ pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     ];
     let mut text = String::new();
     for (name, heading, is_default, section) in sections {
-        let is_requested = call.args.len() == 1 && is_default
-            || (1..call.args.len()).any(|idx| {
-                call.args.is(idx, name)
-                    || call.args.is(idx, "all")
-                    || call.args.is(idx, "everything")
-                    || is_default && call.args.is(idx, "default")
-            });
-        if is_requested {
+        if is_requested(call.args, name, is_default) {
             let mut lines = Lines::default();
             section(call, &mut lines);
             text.extend([
@@ -73,6 +67,20 @@ pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
+/// Returns whether the arguments of `INFO` select the section `name`.
+fn is_requested(args: Args<'_>, name: &str, is_default: bool) -> bool {
+    args.len() == 1 && is_default
+        || (1..args.len()).any(|idx| {
+            [name, "all", "everything"].iter().any(|known| args.is(idx, known))
+                || is_default && args.is(idx, "default")
+        })
+}
+
+/// Returns whether the arguments of `INFO` select the key counts.
+pub(crate) fn has_keyspace_section(args: Args<'_>) -> bool {
+    is_requested(args, "keyspace", true)
+}
+
 fn server<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let node = call.node;
     let uptime = node.uptime(call.now).as_secs();
@@ -86,7 +94,7 @@ fn server<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("process_id", node.process.id.load(Relaxed));
     lines.add("run_id", &node.run_id);
     lines.add("tcp_port", node.resp_port);
-    lines.add("server_time_usec", call.now.unix_micros);
+    lines.add("server_time_usec", call.node.clock.wall(call.now).unix_micros);
     lines.add("uptime_in_seconds", uptime);
     lines.add("uptime_in_days", uptime / 86_400);
     lines.add("hz", 10);
@@ -208,11 +216,7 @@ fn persistence<C: ShardLocks>(_call: &Call<'_, '_, C>, lines: &mut Lines) {
 
 fn stats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let stats = &call.node.stats;
-    let mut removed = Removed::default();
-    call.access.read_each(|shard| {
-        removed.expired += shard.removed().expired;
-        removed.evicted += shard.removed().evicted;
-    });
+    let removed = stats.removed_since_reset(removed(call));
     lines.add("total_connections_received", stats.total(Counter::Connections));
     lines.add("total_commands_processed", stats.total(Counter::Commands));
     lines.add("ringhold_http_requests", stats.total(Counter::Requests));
@@ -307,19 +311,53 @@ fn cluster<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
+/// Writes the counts of each database: those of the whole cluster if the nodes were asked for them,
+/// and otherwise those of the slots that this node serves.
 fn keyspace<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+    let totals = call.session.broadcast.as_deref();
     for database in 0..DATABASES {
-        let keys = entries(call.access, NamespaceId(database));
-        if keys > 0 {
-            let mut expiring = TtlStats::default();
-            call.access.read_each(|shard| {
-                expiring = expiring.merge(shard.expiring(NamespaceId(database)));
-            });
-            let (expires, ttl) = (expiring.count, expiring.ttl_mean(call.now.unix()).as_millis());
-            lines.add(
-                &format!("db{database}"),
-                format_args!("keys={keys},expires={expires},avg_ttl={ttl}"),
-            );
+        let counts = match totals {
+            Some(totals) => totals.databases.get(&database).copied().unwrap_or_default(),
+            None => local_counts(call, NamespaceId(database)),
+        };
+        if counts.keys > 0 {
+            lines.add(&format!("db{database}"), counts);
         }
     }
+    let is_one_server = !call.session.is_cluster_view && !call.session.record.is_internal();
+    let has_peers = || call.node.latest_view.get().is_some_and(|view| !view.is_standalone());
+    if totals.map_or_else(|| is_one_server && has_peers(), |totals| totals.missing_count > 0) {
+        lines.add("ringhold_keyspace_partial", 1);
+    }
+}
+
+fn local_counts<C: ShardLocks>(call: &Call<'_, '_, C>, namespace: NamespaceId) -> KeyCounts {
+    let (mut keys, mut expiring) = (0, TtlStats::default());
+    call.access.read_each(|shard| {
+        if shard.store().namespace_stats(namespace).entries > 0 {
+            keys += shard.entries(namespace);
+            expiring = expiring.merge(shard.expiring(namespace));
+        }
+    });
+    let ttl_mean_ms = u64::try_from(expiring.ttl_mean(call.now.unix()).as_millis());
+    KeyCounts { keys, expires: expiring.count, ttl_mean_ms: ttl_mean_ms.unwrap_or(u64::MAX) }
+}
+
+/// Returns the entries that this node has expired and evicted since it started.
+fn removed<C: ShardLocks>(call: &Call<'_, '_, C>) -> Removed {
+    let mut removed = Removed::default();
+    call.access.read_each(|shard| {
+        removed.expired += shard.removed().expired;
+        removed.evicted += shard.removed().evicted;
+    });
+    removed
+}
+
+/// `CONFIG RESETSTAT`: zeroes the counters, including those of earlier commands in this batch. As
+/// in Redis, the command itself is the first to be counted again.
+pub(super) fn reset_stats<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+    call.node.stats.take(0, call.counts);
+    call.node.stats.reset(removed(call));
+    call.counts.add(Counter::Commands, 1);
+    call.counts.call(CallId::of(CommandId::Config, b"resetstat"), 1);
 }

@@ -11,6 +11,7 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
 use super::entry::{self, ValueType};
+use super::keys::Source;
 use super::options::DEADLINE_MAX_MILLIS;
 use super::strings::bulk_of;
 use super::{Call, CommandResult};
@@ -58,6 +59,14 @@ impl Header {
     }
 }
 
+/// The version in the header of an import whose source is deleted next. No entry has it.
+const MOVED: Version = Version(0);
+
+/// Returns an exported header, marked for the import of a rename.
+pub(crate) fn header_for_rename(exported: &[u8]) -> Option<Vec<u8>> {
+    Header::from_bytes(exported).ok().map(|header| Header { version: MOVED, ..header }.to_bytes())
+}
+
 /// Returns whether a command is a `CLUSTER KEY-…` subcommand.
 pub(super) fn is_step(id: CommandId, args: Args<'_>) -> bool {
     id == CommandId::Cluster
@@ -96,8 +105,9 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (target, node) = (call.target(2, ValueType::Any), call.node);
     let (expected, value) = (call.args.get(3), call.args.get(5));
     let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
-    let Header { kind, client_flags, soft_ms, hard_ms, content_type, .. } =
+    let Header { kind, client_flags, soft_ms, hard_ms, content_type, version } =
         header.ok_or(Failure::SYNTAX)?;
+    let source = if version == MOVED { Source::Removed } else { Source::Kept };
     let deadlines = Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) };
     let content_type = node.content_types.intern_text(&content_type);
     let mut found = Vec::new();
@@ -110,7 +120,7 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
             return Decision::Delete;
         }
         let (value, content_type) = (Value::Bytes(value), content_type.borrow());
-        Decision::Put(Put { value, kind, deadlines, client_flags, content_type })
+        source.decision(Put { value, kind, deadlines, client_flags, content_type })
     })?;
     if found == expected {
         call.reply().integer(1);

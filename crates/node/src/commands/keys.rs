@@ -92,9 +92,32 @@ pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
     let is_copied = call.atomically(LockScope::Command(CommandId::Copy), |call| {
-        copy_entry(call, target, may_replace)
+        copy_entry(call, target, may_replace, Source::Kept)
     })?;
     call.reply().integer(i64::from(is_copied));
+    Ok(())
+}
+
+/// `MOVE key database`
+pub(super) fn move_to_database<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    if call.session.is_cluster_view {
+        return Err(Failure::text("ERR MOVE is not allowed in cluster mode"));
+    }
+    let (source, now) = (call.key(1), call.now);
+    let target = Key { namespace: super::parse_database(call.args.get(2))?, ..source };
+    if source.namespace == target.namespace {
+        return Err(Failure::text("ERR source and destination objects are the same"));
+    }
+    let is_moved = call.atomically(LockScope::Command(CommandId::Move), |call| {
+        let is_copied = copy_entry(call, target, false, Source::Removed)?;
+        if is_copied {
+            call.access.write(source.at.slot, |shard, _| {
+                shard.update(source, now, |_| Decision::Delete)
+            })?;
+        }
+        Ok::<_, Failure>(is_copied)
+    })?;
+    call.reply().integer(i64::from(is_moved));
     Ok(())
 }
 
@@ -126,6 +149,7 @@ fn copy_entry<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     target: Key<'_>,
     may_replace: bool,
+    fate: Source,
 ) -> Result<bool, Failure> {
     let (source, now) = (call.key(1), call.now);
     let Some(content) = content_of(call, source) else { return Ok(false) };
@@ -133,10 +157,27 @@ fn copy_entry<C: ShardLocks>(
         return Ok(false);
     }
     call.access.write(target.at.slot, |shard, shards| {
-        with_eviction(shards, shard, now, |shard| write_content(shard, target, &content, now))
+        with_eviction(shards, shard, now, |shard| write_content(shard, target, &content, fate, now))
     })?;
     call.access.record_copy(content.value.len());
     Ok(true)
+}
+
+/// What happens to the source after an entry is written to another key.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    Kept,
+    /// The write adds no data, so it is allowed in full memory.
+    Removed,
+}
+
+impl Source {
+    pub(super) fn decision(self, put: Put<'_>) -> Decision<'_> {
+        match self {
+            Self::Kept => Decision::Put(put),
+            Self::Removed => Decision::Move(put),
+        }
+    }
 }
 
 /// An owned snapshot of an entry's value and metadata.
@@ -199,7 +240,9 @@ fn move_entry<C: ShardLocks>(
         return Ok(true);
     }
     call.access.write(target.at.slot, |shard, shards| {
-        with_eviction(shards, shard, now, |shard| write_content(shard, target, &content, now))
+        with_eviction(shards, shard, now, |shard| {
+            write_content(shard, target, &content, Source::Removed, now)
+        })
     })?;
     call.access.record_copy(content.value.len());
     call.access
@@ -211,6 +254,7 @@ fn write_content(
     shard: &mut ShardState,
     key: Key<'_>,
     content: &OwnedEntry,
+    source: Source,
     now: Now,
 ) -> Result<Outcome, UpdateError> {
     let mut writer: Option<LargeWriter> = None;
@@ -220,7 +264,7 @@ fn write_content(
         writer = Some(pages);
     }
     shard.update(key, now, |_| {
-        Decision::Put(Put {
+        source.decision(Put {
             value: match &content.value {
                 OwnedValue::Bytes(bytes) => Value::Bytes(bytes),
                 OwnedValue::Large(_) => Value::Large(&mut writer),

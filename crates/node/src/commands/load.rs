@@ -159,7 +159,7 @@ pub fn load_report<C: ShardLocks>(
     }
     pause();
     LoadReport {
-        at_ms: now.unix().as_millis(),
+        at_ms: node.clock.wall(now).unix().as_millis(),
         capacity: node.process.capacity.load(Ordering::Relaxed),
         used: node.budget.used(),
         limit: node.budget.limit(),

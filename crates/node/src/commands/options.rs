@@ -5,6 +5,8 @@ use ringhold_types::entry::Deadlines;
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::Call;
+use super::wall_time::WallTime;
+use crate::args::Args;
 use crate::error::Failure;
 use crate::shard::access::ShardLocks;
 
@@ -23,8 +25,8 @@ pub(super) enum Expiry {
     Never,
     /// Expire after this duration, measured on the clock of the key's slot.
     For(Duration),
-    /// Expire at this time.
-    Until(UnixTime),
+    /// Expire at this Unix time in milliseconds.
+    Until(i64, WallTime),
 }
 
 impl Expiry {
@@ -32,7 +34,10 @@ impl Expiry {
     pub(super) fn deadline(self, clock: UnixTime) -> Option<UnixTime> {
         match self {
             Self::For(ttl) => Some(UnixTime(clock.after(ttl).as_millis().min(DEADLINE_MAX_MILLIS))),
-            Self::Until(time) => Some(time),
+            Self::Until(unix_ms, wall) => {
+                let millis = u64::try_from(wall.to_deadline(unix_ms, clock)).unwrap_or(0);
+                Some(UnixTime(millis.min(DEADLINE_MAX_MILLIS)))
+            }
             Self::Default | Self::Keep | Self::Never => None,
         }
     }
@@ -50,7 +55,7 @@ impl Expiry {
             Self::Default => fresh,
             Self::Keep => old.map_or(fresh, EntryRef::deadlines),
             Self::Never => Deadlines::NEVER,
-            Self::For(_) | Self::Until(_) => Deadlines { hard: self.deadline(clock), soft: None },
+            Self::For(_) | Self::Until(..) => Deadlines { hard: self.deadline(clock), soft: None },
         }
     }
 }
@@ -90,6 +95,30 @@ pub(super) struct ExpiryOption {
     pub base: Base,
 }
 
+impl ExpiryOption {
+    /// Parses the `EX`, `PX`, `EXAT` or `PXAT` option at `idx`, whose number is the next argument.
+    ///
+    /// # Errors
+    ///
+    /// [`Failure::SYNTAX`] if the argument is none of these or differs from the earlier option
+    /// `before`. Repeating the same option is allowed.
+    pub(super) fn parse(args: Args<'_>, idx: usize, before: Option<Self>) -> Result<Self, Failure> {
+        let known = [
+            ("ex", Unit::Seconds, Base::Now),
+            ("px", Unit::Millis, Base::Now),
+            ("exat", Unit::Seconds, Base::Epoch),
+            ("pxat", Unit::Millis, Base::Epoch),
+        ];
+        let option = known.iter().find(|(name, _, _)| args.is(idx, name));
+        let option = option.filter(|_| idx + 1 < args.len());
+        let time = option.map(|&(_, unit, base)| Self { idx: idx + 1, unit, base });
+        let is_allowed = |time: &Self| {
+            before.is_none_or(|before| (before.unit, before.base) == (time.unit, time.base))
+        };
+        time.filter(is_allowed).ok_or(Failure::SYNTAX)
+    }
+}
+
 impl<C: ShardLocks> Call<'_, '_, C> {
     /// Parses the number of a TTL option, which must be positive. `command` is the name used in the
     /// error.
@@ -110,33 +139,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
         let millis = millis.ok_or_else(|| Failure::invalid_expire(command))?;
         Ok(match base {
             Base::Now => Expiry::For(Duration::from_millis(millis)),
-            Base::Epoch => Expiry::Until(UnixTime(millis.min(DEADLINE_MAX_MILLIS))),
+            Base::Epoch => Expiry::Until(millis.cast_signed(), self.wall_time()),
         })
-    }
-
-    /// Parses the `EX`, `PX`, `EXAT` or `PXAT` option at `idx`, whose number is the next argument.
-    ///
-    /// # Errors
-    ///
-    /// [`Failure::SYNTAX`] if the argument is none of these or differs from the earlier option
-    /// `before`. Repeating the same option is allowed.
-    pub(super) fn expiry_option(
-        &self,
-        idx: usize,
-        before: Option<ExpiryOption>,
-    ) -> Result<ExpiryOption, Failure> {
-        let known = [
-            ("ex", Unit::Seconds, Base::Now),
-            ("px", Unit::Millis, Base::Now),
-            ("exat", Unit::Seconds, Base::Epoch),
-            ("pxat", Unit::Millis, Base::Epoch),
-        ];
-        let option = known.iter().find(|(name, _, _)| self.args.is(idx, name));
-        let option = option.filter(|_| idx + 1 < self.args.len());
-        let time = option.map(|&(_, unit, base)| ExpiryOption { idx: idx + 1, unit, base });
-        let is_allowed = |time: &ExpiryOption| {
-            before.is_none_or(|before| (before.unit, before.base) == (time.unit, time.base))
-        };
-        time.filter(is_allowed).ok_or(Failure::SYNTAX)
     }
 }

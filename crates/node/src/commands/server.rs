@@ -13,7 +13,7 @@ use crate::shard::access::ShardLocks;
 
 /// `TIME`: returns the Unix time as seconds and microseconds.
 pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    let micros = call.now.unix_micros;
+    let micros = call.node.clock.wall(call.now).unix_micros;
     let mut reply = call.reply();
     reply.array(2);
     reply.bulk((micros / 1_000_000).to_string().as_bytes());

@@ -8,7 +8,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
-use super::atomic::LockScope;
+use super::compare::equals;
 use super::entry::{self, ValueType};
 use super::ops::{self, NewValue, TtlOptions, put_as};
 use super::options::{Base, Expiry, ExpiryOption, Unit};
@@ -224,7 +224,7 @@ fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Fail
             b"get" => options.is_old_wanted = true,
             b"keepttl" if time.is_none() => options.expiry = Expiry::Keep,
             _ if options.expiry == Expiry::Default => {
-                time = Some(call.expiry_option(idx, time)?);
+                time = Some(ExpiryOption::parse(call.args, idx, time)?);
                 idx += 1;
             }
             _ => return Err(Failure::SYNTAX),
@@ -316,12 +316,12 @@ fn store<C: ShardLocks>(
 }
 
 /// Fails if the pages for a streamed argument could not be allocated.
-fn check_streamed<C: ShardLocks>(call: &Call<'_, '_, C>) -> CommandResult {
+pub(super) fn check_streamed<C: ShardLocks>(call: &Call<'_, '_, C>) -> CommandResult {
     call.large.iter().find_map(|large| large.error).map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Returns argument `idx` as a value to store, whether it was buffered or streamed into pages.
-fn new_value<'a>(
+pub(super) fn new_value<'a>(
     args: Args<'a>,
     large: &'a mut [LargeArg],
     idx: usize,
@@ -339,78 +339,6 @@ fn new_value<'a>(
     }
 }
 
-/// Returns whether a stored value equals `bytes`.
-fn equals(value: ValueRef<'_>, bytes: &[u8]) -> bool {
-    match value {
-        ValueRef::Bytes(stored) => stored == bytes,
-        ValueRef::Large(large) if large.len() == bytes.len() => {
-            let mut rest = bytes;
-            large.chunks().all(|chunk| {
-                let (start, after) = rest.split_at(chunk.len());
-                rest = after;
-                start == chunk
-            })
-        }
-        ValueRef::Large(_) => false,
-    }
-}
-
-/// `MSET key value [key value …]`: other clients see all writes at once.
-pub(super) fn mset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    check_pairs(call, "mset")?;
-    check_streamed(call)?;
-    call.atomically(LockScope::Command(CommandId::MSet), put_pairs)?;
-    call.reply().ok();
-    Ok(())
-}
-
-/// `MSETNX key value [key value …]`
-pub(super) fn msetnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    check_pairs(call, "msetnx")?;
-    check_streamed(call)?;
-    let is_done = call.atomically(LockScope::Command(CommandId::MSetNx), |call| {
-        let now = call.now;
-        let exists = (1..call.args.len()).step_by(2).any(|idx| {
-            let key = call.key(idx);
-            call.access.read(key.at.slot, |shard| matches!(shard.peek(key, now), Lookup::Hit(_)))
-        });
-        if exists { Ok(false) } else { put_pairs(call).map(|()| true) }
-    })?;
-    call.reply().integer(i64::from(is_done));
-    Ok(())
-}
-
-fn check_pairs<C: ShardLocks>(call: &Call<'_, '_, C>, name: &str) -> CommandResult {
-    if call.args.len().is_multiple_of(2) {
-        return Err(Failure::owned(format!("ERR wrong number of arguments for '{name}' command")));
-    }
-    Ok(())
-}
-
-/// Writes all key-value pairs. If one fails, the earlier writes remain and the error reports how
-/// many succeeded.
-fn put_pairs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
-    let ttl_options = TtlOptions::of(Expiry::Default, default_ttl);
-    let pairs = (call.args.len() - 1) / 2;
-    for pair in 0..pairs {
-        let target = call.target(1 + 2 * pair, ValueType::Any);
-        let new = new_value(call.args, call.large, 2 + 2 * pair, ttl_options);
-        let written = ops::put(call.access, target, new, |_| true);
-        if let Err(error) = written {
-            let Failure(reason) = Failure::from(error);
-            return Err(if pair == 0 {
-                Failure(reason)
-            } else {
-                Failure::owned(format!(
-                    "INDOUBT {pair} of {pairs} keys were written before this error: {reason}"
-                ))
-            });
-        }
-    }
-    Ok(())
-}
-
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
 pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     if call.args.len() == 2 {
@@ -425,7 +353,7 @@ pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
         } else if is_persisted {
             return Err(Failure::SYNTAX);
         } else {
-            time = Some(call.expiry_option(idx, time)?);
+            time = Some(ExpiryOption::parse(call.args, idx, time)?);
             idx += 2;
         }
     }
@@ -479,15 +407,5 @@ fn get_and_update<C: ShardLocks>(
         }
     })?;
     counts.add(if is_hit { Counter::Hits } else { Counter::Misses }, 1);
-    Ok(())
-}
-
-/// `DELIFEQ key value`, as in Valkey 9.
-pub(super) fn delifeq<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    let (target, expected) = (call.target(1, ValueType::String), call.args.get(2));
-    let found = ops::delete(call.access, target, |old| {
-        old.is_some_and(|entry| equals(entry.value(), expected))
-    })?;
-    call.reply().integer(i64::from(found.is_deleted));
     Ok(())
 }

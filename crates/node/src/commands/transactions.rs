@@ -3,12 +3,16 @@
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use ringhold_types::time::Now;
+use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
-use super::{Call, CommandResult, internal, run};
+use super::{Call, CommandResult, internal, rewrite_limit, run};
+use crate::args::Args;
 use crate::error::Failure;
 use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
+use crate::routing::local_commands::{LocalCommands, Place};
+use crate::routing::merge::{elements, head};
 use crate::session::queue::Queue;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard::Key;
@@ -126,12 +130,38 @@ pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         unwatch_all(call.session, call.access);
         return Err(Failure::text("EXECABORT Transaction discarded because of previous errors."));
     }
-    let is_done = call.atomically(LockScope::Transaction(&queue), |call| execute(&queue, call));
-    if is_done {
-        return Ok(());
+    call.atomically(LockScope::Transaction(&queue), |call| {
+        rewrite_limit::check(&queue, call).map_err(|failure| abort(call, &failure))?;
+        if !execute(&queue, call) {
+            call.reply().null_array();
+        }
+        Ok(())
+    })
+}
+
+/// Completes a transaction that was forwarded without its `local` commands and got `reply`. They
+/// run only if the reply shows that it was executed.
+pub(crate) fn finish_forwarded<C: ShardLocks>(
+    local: &LocalCommands,
+    reply: &[u8],
+    call: &mut Call<'_, '_, C>,
+) {
+    if !matches!(head(reply), Some(Item::Array(_))) {
+        return call.out.bytes.extend_from_slice(reply);
     }
-    call.reply().null_array();
-    Ok(())
+    let (mut replies, mut commands) = (elements(reply).into_iter(), local.queue.iter());
+    call.atomically(LockScope::Transaction(&local.queue), |call| {
+        let mut replies_len = ReplyLen { start: call.out.bytes.len(), copied_len: 0 };
+        call.reply().array(local.places.len());
+        for &place in &local.places {
+            let remote = (place != Place::Local).then(|| replies.next()).flatten();
+            if place == Place::Remote {
+                call.out.bytes.extend_from_slice(remote.unwrap_or(b"$-1\r\n"));
+            } else if let Some((id, args)) = commands.next() {
+                run_queued(id, args, &mut replies_len, call);
+            }
+        }
+    });
 }
 
 /// Discards the open transaction, if any, after `EXEC` was rejected with `reason`. Returns the
@@ -163,36 +193,49 @@ fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     if is_changed {
         return false;
     }
-    let (start, mut copied_len) = (call.out.bytes.len(), 0);
+    let mut replies_len = ReplyLen { start: call.out.bytes.len(), copied_len: 0 };
     call.reply().array(queue.len());
-    for (id, args) in queue.iter() {
-        let mark = (call.out.bytes.len(), call.out.inserts.len());
-        let mut inner = Call {
-            node: call.node,
-            session: &mut *call.session,
-            access: &mut *call.access,
-            now,
-            args,
-            large: &mut [],
-            may_exceed_budget: true,
-            counts: &mut *call.counts,
-            out: &mut *call.out,
-        };
-        // A command whose reply exceeds the limit still takes effect: there is no rollback.
-        let done = run(id, &mut inner)
-            .and_then(|()| check_replies(call.out.bytes.len() - start + copied_len));
-        if let Err(Failure(text)) = done {
-            call.out.truncate(mark.0, mark.1);
-            call.counts.error(&text);
-            call.counts.failed(CallId::of(id, args.get(1)));
-            call.reply().error(&text);
-        }
-        copied_len += call.copied_len(mark.1);
-    }
+    queue.iter().for_each(|(id, args)| run_queued(id, args, &mut replies_len, call));
     true
 }
 
-/// Fails if `len`, the total length of a transaction's replies in bytes, exceeds the limit.
-fn check_replies(len: usize) -> CommandResult {
-    if len > REPLY_LEN_MAX { Err(Failure::text(REPLIES_TOO_LONG)) } else { Ok(()) }
+/// Measures the replies of a transaction.
+struct ReplyLen {
+    /// Their offset in the output.
+    start: usize,
+    /// Bytes of large values that will be copied into them.
+    copied_len: usize,
+}
+
+/// Executes one command of a transaction and appends its reply or error.
+fn run_queued<C: ShardLocks>(
+    id: CommandId,
+    args: Args<'_>,
+    replies_len: &mut ReplyLen,
+    call: &mut Call<'_, '_, C>,
+) {
+    let mark = (call.out.bytes.len(), call.out.inserts.len());
+    let mut inner = Call {
+        node: call.node,
+        session: &mut *call.session,
+        access: &mut *call.access,
+        now: call.now,
+        args,
+        large: &mut [],
+        may_exceed_budget: true,
+        counts: &mut *call.counts,
+        out: &mut *call.out,
+    };
+    // A command whose reply exceeds the limit still takes effect: there is no rollback.
+    let done = run(id, &mut inner).and_then(|()| {
+        let len = call.out.bytes.len() - replies_len.start + replies_len.copied_len;
+        if len > REPLY_LEN_MAX { Err(Failure::text(REPLIES_TOO_LONG)) } else { Ok(()) }
+    });
+    if let Err(Failure(text)) = done {
+        call.out.truncate(mark.0, mark.1);
+        call.counts.error(&text);
+        call.counts.failed(CallId::of(id, args.get(1)));
+        call.reply().error(&text);
+    }
+    replies_len.copied_len += call.copied_len(mark.1);
 }

@@ -131,7 +131,7 @@ impl Options {
                     options.stale_for = Some(Duration::from_millis(millis));
                 }
                 _ => {
-                    options.time = Some(call.expiry_option(idx, options.time)?);
+                    options.time = Some(ExpiryOption::parse(call.args, idx, options.time)?);
                     idx += 1;
                 }
             }

@@ -140,10 +140,11 @@ fn push_resp(
 }
 
 /// Returns whether the command may be a step of a [multi-step command](crate::routing::multi_step)
-/// from a member. Such steps run even if the command is disabled.
+/// or of an HTTP request from a member. Such steps run even if the command is disabled.
 #[cold]
 fn is_internal_step(id: CommandId, session: &RespSession) -> bool {
-    session.record.is_internal() && matches!(id, CommandId::Cluster | CommandId::Exists)
+    use CommandId::{Cluster, DbSize, Exists, Scan, Unlink};
+    session.record.is_internal() && matches!(id, Cluster | DbSize | Exists | Scan | Unlink)
 }
 
 /// Returns the slot and hash of `key`, or `None` if the key is too long. There is nothing to

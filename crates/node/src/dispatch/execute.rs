@@ -24,8 +24,7 @@ use crate::dispatch::prefetch::Block;
 use crate::limits::COMMAND_LEN_MAX;
 use crate::routing::split;
 use crate::session::large_value::{
-    STREAMED_LEN_MIN, StreamedValue, has_many_values, is_streamed_locally, may_be_buffered,
-    value_awaited,
+    STREAMED_LEN_MIN, StreamedValue, has_many_values, is_streamed_locally, value_awaited,
 };
 use crate::session::partial::missing_len;
 use crate::session::reply_queue::ReplyQueue;
@@ -52,7 +51,7 @@ impl RequestBatch {
         node: &NodeState,
         now: Now,
     ) {
-        self.output.set_time(now);
+        self.output.set_time(node.clock.wall(now));
         let reads = std::mem::take(&mut self.reads);
         let routes = shards.routes();
         let ctx = routes.as_deref().map(|view| RouteContext { shards, node, now, view });
@@ -93,7 +92,7 @@ impl RequestBatch {
                 }
                 self.release_ready_replies(session, ctx);
                 if !session.is_paused {
-                    session.held_since = None;
+                    session.end_hold();
                 }
                 session.schedule_poll(now);
             }
@@ -172,6 +171,7 @@ impl RequestBatch {
                 next = self.execute_plain_writes(run, read.connection, session, block, batch);
             }
             if next > idx {
+                session.end_hold();
                 self.record_executed(idx..next, read, node, now, ctx);
                 continue;
             }
@@ -307,6 +307,8 @@ impl RequestBatch {
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         match (pause, id) {
             (Pause::Off, _) => false,
+            // Its client's node does the pausing. Held here, a write would time out in doubt.
+            _ if session.forwarded.is_some() => false,
             _ if id.command().traits.has(Traits::IGNORES_PAUSE) => false,
             (Pause::All, _) => true,
             (Pause::Writes, CommandId::Exec) => resp
@@ -610,8 +612,7 @@ fn begin_streaming<C: ShardLocks>(
                     now,
                 )
             };
-            let fits = awaited.start + len <= COMMAND_LEN_MAX;
-            if incoming.is_temporarily_full() && may_be_buffered(id) && fits {
+            if incoming.is_temporarily_full() && awaited.start + len <= COMMAND_LEN_MAX {
                 return None;
             }
             incoming.take(rest.get(awaited.start..).unwrap_or_default());
@@ -643,7 +644,9 @@ fn begin_streaming<C: ShardLocks>(
                 }
                 None => StreamedValue::discarded(0, request.body_len),
             };
-            if incoming.is_temporarily_full() && request.method != Method::Put {
+            if incoming.is_temporarily_full()
+                && (request.method != Method::Put || request.body_len <= COMMAND_LEN_MAX)
+            {
                 return None;
             }
             incoming.take(rest.get(request.head_len..).unwrap_or_default());

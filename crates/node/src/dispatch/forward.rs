@@ -2,11 +2,10 @@
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
-use ringhold_types::id::{MapIdx, Member, NamespaceId};
+use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 use ringhold_wire::http::decode::Method;
-use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
 
 use super::hot_key_cache::CacheDecision;
@@ -15,7 +14,8 @@ use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::{self, cluster};
 use crate::error::Failure;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, Frame, ticket};
+use crate::forward_frame::ticket;
+use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::routing::split::{self, RoutedCommand, Scope, SplitRequest};
 use crate::session::reply_queue::{Dependency, Part, Route, Scatter};
@@ -49,11 +49,28 @@ impl RequestBatch {
         footprint: Footprint<'_>,
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
-        let Footprint { scope, is_write } = footprint;
         if let Some(origin) = &mut session.forwarded {
             origin.redirect_map = Some(ctx.view.map.idx);
             return RouteOutcome::Done;
         }
+        if !footprint.is_write && self.read_backup(idx, session, ctx) {
+            session.end_hold();
+            return RouteOutcome::Done;
+        }
+        let outcome = self.forward_without_local_commands(idx, read, session, footprint, ctx);
+        outcome.unwrap_or_else(|| self.forward_parts(idx, read, session, footprint, ctx))
+    }
+
+    /// Does the same for a client's request that needs nothing from this node.
+    pub(super) fn forward_parts<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        read: &ConnectionInput,
+        session: &mut Session,
+        footprint: Footprint<'_>,
+        ctx: RouteContext<'_, C>,
+    ) -> RouteOutcome {
+        let Footprint { scope, is_write } = footprint;
         let is_single_slot = matches!(scope, Scope::Slot(_));
         let has_forwarded = session.reply_queue.as_ref().is_some_and(|queue| queue.has_forwarded());
         if !is_single_slot && has_forwarded {
@@ -86,7 +103,7 @@ impl RequestBatch {
         };
         match split_result {
             Ok(split_request) => {
-                session.held_since = None;
+                session.end_hold();
 
                 let first =
                     self.forward(read.connection, session, split_request, footprint, wants_lease);
@@ -122,16 +139,16 @@ impl RequestBatch {
         scope: &Scope,
         ctx: RouteContext<'_, C>,
     ) -> Result<SplitRequest, Failure> {
-        let whole = |slot, bytes, merge| {
-            Ok(SplitRequest { parts: vec![(Route::Slot(slot), bytes)], merge, kinds: Vec::new() })
-        };
+        let whole =
+            |slot, bytes, merge| Ok(SplitRequest::of((vec![(Route::Slot(slot), bytes)], merge)));
+        let client = ClientContext::of(session);
         let (
             RequestKind::Resp { args, command: Some(id), is_inline, .. },
             ProtocolState::Resp(resp),
         ) = (&self.requests[idx].kind, &mut session.protocol)
         else {
             let slot = scope.slots().first().copied().unwrap_or(Slot::MIN);
-            return whole(slot, self.bytes_of(idx, read).to_vec(), Merge::One);
+            return whole(slot, with_escaped_key(self.bytes_of(idx, read)), Merge::One);
         };
         if let (Scope::Slot(slot), None, false) = (scope, &resp.queue, *is_inline) {
             // Forward the client's bytes unchanged.
@@ -145,11 +162,7 @@ impl RequestBatch {
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         let Some(queue) = resp.queue.take().filter(|_| *id == CommandId::Exec) else {
-            return split::split(*id, args, seed, &members).map(|(parts, merge)| SplitRequest {
-                parts,
-                merge,
-                kinds: Vec::new(),
-            });
+            return split::split(*id, args, seed, &members).map(SplitRequest::of);
         };
         let mut primaries = scope.slots().iter().map(|slot| map.slot(*slot).primary);
         let first = primaries.next();
@@ -158,7 +171,7 @@ impl RequestBatch {
         {
             return whole(*slot, split::encode_transaction(&queue), Merge::Last);
         }
-        split::split_queue(&queue, seed, &members)
+        split::split_queue(&queue, client, seed, &members)
     }
 
     /// Returns the connection's disposition after request `idx` has been forwarded.
@@ -192,7 +205,9 @@ impl RequestBatch {
             RequestKind::Resp { is_inline, command, .. } => {
                 !is_inline && *command != Some(CommandId::Exec)
             }
-            RequestKind::Http { .. } => true,
+            RequestKind::Http { .. } => {
+                return Some(client.frame(&with_escaped_key(self.bytes_of(idx, read)), false));
+            }
             RequestKind::RespInvalid(_)
             | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
@@ -206,13 +221,15 @@ impl RequestBatch {
         &mut self,
         connection: usize,
         session: &mut Session,
-        SplitRequest { parts, merge, kinds }: SplitRequest,
+        SplitRequest { parts, merge, kinds, contexts }: SplitRequest,
         Footprint { scope, is_write }: Footprint<'_>,
         wants_lease: bool,
     ) -> Ticket {
         let client = ClientContext::of(session);
-        let part =
-            |(to, bytes): RoutedCommand| Part::new(client.frame(&bytes, wants_lease), to, is_write);
+        let mut contexts = contexts.into_iter();
+        let part = |(to, bytes): RoutedCommand| {
+            Part::new(contexts.next().unwrap_or(client).frame(&bytes, wants_lease), to, is_write)
+        };
         let mut parts = Box::new(Scatter::new(parts.into_iter().map(part).collect(), merge));
         parts.set_kinds(&kinds);
         parts.is_multi_slot = scope.slots().len() > 1;
@@ -264,7 +281,7 @@ impl RequestBatch {
             CacheDecision::Hit(reply) => {
                 self.output.bytes.extend_from_slice(reply);
                 self.counts.add(Counter::LeasedReads, 1);
-                session.held_since = None;
+                session.end_hold();
                 Err(CacheHit)
             }
             CacheDecision::RequestLease => Ok(true),
@@ -276,38 +293,37 @@ impl RequestBatch {
 /// Marks a read that was served from the hot-key cache.
 struct CacheHit;
 
-/// The namespace and protocol that a peer needs to decode a client's request and encode the reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ClientContext {
-    pub(super) namespace: NamespaceId,
-    pub(super) protocol: ClientProtocol,
+/// Copies an HTTP key request, with each `/` in its key written as `%2F`. A primary of an older
+/// release would not take the request for a key request, and would send no response.
+fn with_escaped_key(request: &[u8]) -> Vec<u8> {
+    let method_len = request.iter().position(|&byte| byte == b' ').unwrap_or(0);
+    let path = request[method_len..].trim_ascii_start();
+    let start = request.len() - path.len();
+    let path = path.split(|byte| matches!(byte, b' ' | b'?')).next().unwrap_or_default();
+    let route = path.windows(4).position(|it| it == b"/v1/").map_or(&[][..], |at| &path[at..]);
+    let segments = if route.starts_with(b"/v1/ns/") { 6 } else { 4 };
+    let key = route.splitn(segments, |&byte| byte == b'/').nth(segments - 1);
+    let Some(key) = key.filter(|key| key.contains(&b'/')) else { return request.to_vec() };
+    let end = start + path.len();
+    let escaped = key.split(|&byte| byte == b'/').collect::<Vec<_>>().join(&b"%2F"[..]);
+    [&request[..end - key.len()], &escaped, &request[end..]].concat()
 }
 
-impl ClientContext {
-    pub(super) fn of(session: &Session) -> Self {
-        let (namespace, protocol) = match &session.protocol {
-            ProtocolState::Resp(resp) if resp.protocol == Protocol::Three => {
-                (resp.namespace, ClientProtocol::Resp3)
-            }
-            ProtocolState::Resp(resp) => (resp.namespace, ClientProtocol::Resp2),
-            ProtocolState::Http(_) => (NamespaceId::DEFAULT, ClientProtocol::Http),
-        };
-        Self { namespace, protocol }
-    }
+#[cfg(test)]
+mod tests {
+    use super::with_escaped_key;
 
-    /// Builds the frame that forwards the request `bytes`, optionally asking for a hot-key lease.
-    /// [`Scatter::set_tickets`] fills in the ticket later.
-    pub(super) fn frame(self, bytes: &[u8], wants_lease: bool) -> Vec<u8> {
-        let Self { namespace, protocol } = self;
-        let (ticket, map) = (ticket(0, 0, 0), MapIdx(0));
-        Frame::ForwardedRequest(ForwardedRequest {
-            ticket,
-            map,
-            namespace,
-            protocol,
-            wants_lease,
-            bytes,
-        })
-        .to_bytes()
+    #[test]
+    fn only_slashes_in_the_key_are_escaped() {
+        for (target, expected) in [
+            ("/v1/keys/a", "/v1/keys/a"),
+            ("/v1/keys/users/42/", "/v1/keys/users%2F42%2F"),
+            ("/v1/keys/v1/ns/a:incr?by=1/2", "/v1/keys/v1%2Fns%2Fa:incr?by=1/2"),
+            ("/v1/ns/keys/keys/a/b", "/v1/ns/keys/keys/a%2Fb"),
+            ("http://host/v1/keys/a/b", "http://host/v1/keys/a%2Fb"),
+        ] {
+            let request = |target| format!("PUT {target} HTTP/1.1\r\na: b/c\r\n\r\n/v1/keys/x/y");
+            assert_eq!(with_escaped_key(request(target).as_bytes()), request(expected).as_bytes());
+        }
     }
 }

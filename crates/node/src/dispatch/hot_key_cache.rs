@@ -8,7 +8,7 @@ use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::time::{Duration, Instant};
 
-use super::forward::ClientContext;
+use crate::routing::client_context::ClientContext;
 
 /// Number of requests that are tracked at a time. Requests that map to the same entry displace each
 /// other.
@@ -148,14 +148,10 @@ impl CacheEntry {
 
 #[cfg(test)]
 mod tests {
-    use ringhold_types::id::NamespaceId;
-
     use super::*;
-    use crate::forward_frame::ClientProtocol;
 
     const LEASE: Duration = Duration::from_millis(5);
-    const CLIENT: ClientContext =
-        ClientContext { namespace: NamespaceId(0), protocol: ClientProtocol::Resp2 };
+    const CLIENT: ClientContext = ClientContext::RESP;
 
     #[test]
     fn hot_read_is_cached_until_its_lease_expires() {

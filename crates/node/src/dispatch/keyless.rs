@@ -26,11 +26,14 @@ impl RequestBatch {
         if is_write {
             (0..shards.count()).for_each(|idx| shards.write(idx).suspend_hot_key_leases(now));
         }
-        if matches!(
+        let is_transaction = matches!(
             self.requests[idx].kind,
             RequestKind::Resp { command: Some(CommandId::Exec), .. }
-        ) {
-            return self.execute_keyless_transaction(idx, read, session, is_write, ctx);
+        );
+        // A handover can interrupt a walk. A member that forwarded the write repeats it, but a
+        // Redis Cluster client would get an error.
+        if is_transaction || is_write && session.forwarded.is_none() {
+            return self.execute_keyless_atomically(idx, read, session, is_write, ctx);
         }
         if is_write {
             // Check all slots first, so that a write that cannot complete is never started.
@@ -63,8 +66,8 @@ impl RequestBatch {
         Ok(())
     }
 
-    /// Executes a transaction that contains a keyless command. Locks all shards to make it atomic.
-    fn execute_keyless_transaction<C: ShardLocks>(
+    /// Executes a keyless command, or a transaction that contains one, with all shards locked.
+    fn execute_keyless_atomically<C: ShardLocks>(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
@@ -75,11 +78,19 @@ impl RequestBatch {
         let RouteContext { shards, node, now, view } = ctx;
         let mut access = Access::holding(shards, (0..shards.count()).collect());
         let mut slot_walk = SlotWalk::new(view, now, is_write);
-        access.read_each(|shard| slot_walk.check_shard(shard));
+        access.read_each(|shard| {
+            slot_walk.check_shard(shard);
+            // A shard with a newer map may be the primary of slots that the walk does not check.
+            if shard.replicas().is_some_and(|it| it.view().map.idx != view.map.idx) {
+                slot_walk.refused = Some(Admission::Held);
+            }
+        });
         slot_walk.refused.map_or(Ok(()), Err)?;
         let from = self.output.position();
-        self.execute_one(idx, session, &mut access, node, now);
         let is_mine = |slot: &Slot| slot_walk.includes(*slot);
+        access.begin_steps(Slot::all().filter(is_mine));
+        self.execute_one(idx, session, &mut access, node, now);
+        access.end_steps();
         let gate =
             |slot| access.read(slot, |shard| shard.gate(slot, None, &[])).map(|gate| (slot, gate));
         let gates: Gates = Slot::all().filter(is_mine).filter_map(gate).collect();

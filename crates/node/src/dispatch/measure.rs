@@ -166,7 +166,8 @@ impl RequestBatch {
             false => Measure::Reads,
         };
         let len_in = self.start_after(idx, read) - self.requests[idx].start + sample.value_len;
-        let misses = self.counts.count(Counter::Misses) - sample.misses;
+        // The sampled command may have been `CONFIG RESETSTAT`.
+        let misses = self.counts.count(Counter::Misses).saturating_sub(sample.misses);
         let mut amounts = [0; MEASURES];
         for (measure, amount) in [
             (kind, 1),

@@ -9,7 +9,6 @@ use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
 use super::backpressure::charge;
-use super::forward::ClientContext;
 use super::route::RouteContext;
 use super::{RequestBatch, RequestKind};
 use crate::args::Args;
@@ -17,6 +16,7 @@ use crate::buffer_budget::FREE_LEN_MAX;
 use crate::commands::detach_watched;
 use crate::error::Failure;
 use crate::forward_frame::ticket;
+use crate::routing::client_context::ClientContext;
 use crate::routing::multi_step::{MultiStepCommand, Next, Placement, Request};
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{Dependency, Part, Resume, Route, RunningCommand, Scatter};
@@ -73,7 +73,7 @@ impl RequestBatch {
         } else {
             MultiStepCommand::begin(*id, args, resp, placement)
         };
-        session.held_since = None;
+        (session.held_since, session.throttled) = (None, None);
         let (command, next) = match started {
             Ok(started) => started,
             Err(failure) => {

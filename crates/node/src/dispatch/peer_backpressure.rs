@@ -6,7 +6,7 @@
 //! [`Outcome::RetryLater`](crate::forward_frame::Outcome::RetryLater). No request waits on this
 //! node, so short replies are not delayed. See docs/design/forwarding.md.
 //!
-//! Bound per member: three times [`UNDELIVERED_LEN_MAX`] plus one reply, and the same again for
+//! Bound per member: three times [`undelivered_len_max`] plus one reply, and the same again for
 //! each additional worker that produces replies at the same moment.
 
 use ringhold_cluster::testing::coverage::mark;
@@ -20,10 +20,16 @@ use crate::forward_frame::{SHORT_LEN_MAX, SizeClass};
 use crate::routing::split::{self, Kind};
 use crate::session::{PeerReplyState, ProtocolState, Session};
 use crate::shard::access::ShardLocks;
+use crate::state::NodeState;
 
 /// Maximum bytes of queued replies per member and [`SizeClass`] class. An acknowledgment may have
 /// to wait behind this much data, which takes a seventh of a second at 1 Gbit/s.
 const UNDELIVERED_LEN_MAX: usize = 16 * 1024 * 1024;
+
+/// Returns that limit, reduced on a node with a small buffer budget.
+fn undelivered_len_max(node: &NodeState) -> usize {
+    (node.buffer_budget.len_max() / 4).min(UNDELIVERED_LEN_MAX)
+}
 
 /// Tracks long replies that have been produced but not delivered.
 #[derive(Debug, Default)]
@@ -78,8 +84,8 @@ impl RequestBatch {
         // The reply length is unknown, so both classes need capacity. Medium replies exceed their
         // limit only through such writes, and only slightly unless there are many.
         let is_free = |(class, limit)| *self.undelivered.total(origin.from, class, ctx) < limit;
-        let limits =
-            [(SizeClass::Medium, 2 * UNDELIVERED_LEN_MAX), (SizeClass::Large, UNDELIVERED_LEN_MAX)];
+        let len_max = undelivered_len_max(ctx.node);
+        let limits = [(SizeClass::Medium, 2 * len_max), (SizeClass::Large, len_max)];
         let has_capacity = kind == Kind::Write || limits.into_iter().all(is_free);
         origin.reply_state =
             if has_capacity { PeerReplyState::Final } else { PeerReplyState::Deferred };
@@ -128,7 +134,7 @@ impl RequestBatch {
         };
         let total = self.undelivered.total(origin.from, SizeClass::of(len), ctx);
         let is_kept = match origin.reply_state {
-            PeerReplyState::Repeatable => *total < UNDELIVERED_LEN_MAX,
+            PeerReplyState::Repeatable => *total < undelivered_len_max(ctx.node),
             PeerReplyState::Final | PeerReplyState::Counted => true,
             PeerReplyState::Deferred => false,
         };

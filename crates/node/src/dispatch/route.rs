@@ -18,20 +18,21 @@ use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::http::decode::{Decoder, Method};
 use ringhold_wire::resp::table::{CommandId, Traits};
 
-use super::forward::ClientContext;
 use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
+use super::throttle::is_throttled;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::{http, unwatch_all};
 use crate::error::Fault;
 use crate::forward_frame::ticket;
 use crate::output::OutputPosition;
+use crate::routing::client_context::ClientContext;
 use crate::routing::split::{self, Scope};
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{
     self, Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue, Resume, Scatter,
 };
-use crate::session::resp::ReplyMode;
+use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{ForwardedOrigin, HotKeyLease, ProtocolState, Session};
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::{Key, ShardState};
@@ -115,7 +116,11 @@ impl RequestBatch {
             return RouteOutcome::Held;
         }
         let before = self.waiting.len();
-        let step = self.execute_in_order(idx, read, session, ctx);
+        let step = self.intercept(idx, read.connection, session, ctx);
+        let step = step.unwrap_or_else(|| self.execute_in_order(idx, read, session, ctx));
+        if let (RouteOutcome::Done, ProtocolState::Resp(resp)) = (step, &mut session.protocol) {
+            resp.broadcast = None;
+        }
         let is_head = self.is_head(idx);
         let mut has_forwarded = false;
         for waiting in &mut self.waiting[before..] {
@@ -150,6 +155,8 @@ impl RequestBatch {
             self.held_requests.iter().filter(|(slot, _)| scope.slots().contains(slot));
         let step = if waiting.next().is_none_or(|(_, first)| *first == read.connection) {
             self.route_by_scope(idx, read, session, footprint, ctx)
+        } else if scope.slots().iter().any(|&slot| is_throttled(slot, ctx.shards, ctx.now)) {
+            self.throttle(idx, session, scope.slots(), ctx)
         } else {
             self.hold(idx, session, Fault::NotServed, ctx)
         };
@@ -187,8 +194,16 @@ impl RequestBatch {
             _ if session.forwarded.is_some() && !self.may_begin(idx, session, footprint, ctx) => {
                 Ok(())
             }
-            Scope::AllSlots if session.forwarded.is_some() || session.is_cluster_view() => {
+            Scope::AllSlots if session.forwarded.is_some() => {
                 self.execute_keyless(idx, read, session, footprint.is_write, ctx)
+            }
+            Scope::AllSlots if session.is_cluster_view() => {
+                // There is nowhere to redirect to. The next view leaves out a slot that has moved.
+                let admission = self.execute_keyless(idx, read, session, footprint.is_write, ctx);
+                admission.map_err(|it| match it {
+                    Admission::Elsewhere(_) | Admission::Held => Admission::Held,
+                    Admission::TooFewReplicas | Admission::Throttled => it,
+                })
             }
             Scope::AllSlots => Err(Admission::Elsewhere(None)),
             Scope::Slot(_) | Scope::Slots(_) => {
@@ -201,7 +216,7 @@ impl RequestBatch {
                 self.reject(idx, session, Fault::NotServed, ctx)
             }
             Ok(()) => {
-                session.held_since = None;
+                session.end_hold();
                 RouteOutcome::Done
             }
             // Without a current map, the member that is listed as primary may be gone too.
@@ -216,6 +231,7 @@ impl RequestBatch {
                 self.forward_or_redirect(idx, read, session, footprint, ctx)
             }
             Err(Admission::Held) => self.hold(idx, session, Fault::NotServed, ctx),
+            Err(Admission::Throttled) => self.throttle(idx, session, slots, ctx),
             Err(Admission::TooFewReplicas) => self.hold(idx, session, Fault::TooFewReplicas, ctx),
         }
     }
@@ -255,6 +271,10 @@ impl RequestBatch {
                     {
                         (Scope::Session, false)
                     }
+                    // A member that sums the key counts needs all of them under one map.
+                    (None, CommandId::Info) if session.forwarded.is_some() => {
+                        (Scope::AllSlots, false)
+                    }
                     (None, id) => {
                         (split::scope(*id, args, node.hash_seed), split::is_write(*id, args))
                     }
@@ -286,7 +306,16 @@ impl RequestBatch {
     ) -> Result<(), Admission> {
         let slots = scope.slots();
         let RouteContext { shards, node, now, .. } = ctx;
-        let shard_idxs = slots.iter().map(|&slot| shards.shard_of(slot)).collect();
+        let shard_idxs = match &session.protocol {
+            ProtocolState::Resp(RespSession { queue: Some(queue), .. })
+                if queue.locks_all_shards() =>
+            {
+                (0..shards.count()).collect()
+            }
+            ProtocolState::Resp(_) | ProtocolState::Http(_) => {
+                slots.iter().map(|&slot| shards.shard_of(slot)).collect()
+            }
+        };
         let namespace = self.namespace_of(idx, is_write, session, ctx);
         let mut access = Access::holding(shards, shard_idxs);
         for &slot in slots {
@@ -310,13 +339,11 @@ impl RequestBatch {
         let from = self.output.position();
         // Capture this first, because the command may change the namespace or protocol.
         let client = ClientContext::of(session);
+        access.begin_steps(slots.iter().copied());
+        self.execute_one(idx, session, &mut access, node, now);
+        access.end_steps();
         let step = if let [slot] = slots { Some(*slot) } else { None };
         if let Some(slot) = step {
-            access.write(slot, |shard, _| shard.begin_step(slot));
-        }
-        self.execute_one(idx, session, &mut access, node, now);
-        if let Some(slot) = step {
-            access.write(slot, |shard, _| shard.end_step());
             let is_short = self.output.inserts.len() == from.inserts
                 && self.output.bytes.len() - from.bytes <= LEASED_REPLY_LEN_MAX;
             if !is_write && namespace.is_none() && is_short {
@@ -335,8 +362,9 @@ impl RequestBatch {
             gate.map(|gate| (slot, gate))
         };
         let gates: Gates = slots.iter().filter_map(gate).collect();
-        // A read can also append to the log, when it finds an expired entry.
-        if is_write || !gates.is_empty() {
+        // A read can also append to the log, when it finds an expired entry. In a relaxed
+        // namespace no gate shows that.
+        if is_write || !gates.is_empty() || namespace.is_some() {
             slots.iter().for_each(|&slot| self.dirty.insert(shards.shard_of(slot)));
         }
         // A pending read reply may be invalidated, and the read must then be retried on another
@@ -553,7 +581,7 @@ impl RequestBatch {
         fault: Fault,
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
-        session.held_since = None;
+        session.end_hold();
         // Drop the request's large value, so that the next request does not pick it up.
         session.incoming = None;
         let from = self.output.position();
@@ -636,12 +664,15 @@ impl RequestBatch {
         self.advance(session, Resume::Next, ctx);
         if let Some(mut queue) = session.reply_queue.take() {
             let is_led = ctx.view.has_leader(ctx.now.instant);
-            let before = queue.peer_replies_len();
+            let (before, from) = (queue.peer_replies_len(), self.output.position());
             queue.drain_ready(&SessionFormatter::of(session, ctx.node, is_led), &mut self.output);
             // If the session took priority for a peer's reply, that reply may now have been
             // released.
             session.is_served |= queue.peer_replies_len() < before || queue.is_empty();
             session.reply_queue = Some(queue).filter(|queue| !queue.is_empty());
+            if session.reply_queue.is_none() {
+                self.take_intercepted_reply(from, session);
+            }
         }
         self.released_end = self.output.position();
     }

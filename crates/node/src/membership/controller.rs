@@ -9,10 +9,14 @@
 //! A *voter* or *learner* holds a replica of the metadata log. An *observer* holds only the map and
 //! is sent the committed entries. All three are members once registered.
 
+mod exits;
 mod joining;
 mod leader_duties;
 mod leader_tracker;
+mod load;
 mod recall;
+mod removals;
+mod surveys;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -31,6 +35,7 @@ use ringhold_cluster::failover::proposer::{
 use ringhold_cluster::leader::MigrationOrder;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{BootstrapParams, FIRST_MEMBER, Map};
 use ringhold_cluster::meta::disk::Recovered;
@@ -43,8 +48,12 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
+use crate::membership::Rejoin;
+use crate::membership::survey::{Finding, Survey};
+use exits::{CONTACT_GAP_MAX, Exits};
 use leader_duties::{LeaderState, MetaBeat};
 use leader_tracker::MetaAck;
+use surveys::Surveys;
 
 /// Interval between retries of leader queries, map requests and registration.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -63,6 +72,8 @@ pub struct Identity {
     pub seed: u64,
     /// Whether the metadata log is persisted to disk.
     pub durability: Durability,
+    /// How long this node, as the leader, postpones a rebuild that would evict entries.
+    pub rebuild_delay: Duration,
 }
 
 /// The sender of a control message.
@@ -142,6 +153,8 @@ pub enum Input {
     RecallAccepted { node: NodeId },
     /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
+    /// The survey from [`Output::Survey`] has ended.
+    Findings { findings: Vec<Finding> },
     /// The load of this node's slots.
     Load { report: Box<LoadReport> },
     /// An operator command.
@@ -161,6 +174,16 @@ pub enum Output {
     Probe { member: Member },
     /// Send a recall to the registered address of a missing node.
     Recall { node: NodeId },
+    /// Run a survey, then report [`Input::Findings`].
+    Survey { survey: Survey },
+    /// A voter that has restarted but not registered again is at this address.
+    VoterMoved { id: RaftId, address: Arc<str> },
+    /// A seed at this address belongs to another cluster.
+    OtherCluster { address: Arc<str> },
+    /// This node has started a new metadata log, because the quorum was permanently lost.
+    TookOver { replicas: Replicas },
+    /// The process must drop all its state and run discovery again.
+    Rejoin { rejoin: Rejoin },
     /// Write and sync the metadata log, then report [`Input::Persisted`].
     Persist { persist: Persist },
     /// The cluster has declared this incarnation dead. The process must drop all its state and
@@ -199,8 +222,10 @@ pub struct Controller {
     reported_suspects: BTreeSet<Member>,
     /// The members that this node reaches through a relay.
     relayed: Vec<Member>,
-    /// Whether this node is a voter, according to the leader's last reply.
+    /// Whether this node is needed as a voter, according to the leader's last reply.
     is_voter: bool,
+    /// The leader that has requested a load report, until the report is sent.
+    load_requester: Option<Member>,
     leading: Option<LeaderState>,
     /// Number of the last read-index round. A voter never reuses a number.
     round: u64,
@@ -213,6 +238,8 @@ pub struct Controller {
     /// Commands that this leader will propose at the end of the step.
     commands: Vec<Command>,
     is_superseded: bool,
+    exits: Exits,
+    surveys: Surveys,
 }
 
 impl std::fmt::Debug for Controller {
@@ -247,6 +274,12 @@ impl Controller {
     #[must_use]
     pub fn join(now: Instant, identity: Identity) -> Self {
         Self::new(now, identity, None)
+    }
+
+    /// Like [`Controller::join`], for a node that already has the cluster's map.
+    #[must_use]
+    pub(crate) fn join_with_map(now: Instant, identity: Identity, map: Arc<Map>) -> Self {
+        Self { map, ..Self::join(now, identity) }
     }
 
     /// Creates the controller of a voter that restarts from its persisted log. The node registers
@@ -295,6 +328,7 @@ impl Controller {
             reported_suspects: BTreeSet::new(),
             relayed: Vec::new(),
             is_voter: true,
+            load_requester: None,
             leading: None,
             round,
             campaign_at: None,
@@ -302,6 +336,8 @@ impl Controller {
             lost_sole_voter: None,
             commands: Vec::new(),
             is_superseded: false,
+            exits: Exits::default(),
+            surveys: Surveys::new(now),
         }
     }
 
@@ -325,7 +361,7 @@ impl Controller {
 
     /// Returns the view most recently published to the shards.
     #[must_use]
-    pub(crate) fn view(&self) -> &Arc<View> {
+    pub fn view(&self) -> &Arc<View> {
         &self.view
     }
 
@@ -347,8 +383,9 @@ impl Controller {
         self.heartbeats.peers().collect()
     }
 
-    /// Returns whether this node is a voter, according to the metadata leader's last reply. The log
-    /// cannot tell, because a removed voter no longer receives entries.
+    /// Returns whether this node is a voter or may have to replace one, according to the metadata
+    /// leader's last reply. The log cannot tell, because a removed voter no longer receives
+    /// entries.
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.is_voter
@@ -372,11 +409,8 @@ impl Controller {
             Input::Propose { proposals, as_of } => self.propose(now, proposals, as_of, out),
             Input::RecallAccepted { node } => self.on_recall_accepted(now, node, out),
             Input::TakeOver => self.take_over_if_leaderless(now, out),
-            Input::Load { report } => {
-                if let Some(leader) = self.leader().filter(|_| self.me.is_some()) {
-                    self.send_or_handle(now, leader, Control::Load { report }, out);
-                }
-            }
+            Input::Findings { findings } => self.on_findings(now, &findings, out),
+            Input::Load { report } => self.send_load(now, report, out),
             Input::Operate { command } => self.propose_to_leader(now, command, None, out),
         }
         self.propose_commands(now, out);
@@ -420,6 +454,8 @@ impl Controller {
         }
         self.tick_leading(now, out);
         self.recall_next(now, out);
+        self.exits.tick(now, &self.map, self.heartbeats.overdue(now, CONTACT_GAP_MAX));
+        self.survey_if_due(now, out);
     }
 
     /// Sends a message to a member, or handles it immediately if the member is this node.
@@ -454,6 +490,7 @@ impl Controller {
     fn receive(&mut self, now: Instant, from: Sender, control: Control, out: &mut Vec<Output>) {
         if let Sender::Member(member) = from {
             self.heartbeats.heard(now, member);
+            self.exits.note_heard(member);
         }
         match (control, from) {
             // A joining process sees its seeds as unregistered senders. A member accepts these
@@ -490,9 +527,7 @@ impl Controller {
                 self.on_raft(now, id, *message, out);
             }
             (Control::Load { report }, Sender::Member(member)) => {
-                if let Some(leading) = &mut self.leading {
-                    leading.lead.on_load_report(now, member, *report);
-                }
+                self.on_load(now, member, *report);
             }
             (Control::NameTaken, _) => {
                 if self.me.is_none() {
@@ -550,6 +585,7 @@ impl Controller {
     fn distrust_clock(&mut self) {
         self.heartbeats.discard_outstanding();
         self.meta_sent.clear();
+        self.exits.distrust_clock();
         self.meta_sent_at = Instant(0);
         self.view.leases.distrust();
         self.view.leases.trust();
@@ -642,15 +678,20 @@ impl Controller {
         let leases = Arc::new(self.view.leases.for_map(&self.map));
         self.view = Arc::new(View { map: Arc::clone(&self.map), me, leases });
         self.heartbeats.set_peers(now, &neighbors::peers(&self.map, me));
+        self.admit_known_voters();
+        if without(Rule::AppliedByShards) {
+            self.applied = self.view.map.idx;
+        }
+        out.push(Output::Publish { view: Arc::clone(&self.view) });
+    }
+
+    /// Makes the log accept messages from every node in the map, which may be newer than the log.
+    fn admit_known_voters(&mut self) {
         if let Some(log) = &mut self.log {
             let ids: Vec<RaftId> =
                 self.map.nodes().map(|(_, record)| RaftId(record.announced.raft_id)).collect();
             log.admit(&ids);
         }
-        if without(Rule::AppliedByShards) {
-            self.applied = self.view.map.idx;
-        }
-        out.push(Output::Publish { view: Arc::clone(&self.view) });
     }
 
     /// Finds this process in the map by its name and nonce.

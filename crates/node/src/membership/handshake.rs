@@ -1,7 +1,7 @@
 //! Mutual authentication with the cluster secret, performed before a connection carries any frame.
 //!
 //! ```text
-//! listener   "RHP1" nonce   each nonce is 32 fresh random bytes
+//! listener   "RHP1" nonce   nonces are 32 random bytes, but this one ends in "by lines"
 //! dialer     nonce proof    HMAC-SHA-256(secret, "dialled" | listener nonce | dialer nonce)
 //! listener   proof          the same with "listens", or 32 zeros if the secrets differ
 //! ```
@@ -28,6 +28,8 @@ pub(crate) const SECRET_LEN_MIN: usize = 16;
 const GREETING: &[u8; 4] = b"RHP1";
 const NONCE_LEN: usize = 32;
 const PROOF_LEN: usize = 32;
+/// The end of the nonce of a listener that accepts both keys of a [`Secret`].
+const LINES_MARK: &[u8; 8] = b"by lines";
 /// Sent instead of a proof when the dialer's proof is wrong.
 const REFUSAL: [u8; PROOF_LEN] = [0; PROOF_LEN];
 /// Block size of SHA-256, in bytes.
@@ -38,7 +40,12 @@ pub(crate) type Nonce = [u8; NONCE_LEN];
 
 /// The secret shared by all nodes of a cluster.
 #[derive(Clone, Default)]
-pub struct Secret(Vec<u8>);
+pub struct Secret {
+    /// Digest of the secret's lines.
+    key: Vec<u8>,
+    /// Digest of the whole file, including comments, which older releases use as the key.
+    legacy_key: Vec<u8>,
+}
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -67,27 +74,37 @@ impl fmt::Display for TooShort {
 impl std::error::Error for TooShort {}
 
 impl Secret {
-    /// Parses the contents of a secret file, ignoring surrounding whitespace.
+    /// Parses the contents of a secret file. Ignores a byte order mark, spaces around lines, blank
+    /// lines and comments. A comment starts with `#` and a space, as a random secret may start with
+    /// `#`.
     ///
     /// # Errors
     ///
     /// [`TooShort`] if the secret has fewer than [`SECRET_LEN_MIN`] bytes.
     pub fn parse(text: &str) -> Result<Self, TooShort> {
-        let text = text.trim();
-        if text.len() < SECRET_LEN_MIN {
-            return Err(TooShort { len: text.len() });
+        let is_secret = |line: &&str| line.split_whitespace().next().is_some_and(|it| it != "#");
+        let lines = text.trim_start_matches('\u{FEFF}').lines().map(str::trim).filter(is_secret);
+        let secret = lines.collect::<Vec<_>>().join("\n");
+        if secret.len() < SECRET_LEN_MIN {
+            return Err(TooShort { len: secret.len() });
         }
         // Hash the secret so that the HMAC key fits into one block.
-        Ok(Self(Sha256::digest(text).to_vec()))
+        let digest = |text: &str| Sha256::digest(text).to_vec();
+        Ok(Self { key: digest(&secret), legacy_key: digest(text.trim()) })
     }
 
-    fn proof(&self, side: Side, listener: &Nonce, dialer: &Nonce) -> [u8; PROOF_LEN] {
-        let label: &[u8] = match side {
-            Side::Listener => b"listens",
-            Side::Dialer => b"dialled",
-        };
-        hmac(&self.0, &[label, listener, dialer])
+    /// Returns the key that the listener with this nonce accepts.
+    fn key_for(&self, listener: &Nonce) -> &[u8] {
+        if listener.ends_with(LINES_MARK) { &self.key } else { &self.legacy_key }
     }
+}
+
+fn proof_of(key: &[u8], side: Side, listener: &Nonce, dialer: &Nonce) -> [u8; PROOF_LEN] {
+    let label: &[u8] = match side {
+        Side::Listener => b"listens",
+        Side::Dialer => b"dialled",
+    };
+    hmac(key, &[label, listener, dialer])
 }
 
 fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; PROOF_LEN] {
@@ -156,7 +173,8 @@ pub struct Handshake {
 impl Handshake {
     /// Creates the listener's side and returns it with the greeting to send immediately.
     #[must_use]
-    pub fn listener(secret: Secret, own: Nonce) -> (Self, Vec<u8>) {
+    pub fn listener(secret: Secret, mut own: Nonce) -> (Self, Vec<u8>) {
+        own[NONCE_LEN - LINES_MARK.len()..].copy_from_slice(LINES_MARK);
         let greeting = [&GREETING[..], &own].concat();
         (Self { secret, side: Side::Listener, own, other: None }, greeting)
     }
@@ -180,11 +198,14 @@ impl Handshake {
                     return Ok(Step::Wait);
                 };
                 let Some(proof) = take(input, NONCE_LEN) else { return Ok(Step::Wait) };
-                if !is_equal(&proof, &self.secret.proof(Side::Dialer, &self.own, &nonce)) {
+                let keys = [&self.secret.key, &self.secret.legacy_key];
+                let is_proven = |key: &&Vec<u8>| {
+                    is_equal(&proof, &proof_of(key, Side::Dialer, &self.own, &nonce))
+                };
+                let Some(key) = keys.into_iter().find(is_proven) else {
                     return Err((HandshakeError::WrongSecret, REFUSAL.to_vec()));
-                }
-                let proof = self.secret.proof(Side::Listener, &self.own, &nonce);
-                Ok(Step::Done(proof.to_vec()))
+                };
+                Ok(Step::Done(proof_of(key, Side::Listener, &self.own, &nonce).to_vec()))
             }
             (Side::Dialer, None) => {
                 let known = input.len().min(GREETING.len());
@@ -193,12 +214,13 @@ impl Handshake {
                 }
                 let Some(nonce) = take(input, GREETING.len()) else { return Ok(Step::Wait) };
                 self.other = Some(nonce);
-                let proof = self.secret.proof(Side::Dialer, &nonce, &self.own);
+                let proof = proof_of(self.secret.key_for(&nonce), Side::Dialer, &nonce, &self.own);
                 Ok(Step::Send([self.own, proof].concat()))
             }
             (Side::Dialer, Some(nonce)) => {
                 let Some(proof) = take(input, 0) else { return Ok(Step::Wait) };
-                if !is_equal(&proof, &self.secret.proof(Side::Listener, &nonce, &self.own)) {
+                let key = self.secret.key_for(&nonce);
+                if !is_equal(&proof, &proof_of(key, Side::Listener, &nonce, &self.own)) {
                     return Err((HandshakeError::WrongSecret, Vec::new()));
                 }
                 Ok(Step::Done(Vec::new()))

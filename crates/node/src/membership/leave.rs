@@ -4,15 +4,17 @@
 //! The server and the simulator both poll [`GracefulLeave`] and propose the commands it returns.
 //!
 //! ```text
-//!   Active ──SetNode(Draining)──▶ Draining ──holds nothing, is no voter──▶ handed over
-//!                                                                             │ DeclareDead
-//!                                                                             ▼
+//!   Active ──SetNode(Draining)──▶ Draining ──is no voter, holds nothing──▶ handed over
+//!                                     │                                       │ DeclareDead
+//!                                     └──holds only spare replicas that───────┤
+//!                                        the leader does not replace          ▼
 //!                                                                           exit
 //! ```
 
-use ringhold_cluster::map::Map;
+use ringhold_cluster::balancer::REPORT_INTERVAL;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::NodeState;
+use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
@@ -22,6 +24,10 @@ pub const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A proposal can be lost, so it is repeated at this interval until the map shows its effect.
 const PROPOSAL_PERIOD: Duration = Duration::from_millis(100);
+
+/// Time without a transfer after which a node concludes that the leader has postponed the rebuild
+/// of its replicas. The leader may first have to wait for the periodic load reports.
+const POSTPONED_AFTER: Duration = REPORT_INTERVAL.saturating_add(Duration::from_secs(1));
 
 /// The roles that other nodes must take over before the node may stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +47,9 @@ pub enum LeaveStep {
     Wait,
     /// Stop serving and propose the node's [`departure`].
     HandedOver,
+    /// Like `HandedOver`, but the node's replicas are not replaced, because that would evict
+    /// entries. Other nodes hold and serve all of its slots.
+    RebuildPostponed,
     /// No other node takes data, so stopping loses this node's entries.
     NoSuccessor,
 }
@@ -50,24 +59,31 @@ pub enum LeaveStep {
 pub struct GracefulLeave {
     hand_over: HandOver,
     proposed_at: Option<Instant>,
+    /// Since when the node has held only spare replicas, none of which is being replaced.
+    idle_since: Option<Instant>,
 }
 
 impl GracefulLeave {
     /// Starts a hand-over.
     #[must_use]
     pub const fn new(hand_over: HandOver) -> Self {
-        Self { hand_over, proposed_at: None }
+        Self { hand_over, proposed_at: None, idle_since: None }
     }
 
     /// Returns the next step, given the newest map that `me` has applied.
     pub fn poll(&mut self, now: Instant, map: &Map, me: Member, is_voter: bool) -> LeaveStep {
-        if !map.nodes().any(|(id, record)| id != me.node && record.is_live_data_node()) {
+        if !has_successor(map, me) {
             return LeaveStep::NoSuccessor;
         }
         let record = map.node(me.node);
         if record.is_some_and(|record| record.state.is_draining()) {
-            let is_needed = is_voter || self.holds_slots(map, me);
-            return if is_needed { LeaveStep::Wait } else { LeaveStep::HandedOver };
+            if !is_voter && !self.holds_slots(map, me) {
+                return LeaveStep::HandedOver;
+            }
+            let is_idle = !is_voter && is_idle_spare(map, me);
+            self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(now));
+            let is_postponed = self.idle_since.is_some_and(|at| now.since(at) >= POSTPONED_AFTER);
+            return if is_postponed { LeaveStep::RebuildPostponed } else { LeaveStep::Wait };
         }
         if self.proposed_at.is_some_and(|at| now.since(at) < PROPOSAL_PERIOD) {
             return LeaveStep::Wait;
@@ -88,6 +104,41 @@ impl GracefulLeave {
     }
 }
 
+fn has_successor(map: &Map, me: Member) -> bool {
+    map.nodes().any(|(id, record)| id != me.node && record.is_live_data_node())
+}
+
+/// Returns whether every slot of `me` can be served without it, and none of them is moving.
+fn is_idle_spare(map: &Map, me: Member) -> bool {
+    let is_staying = |member: &&Member| {
+        map.is_alive(**member) && map.node(member.node).is_some_and(|it| it.is_live_data_node())
+    };
+    let needed = usize::from(map.settings.insync_min);
+    let wanted = usize::from(map.settings.replicas).min(map.data_node_count());
+    let is_idle = |config: &SlotConfig| {
+        let staying = config.isr.iter().filter(is_staying).count();
+        config.primary != Some(me)
+            && config.transfer_targets.is_empty()
+            && (needed..wanted).contains(&staying)
+    };
+    map.configs().all(|(config, _)| !config.isr.contains(&me) || is_idle(config))
+}
+
+/// Returns the number of slots that are lost if `me` stops now, although another node could have
+/// taken them. It is 0 on the last data node. Replicas on `suspects` and on other draining nodes do
+/// not count, because those may be stopping too.
+#[must_use]
+pub fn stranded_slot_count(map: &Map, me: Member, suspects: &[Member]) -> usize {
+    let is_staying = |member: &Member| {
+        let is_data_node = map.node(member.node).is_some_and(|it| it.is_live_data_node());
+        *member != me && map.is_alive(*member) && is_data_node && !suspects.contains(member)
+    };
+    let is_sole =
+        |config: &SlotConfig| config.isr.contains(&me) && !config.isr.iter().any(is_staying);
+    let sole = map.configs().filter(|(config, _)| has_successor(map, me) && is_sole(config));
+    sole.map(|(_, count)| usize::from(count)).sum()
+}
+
 /// Returns the last command of a node that has stopped serving, or `None` if it is the only member.
 #[must_use]
 pub fn departure(map: &Map, me: Member) -> Option<Command> {
@@ -106,7 +157,9 @@ pub fn is_released(map: &Map, me: Member, is_voter: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ringhold_cluster::map::command::Batch;
     use ringhold_cluster::map::node::{Announcement, NodeName};
+    use ringhold_cluster::map::slot_set::SlotSet;
     use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Settings};
     use ringhold_types::id::{Incarnation, MapIdx, NodeId};
     use ringhold_types::slot::SLOTS;
@@ -157,6 +210,73 @@ mod tests {
             apply(&mut map, command);
             assert_eq!(leave.poll(Instant(2), &map, FIRST_MEMBER, false), LeaveStep::Wait);
         }
+    }
+
+    /// Returns a map of three nodes in which the second is the backup of every slot and is
+    /// draining.
+    fn draining_backup() -> Map {
+        let mut map = two_nodes();
+        let (name, after) = (NodeName::new("c").expect("a valid name"), Incarnation(0));
+        let announced = Box::new(Announcement::of(3, 3, "c:1"));
+        apply(&mut map, Command::Register { name, after, announced });
+        start_transfer(&mut map, SECOND);
+        let (batch, transfer_id) = (all_slots(&map), map.idx);
+        apply(
+            &mut map,
+            Command::AddReplica { batch, by: FIRST_MEMBER, target: SECOND, transfer_id },
+        );
+        let (state, weight) = (NodeState::Draining, Default::default());
+        apply(&mut map, Command::SetNode { node: SECOND.node, state, weight });
+        map
+    }
+
+    fn all_slots(map: &Map) -> Batch {
+        Batch { slots: SlotSet::all(), as_of: map.idx }
+    }
+
+    fn start_transfer(map: &mut Map, to: Member) {
+        let batch = all_slots(map);
+        apply(map, Command::SetTransferTargets { batch, members: vec![to], term: 1 });
+    }
+
+    fn step_after_waiting(map: &Map, is_voter: bool) -> LeaveStep {
+        let mut leave = GracefulLeave::new(HandOver::Replicas);
+        assert_eq!(leave.poll(Instant(1), map, SECOND, is_voter), LeaveStep::Wait);
+        leave.poll(Instant(1).after(POSTPONED_AFTER), map, SECOND, is_voter)
+    }
+
+    #[test]
+    fn node_does_not_wait_for_a_postponed_rebuild() {
+        let map = draining_backup();
+        assert_eq!(step_after_waiting(&map, false), LeaveStep::RebuildPostponed);
+        assert_eq!(step_after_waiting(&map, true), LeaveStep::Wait, "its vote is needed");
+
+        let mut moving = map.clone();
+        start_transfer(&mut moving, Member { node: NodeId(3), ..SECOND });
+        assert_eq!(step_after_waiting(&moving, false), LeaveStep::Wait);
+
+        let mut strict = map;
+        let settings = Settings { insync_min: 2, ..Settings::DEFAULT };
+        apply(&mut strict, Command::SetCluster { settings });
+        assert_eq!(step_after_waiting(&strict, false), LeaveStep::Wait, "writes need its replicas");
+    }
+
+    #[test]
+    fn only_sole_replicas_with_a_successor_are_stranded() {
+        let (mut pair, all) = (two_nodes(), usize::from(SLOTS));
+        assert_eq!([FIRST_MEMBER, SECOND].map(|me| stranded_slot_count(&pair, me, &[])), [all, 0]);
+        apply(&mut pair, Command::DeclareDead { member: SECOND, term: None });
+        assert_eq!(stranded_slot_count(&pair, FIRST_MEMBER, &[]), 0, "it is the last node");
+
+        let mut map = draining_backup();
+        assert_eq!(stranded_slot_count(&map, SECOND, &[]), 0);
+        assert_eq!(stranded_slot_count(&map, SECOND, &[FIRST_MEMBER]), all, "its peer is suspect");
+        let mut both = map.clone();
+        let (node, state) = (FIRST_MEMBER.node, NodeState::Draining);
+        apply(&mut both, Command::SetNode { node, state, weight: Default::default() });
+        assert_eq!(stranded_slot_count(&both, SECOND, &[]), all, "its peer is stopping too");
+        apply(&mut map, Command::DeclareDead { member: FIRST_MEMBER, term: None });
+        assert_eq!(stranded_slot_count(&map, SECOND, &[]), all, "a dead replica does not count");
     }
 
     #[test]

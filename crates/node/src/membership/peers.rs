@@ -23,8 +23,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ringhold_cluster::codec::{Decode, Encode as _, Malformed, Reader};
+use ringhold_cluster::codec::{Decode, Encode as _, Malformed};
 use ringhold_cluster::control_message::Control;
+use ringhold_cluster::map::node::Announcement;
 use ringhold_cluster::map::{ClusterId, Map};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::message::Message;
@@ -33,6 +34,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::forward_frame::ticket_of;
 use crate::membership::controller::{Destination, ProbeOutcome, Sender};
+use crate::membership::survey::NodeStatus;
 use frames::messages_of;
 pub use frames::{Channel, Frames, messages_in};
 use hello::Hello;
@@ -183,6 +185,8 @@ pub(crate) enum PeerOutput {
         /// The peer's version.
         version: u8,
     },
+    /// Another process surveys this one. Reply on the same connection.
+    Surveyed { connection: u64, caller: Box<NodeStatus> },
     /// A recalled process has agreed to join.
     RecallAccepted { node: NodeId },
     /// A cluster recalls the node at this process's address. The recall is pending until the
@@ -199,6 +203,9 @@ pub(crate) struct Peers {
     raft_id: RaftId,
     cluster: ClusterId,
     seeds: Vec<Arc<str>>,
+    /// The addresses of restarted voters that have not registered again, each with the nonce that
+    /// the map had for the voter at that time.
+    moved: BTreeMap<RaftId, (Option<u128>, Arc<str>)>,
     links: BTreeMap<Target, Link>,
     outbound: BTreeMap<u64, Target>,
     accepted: BTreeMap<u64, Option<Accepted>>,
@@ -232,6 +239,7 @@ impl Peers {
             raft_id,
             cluster: ClusterId(0),
             seeds,
+            moved: BTreeMap::new(),
             links: BTreeMap::new(),
             outbound: BTreeMap::new(),
             accepted: BTreeMap::new(),
@@ -263,6 +271,19 @@ impl Peers {
                 out.push(PeerOutput::Close { connection });
             }
         }
+    }
+
+    /// Sets the cluster of a process that is not a member yet, so that other clusters reject its
+    /// connections.
+    pub(crate) fn set_cluster(&mut self, cluster: ClusterId) {
+        self.cluster = cluster;
+    }
+
+    /// Sends Raft messages for `id` to `address` until the voter has registered again.
+    pub(crate) fn set_voter_address(&mut self, id: RaftId, address: Arc<str>, map: &Map) {
+        let nonce_of = |id| announcement_of(id, map).map(|announced| announced.nonce);
+        self.moved.retain(|id, (nonce, _)| nonce.is_some() && *nonce == nonce_of(*id));
+        self.moved.insert(id, (nonce_of(id), address));
     }
 
     /// Sends a control message, looking up addresses in `map`.
@@ -433,8 +454,13 @@ impl Peers {
             }
             Target::Recall(node) => map.node(node)?.announced.peer.0.first().cloned(),
             Target::Voter(id) => {
-                let mut nodes = map.nodes().map(|(_, record)| &record.announced);
-                nodes.find(|announced| announced.raft_id == id.0)?.peer.0.first().cloned()
+                let announced = announcement_of(id, map);
+                match self.moved.get(&id) {
+                    Some((nonce, address)) if *nonce == announced.map(|it| it.nonce) => {
+                        Some(Arc::clone(address))
+                    }
+                    Some(_) | None => announced?.peer.0.first().cloned(),
+                }
             }
         }
     }
@@ -676,72 +702,14 @@ impl Peers {
         Ok(())
     }
 
-    /// Closes a member's previous request connection after it has reconnected. The old connection
-    /// is dead even if this side has not noticed, and replies on it may be lost.
-    fn close_previous(&mut self, new: Accepted, to: Member, out: &mut Vec<PeerOutput>) {
-        let is_older = |_: &u64, it: &mut Option<Accepted>| *it == Some(new);
-        for (connection, _) in self.accepted.extract_if(.., is_older) {
-            out.push(PeerOutput::Close { connection });
-            out.push(PeerOutput::Lost { to });
-        }
-    }
-
-    fn on_hello(
-        &mut self,
-        connection: u64,
-        frame: &[u8],
-        out: &mut Vec<PeerOutput>,
-    ) -> Result<(), Malformed> {
-        if let Some(&version) = frame.first().filter(|version| **version != PEER_VERSION) {
-            // Do not parse further, since the rest of the frame may have a different format.
-            out.push(PeerOutput::VersionMismatch { connection, version });
-            out.push(PeerOutput::Send { connection, frame: version_mismatch_reply() });
-            return Err(Malformed::OutOfRange { field: "version" });
-        }
-        let mut reader = Reader::new(frame);
-        let hello = Hello::decode(&mut reader)?;
-        let is_ours = hello.cluster == 0 || self.cluster.0 == 0 || hello.cluster == self.cluster.0;
-        let is_me = match hello.lane {
-            Lane::Raft => hello.to_voter == self.raft_id && hello.from_voter != RaftId(0),
-            Lane::Control
-            | Lane::Data
-            | Lane::Transfers
-            | Lane::Probe
-            | Lane::Requests
-            | Lane::Recall
-            | Lane::Relay => hello.to.is_none() || hello.to == self.me,
-        };
-        if !is_ours || !is_me {
-            return Err(Malformed::OutOfRange { field: "hello" });
-        }
-        if hello.lane == Lane::Probe {
-            out.push(PeerOutput::Send { connection, frame: self.nonce.to_bytes() });
-        }
-        if let Some(recall) = Recall::decode_after(&hello, reader) {
-            out.push(PeerOutput::Recalled { connection, recall });
-        }
-        let from = match (hello.lane, hello.from) {
-            (Lane::Raft, _) => Sender::Voter(hello.from_voter),
-            (_, Some(member)) => Sender::Member(member),
-            (_, None) => Sender::Unregistered(connection),
-        };
-        let accepted = Accepted { from, lane: hello.lane };
-        if let (Lane::Requests, Some(to)) = (hello.lane, hello.from) {
-            self.close_previous(accepted, to, out);
-        }
-        self.accepted.insert(connection, Some(accepted));
-        out.extend(match (hello.lane, hello.from) {
-            (Lane::Data, Some(from)) => Some(PeerOutput::ReplicationOpen { connection, from }),
-            (Lane::Requests, Some(from)) => Some(PeerOutput::RequestsOpen { connection, from }),
-            _ => None,
-        });
-        Ok(())
-    }
-
     /// Records traffic from a member that bypassed [`Peers::received`].
     pub(crate) fn heard(&mut self, now: Instant, member: Member) {
         self.contacts.heard(now, member);
     }
+}
+
+fn announcement_of(id: RaftId, map: &Map) -> Option<&Announcement> {
+    map.nodes().map(|(_, record)| &record.announced).find(|announced| announced.raft_id == id.0)
 }
 
 /// Decodes a frame according to its lane.

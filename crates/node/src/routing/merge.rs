@@ -8,8 +8,9 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
+use crate::commands::LcsOptions;
 use crate::commands::keyspace::ScanPosition;
-use crate::error::Fault;
+use crate::error::{Failure, Fault};
 use crate::number;
 
 /// The rule for combining the replies to a request's parts.
@@ -33,6 +34,12 @@ pub(crate) enum Merge {
     Pages(HashSeed),
     /// Takes the first non-null reply.
     FirstNonNull,
+    /// Builds an array of the parts' replies, including their errors.
+    Each,
+    /// Computes `LCS` from two values.
+    Lcs(Result<LcsOptions, Failure>),
+    /// Replies with the error of an invalid command in a transaction, which has no parts.
+    Fail(Failure),
     /// Builds an array with one reply per command of a transaction. Each command has a merge rule
     /// and a number of parts.
     PerCommand(Vec<(Self, usize)>),
@@ -122,6 +129,10 @@ pub(crate) fn merge(
         }
         return;
     }
+    if let Merge::Each = rule {
+        Encoder::new(out, protocol).array(part_replies.len());
+        return out.extend(part_replies.concat());
+    }
     if matches!(rule, Merge::Written(_)) && write_in_doubt(&part_replies, out) {
         return;
     }
@@ -129,7 +140,11 @@ pub(crate) fn merge(
         return out.extend_from_slice(error);
     }
     match rule {
-        Merge::One | Merge::PerCommand(_) => {}
+        Merge::One | Merge::PerCommand(_) | Merge::Each => {}
+        Merge::Lcs(Ok(options)) => merge_lcs(*options, &part_replies, protocol, out),
+        Merge::Lcs(Err(Failure(text))) | Merge::Fail(Failure(text)) => {
+            Encoder::new(out, protocol).error(text);
+        }
         Merge::Written(rule) => merge(rule, part_replies, protocol, out),
         Merge::Last => {
             let last = part_replies.last().and_then(|reply| split_replies(reply).pop());
@@ -171,6 +186,17 @@ pub(crate) fn merge(
                 None => Encoder::new(out, protocol).null(),
             }
         }
+    }
+}
+
+fn merge_lcs(options: LcsOptions, values: &[Vec<u8>], protocol: Protocol, out: &mut Vec<u8>) {
+    let [one, other] = [0, 1].map(|idx| match values.get(idx).and_then(|reply| head(reply)) {
+        Some(Item::Bulk(value)) => value,
+        _ => &[],
+    });
+    let mut reply = Encoder::new(out, protocol);
+    if let Err(Failure(text)) = options.reply(one, other, &mut reply) {
+        reply.error(&text);
     }
 }
 

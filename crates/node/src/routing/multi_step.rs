@@ -86,7 +86,7 @@ pub(crate) enum MultiStepCommand {
     SingleNode,
     /// `COPY`, `RENAME` or `RENAMENX`.
     Copy(copy::Copying),
-    /// `MSETNX`, or `EXEC` with watched keys.
+    /// `MSETNX`, `MSETEX`, or `EXEC` with watched keys.
     Conditional(conditional::Conditional),
     /// `WATCH`.
     Watch(watch::Watching),
@@ -102,6 +102,7 @@ impl MultiStepCommand {
             Routing::Single
             | Routing::AnyNode
             | Routing::PerSlot(_)
+            | Routing::Gather
             | Routing::AllSlots { .. }
             | Routing::AllNodes => id == CommandId::Exec && !session.watched.is_empty(),
         }
@@ -132,7 +133,7 @@ impl MultiStepCommand {
             return Ok((Self::SingleNode, Next::Step(vec![request])));
         }
         if routing == Routing::MultiStep(Steps::ConditionalSet) {
-            return conditional::begin_msetnx(args, session, seed);
+            return conditional::begin_pairs(id, args, session, seed);
         }
         copy::begin(id, args, namespace, seed)
     }

@@ -13,6 +13,9 @@
 //!     └────────────────────┴──▶ Failed
 //! ```
 //!
+//! A command on all slots needs every primary to serve under the same map, which can take several
+//! attempts while slots move. It is repeated, even as a write, for up to [`ACK_TIMEOUT`].
+//!
 //! If either node lacks memory for the reply, the part becomes `Deferred`.
 //! [`crate::session::reply_queue::reservation`] decides when it returns to `Unsent`.
 
@@ -66,6 +69,8 @@ pub(crate) enum Subject {
     /// The member itself, reported in an array. Even a member with only backups has a load and may
     /// have started operations.
     Node,
+    /// The member's settings, which matter even while it holds no slots.
+    Settings,
 }
 
 impl Subject {
@@ -74,6 +79,7 @@ impl Subject {
         match self {
             Self::Slots(empty_reply) => (!is_primary(view, member)).then_some(empty_reply),
             Self::Node => view.map.holds_no_slots(member).then_some(b"*0\r\n"),
+            Self::Settings => None,
         }
     }
 }
@@ -271,8 +277,12 @@ pub(crate) struct Scatter {
     finished_count: usize,
     /// Whether a reply has arrived since the last poll.
     has_progressed: bool,
+    /// The retry period, which is extended when moving slots interrupt a command on all slots.
+    retry_period: Duration,
     /// When the wait for reply memory began, and when memory was last checked.
     memory_wait: Option<(Instant, Instant)>,
+    /// When the parts without a reply fail, if that is sooner than usual.
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl Scatter {
@@ -288,7 +298,9 @@ impl Scatter {
             replies_len: 0,
             finished_count: 0,
             has_progressed: false,
+            retry_period: HOLD_TIMEOUT,
             memory_wait: None,
+            deadline: None,
         }
     }
 
@@ -458,7 +470,15 @@ impl Scatter {
         if map_idx != map {
             return false;
         }
+        let is_transaction = matches!(self.merge, Merge::PerCommand(_));
         match (outcome, part.to) {
+            (Outcome::Done(bytes), Route::Member(_, Subject::Slots(_)))
+                if !is_transaction && Fault::is_transient(bytes) =>
+            {
+                part.may_be_applied |= Fault::from_reply(bytes) == Some(Fault::InDoubt);
+                part.send_again(map_idx);
+                self.retry_period = ACK_TIMEOUT;
+            }
             (Outcome::Done(bytes) | Outcome::Leased(_, bytes), _) => {
                 part.state =
                     match Fault::from_reply(bytes).filter(|_| is_split || part.may_be_applied) {
@@ -573,6 +593,9 @@ impl Scatter {
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
+        if self.deadline.is_some_and(|deadline| now >= deadline) {
+            return self.fail_pending();
+        }
         if std::mem::take(&mut self.has_progressed) && self.window().any(Part::is_new) {
             // Parts that were waiting for earlier ones get a full retry period of their own.
             *since = now;
@@ -585,10 +608,11 @@ impl Scatter {
             if self.map_idx != MapIdx(0) {
                 self.resend_to_members(view.map.idx);
                 self.add_new_members(view);
+                self.retry_period = ACK_TIMEOUT;
             }
             self.map_idx = view.map.idx;
         }
-        self.send_window(now, now.since(*since) >= HOLD_TIMEOUT, view, send);
+        self.send_window(now, now.since(*since) >= self.retry_period, view, send);
     }
 
     /// Sends the parts that do not have to wait for others. If `is_late`, the retry period is over
@@ -634,6 +658,7 @@ impl Scatter {
         out: &mut Output,
     ) {
         let fault = self.parts.iter().find_map(Part::fault);
+        let fault = fault.filter(|_| !matches!(self.merge, Merge::Each));
         let is_split_write = self.is_split_write();
         let replies: Vec<_> =
             self.parts.into_iter().map(|part| part.into_reply(formatter)).collect();

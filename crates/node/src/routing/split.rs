@@ -12,7 +12,9 @@ use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::table::{Combine, Command, CommandId, KeySpec, ReturnsValue, Routing};
 
 use crate::args::Args;
+use crate::commands::{LcsOptions, Pairs};
 use crate::error::Failure;
+use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{Route, Subject};
@@ -126,6 +128,15 @@ pub(crate) struct SplitRequest {
     pub(crate) merge: Merge,
     /// For a transaction, the kind of each part.
     pub(crate) kinds: Vec<Kind>,
+    /// For a transaction, the connection's options for each part.
+    pub(crate) contexts: Vec<ClientContext>,
+}
+
+impl SplitRequest {
+    /// Creates the request for the parts of one command.
+    pub(crate) fn of((parts, merge): (Vec<RoutedCommand>, Merge)) -> Self {
+        Self { parts, merge, kinds: Vec::new(), contexts: Vec::new() }
+    }
 }
 
 /// Splits a command by slot or by member. Returns the parts and the rule for merging their replies.
@@ -146,7 +157,11 @@ pub(crate) fn split(
             (merge_of(command, combine, Vec::new(), seed), Subject::Slots(empty))
         }
         Routing::AllNodes => (Merge::Concatenate, Subject::Node),
-        Routing::Single | Routing::AnyNode | Routing::PerSlot(_) | Routing::MultiStep(_) => {
+        Routing::Single
+        | Routing::AnyNode
+        | Routing::PerSlot(_)
+        | Routing::MultiStep(_)
+        | Routing::Gather => {
             return split_by_keys(id, args, seed);
         }
     };
@@ -179,6 +194,21 @@ fn split_by_keys(
         return Ok((vec![(Route::Slot(slot), encode_command(args))], Merge::One));
     }
     let command = id.command();
+    if command.routing == Routing::Gather {
+        let read = |key| (Route::Slot(seed.key(key).slot), encode_args(&[b"GET", key]));
+        return Ok((args.keys(command).map(read).collect(), Merge::Lcs(LcsOptions::parse(args))));
+    }
+    if id == CommandId::MSetEx {
+        let pairs = match Pairs::parse(id, args) {
+            Ok(pairs) => pairs,
+            Err(failure) => return Ok((Vec::new(), Merge::Fail(failure))),
+        };
+        if pairs.must_exist.is_none() {
+            let parts = pairs.by_slot(args, seed).into_iter();
+            let parts = parts.map(|part| (Route::Slot(part.slot), part.command)).collect();
+            return Ok((parts, Merge::Written(Merge::FirstNonNull.into())));
+        }
+    }
     let (Routing::PerSlot(combine), &[KeySpec { step, .. }]) = (command.routing, command.keys)
     else {
         return Err(Failure::owned(format!(
@@ -206,34 +236,34 @@ fn split_by_keys(
     Ok((parts.collect(), merge_of(command, combine, part_order, seed)))
 }
 
-/// Splits the commands of a transaction, each of which is then executed independently.
+/// Splits the commands of a transaction, each of which is then executed independently. Its
+/// [local commands](super::local_commands) must have been taken out.
 ///
 /// # Errors
 ///
 /// [`Failure`] if a command cannot be executed that way.
 pub(crate) fn split_queue(
     queue: &Queue,
+    mut client: ClientContext,
     seed: HashSeed,
     members: &[Member],
 ) -> Result<SplitRequest, Failure> {
     let (mut parts, mut commands, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
+    let mut contexts = Vec::new();
     let home = queue.iter().find_map(|(id, args)| scope(id, args, seed).slots().first().copied());
     for (id, args) in queue.iter() {
-        let (more, rule) = if runs_on_any_node(id) {
+        let (more, rule) = if scope(id, args, seed) == Scope::Session {
             (vec![(Route::Slot(home.unwrap_or(Slot::MIN)), encode_command(args))], Merge::One)
-        } else if matches!(scope(id, args, seed), Scope::Session) {
-            return Err(Failure::owned(format!(
-                "ERR '{}' cannot be in a transaction whose keys are on several nodes",
-                id.command().name
-            )));
         } else {
             split(id, args, seed, members)?
         };
         commands.push((rule, more.len()));
         parts.extend(more);
         kinds.resize(parts.len(), kind(id, args));
+        contexts.resize(parts.len(), client);
+        client = client.after(id, args);
     }
-    Ok(SplitRequest { parts, merge: Merge::PerCommand(commands), kinds })
+    Ok(SplitRequest { parts, merge: Merge::PerCommand(commands), kinds, contexts })
 }
 
 /// Returns whether a queued keyless command has the same effect on every member.

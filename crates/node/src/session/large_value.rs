@@ -8,10 +8,9 @@
 //! the rest has arrived.
 //!
 //! If there is no memory for the value, its bytes are discarded as they arrive and the request
-//! fails with the reason. A command with several values receives them one after another. If one of
-//! them finds the memory taken by uploads in progress, it is buffered like a short value, because
-//! it might otherwise wait for the command's own earlier values. Data that is added to an existing
-//! value is also buffered in that case.
+//! fails with the reason. A command with several values receives them one after another. If other
+//! uploads have taken the memory for incoming values, the value is buffered like a short one
+//! instead, so the [buffer budget](crate::buffer_budget) applies backpressure.
 //!
 //! [`Body`] receives the body of a request that a worker does not read itself, whether or not its
 //! length is known.
@@ -104,6 +103,11 @@ impl StreamedValue {
         self.earlier.iter().map(len_of).sum::<usize>() + self.len - self.remaining
     }
 
+    /// Returns the number of bytes that have not arrived yet.
+    pub(crate) fn remaining_len(&self) -> usize {
+        self.remaining
+    }
+
     /// Returns whether the whole value has arrived.
     pub(crate) fn is_complete(&self) -> bool {
         self.remaining == 0
@@ -162,12 +166,6 @@ pub(crate) fn value_awaited(
 /// Returns whether a command can have several streamed values.
 pub(crate) fn has_many_values(id: CommandId) -> bool {
     id.command().streamed == Streamed::Pairs
-}
-
-/// Returns whether the command may fall back to buffering its value in the connection when other
-/// uploads leave no store memory to stream it into.
-pub(crate) fn may_be_buffered(id: CommandId) -> bool {
-    matches!(id.command().streamed, Streamed::Pairs | Streamed::Fragment(_))
 }
 
 /// Returns whether a value for `slot` is streamed into this node's pages.

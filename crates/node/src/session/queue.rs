@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Traits};
 
 use crate::args::Args;
 
@@ -33,6 +33,12 @@ impl Queue {
         if self.buffered_len() + more + COMMAND_OVERHEAD_LEN > QUEUE_LEN_MAX {
             return false;
         }
+        self.push_unchecked(id, args);
+        true
+    }
+
+    /// Queues a command that is taken from another queue, and so fits.
+    pub(crate) fn push_unchecked(&mut self, id: CommandId, args: Args<'_>) {
         let first = self.args.len();
         for idx in 0..args.len() {
             let start = self.bytes.len();
@@ -40,7 +46,11 @@ impl Queue {
             self.args.push(start..self.bytes.len());
         }
         self.commands.push((id, first..self.args.len()));
-        true
+    }
+
+    /// Returns whether any command may touch shards other than those of its keys.
+    pub(crate) fn locks_all_shards(&self) -> bool {
+        self.commands.iter().any(|(id, _)| id.command().traits.has(Traits::LOCKS_ALL_SHARDS))
     }
 
     /// Returns the memory that the queue uses, in bytes.

@@ -250,6 +250,11 @@ impl ReplyQueue {
         self.text.len() + self.frames_len + self.peer_replies_len
     }
 
+    /// Returns the bytes of requests retained for resending.
+    pub(crate) fn frames_len(&self) -> usize {
+        self.frames_len
+    }
+
     /// Returns the bytes of buffered replies from other members.
     pub(crate) fn peer_replies_len(&self) -> usize {
         self.peer_replies_len

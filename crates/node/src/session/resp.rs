@@ -13,6 +13,8 @@ use ringhold_wire::resp::prefix_cache::PrefixCache;
 
 use crate::client_registry::{ClientRecord, ClientState};
 use crate::commands::keyspace::KeysProgress;
+use crate::dispatch::intercept::Interception;
+use crate::routing::broadcast::BroadcastResult;
 use crate::session::large_value::value_awaited;
 use crate::session::queue::Queue;
 use crate::shard::watch::Token;
@@ -60,6 +62,10 @@ pub struct RespSession {
     pub(crate) wait: Option<Wait>,
     /// The state of a partially executed `KEYS` command.
     pub(crate) listing: Option<Box<KeysProgress>>,
+    /// Set while the next request waits for a reply that is not meant for the client.
+    pub(crate) interception: Option<Box<Interception>>,
+    /// The other nodes' replies for the next request, if they were asked.
+    pub(crate) broadcast: Option<Box<BroadcastResult>>,
     /// Remembers the decoding progress within an incomplete command.
     pub(crate) decoder: Decoder,
     /// The prefixes of recent commands, for faster decoding.
@@ -116,6 +122,8 @@ impl RespSession {
             subcommand: u8::MAX,
             wait: None,
             listing: None,
+            interception: None,
+            broadcast: None,
             decoder: Decoder::new(),
             repeat: PrefixCache::new(),
         }

@@ -127,6 +127,17 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         Self { shards, held, slot_walk: None, work: 0 }
     }
 
+    /// Makes all changes to each of `slots` one replicated operation, until [`Self::end_steps`].
+    /// The slots must be in ascending order, and their shards must be held.
+    pub(crate) fn begin_steps(&mut self, slots: impl Iterator<Item = Slot>) {
+        slots.for_each(|slot| self.write(slot, |shard, _| shard.begin_step(slot)));
+    }
+
+    /// Appends the operations begun by [`Self::begin_steps`] to the replication logs.
+    pub(crate) fn end_steps(&mut self) {
+        self.held.iter_mut().for_each(|(_, shard)| shard.end_steps());
+    }
+
     /// Records the work of visiting `count` slots or entries.
     pub(crate) fn record_visits(&mut self, count: u64) {
         self.add_work(count * VISIT_WORK);
@@ -163,6 +174,11 @@ impl<'c, C: ShardLocks> Access<'c, C> {
     #[must_use]
     pub(crate) fn is_holding(&self) -> bool {
         !self.held.is_empty()
+    }
+
+    /// Returns whether the held shards replicate their changes.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.held.first().is_some_and(|(_, shard)| !shard.is_standalone())
     }
 
     /// Calls `read` for each shard in turn.

@@ -26,6 +26,7 @@
 mod tests;
 
 use std::iter;
+use std::ops::Range;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
 use ringhold_cluster::replication::effect_buffer::{EffectBuffer, EffectBytes};
@@ -181,6 +182,18 @@ impl Writer {
             ValueRef::Large(large) => Chunks::Many(large),
         };
         self.put(namespace, &put, chunks);
+    }
+
+    /// Removes the changes at the byte ranges `gaps`, which must be sorted and disjoint.
+    pub(crate) fn remove(&mut self, gaps: &[Range<usize>]) {
+        let bytes = &mut self.buffer.bytes;
+        let mut len = gaps.first().map_or(bytes.len(), |gap| gap.start);
+        for (idx, gap) in gaps.iter().enumerate() {
+            let kept = gap.end..gaps.get(idx + 1).map_or(bytes.len(), |next| next.start);
+            bytes.copy_within(kept.clone(), len);
+            len += kept.len();
+        }
+        bytes.truncate(len);
     }
 
     /// Returns the encoded effect.

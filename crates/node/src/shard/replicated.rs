@@ -6,12 +6,13 @@
 //! beforehand, by operations on this member's own slots.
 
 mod admission;
+mod clocks;
 mod memory;
 mod slot_store;
+mod step;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use ringhold_cluster::map::AckMode;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::message::{Message, Stamp};
 use ringhold_cluster::replication::{
-    Additions, Executed, MigrationStep, Outbox, Proposals, Replicas, Role as ReplicaRole,
+    Additions, Executed, LogExcess, MigrationStep, Outbox, Proposals, Replicas, Role as ReplicaRole,
 };
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::entry::Change;
@@ -30,8 +31,12 @@ use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::prefetch::prefetch;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now, UnixTime};
+use smallvec::SmallVec;
 
+use clocks::Clocks;
+use memory::Shortfall;
 use slot_store::ReplicaStore;
+use step::Step;
 
 use super::{OrderingMode, ShardState};
 use crate::shard::content_types::ContentTypes;
@@ -42,14 +47,9 @@ use crate::shard::fill_leases::Grant;
 const LOG_MEMORY_DIVISOR: u64 = 16;
 /// Maximum bytes of uncommitted operations per shard.
 const LOG_LEN_MAX: usize = 4 << 20;
-/// A slot clock that is ahead of the node's runs slower by 1/n until the two agree, so it never
-/// goes backward.
-const SLEW_DIVISOR: u64 = 100;
-/// Two nodes' clocks drift apart by at most 1/n of the elapsed time: each may be off by 4%, plus 3%
-/// for slewing.
-const DRIFT_DIVISOR: u64 = 8;
-/// Interval in microseconds at which the offsets of clocks that have caught up are removed.
-const PRUNE_INTERVAL_US: u64 = 1_000_000;
+/// Maximum bytes by which all shards together exceed their limits. Twice this much fits the send
+/// queue to a backup.
+const LOG_EXCESS_LEN_MAX: usize = 32 << 20;
 
 /// The replication state of a shard.
 #[derive(Debug)]
@@ -59,14 +59,16 @@ pub(super) struct Replication {
     out: Outbox,
     /// Time of the current call.
     now: Instant,
-    /// The step being executed, whose changes form one operation.
-    step: Option<Step>,
+    /// The steps being executed, in slot order.
+    steps: SmallVec<[Step; 1]>,
     clocks: Clocks,
     content_types: Arc<ContentTypes>,
     /// The acknowledgment modes of all non-strict namespaces.
     modes: Vec<(NamespaceId, AckMode)>,
     /// Bytes needed by the last operation that was rejected for lack of memory, or 0.
     needed_len: u64,
+    /// The largest recent need for memory that only other primaries can meet.
+    shortfall: Option<Shortfall>,
     /// Whether memory had to be freed since the last tick.
     is_under_pressure: bool,
     /// The eviction count at the last tick.
@@ -76,98 +78,6 @@ pub(super) struct Replication {
     /// A map index and, according to that map, the numbers of slots for which this member is the
     /// primary and a backup.
     slot_counts: (MapIdx, (u64, u64)),
-}
-
-/// Per-slot clocks in Unix microseconds, which continue across primary changes
-/// (docs/design/replication.md, section 6.6).
-///
-/// A new primary continues from where the previous primary's clock would be now. It lags by at most
-/// the message delay and is never ahead, because a handover must not expire entries with a short
-/// time to live.
-#[derive(Debug)]
-struct Clocks {
-    /// Observed clock offset of each slot's remote primary, indexed by slot number / shard count.
-    seen: Box<[ClockOffset]>,
-    /// Upper bound on the offsets in `seen`.
-    furthest_seen: ClockOffset,
-    shards_log2: u32,
-    /// Offsets of the local primary slots whose clocks are, or recently were, ahead of the node's.
-    ahead: BTreeMap<Slot, ClockOffset>,
-    /// The largest offset in `ahead`.
-    furthest: ClockOffset,
-    /// Node time at which `ahead` was last pruned.
-    pruned_at: u64,
-}
-
-/// How far a slot's clock was ahead of the node's (`by`) at node time `at`, both in microseconds.
-#[derive(Clone, Copy, Debug, Default)]
-struct ClockOffset {
-    by: u64,
-    at: u64,
-}
-
-impl ClockOffset {
-    /// Returns the offset that remains at node time `micros`, after slewing.
-    fn remaining(self, micros: u64) -> u64 {
-        self.by.saturating_sub(micros.saturating_sub(self.at) / SLEW_DIVISOR)
-    }
-}
-
-impl Clocks {
-    /// Returns the clock of `slot` in Unix microseconds: the node's wall clock `micros`, plus any
-    /// offset inherited from a previous primary whose clock was ahead.
-    #[inline]
-    fn of(&self, slot: Slot, micros: u64) -> u64 {
-        if self.ahead.is_empty() {
-            return micros;
-        }
-        micros + self.ahead.get(&slot).map_or(0, |ahead| ahead.remaining(micros))
-    }
-
-    /// Records that the remote primary of `slot` reported `clock_us` at node time `micros`.
-    fn observe(&mut self, slot: Slot, clock_us: u64, micros: u64) {
-        let by = clock_us.saturating_sub(micros);
-        let furthest = self.furthest_seen.remaining(micros);
-        if by == 0 && furthest == 0 {
-            return;
-        }
-        let seen = &mut self.seen[slot.index() >> self.shards_log2];
-        // A delayed stamp understates the offset, so keep the known offset, less the possible drift
-        // since it was observed.
-        let known = seen.by.saturating_sub(micros.saturating_sub(seen.at).div_ceil(DRIFT_DIVISOR));
-        *seen = ClockOffset { by: by.max(known), at: micros };
-        if by > furthest {
-            self.furthest_seen = *seen;
-        }
-    }
-
-    /// Continues the clock of `slot` from the previous primary's, as this member becomes the
-    /// primary.
-    fn take_over(&mut self, slot: Slot, micros: u64) {
-        let by = self.seen[slot.index() >> self.shards_log2].remaining(micros);
-        if micros + by > self.of(slot, micros) {
-            self.ahead.insert(slot, ClockOffset { by, at: micros });
-            self.furthest = ClockOffset { by: by.max(self.furthest.remaining(micros)), at: micros };
-        }
-    }
-
-    /// Removes the offsets that have reached zero. This runs only periodically, because there are
-    /// thousands after a failover.
-    fn tick(&mut self, micros: u64) {
-        if micros.saturating_sub(self.pruned_at) >= PRUNE_INTERVAL_US {
-            self.pruned_at = micros;
-            self.ahead.retain(|_, ahead| ahead.remaining(micros) > 0);
-        }
-    }
-}
-
-/// Changes to one slot that are applied atomically.
-#[derive(Debug)]
-struct Step {
-    slot: Slot,
-    writer: Option<Writer>,
-    touched: Touched,
-    stamp: Stamp,
 }
 
 /// The keys that an operation changes.
@@ -244,10 +154,10 @@ impl Replication {
         self.replicas.is_backup_low_on_memory(slot)
     }
 
-    /// Returns the time of `slot` in microseconds at node time `micros`.
+    /// Returns the time of `slot` in microseconds at `now`.
     #[inline]
-    pub(super) fn clock_of(&self, slot: Slot, micros: u64) -> u64 {
-        self.clocks.of(slot, micros)
+    pub(super) fn clock_of(&self, slot: Slot, now: Now) -> u64 {
+        self.clocks.of(slot, now)
     }
 
     /// Appends a locally executed change to its slot's replication log.
@@ -273,9 +183,12 @@ impl Replication {
         let is_removal = matches!(change, Change::Expire { .. } | Change::Evict { .. });
         // An even hash matches no key, so reads do not wait for the removal.
         let key = if is_removal && without(Rule::EvictionGate) { Some(2) } else { key };
-        self.record(slot, key, stamp, |writer, content_types| {
+        let stepped = self.record(slot, key, stamp, |writer, content_types| {
             writer.change(namespace, change, Version(stamp.version), content_types);
         });
+        if let (Some((step, start)), Change::Put { key, .. }) = (stepped, change) {
+            step.note_put(namespace, key, start);
+        }
     }
 
     /// Appends a granted fill lease to its slot's replication log.
@@ -292,27 +205,30 @@ impl Replication {
         }
     }
 
-    /// Adds a change to the current step's operation, or appends it as a separate operation.
+    /// Adds a change to the current step's operation, or appends it as a separate operation. In the
+    /// first case, returns the step and the offset of the change.
     fn record(
         &mut self,
         slot: Slot,
         key: Option<u64>,
         stamp: Stamp,
         write: impl FnOnce(&mut Writer, &ContentTypes),
-    ) {
+    ) -> Option<(&mut Step, usize)> {
         let clock = UnixTime(stamp.clock_us / 1000);
-        if let Some(step) = self.step.as_mut().filter(|step| step.slot == slot) {
-            let replicas = &mut self.replicas;
+        if let Ok(idx) = self.steps.binary_search_by_key(&slot, |step| step.slot) {
+            let (step, replicas) = (&mut self.steps[idx], &mut self.replicas);
             let writer =
                 step.writer.get_or_insert_with(|| Writer::with_buffer(replicas.buffer(), clock));
+            let start = writer.len();
             write(writer, &self.content_types);
             step.touched = step.touched.and(key);
             step.stamp = stamp;
-            return;
+            return Some((step, start));
         }
         let mut writer = Writer::with_buffer(self.replicas.buffer(), clock);
         write(&mut writer, &self.content_types);
         self.append_operation(slot, writer, Touched::None.and(key), stamp);
+        None
     }
 
     fn append_operation(&mut self, slot: Slot, writer: Writer, touched: Touched, stamp: Stamp) {
@@ -323,10 +239,17 @@ impl Replication {
 
 impl ShardState {
     /// Enables replication on this shard. From now on, the published views determine this member's
-    /// role in each slot.
-    pub fn enable_replication(&mut self, mut replicas: Replicas, content_types: Arc<ContentTypes>) {
+    /// role in each slot. All shards of the node must get the same `log_excess`
+    /// ([`ShardState::new_log_excess`]).
+    pub fn enable_replication(
+        &mut self,
+        mut replicas: Replicas,
+        content_types: Arc<ContentTypes>,
+        log_excess: Arc<LogExcess>,
+    ) {
         let share = self.store.limit() / LOG_MEMORY_DIVISOR / self.store.shard_count();
-        replicas.set_logs_len_max(usize::try_from(share).unwrap_or(usize::MAX).min(LOG_LEN_MAX));
+        replicas
+            .limit_logs(usize::try_from(share).unwrap_or(usize::MAX).min(LOG_LEN_MAX), log_excess);
         let modes = admission::modes_of(&replicas.view().map);
         // Discard the change marks, since the shard may now belong to a different cluster.
         self.log.marks = None;
@@ -334,23 +257,26 @@ impl ShardState {
             replicas,
             out: Outbox::default(),
             now: Instant::default(),
-            step: None,
-            clocks: Clocks {
-                furthest: ClockOffset::default(),
-                furthest_seen: ClockOffset::default(),
-                seen: vec![ClockOffset::default(); self.log.versions.len()].into_boxed_slice(),
-                shards_log2: self.log.shards_log2,
-                ahead: BTreeMap::new(),
-                pruned_at: 0,
-            },
+            steps: SmallVec::new(),
+            clocks: Clocks::new(self.log.versions.len(), self.log.shards_log2),
             content_types,
             modes,
             needed_len: 0,
+            shortfall: None,
             is_under_pressure: false,
             evicted: 0,
             log_len: 0,
             slot_counts: (MapIdx(0), (0, 0)),
         }));
+    }
+
+    /// Creates the limit on large uncommitted operations for the node of this shard.
+    #[must_use]
+    pub fn new_log_excess(&self) -> Arc<LogExcess> {
+        let len_max = self.store.limit() / LOG_MEMORY_DIVISOR;
+        Arc::new(LogExcess::new(
+            usize::try_from(len_max).unwrap_or(usize::MAX).min(LOG_EXCESS_LEN_MAX),
+        ))
     }
 
     /// Returns the replication state of the shard's slots, or `None` on a standalone node.
@@ -404,21 +330,25 @@ impl ShardState {
         self.replication_mut().map(|replication| &mut replication.out)
     }
 
-    /// Begins a step. All changes to `slot` until [`ShardState::end_step`] form one operation.
+    /// Begins a step. All changes to `slot` until [`ShardState::end_steps`] form one operation.
+    /// Steps for several slots must begin in ascending order.
     pub(crate) fn begin_step(&mut self, slot: Slot) {
-        if let Some(replication) = self.replication_mut() {
-            assert!(replication.step.is_none(), "steps must not be nested");
-            let (touched, stamp) = (Touched::None, Stamp::default());
-            replication.step = Some(Step { slot, writer: None, touched, stamp });
+        if let Some(Replication { steps, .. }) = self.replication_mut() {
+            assert!(steps.last().is_none_or(|last| last.slot < slot), "steps begin in slot order");
+            steps.push(Step::new(slot));
         }
     }
 
-    /// Ends the current step and appends its changes, if any, to the replication log.
-    pub(crate) fn end_step(&mut self) {
+    /// Ends all steps and appends their changes to the replication logs.
+    pub(crate) fn end_steps(&mut self) {
         let Some(replication) = self.replication_mut() else { return };
-        let Some(step) = replication.step.take() else { return };
-        if let Some(writer) = step.writer {
-            replication.append_operation(step.slot, writer, step.touched, step.stamp);
+        while let Some(mut step) = replication.steps.pop() {
+            if let Some(writer) = step.take_writer() {
+                replication.append_operation(step.slot, writer, step.touched, step.stamp);
+            }
+        }
+        if replication.steps.spilled() {
+            replication.steps = SmallVec::new();
         }
     }
 
@@ -463,10 +393,8 @@ impl ShardState {
     /// the clock of a slot that was taken over is ahead of the node's.
     pub(crate) fn tick_replication(&mut self, now: Now) -> Duration {
         self.with_replication(now, |replicas, store, out| replicas.tick(now.instant, store, out));
-        self.request_evictions();
-        let Some(replication) = self.replication_mut() else { return Duration::ZERO };
-        replication.clocks.tick(now.unix_micros);
-        Duration::from_micros(replication.clocks.furthest.remaining(now.unix_micros))
+        self.request_evictions(now.instant);
+        self.replication_mut().map_or(Duration::ZERO, |replication| replication.clocks.tick(now))
     }
 
     /// Returns whether any slot is being transferred to another member. See [`Replicas::transfer`].

@@ -405,7 +405,7 @@ fn server_commands_match_redis() {
         ("COMMAND GETKEYSANDFLAGS PING", "-ERR The command has no key arguments"),
         ("COMMAND GETKEYSANDFLAGS NOSUCH a", "-ERR Invalid command specified"),
         ("COMMAND GETKEYSANDFLAGS GET", "-ERR Invalid number of arguments specified for command"),
-        ("COMMAND COUNT", ":74"),
+        ("COMMAND COUNT", ":79"),
         (
             "COMMAND INFO role",
             "*1 *10 $4 role :1 *4 +noscript +loading +stale +fast :0 :0 :0 \
@@ -566,7 +566,11 @@ fn ttl_is_measured_on_the_slot_clock() {
             View { map: Arc::new(Map::unknown()), me: Member::default(), leases: Arc::default() };
         let (idx, count) = (world.shards.shard_of(slot), world.shards.count());
         let mut shard = world.shards.write(idx);
-        shard.enable_replication(Replicas::new(Arc::new(view), idx, count), Arc::default());
+        shard.enable_replication(
+            Replicas::new(Arc::new(view), idx, count),
+            Arc::default(),
+            Arc::default(),
+        );
         shard.set_clock_ahead(slot, world.now, 5_000_000);
     };
     let mut world = World::resp();
@@ -580,14 +584,18 @@ fn ttl_is_measured_on_the_slot_clock() {
         ("PTTL k", ":3000"),
         ("PSETEX k 4000 v", OK),
         ("PTTL k", ":4000"),
-        (&format!("EXPIREAT k {}", NOW_S + 4), ":1"),
+        (&format!("EXPIREAT k {}", NOW_S + 2), ":1"),
+        ("PTTL k", ":2000"),
+        ("EXPIRETIME k", &format!(":{}", NOW_S + 2)),
+        (&format!("EXPIREAT k {NOW_S}"), ":1"),
         ("GET k", NIL),
     ];
     check_in(&mut world, &table);
     let mut world = World::http();
     advance_slot_clock(&world);
     let mut send = |line: &str| {
-        let request = format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n1");
+        let body = if line.starts_with("PUT") { "1\r\n\r\n1" } else { "0\r\n\r\n" };
+        let request = format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {body}");
         world.run_batch(request.as_bytes());
         String::from_utf8_lossy(&world.batch.output().bytes).into_owned()
     };

@@ -205,13 +205,18 @@ fn a_watched_key_is_checked_with_its_write() {
 
 #[test]
 fn unsplittable_transaction_is_rejected_entirely() {
-    for command in ["RENAME a b", "FLUSHDB", "SELECT 1"] {
+    for command in ["RENAME a b", "FLUSHDB"] {
         check(&format!("WATCH a; SET c 5; {command}"), &[], "-ERR ", "1 _ _");
     }
     check("WATCH a b; DECR a; INCR b", &[], "-ERR keys that a transaction both", "1 _ _");
     let keys: Vec<_> = (0..DETACHED_MIN).map(|number| format!("{{a}}{number}")).collect();
     check(&format!("WATCH {}; INCR a", keys.join(" ")), &[], "*1", "2 _ _");
     check(&format!("WATCH a {}; INCR a", keys.join(" ")), &[], "-ERR a transaction", "1 _ _");
+}
+
+#[test]
+fn select_in_a_watched_transaction_is_accepted() {
+    check("WATCH a; SET c 5; SELECT 0", &[], "*2 +OK +OK", "1 _ 5");
 }
 
 #[test]

@@ -18,8 +18,10 @@ use super::near::{self, NearCache, Rule};
 use super::request::{Op, Request};
 use super::{Client, ClientError, Inner, KEYS, Problem, Routes, Tried, path_of};
 use crate::clock::CoarseInstant;
+#[cfg(feature = "node")]
 use crate::node::Node;
 use crate::random::random_u64;
+#[cfg(feature = "node")]
 use crate::settings::ListenAddress;
 
 /// Default request timeout. It exceeds both a failover and a node's `ACK_TIMEOUT`.
@@ -258,6 +260,7 @@ impl ClientBuilder {
     ///
     /// If the node has passwords, set one for requests without a key, such as cluster status and
     /// key listing.
+    #[cfg(feature = "node")]
     #[must_use]
     pub fn of(self, node: &Node) -> Client {
         let http = node.http().iter().find(|address| matches!(address, ListenAddress::Tcp(_)));
@@ -287,14 +290,15 @@ impl ClientBuilder {
 
     fn endpoint(&self, node: &str) -> Result<Endpoint, Tried> {
         let address = node.strip_prefix("http://").unwrap_or(node).trim_end_matches('/');
-        let is_sendable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
         let password = self.options.password.as_deref();
-        if is_sendable(address) && password.is_none_or(is_sendable) {
+        let why = if !address.bytes().all(|byte| byte.is_ascii_graphic()) {
+            "the address contains a space or a character that is not printable ASCII"
+        } else if password.is_some_and(|password| password.chars().any(char::is_control)) {
+            "the password contains a control character: remove any line break after it"
+        } else {
             return Ok(Endpoint::new(address, password));
-        }
-        let why = "the address or the password contains a character that is not printable ASCII"
-            .to_owned();
-        Err(Tried { node: node.to_owned(), why })
+        };
+        Err(Tried { node: node.to_owned(), why: why.to_owned() })
     }
 
     fn client(self, seeds: Vec<Arc<Endpoint>>, routes: Routes) -> Client {

@@ -76,7 +76,7 @@ impl Codec for Json {
 
 /// A view of a client that reads and writes typed values with a [`Codec`]. See [`Client::coded`].
 pub struct Coded<'a, C> {
-    client: &'a Client,
+    pub(super) client: &'a Client,
     codec: PhantomData<fn(C)>,
 }
 
@@ -117,7 +117,7 @@ impl<'a, C: Codec> Coded<'a, C> {
     }
 }
 
-fn value_error(error: &impl fmt::Display) -> ClientError {
+pub(super) fn value_error(error: &impl fmt::Display) -> ClientError {
     ClientError::Value { why: error.to_string() }
 }
 

@@ -25,6 +25,7 @@ use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
 
+use super::dial::dial;
 use super::oneshot::{ResponseReceiver, ResponseSender, response_channel};
 use super::request::{Kind, Request};
 use super::response::Response;
@@ -287,7 +288,7 @@ impl Drop for Shared {
 
 /// Connects to `authority`. Returns a failure as a message.
 pub(super) async fn connect(authority: &str) -> Result<TcpStream, Arc<str>> {
-    match timeout(CONNECT_TIMEOUT, TcpStream::connect(authority)).await {
+    match timeout(CONNECT_TIMEOUT, dial(authority)).await {
         Ok(Ok(stream)) => match stream.set_nodelay(true) {
             Ok(()) => Ok(stream),
             Err(error) => Err(error.to_string().into()),

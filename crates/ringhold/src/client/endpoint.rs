@@ -7,10 +7,10 @@ use std::time::Duration;
 use ringhold_types::slot::Slot;
 
 use super::connection::{Connection, WireProtocol};
+use super::local::LocalNode;
 use super::pool::{Pool, Sent};
 use super::request::Request;
 use super::{local, resp};
-use crate::http::LocalDispatcher;
 
 /// The error text for a node that has no RESP address.
 const NO_RESP: &str =
@@ -21,7 +21,7 @@ pub(super) struct Endpoint {
     /// The node's HTTP address, as `HOST:PORT`.
     pub(super) authority: Arc<str>,
     /// The node's handle if it runs in this process. Key requests then need no connection.
-    pub(super) local: Option<Arc<LocalDispatcher>>,
+    pub(super) local: Option<Arc<LocalNode>>,
     /// Whether a task is polling this node for invalidations.
     pub(super) is_polled: AtomicBool,
     http: Pool,
@@ -72,7 +72,7 @@ impl Endpoint {
     /// Returns whether the last connection attempt succeeded for the protocol that `request` uses.
     pub(super) fn is_up(&self, request: &Request<'_>) -> bool {
         match &self.local {
-            Some(local) => !local::is_stopped(local),
+            Some(local) => local::why_down(local).is_none(),
             None => self.pool(request).is_some_and(Pool::is_up),
         }
     }
@@ -80,7 +80,7 @@ impl Endpoint {
     /// Returns the reason why the node is unreachable, if it is.
     pub(super) fn why_down(&self, request: &Request<'_>) -> Option<Arc<str>> {
         if let Some(local) = &self.local {
-            return local::is_stopped(local).then(|| local::STOPPED.into());
+            return local::why_down(local).map(Arc::from);
         }
         let Some(pool) = self.pool(request) else { return Some(NO_RESP.into()) };
         let why = pool.why_down()?;
@@ -108,13 +108,10 @@ impl Endpoint {
         let Some(local) = self.local.as_ref().filter(|_| request.key.is_some()) else {
             return self.pool(request).ok_or(NO_RESP)?.send(request, slot, late_after);
         };
-        if local::is_stopped(local) {
-            return Err(local::STOPPED.into());
+        if let Some(why) = local::why_down(local) {
+            return Err(why.into());
         }
-        if local.in_flight() >= local::IN_FLIGHT_MAX {
-            return Err("too many requests in flight to the in-process node".into());
-        }
-        let reply = local::send(local, request, self.fields(), late_after);
+        let reply = local::send(local, request, self.fields(), late_after)?;
         Ok(Sent { reply, connection: None })
     }
 

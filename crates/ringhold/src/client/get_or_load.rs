@@ -113,6 +113,13 @@ impl<F> fmt::Debug for GetOrLoad<'_, F> {
     }
 }
 
+impl<'a, F> GetOrLoad<'a, F> {
+    pub(super) fn map_loader<G>(self, map: impl FnOnce(F) -> G) -> GetOrLoad<'a, G> {
+        let Self { client, key, load, options } = self;
+        GetOrLoad { client, key, load: map(load), options }
+    }
+}
+
 impl<F> GetOrLoad<'_, F> {
     /// Sets the time to live of a loaded value. The default is the namespace's.
     /// [`stale_for`](Self::stale_for) extends the time for which it can be read.
@@ -180,21 +187,16 @@ impl Client {
     ///
     /// # Examples
     ///
-    /// Load a typed value once and share it among all callers:
+    /// Load a value once and share it among all callers. For typed values, use
+    /// [`Client::get_or_load_as`].
     ///
     /// ```
     /// # async fn example(client: ringhold::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use std::io::Error;
     /// use std::time::Duration;
     ///
-    /// use ringhold::client::{Codec, Json};
-    ///
-    /// let load = || async {
-    ///     let scores = [3, 1, 4];                             // from a database, for example
-    ///     Json::encode(&scores).map(Some).map_err(Error::other)
-    /// };
-    /// let found = client.get_or_load("scores", load).ttl(Duration::from_secs(60)).await?;
-    /// let scores: Option<Vec<u32>> = found.map(|json| Json::decode(&json)).transpose()?;
+    /// let load = || async { Ok::<_, std::io::Error>(Some("<h1>Scores</h1>")) };
+    /// let page = client.get_or_load("page", load).ttl(Duration::from_secs(60)).await?;
+    /// assert!(page.is_some());
     /// # Ok(())
     /// # }
     /// ```

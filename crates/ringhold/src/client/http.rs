@@ -255,11 +255,16 @@ fn version_of(head: &Head<'_>) -> Option<Version> {
     std::str::from_utf8(tag).ok()?.parse().ok().map(Version)
 }
 
-/// Parses the remaining time to live, as defined by [`ResponseExtras::ttl_s`].
+/// Parses the remaining time to live, as defined by [`ResponseExtras::ttl_ms`].
 fn ttl_of(head: &Head<'_>) -> Option<i64> {
-    let status = std::str::from_utf8(head.field("cache-status")?).ok()?;
-    let (_, rest) = status.split_once("ttl=")?;
-    rest.split(';').next()?.trim().parse().ok()
+    let text = |name| std::str::from_utf8(head.field(name)?).ok();
+    if let Some(millis) = text("ringhold-ttl-ms") {
+        return millis.parse().ok();
+    }
+    // Older nodes report whole seconds, where 0 is an entry in its last second.
+    let (_, rest) = text("cache-status")?.split_once("ttl=")?;
+    let secs: i64 = rest.split(';').next()?.trim().parse().ok()?;
+    Some(secs.saturating_mul(1000).saturating_add(1))
 }
 
 #[cfg(test)]

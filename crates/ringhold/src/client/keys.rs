@@ -18,7 +18,7 @@ use super::response::{Absence, Response};
 use super::set::Set;
 use super::{Client, ClientError, KEYS, refused};
 use crate::clock::CoarseInstant;
-use crate::http::bytes_of;
+use crate::json::bytes_of;
 
 /// Maximum number of requests that one multi-key call has in flight.
 const BATCH_REQUESTS_MAX: usize = 512;
@@ -31,7 +31,7 @@ pub struct Entry {
     pub value: Bytes,
     /// The entry's version, which increases with every write to the key.
     pub version: Version,
-    /// Remaining time to live, in whole seconds. `None` if the entry does not expire.
+    /// Remaining time to live, to the millisecond. `None` if the entry does not expire.
     pub ttl: Option<Duration>,
     /// Whether the time to live has ended and the entry is being served as stale.
     pub is_stale: bool,
@@ -68,7 +68,9 @@ impl Keys<'_> {
         let invalid =
             || ClientError::Value { why: "invalid key listing in the response".to_owned() };
         let page: Value = serde_json::from_slice(&response.body).map_err(|_| invalid())?;
-        let key = |key: &Value| bytes_of(key["key"].as_str(), key["key_b64"].as_str());
+        let key = |key: &Value| {
+            bytes_of(key["key"].as_str(), key["key_b64"].as_str()).map(Cow::into_owned)
+        };
         let keys: Option<Vec<_>> =
             page["keys"].as_array().ok_or_else(invalid)?.iter().map(key).collect();
         self.cursor = page["next"].as_str().map(str::to_owned);
@@ -156,12 +158,12 @@ impl Client {
     pub async fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>, ClientError> {
         let request = Request::on(&self.path, key.as_ref(), Op::Entry);
         let response = self.inner.exchange(&request).await?;
-        let (version, ttl_s) = (response.version, response.ttl_s());
+        let (version, ttl_ms) = (response.version, response.ttl_ms());
         let entry = |value| Entry {
             value,
             version: version.unwrap_or_default(),
-            ttl: ttl_s.map(secs),
-            is_stale: ttl_s.is_some_and(|secs| secs < 0),
+            ttl: ttl_ms.map(|millis| Duration::from_millis(u64::try_from(millis).unwrap_or(0))),
+            is_stale: ttl_ms.is_some_and(|millis| millis <= 0),
         };
         Ok(value_of(response)?.map(entry))
     }
@@ -176,14 +178,15 @@ impl Client {
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<Option<Bytes>>, ClientError> {
         let keys: Vec<_> = keys.into_iter().collect();
-        let request_for = |op| move |key| Request::on(&self.path, AsRef::as_ref(key), op);
-        let responses =
-            self.exchange_many(keys.iter().map(request_for(self.inner.read_op()))).await;
+        let op = self.inner.read_op();
+        let requests = keys.iter().map(|key| Request::on(&self.path, key.as_ref(), op)).collect();
+        let responses = self.exchange_many(requests).await;
         let mut responses = responses.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let unclear = |(response, _): &(&mut Response, _)| response.absence == Absence::Unclear;
-        let unclear = responses.iter_mut().zip(&keys).filter(unclear);
-        let (places, keys): (Vec<_>, Vec<_>) = unclear.unzip();
-        let resolved = self.exchange_many(keys.into_iter().map(request_for(Op::Entry))).await;
+        let (places, requests): (Vec<_>, Vec<_>) = (responses.iter_mut().zip(&keys))
+            .filter(|(response, _)| response.absence == Absence::Unclear)
+            .map(|(response, key)| (response, Request::on(&self.path, key.as_ref(), Op::Entry)))
+            .unzip();
+        let resolved = self.exchange_many(requests).await;
         for (place, response) in places.into_iter().zip(resolved) {
             *place = response?;
         }
@@ -239,12 +242,14 @@ impl Client {
         ttl: Option<Duration>,
     ) -> Result<(), ClientError> {
         let entries: Vec<_> = entries.into_iter().collect();
-        let requests = entries.iter().map(|(key, value)| {
-            let (value, condition) = (value.as_ref(), Condition::Always);
+        let request_of = |key, value| {
+            let condition = Condition::Always;
             let (stale_for, is_version_wanted, fields) = (None, false, "");
             let put = Put { value, ttl, stale_for, condition, is_version_wanted, fields };
-            Request::on(&self.path, key.as_ref(), Op::Put(put))
-        });
+            Request::on(&self.path, key, Op::Put(put))
+        };
+        let requests =
+            entries.iter().map(|(key, value)| request_of(key.as_ref(), value.as_ref())).collect();
         let responses = self.exchange_many(requests).await;
         responses.into_iter().try_for_each(|response| ensure_success(response?).map(drop))
     }
@@ -364,12 +369,15 @@ impl Client {
     }
 
     /// Executes independent requests, pipelined in batches, and returns their results in order.
-    async fn exchange_many<'r>(
+    ///
+    /// It takes a vector, because the compiler cannot prove that a future is `Send` if it holds an
+    /// iterator with a closure over references.
+    async fn exchange_many(
         &self,
-        requests: impl Iterator<Item = Request<'r>>,
+        requests: Vec<Request<'_>>,
     ) -> Vec<Result<Response, ClientError>> {
         let inner = &*self.inner;
-        let mut requests = requests.peekable();
+        let mut requests = requests.into_iter().peekable();
         let mut responses = Vec::new();
         while requests.peek().is_some() {
             let batch: Vec<Request<'_>> = requests.by_ref().take(BATCH_REQUESTS_MAX).collect();

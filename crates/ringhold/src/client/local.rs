@@ -1,6 +1,5 @@
 //! Serves a client's requests directly on an in-process node, without a connection.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -23,19 +22,19 @@ use super::oneshot::{ResponseReceiver, response_channel};
 use super::request::{Kind, Request};
 use super::response::Response;
 use crate::http::{LocalDispatcher, RequestOutput};
+pub(super) use crate::node::LocalNode;
 use crate::shared::Shared;
 
 /// Maximum number of requests in flight, including canceled ones.
-pub(super) const IN_FLIGHT_MAX: usize = 16 * 1024;
-/// The error text for requests to a stopped node.
-pub(super) const STOPPED: &str = "the node in this process has stopped";
+const IN_FLIGHT_MAX: usize = 16 * 1024;
 
 /// Reads a key of the default namespace without waiting. Returns the outer `None` unless this node
 /// is the key's primary and the entry needs no special handling.
-pub(super) fn read_now(local: &LocalDispatcher, key: &[u8]) -> Option<Option<Bytes>> {
+pub(super) fn read_now(node: &LocalNode, key: &[u8]) -> Option<Option<Bytes>> {
+    let local = &node.dispatcher();
     let Shared { shards, node, .. } = &*local.shared;
     // Leave invalid keys to the normal path, which rejects them with the usual error.
-    if is_stopped(local) || key.is_empty() || key.len() > KEY_LEN_MAX {
+    if is_draining(local) || key.is_empty() || key.len() > KEY_LEN_MAX {
         return None;
     }
     let at = node.hash_seed.key(key);
@@ -61,8 +60,8 @@ pub(super) fn read_now(local: &LocalDispatcher, key: &[u8]) -> Option<Option<Byt
 }
 
 /// Returns the HTTP addresses of a slot's owners, primary first.
-pub(super) fn locate(local: &LocalDispatcher, slot: Slot) -> Vec<String> {
-    let Some(view) = local.shared.status.view() else { return Vec::new() };
+pub(super) fn locate(node: &LocalNode, slot: Slot) -> Vec<String> {
+    let Some(view) = node.dispatcher().shared.status.view() else { return Vec::new() };
     let config = view.map.slot(slot);
     let backups = config.isr.iter().copied().filter(|member| Some(*member) != config.primary);
     let owners = config.primary.into_iter().chain(backups);
@@ -73,18 +72,34 @@ pub(super) fn locate(local: &LocalDispatcher, slot: Slot) -> Vec<String> {
     owners.filter_map(address).collect()
 }
 
-/// Returns whether the node has stopped accepting requests.
-pub(super) fn is_stopped(local: &LocalDispatcher) -> bool {
+fn is_draining(local: &LocalDispatcher) -> bool {
     local.shared.node.process.is_draining.load(Relaxed)
+}
+
+/// Returns whether the node has stopped accepting requests for good.
+pub(super) fn is_stopped(node: &LocalNode) -> bool {
+    node.is_final() && is_draining(&node.dispatcher())
+}
+
+/// Returns the reason why the node accepts no requests, if there is one.
+pub(super) fn why_down(node: &LocalNode) -> Option<&'static str> {
+    is_draining(&node.dispatcher()).then(|| match node.is_final() {
+        true => "the node in this process has stopped",
+        false => "the node in this process is rejoining its cluster",
+    })
 }
 
 /// Executes a key request on the node. The caller is notified if it takes longer than `late_after`.
 pub(super) fn send(
-    local: &Arc<LocalDispatcher>,
+    node: &LocalNode,
     request: &Request<'_>,
     fields: &[u8],
     late_after: Duration,
-) -> ResponseReceiver {
+) -> Result<ResponseReceiver, &'static str> {
+    let local = node.dispatcher();
+    if local.in_flight() >= IN_FLIGHT_MAX {
+        return Err("too many requests in flight to the in-process node");
+    }
     let (mut sender, reply) = response_channel();
     let mut bytes = Vec::new();
     encode(request, fields, &mut bytes);
@@ -92,7 +107,7 @@ pub(super) fn send(
     let served = local.serve(Session::http_internal(), [&bytes, &[]]);
     if served.is_complete() {
         sender.complete(parse_response(served.take(), kind));
-        return reply;
+        return Ok(reply);
     }
     // The request was forwarded to another node, or is waiting for replication.
     tokio::spawn(async move {
@@ -106,7 +121,7 @@ pub(super) fn send(
         };
         sender.complete(parse_response(output, kind));
     });
-    reply
+    Ok(reply)
 }
 
 /// Parses the node's HTTP output into a response, copying in any large values.

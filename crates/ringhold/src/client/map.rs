@@ -19,6 +19,7 @@ use super::invalidation::start_polling;
 use super::pool::Sent;
 use super::request::Request;
 use super::{ClientError, Inner, Routes, Tried, refused};
+use crate::loopback::loopback_of;
 
 /// Query parameters that make a node wait for a newer map (long polling).
 const LONG_POLL_QUERY: &str = "&wait=20s&after=";
@@ -71,10 +72,12 @@ pub(super) async fn fetch(
     read().map_err(|why| ClientError::Incompatible { node: endpoint.authority.to_string(), why })
 }
 
-/// Returns the first address that is not a Unix socket.
-fn address_of(addresses: &Value) -> Option<&str> {
+/// Returns the first address that is not a Unix socket. A loopback address counts only if one of
+/// the `seeds` is on loopback, because on another machine it would lead to an unrelated process.
+fn address_of<'a>(addresses: &'a Value, seeds: &[Arc<Endpoint>]) -> Option<&'a str> {
+    let is_local = seeds.iter().any(|seed| loopback_of(&seed.authority).is_some());
     let mut addresses = addresses.as_array()?.iter().filter_map(Value::as_str);
-    addresses.find(|address| !address.starts_with("unix:"))
+    addresses.find(|it| !it.starts_with("unix:") && (is_local || loopback_of(it).is_none()))
 }
 
 /// Builds the routes from a JSON map.
@@ -93,8 +96,8 @@ fn routes_of(
         Transport::Resp => endpoint.set_resp_address(resp, password),
     };
     for node in nodes.iter().filter(|node| node["alive"] == true) {
-        let Some(address) = address_of(&node["http"]) else { continue };
-        let resp = address_of(&node["resp"]);
+        let Some(address) = address_of(&node["http"], seeds) else { continue };
+        let resp = address_of(&node["resp"], seeds);
         let is_it = |endpoint: &&Arc<Endpoint>| {
             *endpoint.authority == *address && set_transport(endpoint, resp)
         };
@@ -203,4 +206,18 @@ async fn unless<T>(
         event.as_mut().poll(context).map(|()| None)
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_address_is_used_only_by_a_client_on_loopback() {
+        let addresses = serde_json::json!(["unix:/x", "127.0.0.1:1", "[fd00::1]:1"]);
+        for (seed, expected) in [("localhost:2", "127.0.0.1:1"), ("cache:2", "[fd00::1]:1")] {
+            let seeds = [Arc::new(Endpoint::new(seed, None))];
+            assert_eq!(address_of(&addresses, &seeds), Some(expected));
+        }
+    }
 }

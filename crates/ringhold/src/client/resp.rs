@@ -213,10 +213,8 @@ fn entry(reply: &Reply<'_>) -> Option<Response> {
         return None;
     };
     let end = items.next()?;
-    // A value that becomes stale right now gets a negative TTL, as over HTTP.
-    let secs = |millis: i64| millis.saturating_sub(1).div_euclid(1000);
-    let ttl_s = if let Item::Integer(millis) = end { Some(secs(millis)) } else { None };
+    let ttl_ms = if let Item::Integer(millis) = end { Some(millis) } else { None };
     let version = Some(Version(u64::try_from(version).ok()?));
     let response = Response { version, body: Bytes::copy_from_slice(value), ..Response::of(200) };
-    Some(response.with_ttl(ttl_s))
+    Some(response.with_ttl(ttl_ms))
 }

@@ -32,9 +32,9 @@ pub(super) struct Response {
 
 #[derive(Debug, Default)]
 pub(super) struct ResponseExtras {
-    /// Remaining time to live in whole seconds, if requested. Negative for a stale entry, and
-    /// `None` without expiry.
-    pub(super) ttl_s: Option<i64>,
+    /// Remaining time to live in milliseconds, if requested. Zero or negative for a stale entry,
+    /// and `None` without expiry.
+    pub(super) ttl_ms: Option<i64>,
     /// The raw response head, if requested.
     pub(super) head: Vec<u8>,
     /// The error code, in which case the body is the error detail. If empty, the body holds both as
@@ -62,16 +62,21 @@ impl Response {
         Self { body: detail, extras, ..Self::of(status) }
     }
 
-    /// Sets the remaining time to live, as defined by [`ResponseExtras::ttl_s`].
-    pub(super) fn with_ttl(self, ttl_s: Option<i64>) -> Self {
-        let extras = ttl_s
+    /// Sets the remaining time to live, as defined by [`ResponseExtras::ttl_ms`].
+    pub(super) fn with_ttl(self, ttl_ms: Option<i64>) -> Self {
+        let extras = ttl_ms
             .is_some()
-            .then(|| Box::new(ResponseExtras { ttl_s, ..ResponseExtras::default() }));
+            .then(|| Box::new(ResponseExtras { ttl_ms, ..ResponseExtras::default() }));
         Self { extras, ..self }
     }
 
+    pub(super) fn ttl_ms(&self) -> Option<i64> {
+        self.extras.as_ref()?.ttl_ms
+    }
+
+    /// Returns the remaining time to live in whole seconds. It is negative for a stale entry.
     pub(super) fn ttl_s(&self) -> Option<i64> {
-        self.extras.as_ref()?.ttl_s
+        Some(self.ttl_ms()?.saturating_sub(1).div_euclid(1000))
     }
 
     /// Returns the value, or `None` if the key is missing or marked absent.

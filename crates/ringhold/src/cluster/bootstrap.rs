@@ -1,139 +1,185 @@
-//! Cluster discovery at startup, before the node exists. A process finds its cluster through
-//! `--join`, by being recalled, or by contacting the peers named in its own log.
+//! Drives [`Discovery`] on the thread that starts the node.
+//!
+//! This runs before the rest of the node exists, because the hash tables need the cluster's seed
+//! and the address to announce depends on the route to the other nodes.
 
-pub(crate) mod election;
-pub(crate) mod join;
-pub(crate) mod listener;
-pub(crate) mod recall;
+mod listener;
+mod waiting_room;
 
+use std::fmt;
+use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
 
-use ringhold_cluster::meta::MetaLog;
-use ringhold_cluster::meta::disk::Recovered;
-use ringhold_node::membership::handshake::Secret;
-use ringhold_types::time::Instant;
+use ringhold_node::membership::discovery::{
+    Discovery, DiscoveryParams, Obstacle, Outcome, Policy, Step,
+};
+use ringhold_node::membership::handshake::HandshakeError;
+use ringhold_node::membership::survey::Finding;
 
-use super::ClusterError;
-use crate::random::random_u128;
-use crate::settings::{Alone, Duty, ListenAddress, Settings};
-use join::{FoundCluster, LocalPeer};
-use listener::StartupResponder;
+use super::status::OtherVersion;
+use super::surveyor::{Report, Surveyor};
+use super::{ClusterError, Patience, StartContext};
+use crate::clock::boot_time;
+use listener::BootstrapListener;
+pub(crate) use waiting_room::WaitingRoom;
 
-/// Maximum number of peers that a node with its own log queries for a newer map. Each query can
-/// take a second.
-const QUERIED_PEERS_MAX: usize = 3;
+/// Interval between polls. The wait for a recall is only a few times as long.
+const POLL_PERIOD: Duration = Duration::from_millis(5);
 
-/// The election rank of a node that already has a map. It wins every election, so no other node
-/// bootstraps a second cluster.
-const RANK_WITH_MAP: u128 = 0;
-
-/// Returns whether the peer port is fixed. A cluster cannot already know an ephemeral port.
-pub(super) fn has_fixed_peer_port(settings: &Settings) -> bool {
-    matches!(settings.peer, ListenAddress::Tcp(at) if at.port() != 0)
+/// The error returned when no node supplied the cluster map in time.
+#[derive(Debug)]
+pub struct Unreachable {
+    /// Each address that was tried, with its last error.
+    pub tried: Vec<(String, io::Error)>,
 }
 
-/// The inputs of discovery: this process's peer listener, its secret and the deadline.
-pub(super) struct Discovery<'a> {
-    pub(super) listener: &'a TcpListener,
-    pub(super) peer: SocketAddr,
-    pub(super) secret: &'a Secret,
-    pub(super) deadline: Instant,
-}
-
-/// The result of discovery.
-#[derive(Default)]
-pub(super) struct Discovered {
-    /// `None` if the node continues from its own log or bootstraps a cluster.
-    pub(super) found: Option<FoundCluster>,
-    /// Replies to other nodes that this process is starting, until the node takes over the
-    /// listener.
-    pub(super) responder: Option<StartupResponder>,
-    /// Whether the cluster recalled this node.
-    pub(super) is_recalled: bool,
-}
-
-impl Discovery<'_> {
-    /// Starts replying to other nodes that this process is starting with election rank `rank`.
-    fn start_responder(&self, rank: u128) -> Result<StartupResponder, ClusterError> {
-        StartupResponder::start(self.listener, self.secret, rank).map_err(ClusterError::System)
-    }
-
-    /// Finds the cluster through `--join`, a recall or the node's own log.
-    ///
-    /// # Errors
-    ///
-    /// [`ClusterError`] if no member was reachable or a system call failed.
-    pub(super) fn discover(
-        &self,
-        settings: &Settings,
-        recovered: Option<&Recovered>,
-    ) -> Result<Discovered, ClusterError> {
-        if let Some(recovered) = recovered.filter(|recovered| recovered.map.is_some()) {
-            return self.discover_with_log(settings, &MetaLog::dry_run(recovered));
-        }
-        let local = LocalPeer { address: self.peer, secret: self.secret };
-        if settings.join.is_empty() {
-            if recovered.is_some() || !has_fixed_peer_port(settings) {
-                return Ok(Discovered::default());
-            }
-            let recalled = recall::await_recall(self.listener, &settings.node, self.secret);
-            let Some(call) = recalled.map_err(ClusterError::System)? else {
-                return Ok(Discovered::default());
+impl Unreachable {
+    /// Describes why each address of a survey gave no map. The process with `own_nonce` is left
+    /// out.
+    fn of(reports: Vec<Report>, own_nonce: u128) -> Self {
+        let is_other = |(finding, _): &Report| {
+            finding.reply.status().is_none_or(|status| status.nonce != own_nonce)
+        };
+        let describe = |(finding, error): Report| {
+            let reason = match finding.reply.map() {
+                Some(_) => "the node belongs to another cluster",
+                None => "the node is still starting and is not a cluster member yet",
             };
-            let peers: Vec<String> = call.peers.iter().map(ToString::to_string).collect();
-            let found =
-                join::find(&peers, local, self.deadline).map_err(ClusterError::Unreachable)?;
-            return Ok(Discovered { found: Some(found), responder: None, is_recalled: true });
-        }
-        let may_bootstrap =
-            settings.alone == Alone::Founds && settings.duty == Duty::Data && recovered.is_none();
-        let rank =
-            if may_bootstrap { random_u128().map_err(ClusterError::System)? } else { u128::MAX };
-        let responder = self.start_responder(rank)?;
-        let found = if may_bootstrap {
-            join::find_or_bootstrap(&settings.join, local, &responder, self.deadline)
-        } else {
-            join::find(&settings.join, local, self.deadline).map(Some)
+            (finding.address.to_string(), error.unwrap_or_else(|| io::Error::other(reason)))
         };
-        let found = found.map_err(ClusterError::Unreachable)?;
-        Ok(Discovered { found, responder: Some(responder), is_recalled: false })
+        Self { tried: reports.into_iter().filter(is_other).map(describe).collect() }
     }
 
-    /// Discovery for a node whose log has a map. Its peers may have continued without it, so it
-    /// queries them first.
-    ///
-    /// If they do not respond, the node continues from its log, because the whole cluster may be
-    /// restarting. A sole voter must not, because it could form a second cluster.
-    fn discover_with_log(
-        &self,
-        settings: &Settings,
-        log: &MetaLog,
-    ) -> Result<Discovered, ClusterError> {
-        let local = LocalPeer { address: self.peer, secret: self.secret };
-        let others = log.map().nodes().filter(|(_, record)| record.is_alive);
-        let others = others.filter(|(_, record)| record.name.as_str() != settings.node);
-        let peers = others.filter_map(|(_, record)| record.announced.peer.0.first());
-        let peers: Vec<String> = peers.take(QUERIED_PEERS_MAX).map(ToString::to_string).collect();
-        if peers.is_empty() && settings.join.is_empty() {
-            return Ok(Discovered::default());
-        }
-        let responder = self.start_responder(RANK_WITH_MAP)?;
-        responder.set_candidate(true);
-        let mut found = match join::find(&settings.join, local, Instant(0)) {
-            Err(error) if error.is_final() => return Err(ClusterError::Unreachable(error)),
-            found => found.ok(),
-        };
-        if found.is_none() && log.is_leader() && settings.alone != Alone::GoesOn {
-            found = join::find_unless_gone(&peers, local, self.deadline).map_err(|error| {
-                if error.is_final() {
-                    ClusterError::Unreachable(error)
-                } else {
-                    ClusterError::CutOff { peers }
-                }
-            })?;
-        } else if found.is_none() {
-            found = join::find(&peers, local, Instant(0)).ok();
-        }
-        Ok(Discovered { found, responder: Some(responder), is_recalled: false })
+    /// Lists the addresses with their errors.
+    fn list(&self) -> String {
+        let all = self.tried.iter().map(|(address, error)| format!("{address}: {error}"));
+        let list = all.collect::<Vec<_>>().join("; ");
+        if list.is_empty() { "--join leads only to this node".to_owned() } else { list }
     }
+}
+
+impl fmt::Display for Unreachable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "join: cannot reach any cluster member ({}): pass the --peer address of a running \
+             node; start the first node of a cluster without --join, or with --bootstrap",
+            self.list()
+        )
+    }
+}
+
+/// Looks for the process's cluster, and answers other nodes on `listener` meanwhile.
+///
+/// # Errors
+///
+/// [`ClusterError`] if the wait was given up, a seed has another secret or protocol version, or a
+/// system call failed.
+pub(super) fn discover(
+    params: DiscoveryParams,
+    listener: &TcpListener,
+    context: &StartContext<'_>,
+    patience: &mut Patience<'_>,
+    mut waiting_room: WaitingRoom<'_>,
+) -> Result<Outcome, ClusterError> {
+    let (nonce, seeds, has_log) = (params.nonce, params.seeds.clone(), params.log.is_some());
+    let policy = params.policy;
+    let mut listener =
+        BootstrapListener::open(listener, context.secret).map_err(ClusterError::System)?;
+    let surveyor = Surveyor::new(context.secret.clone(), listener.waker());
+    let mut discovery = Discovery::new(boot_time(), params);
+    let mut unreachable = None;
+    loop {
+        if listener.has_connections() {
+            discovery.on_open_connection(boot_time());
+        }
+        match discovery.poll(boot_time()) {
+            Step::Wait => {}
+            Step::Survey(survey) => surveyor.start(survey),
+            Step::Done(outcome) => {
+                if let (Outcome::Alone, Some(tried), false) = (&outcome, &unreachable, has_log) {
+                    log_bootstrap(policy, tried);
+                }
+                return Ok(outcome);
+            }
+        }
+        let on_frame = |frame: &[u8]| discovery.on_frame(boot_time(), frame);
+        listener.poll_once(POLL_PERIOD, on_frame).map_err(ClusterError::System)?;
+        waiting_room.serve();
+        if let Some(reports) = surveyor.take() {
+            let findings: Vec<Finding> = reports.iter().map(|it| it.0.clone()).collect();
+            discovery.on_findings(boot_time(), &findings);
+            let is_misconfigured = context.rejoin.is_none() && is_misconfigured(&reports, &seeds);
+            let tried = Unreachable::of(reports, nonce);
+            if is_misconfigured {
+                return Err(ClusterError::Unreachable(tried));
+            }
+            unreachable = Some(tried);
+        }
+        let describe = |tried: &Unreachable| describe(discovery.obstacle(), tried);
+        if !patience.keeps_waiting(|| unreachable.as_ref().map(describe)) {
+            return Err(match discovery.obstacle() {
+                Obstacle::SilentPeers { addresses } => cut_off(addresses),
+                Obstacle::NoCluster | Obstacle::TooFewNodes { .. } => ClusterError::Unreachable(
+                    unreachable.unwrap_or(Unreachable { tried: Vec::new() }),
+                ),
+            });
+        }
+    }
+}
+
+fn cut_off(addresses: &[Arc<str>]) -> ClusterError {
+    ClusterError::CutOff { peers: addresses.iter().map(ToString::to_string).collect() }
+}
+
+fn describe(obstacle: &Obstacle, tried: &Unreachable) -> String {
+    match obstacle {
+        Obstacle::NoCluster => tried.to_string(),
+        Obstacle::SilentPeers { addresses } => cut_off(addresses).to_string(),
+        Obstacle::TooFewNodes { present, expected } => format!(
+            "bootstrap-expect: {present} of {expected} nodes are up ({}): start the others, or \
+             check that --join leads to them",
+            tried.list()
+        ),
+    }
+}
+
+/// Logs that the node bootstraps although it has seeds. Without an expected size, an existing
+/// cluster may merely be out of reach.
+fn log_bootstrap(policy: Policy, tried: &Unreachable) {
+    if let Policy::Bootstrap { expected: expected @ 2.. } = policy {
+        return tracing::info!("{expected} nodes are up and none has a cluster: bootstrapping one");
+    }
+    tracing::warn!(
+        "found no cluster ({}), so this node bootstraps one; if another exists, the two will merge \
+         and one loses its entries: --bootstrap-expect prevents that",
+        tried.list()
+    );
+}
+
+/// Returns whether no seed has a cluster and one has another secret or protocol version, which
+/// retrying cannot fix.
+fn is_misconfigured(reports: &[Report], seeds: &[Arc<str>]) -> bool {
+    let is_mismatch = |(finding, error): &Report| {
+        let cause = error.as_ref().and_then(io::Error::get_ref);
+        seeds.contains(&finding.target)
+            && cause.is_some_and(|cause| {
+                cause.downcast_ref() == Some(&HandshakeError::WrongSecret)
+                    || cause.is::<OtherVersion>()
+            })
+    };
+    reports.iter().any(is_mismatch) && reports.iter().all(|it| it.0.reply.map().is_none())
+}
+
+/// Returns whether the kernel still has connections of an earlier process on the peer port. That
+/// process had peers, which may be too busy to recall this one at once. Call this before binding.
+pub(crate) fn has_lingering_connections(peer: SocketAddr) -> bool {
+    use socket2::{Domain, Socket, Type};
+
+    // Without `SO_REUSEADDR`, connections that are closing block the port.
+    let bound = Socket::new(Domain::for_address(peer), Type::STREAM, None)
+        .and_then(|socket| socket.bind(&peer.into()));
+    bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }

@@ -3,7 +3,7 @@
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::node::{Addresses, NodeRecord, NodeState};
-use ringhold_types::id::Member;
+use ringhold_types::id::{Member, NodeId};
 use serde_json::{Value, json};
 
 use crate::http::Ack;
@@ -13,7 +13,8 @@ use crate::http::Ack;
 pub struct ClusterSnapshot {
     /// The index of the map that the node has applied. It grows with every change.
     pub idx: u64,
-    /// The nodes, in the order in which they first joined.
+    /// The nodes, in the order in which they first joined. A node that has left cleanly is dropped
+    /// after ten seconds.
     pub nodes: Vec<NodeSnapshot>,
     /// The number of slots in each state.
     pub slots: SlotCounts,
@@ -44,9 +45,9 @@ pub struct NodeSnapshot {
 }
 
 impl ClusterSnapshot {
-    pub(crate) fn of(map: &Map, me: Member) -> Self {
+    pub(crate) fn of(map: &Map, me: Member, unlisted: &[NodeId]) -> Self {
         let slots = SlotCounts::of(map);
-        let nodes = map.nodes().map(|(id, record)| {
+        let nodes = map.nodes().filter(|(id, _)| !unlisted.contains(id)).map(|(id, record)| {
             let member = record.member(id);
             let MemberSlotCounts { primaries, replicas: copies } =
                 MemberSlotCounts::count(map, member);

@@ -22,6 +22,9 @@ const LOG: &str = "meta";
 const LOG_ASIDE: &str = "meta.aside";
 /// The temporary file that is renamed to replace the log.
 const LOG_NEW: &str = "meta.new";
+/// An empty file that shows that the node has joined a cluster. Only voters and learners have a log
+/// to show that.
+pub(super) const JOINED: &str = "joined";
 /// Capacity of the write queue. The log requests one write at a time.
 const WAITING_MAX: usize = 4;
 
@@ -124,6 +127,11 @@ impl DataDir {
         Ok((Self { path: path.to_owned(), folder }, found))
     }
 
+    /// Returns whether the directory's node has ever joined a cluster.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.path.join(JOINED).exists()
+    }
+
     /// Renames the log to `meta.aside`, replacing any earlier such file, so that the node starts
     /// without a log.
     ///
@@ -158,6 +166,12 @@ impl DataDir {
             }
         }
     }
+}
+
+/// Records in the data directory at `path` that its node has joined a cluster.
+pub(super) fn mark_joined(path: &Path) -> Result<(), DataDirError> {
+    let created = File::create(path.join(JOINED)).and_then(|_| File::open(path)?.sync_all());
+    created.map_err(|source| DataDirError::Unusable { path: path.to_owned(), source })
 }
 
 /// A handle to the thread that writes the log.

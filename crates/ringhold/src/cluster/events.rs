@@ -229,7 +229,7 @@ fn moves(before: &Map, map: &Map) -> BTreeMap<Move, usize> {
 fn moves_of(old: &SlotConfig, new: &SlotConfig, mut add: impl FnMut(Move)) {
     let node = |member: Option<Member>| member.map(|member| member.node);
     let (from, to) = (node(old.primary), node(new.primary));
-    if old.generation != new.generation {
+    if old.generation.resets() != new.generation.resets() {
         return add(("reset", None, to));
     }
     if old.primary != new.primary {

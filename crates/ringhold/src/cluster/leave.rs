@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringhold_cluster::readiness::Vote;
 use ringhold_node::membership::leave::{
     DEPARTURE_TIMEOUT, GracefulLeave, HandOver, LeaveStep, departure,
 };
@@ -25,8 +26,17 @@ pub(crate) fn hand_over(shared: &Shared, timeout: Duration) -> bool {
     loop {
         let Some(view) = shared.status.view() else { return true };
         let now = clock.now().instant;
-        match leave.poll(now, &view.map, view.me, shared.status.voter_status().is_voter) {
+        let is_voter = shared.status.voter_status().vote != Vote::NotNeeded;
+        match leave.poll(now, &view.map, view.me, is_voter) {
             LeaveStep::HandedOver | LeaveStep::NoSuccessor => return true,
+            LeaveStep::RebuildPostponed => {
+                tracing::info!(
+                    node = %shared.node.name,
+                    "leaving without replacing this node's replicas, which would evict entries: \
+                     the other nodes wait up to --rebuild-delay for it to return"
+                );
+                return true;
+            }
             LeaveStep::Propose(command) => shared.shards.outbox.send_command(command),
             LeaveStep::Wait => {}
         }

@@ -65,6 +65,7 @@ impl LoadReporter {
                         park_timeout(PAUSE);
                     }
                 };
+                let now = shared.node.clock.at(now.instant);
                 let report = load_report(&access, &shared.node, now, pause);
                 *result.lock() = Some(Box::new(report));
                 // If the wake fails, the next tick picks up the report.

@@ -7,27 +7,30 @@
 //! shard.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mio::{Events, Poll, Waker};
 use ringhold_cluster::balancer::REPORT_INTERVAL;
+use ringhold_cluster::map::takeover::Replicas;
 use ringhold_node::membership::controller::Sender;
 use ringhold_node::membership::handshake::Secret;
 use ringhold_node::membership::leave::is_released;
 use ringhold_node::membership::peers::Channel;
-use ringhold_node::membership::peers::{Lane, RECALL_ACCEPTED};
-use ringhold_node::membership::{Input, MemberMachine, Output};
+use ringhold_node::membership::peers::{Lane, RECALL_ACCEPTED, Recall};
+use ringhold_node::membership::{Input, MemberMachine, Output, Rejoin};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 
+use super::clock_log::ClockLog;
 use super::disk::{DataDir, Writer};
 use super::load_reporter::LoadReporter;
 use super::notice::Notice;
 use super::shards::MemberShards;
 use super::status::{MembershipEnd, OtherVersion, VoterStatus};
+use super::surveyor::Surveyor;
 use super::transfer_throttle::{Pace, TransferThrottle};
 use crate::clock::Clock;
 use crate::peer::connections::{Change, Connections, WAKER};
@@ -57,6 +60,8 @@ const UNREACHABLE_WARN_AFTER: Duration = Duration::from_secs(3);
 /// How long a lost quorum or a missing voter must persist before the operator is warned. A single
 /// node's failure is handled in less time.
 const QUORUM_WARN_AFTER: Duration = Duration::from_secs(5);
+/// Minimum interval between two log lines about another cluster.
+const OTHER_CLUSTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Slot clock offset above which the operator is warned (docs/design/replication.md, section 6.6).
 const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
 
@@ -71,6 +76,12 @@ enum Reachability {
     Reached,
 }
 
+/// The reason why the cluster thread stops by itself.
+enum Exit {
+    End(MembershipEnd),
+    Rejoin(Rejoin),
+}
+
 /// The state of the cluster thread.
 pub(super) struct MemberLoop {
     poll: Poll,
@@ -81,7 +92,11 @@ pub(super) struct MemberLoop {
     /// `None` if the node has no data directory.
     writer: Option<Writer>,
     names: Resolver,
+    surveyor: Surveyor,
+    /// When the log last named another cluster at a seed.
+    other_cluster_logged_at: Option<Instant>,
     clock: Clock,
+    clock_log: ClockLog,
     next_tick: Instant,
     /// When the next load report is due.
     next_report: Instant,
@@ -138,14 +153,17 @@ impl MemberLoop {
         let writer = init.data.map(|data| Writer::start(data, Arc::clone(&waker))).transpose()?;
         let registry = poll.registry().try_clone()?;
         let member = Self {
+            surveyor: Surveyor::new(init.secret.clone(), Arc::clone(&waker)),
+            other_cluster_logged_at: None,
             connections: Connections::new(init.listener, registry, init.secret)?,
             names: Resolver::new(Arc::clone(&waker)),
             poll,
+            machine: init.machine.with_clock(Arc::clone(&init.shared.node.clock)),
             shared: init.shared,
-            machine: init.machine,
             shards: init.shards,
             writer,
             clock: Clock::start(),
+            clock_log: ClockLog::default(),
             next_tick: Instant(0),
             next_report: Instant(0),
             load_reporter: None,
@@ -181,11 +199,12 @@ impl MemberLoop {
         }
         match outcome {
             Ok(()) => self.shared.status.stop(),
-            Err(why) => self.shared.status.end(why),
+            Err(Exit::End(why)) => self.shared.status.end(Arc::new(why)),
+            Err(Exit::Rejoin(rejoin)) => self.shared.status.rejoin(rejoin),
         }
     }
 
-    fn run_once(&mut self, events: &mut Events) -> Result<(), MembershipEnd> {
+    fn run_once(&mut self, events: &mut Events) -> Result<(), Exit> {
         self.await_workers();
         let due = self.next_tick.min(self.next_transfer);
         let wait = match self.connections.has_more() {
@@ -194,7 +213,7 @@ impl MemberLoop {
         };
         match self.poll.poll(events, Some(wait)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => {
-                return Err(MembershipEnd::System(error));
+                return Err(Exit::End(MembershipEnd::System(error)));
             }
             _ => {}
         }
@@ -215,11 +234,15 @@ impl MemberLoop {
             machine.step(now, Input::Received { connection, frame }, shards, &mut self.outputs);
         });
         for written in self.writer.as_ref().map(Writer::done).unwrap_or_default() {
-            written.map_err(MembershipEnd::Disk)?;
+            written.map_err(|error| Exit::End(MembershipEnd::Disk(error)))?;
             self.step(now, Input::Persisted);
         }
-        for (connection, address) in self.names.results() {
-            self.dial(now, connection, address);
+        for (connection, addresses) in self.names.results(now.instant) {
+            self.connections.dial(now.instant, connection, &addresses);
+        }
+        if let Some(reports) = self.surveyor.take() {
+            let findings = reports.into_iter().map(|(finding, _)| finding).collect();
+            self.step(now, Input::Findings { findings });
         }
         if let Some(report) = self.load_reporter.as_ref().and_then(LoadReporter::take) {
             self.step(now, Input::Load { report });
@@ -279,8 +302,13 @@ impl MemberLoop {
                 self.note_unreached(now.instant);
             }
         }
+        let leases = &self.machine.controller().view().leases;
+        self.shared.shards.outbox.measure_delays(now.instant, leases);
         self.step(now, Input::Tick);
-        if now.instant >= self.next_report && !self.shards.is_standalone() {
+        self.clock_log.tick(&self.shared.node.clock, now);
+        let is_due =
+            now.instant >= self.next_report || self.machine.controller().is_load_requested();
+        if is_due && !self.shards.is_standalone() {
             self.next_report = now.instant.after(REPORT_INTERVAL);
             match &self.load_reporter {
                 Some(load_reporter) => load_reporter.begin(now),
@@ -304,7 +332,7 @@ impl MemberLoop {
             leader: controller.leader(),
             has_quorum: controller.has_leader(now),
             voters: controller.log().map(|log| log.membership().voters.clone()),
-            is_voter: controller.is_voter(),
+            vote: controller.vote(),
             suspects: controller.suspects(now),
             undeclared: controller.undeclared().iter().filter_map(name).collect(),
         };
@@ -315,7 +343,7 @@ impl MemberLoop {
         ) {
             status.note(now, Notice::Undecided { voters: voters.voter_names(map) });
         }
-        let count = voters.missing_voters(map).filter(|_| voters.is_voter).unwrap_or(0);
+        let count = voters.missing_voters(map).filter(|_| controller.is_voter()).unwrap_or(0);
         if has_lasted(&mut self.voters_missing_since, now, count > 0) {
             status.note(now, Notice::MissingVoters { count });
         }
@@ -412,7 +440,7 @@ impl MemberLoop {
 
     /// Performs the outputs of the workers and the machine. Messages that shards produce in the
     /// meantime wait for the next iteration, so that busy workers cannot starve the sockets.
-    fn handle_outputs(&mut self, now: Now) -> Result<(), MembershipEnd> {
+    fn handle_outputs(&mut self, now: Now) -> Result<(), Exit> {
         self.drain_outbox(now);
         loop {
             for output in std::mem::take(&mut self.outputs) {
@@ -464,14 +492,13 @@ impl MemberLoop {
         }
     }
 
-    fn handle_output(&mut self, now: Now, output: Output) -> Result<(), MembershipEnd> {
+    fn handle_output(&mut self, now: Now, output: Output) -> Result<(), Exit> {
         let outbox = &self.shared.shards.outbox;
         let deliver = |from, frame: &[u8]| outbox.route_received(from, frame.to_vec());
         match output {
             Output::Connect { connection, address } => match address.parse() {
-                Ok(address) => self.dial(now, connection, Some(address)),
-                Err(_) if self.names.resolve(connection, &address) => {}
-                Err(_) => self.connections.fail(connection),
+                Ok(address) => self.connections.dial(now.instant, connection, &[address]),
+                Err(_) => self.names.resolve(now.instant, connection, address),
             },
             Output::Send { connection, frame } => {
                 if let Err(frame) = self.connections.send(connection, frame) {
@@ -504,14 +531,7 @@ impl MemberLoop {
                 outbox.requests_lost(to);
             }
             Output::Recalled { connection, recall } if self.may_accept_recall => {
-                let peers = recall.peers.iter().map(ToString::to_string).collect();
-                if self.shards.stop_serving_if_empty() {
-                    // If this reply is lost, the cluster still sees the process join.
-                    drop(self.connections.send(connection, RECALL_ACCEPTED.to_vec()));
-                    self.connections.flush();
-                    return Err(MembershipEnd::CalledBack { peers });
-                }
-                self.shared.status.note(now.instant, Notice::CalledInVain { peers });
+                self.on_recall(now.instant, connection, recall)?;
             }
             Output::ProtocolViolation { from } => self.note_violation(now.instant, from),
             Output::VersionMismatch { connection, version } => {
@@ -523,21 +543,50 @@ impl MemberLoop {
                 }
             }
             Output::Recalled { .. } => {}
+            Output::Survey { survey } => self.surveyor.start(survey),
+            Output::OtherCluster { address } => self.log_other_cluster(now.instant, &address),
+            Output::TookOver { replicas } => log_takeover(replicas),
+            Output::Rejoin { rejoin } => return Err(Exit::Rejoin(rejoin)),
             Output::NameTaken => {
                 let name = self.shared.node.name.clone();
-                return Err(MembershipEnd::NameTaken { name });
+                return Err(Exit::End(MembershipEnd::NameTaken { name }));
             }
             Output::Superseded => {
                 let controller = self.machine.controller();
                 let record = controller.me().and_then(|me| controller.map().node(me.node));
                 let is_leaving = record.is_some_and(|it| it.state.is_draining());
                 return Err(match is_leaving {
-                    true => MembershipEnd::Removed,
-                    false => MembershipEnd::Superseded,
+                    true => Exit::End(MembershipEnd::Removed),
+                    false => Exit::Rejoin(Rejoin::declared_dead(controller.map())),
                 });
             }
         }
         Ok(())
+    }
+
+    /// Accepts a recall if this node is still empty. Otherwise surveys decide about a merge.
+    fn on_recall(&mut self, now: Instant, connection: u64, recall: Recall) -> Result<(), Exit> {
+        if !self.shards.stop_serving_if_empty() {
+            let peers = recall.peers.iter().map(ToString::to_string).collect();
+            self.shared.status.note(now, Notice::CalledInVain { peers });
+            return Ok(());
+        }
+        // If this reply is lost, the cluster still sees the process join.
+        drop(self.connections.send(connection, RECALL_ACCEPTED.to_vec()));
+        self.connections.flush();
+        let abandoned = self.machine.controller().map().cluster;
+        Err(Exit::Rejoin(Rejoin::Merge { peers: recall.peers, abandoned }))
+    }
+
+    fn log_other_cluster(&mut self, now: Instant, address: &str) {
+        if self.other_cluster_logged_at.is_none_or(|at| now.since(at) >= OTHER_CLUSTER_LOG_INTERVAL)
+        {
+            self.other_cluster_logged_at = Some(now);
+            tracing::warn!(
+                "--join leads to another cluster at {address}: if the two do not merge shortly, \
+                 correct --join or restart the nodes of one of them"
+            );
+        }
     }
 
     /// Hands the replication connection from `from` to a worker, unless the workers are shutting
@@ -555,13 +604,17 @@ impl MemberLoop {
             self.handoff_count += 1;
         }
     }
+}
 
-    fn dial(&mut self, now: Now, connection: u64, address: Option<SocketAddr>) {
-        match address {
-            Some(address) => self.connections.dial(now.instant, connection, address),
-            None => self.connections.fail(connection),
-        }
-    }
+fn log_takeover(replicas: Replicas) {
+    let consequence = match replicas {
+        Replicas::Kept => "slots without a surviving replica are reset to empty",
+        Replicas::Discarded => "every slot is reset to empty, because the survivors may be stale",
+    };
+    tracing::error!(
+        "a majority of the voters restarted without a metadata log, so this node takes over: \
+         {consequence}; --data-dir on every node avoids takeovers"
+    );
 }
 
 /// Returns whether the condition `condition` has held continuously for [`QUORUM_WARN_AFTER`].

@@ -17,9 +17,9 @@ pub enum Notice {
         /// The peer's address.
         address: SocketAddr,
     },
-    /// A cluster that knows this node's name is recalling it, and the node refuses. It has
-    /// bootstrapped its own cluster since it started and holds entries that would be lost. Reported
-    /// at most once in ten seconds.
+    /// A cluster that knows this node's name is recalling it, but the node has bootstrapped its own
+    /// cluster and holds entries. It drops them and rejoins once it finds that the other cluster
+    /// has a leader. Reported at most once in ten seconds.
     #[doc(alias = "RecallRefused")]
     CalledInVain {
         /// The peer addresses of members of the recalling cluster.
@@ -140,8 +140,8 @@ impl fmt::Display for Notice {
             Self::CalledInVain { peers } => write!(
                 f,
                 "the cluster at {} is recalling this node, but the node has bootstrapped its own \
-                 cluster and holds entries that the other lacks: restart it to rejoin without \
-                 those entries, or restart it with another --node name to keep both clusters",
+                 cluster and holds entries that the other lacks: it drops them and rejoins once \
+                 the other has a leader, unless it was removed from it; a separate cluster needs another --node name",
                 peers.join(", ")
             ),
             Self::Unreached { peer } => write!(
@@ -184,9 +184,9 @@ impl fmt::Display for Notice {
             ),
             Self::ClockBehind { by } => write!(
                 f,
-                "this node's wall clock is {:.1} s behind that of a node whose slots it took \
-                 over, so absolute expiry times from clients are off by that much: synchronize \
-                 the machines' clocks",
+                "this node's clock is {:.1} s behind that of a node whose slots it took over, so \
+                 their expired entries are reclaimed that much later: synchronize the machines' \
+                 clocks",
                 by.as_secs_f64()
             ),
             Self::WorkerHangs { worker } => write!(

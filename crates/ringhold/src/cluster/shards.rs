@@ -17,11 +17,14 @@ use ringhold_node::shard::access::ShardLocks;
 use ringhold_store::shard::Probe;
 use ringhold_types::id::Member;
 use ringhold_types::size::ByteSize;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Duration, Instant, Now};
 
 use super::notice::Notice;
 use crate::shards::Shards;
 use crate::shared::Shared;
+
+/// How long periodic work waits for a shard's lock before it skips the shard.
+const LOCK_WAIT: Duration = Duration::from_millis(5);
 
 /// Whether a node's shards replicate their operations.
 #[derive(Debug)]
@@ -37,12 +40,15 @@ enum Mode {
 pub(crate) struct MemberShards {
     shared: Arc<Shared>,
     mode: Mode,
+    /// The time of the last step that skipped a shard. That step waits for no further shard,
+    /// because a transaction may hold all of them.
+    skipped_at: Option<Instant>,
 }
 
 impl MemberShards {
     /// Wraps the shards of a node that bootstraps a cluster and so starts standalone.
     pub(super) fn standalone(shared: Arc<Shared>) -> Self {
-        Self { shared, mode: Mode::Standalone(None) }
+        Self { shared, mode: Mode::Standalone(None), skipped_at: None }
     }
 
     /// Wraps the shards of a joining node. They are empty and serve no slot until the map assigns
@@ -51,7 +57,7 @@ impl MemberShards {
         let view = non_member_view();
         let replicas = |idx, count| Replicas::new(Arc::clone(&view), idx, count);
         start_replicating(&shared, Arc::clone(&view), replicas);
-        Self { shared, mode: Mode::Replicated }
+        Self { shared, mode: Mode::Replicated, skipped_at: None }
     }
 
     /// Stops serving all slots if this node is standalone and holds no entries. Returns whether it
@@ -124,9 +130,11 @@ fn start_replicating(
 /// Switches every shard to replicated mode. No worker may be in a batch.
 fn convert_shards(shared: &Shared, replicas: impl Fn(usize, usize) -> Replicas) {
     let shards: &Shards = &shared.shards;
+    let log_excess = shards.read(0).new_log_excess();
     for idx in 0..shards.count() {
         let content_types = Arc::clone(&shared.node.content_types);
-        shards.write(idx).enable_replication(replicas(idx, shards.count()), content_types);
+        let replicas = replicas(idx, shards.count());
+        shards.write(idx).enable_replication(replicas, content_types, Arc::clone(&log_excess));
     }
 }
 
@@ -157,6 +165,17 @@ impl ShardAccess for MemberShards {
 
     fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
         Stepper(&self.shared).step(now, idx, step);
+    }
+
+    fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
+        let wait = if self.skipped_at == Some(now.instant) { Duration::ZERO } else { LOCK_WAIT };
+        let Some(mut shard) = self.shared.shards.write_within(idx, wait) else {
+            self.skipped_at = Some(now.instant);
+            return false;
+        };
+        step(&mut shard);
+        self.shared.shards.flush(&mut shard, now);
+        true
     }
 
     fn search(&self, messages: &[Message]) -> Vec<Probe> {

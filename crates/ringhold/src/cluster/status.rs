@@ -13,26 +13,31 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::meta::membership::RaftId;
+use ringhold_cluster::readiness::Vote;
+use ringhold_node::membership::Rejoin;
 use ringhold_node::membership::peers::PEER_VERSION;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 use tokio::sync::watch;
 
+use super::departures::Departures;
 use super::events::{EventChunk, Events};
 use super::notice::Notice;
-use crate::shared::Shared;
+use crate::clock::boot_time;
+use crate::node::LocalNode;
 
 /// The reason why a node is no longer a member of its cluster. The node stops serving, and its data
 /// is invalid.
 #[derive(Debug)]
 pub enum MembershipEnd {
-    /// The cluster declared the node dead, and other nodes now hold its slots.
+    /// The cluster declared the node dead, and other nodes now hold its slots. This is no longer
+    /// reported, because the node rejoins by itself.
     Superseded,
     /// An operator removed the node after other nodes had taken over its slots.
     Removed,
     /// The node had bootstrapped its own cluster, which was still unused when a cluster that knows
-    /// its name recalled it.
+    /// its name recalled it. This is no longer reported, because the node rejoins by itself.
     CalledBack {
         /// The peer addresses of members of the recalling cluster.
         peers: Vec<String>,
@@ -110,9 +115,28 @@ enum Lifecycle {
     #[default]
     Joining,
     Member,
+    /// The node is starting a new instance.
+    Rejoining(Rejoin),
     Ended(Arc<MembershipEnd>),
-    /// The node is shutting down.
+    /// The node is shutting down, or has a new instance.
     Stopped,
+}
+
+/// The state of a node's attempt to become a member.
+pub(super) enum Admission {
+    Pending,
+    Member,
+    /// The attempt must be repeated from discovery on.
+    Again(Rejoin),
+    Ended(Arc<MembershipEnd>),
+}
+
+/// Counts over all instances of a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RejoinCounts {
+    pub(crate) rejoins: u64,
+    /// Number of entries dropped in merges.
+    pub(crate) lost_entries: u64,
 }
 
 /// The state that other threads can wait on.
@@ -160,8 +184,8 @@ pub(crate) struct VoterStatus {
     pub(crate) has_quorum: bool,
     /// The Raft ids of the voters, or `None` if this node does not hold the log.
     pub(crate) voters: Option<Vec<RaftId>>,
-    /// Whether this node is a voter.
-    pub(crate) is_voter: bool,
+    /// Whether the cluster needs this node's vote, and whether it has it.
+    pub(crate) vote: Vote,
     /// The names of unresponsive nodes that only an operator may declare dead. Only the leader
     /// fills this in.
     pub(crate) undeclared: Vec<String>,
@@ -200,6 +224,7 @@ pub(crate) struct MemberStatus {
     view: watch::Sender<Option<Arc<View>>>,
     /// The events up to the current view.
     events: Mutex<Events>,
+    departures: Mutex<Departures>,
     voter_status: Mutex<VoterStatus>,
     /// Number of nodes that are reachable only through a relay.
     cut_links: AtomicUsize,
@@ -207,6 +232,7 @@ pub(crate) struct MemberStatus {
     invalidated_replicas: AtomicU64,
     /// Number of protocol violations by other nodes.
     violations: AtomicU64,
+    rejoin_counts: Mutex<RejoinCounts>,
     state: Mutex<WaitState>,
     changed: Condvar,
 }
@@ -216,10 +242,12 @@ impl Default for MemberStatus {
         Self {
             view: watch::Sender::new(None),
             events: Mutex::default(),
+            departures: Mutex::default(),
             voter_status: Mutex::default(),
             cut_links: AtomicUsize::new(0),
             invalidated_replicas: AtomicU64::new(0),
             violations: AtomicU64::new(0),
+            rejoin_counts: Mutex::default(),
             state: Mutex::default(),
             changed: Condvar::new(),
         }
@@ -230,6 +258,11 @@ impl MemberStatus {
     /// Returns the applied view, or `None` if the node is not a member yet.
     pub(crate) fn view(&self) -> Option<Arc<View>> {
         self.view.borrow().clone()
+    }
+
+    /// Returns the nodes of `map` that have left and are no longer listed.
+    pub(crate) fn unlisted_nodes(&self, map: &Map) -> Vec<NodeId> {
+        self.departures.lock().unlisted(boot_time(), map)
     }
 
     /// Returns the metadata leader and voters.
@@ -263,6 +296,9 @@ impl MemberStatus {
     pub(super) fn publish(&self, view: &Arc<View>) {
         let before = self.view();
         self.events.lock().add(before.as_ref().map(|before| &*before.map), &view.map);
+        if let Some(before) = &before {
+            self.departures.lock().record(boot_time(), &before.map, &view.map);
+        }
         self.view.send_replace(Some(Arc::clone(view)));
         let mut state = self.state.lock();
         if matches!(state.lifecycle, Lifecycle::Joining) {
@@ -272,13 +308,20 @@ impl MemberStatus {
     }
 
     /// Records that the membership has ended.
-    pub(super) fn end(&self, why: MembershipEnd) {
-        self.state.lock().lifecycle = Lifecycle::Ended(Arc::new(why));
+    pub(crate) fn end(&self, why: Arc<MembershipEnd>) {
+        self.state.lock().lifecycle = Lifecycle::Ended(why);
         self.changed.notify_all();
     }
 
-    /// Records that the node is shutting down voluntarily.
-    pub(super) fn stop(&self) {
+    /// Records that the node must enter a cluster again.
+    pub(super) fn rejoin(&self, rejoin: Rejoin) {
+        self.state.lock().lifecycle = Lifecycle::Rejoining(rejoin);
+        self.changed.notify_all();
+    }
+
+    /// Records that the node is shutting down voluntarily, or that a new instance has replaced this
+    /// one.
+    pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         if !matches!(state.lifecycle, Lifecycle::Ended(_)) {
             state.lifecycle = Lifecycle::Stopped;
@@ -335,17 +378,43 @@ impl MemberStatus {
         self.invalidated_replicas.load(Ordering::Relaxed)
     }
 
-    /// Waits up to `within` for the node to become a member. Returns whether it did, or the reason
-    /// if the membership has already ended.
-    pub(super) fn await_member(&self, within: Duration) -> Result<bool, Arc<MembershipEnd>> {
+    /// Waits up to `within` for the node to become a member.
+    pub(super) fn await_admission(&self, within: Duration) -> Admission {
         let mut state = self.state.lock();
         let is_joining = |state: &mut WaitState| matches!(state.lifecycle, Lifecycle::Joining);
         self.changed.wait_while_for(&mut state, is_joining, within);
         match &state.lifecycle {
-            Lifecycle::Ended(why) => Err(Arc::clone(why)),
-            Lifecycle::Joining | Lifecycle::Stopped => Ok(false),
-            Lifecycle::Member => Ok(true),
+            Lifecycle::Ended(why) => Admission::Ended(Arc::clone(why)),
+            Lifecycle::Rejoining(rejoin) if self.view().is_none() => {
+                Admission::Again(rejoin.clone())
+            }
+            Lifecycle::Joining | Lifecycle::Stopped => Admission::Pending,
+            Lifecycle::Member | Lifecycle::Rejoining(_) => Admission::Member,
         }
+    }
+
+    /// Blocks until the node must rejoin. Returns `None` if its membership ends otherwise.
+    pub(crate) fn await_rejoin(&self) -> Option<Rejoin> {
+        let mut state = self.state.lock();
+        loop {
+            match &state.lifecycle {
+                Lifecycle::Rejoining(rejoin) => return Some(rejoin.clone()),
+                Lifecycle::Ended(_) | Lifecycle::Stopped => return None,
+                Lifecycle::Joining | Lifecycle::Member => self.changed.wait(&mut state),
+            }
+        }
+    }
+
+    /// Continues the counts of the instance with status `old`, which lost `lost_count` entries.
+    pub(crate) fn count_rejoin(&self, old: &Self, lost_count: u64) {
+        let RejoinCounts { rejoins, lost_entries } = old.rejoin_counts();
+        *self.rejoin_counts.lock() =
+            RejoinCounts { rejoins: rejoins + 1, lost_entries: lost_entries + lost_count };
+    }
+
+    /// Returns how often the node has rejoined, and what that cost.
+    pub(crate) fn rejoin_counts(&self) -> RejoinCounts {
+        *self.rejoin_counts.lock()
     }
 
     /// Waits up to `within` for the membership to end. Returns whether it did.
@@ -369,7 +438,9 @@ impl MemberStatus {
             match &state.lifecycle {
                 Lifecycle::Ended(why) => return Some(Notice::Ended(Arc::clone(why))),
                 Lifecycle::Stopped => return None,
-                Lifecycle::Joining | Lifecycle::Member => self.changed.wait(&mut state),
+                Lifecycle::Joining | Lifecycle::Member | Lifecycle::Rejoining(_) => {
+                    self.changed.wait(&mut state);
+                }
             }
         }
     }
@@ -377,18 +448,24 @@ impl MemberStatus {
 
 /// A handle for receiving notices about a node's membership.
 #[derive(Clone, Debug)]
-pub struct Membership(Arc<Shared>);
+pub struct Membership(Arc<LocalNode>);
 
 impl Membership {
-    pub(crate) fn of(shared: &Arc<Shared>) -> Self {
-        Self(Arc::clone(shared))
+    pub(crate) fn of(node: &Arc<LocalNode>) -> Self {
+        Self(Arc::clone(node))
     }
 
     /// Blocks until the next notice. Returns `None` once the node has been asked to stop. No other
     /// notice follows [`Notice::Ended`].
     #[must_use]
     pub fn next(&self) -> Option<Notice> {
-        self.0.status.await_notice()
+        loop {
+            let shared = self.0.shared();
+            let notice = shared.status.await_notice();
+            if notice.is_some() || Arc::ptr_eq(&shared, &self.0.shared()) {
+                return notice;
+            }
+        }
     }
 }
 

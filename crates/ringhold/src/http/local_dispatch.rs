@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::header::{
-    AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName,
-    HeaderValue, IF_MATCH, IF_NONE_MATCH, ORIGIN,
+    AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HOST,
+    HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, ORIGIN,
 };
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
@@ -24,7 +24,7 @@ use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::forward_frame::{Frame, connection_and_number_of};
 use ringhold_node::output::Insert;
 use ringhold_node::session::large_value::Body;
-use ringhold_node::session::{Progress, Session};
+use ringhold_node::session::{Disposition, Progress, Session};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 use ringhold_wire::http::encode::Head;
@@ -39,9 +39,10 @@ use crate::shared::Shared;
 use crate::worker::mailbox::{Mail, Mailbox};
 
 /// Request headers that affect key requests.
-const FIELDS: [HeaderName; 8] = [
+const FIELDS: [HeaderName; 9] = [
     AUTHORIZATION,
     CONTENT_ENCODING,
+    CONTENT_RANGE,
     CONTENT_TYPE,
     ORIGIN,
     IF_MATCH,
@@ -119,7 +120,7 @@ impl LocalWorker {
     fn new(shared: &Shared) -> Self {
         // Use the first index after those of the workers.
         let batch = RequestBatch::new(&shared.node, shared.workers);
-        Self { batch, clock: Clock::start(), requests: RequestTable::default() }
+        Self { batch, clock: Clock::of(&shared.node.clock), requests: RequestTable::default() }
     }
 
     /// Runs one batch that feeds a prefix of `bytes` to session `idx`. Returns the number of bytes
@@ -208,8 +209,13 @@ impl PendingRequest {
         }
     }
 
+    /// Returns whether a pipeline has requests that can execute at once.
+    fn has_work(&self) -> bool {
+        self.session.has_work() && self.session.disposition() == Disposition::Open
+    }
+
     fn is_waiting(&self) -> bool {
-        self.session.awaits_replies() || self.session.is_paused()
+        self.session.awaits_replies() || self.session.is_paused() || self.has_work()
     }
 }
 
@@ -226,7 +232,11 @@ pub(crate) struct LocalDispatcher {
 
 impl LocalDispatcher {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { worker: Mutex::new(LocalWorker::new(&shared)), clock: SharedClock::start(), shared }
+        Self {
+            worker: Mutex::new(LocalWorker::new(&shared)),
+            clock: SharedClock::of(&shared.node.clock),
+            shared,
+        }
     }
 
     /// Returns the time to use when reading a shard outside a batch.
@@ -259,13 +269,9 @@ impl LocalDispatcher {
     /// without waiting.
     pub(crate) fn serve(self: &Arc<Self>, session: Session, parts: [&[u8]; 2]) -> RequestHandle {
         let idx = self.worker.lock().requests.insert(session);
-        for mut rest in parts {
-            while !rest.is_empty() {
-                let taken = self.worker.lock().run_batch(idx, rest, &self.shared);
-                rest = &rest[taken..];
-            }
-        }
-        RequestHandle { local: Arc::clone(self), idx }
+        let handle = RequestHandle { local: Arc::clone(self), idx };
+        parts.into_iter().for_each(|part| handle.feed(part));
+        handle
     }
 }
 
@@ -294,12 +300,37 @@ impl RequestHandle {
         self.local.worker.lock().requests.entry(self.idx).is_none_or(|entry| !entry.is_waiting())
     }
 
+    /// Feeds more input to the session, and executes it as far as possible without waiting.
+    pub(super) fn feed(&self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let taken = self.local.worker.lock().run_batch(self.idx, bytes, &self.local.shared);
+            bytes = &bytes[taken..];
+        }
+    }
+
+    /// Returns whether the session is open and has executed or forwarded all of its input.
+    pub(super) fn accepts_input(&self) -> bool {
+        self.local.worker.lock().requests.entry(self.idx).is_some_and(|entry| {
+            let session = &entry.session;
+            session.disposition() == Disposition::Open
+                && !session.is_paused()
+                && !session.has_work()
+        })
+    }
+
     /// Waits for the complete response. Requires a tokio runtime with timers enabled.
     pub(crate) async fn response(self) -> RequestOutput {
-        while self.wait().await {
+        while self.advance().await {}
+        self.take()
+    }
+
+    /// Waits until the session can make progress, and runs it. Returns false if it has finished.
+    pub(super) async fn advance(&self) -> bool {
+        let is_running = self.wait().await;
+        if is_running {
             self.local.worker.lock().run_batch(self.idx, &[], &self.local.shared);
         }
-        self.take()
+        is_running
     }
 
     /// Takes the output produced so far.
@@ -320,6 +351,9 @@ impl RequestHandle {
             let now = worker.clock.now().instant;
             let entry = worker.requests.entry(self.idx).filter(|entry| entry.is_waiting());
             let Some(entry) = entry else { return false };
+            if entry.has_work() {
+                return true;
+            }
             entry
                 .session
                 .next_poll_at()
@@ -344,7 +378,8 @@ impl State {
     /// bug.
     pub(super) async fn serve(&self, parts: &Parts, body: &[u8]) -> Option<Reply> {
         let head = plain_head(parts, body.len());
-        self.serve_plain(&head, body).await
+        let response = self.local.serve(Session::http(), [&head, body]).response().await;
+        parse_response(response, head.starts_with(b"HEAD "))
     }
 
     /// Executes a request whose body is already in store pages. Returns `None` if the response
@@ -353,13 +388,6 @@ impl State {
         let head = plain_head(parts, body.len());
         let response =
             self.local.serve(Session::http_with_body(body), [&head, &[]]).response().await;
-        parse_response(response, head.starts_with(b"HEAD "))
-    }
-
-    /// Executes a request that is already encoded as plain HTTP/1.1. Returns `None` if the response
-    /// cannot be parsed.
-    pub(super) async fn serve_plain(&self, head: &[u8], body: &[u8]) -> Option<Reply> {
-        let response = self.local.serve(Session::http(), [head, body]).response().await;
         parse_response(response, head.starts_with(b"HEAD "))
     }
 

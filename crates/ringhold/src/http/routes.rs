@@ -6,29 +6,30 @@ use std::sync::Arc;
 
 use hyper::body::Incoming;
 use hyper::header::{
-    ALLOW, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, ORIGIN, RETRY_AFTER,
+    ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderName, HeaderValue, ORIGIN,
+    RETRY_AFTER,
 };
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use ringhold_cluster::readiness::Readiness;
 use ringhold_node::commands::http::{check_access, too_many_connections};
 use ringhold_node::shard::invalidation::InvalidationPolls;
 use ringhold_store::hash::HashSeed;
-use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 use ringhold_wire::http::encode::{ProblemDetails, problem};
-use ringhold_wire::http::routes::{self, Resource, decode_name};
+use ringhold_wire::http::routes::{self, Body, Resource, decode_name};
 use serde_json::Value;
 
+use super::api::health::is_verbose;
 use super::api::operations::Operations;
 use super::api::{metrics, openapi, pages};
 use super::local_dispatch::{LocalDispatcher, host_of};
+use super::query::Query;
 use super::server::body::ResponseBody;
 use super::server::body_budget::BodyBudget;
 use super::server::long_uri;
-use super::server::read_body::BufferedBody;
 use super::server::upload::Upload;
 use crate::clock::Clock;
 use crate::shared::{Admission, Shared};
@@ -57,8 +58,9 @@ fn is_probe(parts: &Parts) -> bool {
 impl State {
     pub(super) fn new(local: Arc<LocalDispatcher>, bodies_len_max: usize) -> Self {
         let shared = Arc::clone(&local.shared);
-        let clock = Mutex::new(Clock::start());
-        let operations = Arc::new(Operations::new(&shared.node.name));
+        let clock = Mutex::new(Clock::of(&shared.node.clock));
+        let operations =
+            Arc::new(Operations::new(&shared.node.name, Arc::clone(&shared.node.clock)));
         let registry = Arc::clone(&operations);
         shared.node.operations.set_callback(move |cancelled, now| {
             if let Some(operation) = registry.get(cancelled) {
@@ -78,7 +80,7 @@ impl State {
         self.clock.lock().now()
     }
 
-    /// Returns a clock that continues from this one's current time.
+    /// Returns a clock for a task of its own.
     pub(super) fn clock(&self) -> Clock {
         self.clock.lock().clone()
     }
@@ -103,10 +105,13 @@ impl State {
             let map = HeaderValue::from(self.shared.node.latest_view.idx());
             headers.insert(HeaderName::from_static("ringhold-map"), map);
         }
+        if self.shared.node.passwords.are_required() {
+            make_private(headers);
+        }
         Ok(reply)
     }
 
-    async fn route(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
+    async fn route(self: &Arc<Self>, parts: &Parts, mut body: Upload) -> Reply {
         let resource = routes::resource(long_uri::path(parts));
         if let Some(Resource::Key { .. }) = resource {
             return self.key(parts, body).await;
@@ -118,6 +123,48 @@ impl State {
         let Some(resource) = resource else {
             return self.problem(404, "no-such-route", "no route matches this path");
         };
+        match self.check_input(resource, parts, &mut body).await {
+            Ok(query) => self.dispatch(resource, parts, &query, body).await,
+            Err(refusal) => refusal,
+        }
+    }
+
+    /// Returns the request's query, or an error if the request has a parameter or a body that its
+    /// route would ignore.
+    async fn check_input(
+        &self,
+        resource: Resource<'_>,
+        parts: &Parts,
+        body: &mut Upload,
+    ) -> Result<Query, Reply> {
+        let path = long_uri::path(parts);
+        let method = if parts.method == Method::HEAD { "GET" } else { parts.method.as_str() };
+        let route = routes::matching(path).find(|it| it.method.eq_ignore_ascii_case(method));
+        let (parameters, request_body) = match route {
+            Some(route) => (route.parameters, route.request_body),
+            None if resource == Resource::OpenApi && method == "GET" => (&[][..], Body::None),
+            None => return Err(self.not_allowed(path)),
+        };
+        if request_body == Body::None {
+            self.reject_body(body).await?;
+        }
+        // Monitors, links and cache busters add parameters of their own. A read that has none to
+        // mistype loses nothing by ignoring them.
+        let has_query = parameters.iter().any(|it| it.location == routes::Location::Query);
+        if is_probe(parts) || method == "GET" && !has_query {
+            return Ok(Query::default());
+        }
+        Query::parse(long_uri::query(parts), parameters)
+            .map_err(|detail| self.problem(400, "bad-parameter", &detail))
+    }
+
+    async fn dispatch(
+        self: &Arc<Self>,
+        resource: Resource<'_>,
+        parts: &Parts,
+        query: &Query,
+        body: Upload,
+    ) -> Reply {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let is_post = parts.method == Method::POST;
         match resource {
@@ -130,25 +177,25 @@ impl State {
             }
             Resource::OpenApi if is_read => text_reply("application/json", openapi::text()),
             Resource::Node if is_read => json_reply(&self.node()),
-            Resource::Invalidations if is_read => self.poll_invalidations(parts),
-            Resource::Keys { namespace } => self.keys_of(namespace, parts).await,
+            Resource::Invalidations if is_read => self.poll_invalidations(query),
+            Resource::Keys { namespace } => self.keys_of(namespace, parts, query).await,
             Resource::Namespaces if is_read => self.namespaces(),
-            Resource::Namespace(name) if is_read => self.namespace(&decode_name(name)),
+            Resource::Namespace(name) if is_read => self.namespace(&decode_name(name)).await,
             Resource::Namespace(name) if parts.method == Method::PUT => {
                 self.put_namespace(&decode_name(name), parts, body).await
             }
             Resource::Namespace(name) if parts.method == Method::DELETE => {
                 self.delete_namespace(&decode_name(name)).await
             }
-            Resource::Cluster if is_read => self.cluster(parts).await,
+            Resource::Cluster if is_read => self.cluster(parts, query).await,
             Resource::Cluster | Resource::ClusterNodes | Resource::ClusterNode(_) => {
-                self.administer(resource, parts, body).await
+                self.administer(resource, parts, query, body).await
             }
-            Resource::ForceTakeover if is_post => self.force_takeover(parts).await,
+            Resource::ForceTakeover if is_post => self.force_takeover(query).await,
             Resource::Events if is_read => self.events(parts),
-            Resource::Rebalance if is_post => self.rebalance(parts).await,
-            Resource::Balancer(part) => self.balancer(part, parts, body).await,
-            Resource::Load { is_by_key } if is_read => self.load(is_by_key, parts).await,
+            Resource::Rebalance if is_post => self.rebalance(query).await,
+            Resource::Balancer(part) => self.balancer(part, parts, query, body).await,
+            Resource::Load { is_by_key } if is_read => self.load(is_by_key, query).await,
             Resource::Locate(key) if is_read => self.locate(key),
             Resource::Batch if is_post => self.batch(parts, body).await,
             Resource::Operations if is_read => self.all_operations().await,
@@ -178,11 +225,16 @@ impl State {
     }
 
     /// Lists or deletes the keys of a namespace.
-    async fn keys_of(self: &Arc<Self>, namespace: Option<&str>, parts: &Parts) -> Reply {
+    async fn keys_of(
+        self: &Arc<Self>,
+        namespace: Option<&str>,
+        parts: &Parts,
+        query: &Query,
+    ) -> Reply {
         match (self.resolve_namespace(namespace), &parts.method) {
             (None, _) => self.no_such_namespace(),
-            (Some((id, _)), &Method::GET | &Method::HEAD) => self.list(id, parts).await,
-            (Some((id, name)), &Method::DELETE) => self.clear(id, name, parts).await,
+            (Some((id, _)), &Method::GET | &Method::HEAD) => self.list(id, query).await,
+            (Some((id, name)), &Method::DELETE) => self.clear(id, name, parts, query).await,
             (Some(_), _) => self.not_allowed(long_uri::path(parts)),
         }
     }
@@ -227,8 +279,8 @@ impl State {
             check_access(host_of(parts), field(ORIGIN), field(AUTHORIZATION), &self.shared.node)?;
         // Health checks need no password. Without details they accept any host name, because an
         // orchestrator probes under names that the node cannot know.
-        let is_verbose = long_uri::query(parts).starts_with("verbose");
-        let is_waived = refusal.status == 401 || refusal.code == "foreign-host" && !is_verbose;
+        let is_waived =
+            refusal.status == 401 || refusal.code == "foreign-host" && !is_verbose(parts);
         if is_health && is_waived {
             return None;
         }
@@ -240,15 +292,12 @@ impl State {
         Some(reply)
     }
 
-    fn problem_text(&self, status: u16, code: &str, detail: &str) -> String {
+    pub(super) fn problem_text(&self, status: u16, code: &str, detail: &str) -> String {
         let node = &self.shared.node;
-        let details = ProblemDetails { status, code, detail };
+        // The detail may quote the client's input.
+        let quoted = Value::from(detail).to_string();
+        let details = ProblemDetails { status, code, detail: &quoted[1..quoted.len() - 1] };
         problem(details, &node.name, node.latest_view.idx(), None)
-    }
-
-    pub(super) fn problem_json(&self, status: u16, code: &str, detail: &str) -> Value {
-        let text = self.problem_text(status, code, detail);
-        serde_json::from_str(&text).unwrap_or(Value::Null)
     }
 
     pub(super) fn problem(&self, status: u16, code: &str, detail: &str) -> Reply {
@@ -286,29 +335,17 @@ impl State {
         );
         reply
     }
+}
 
-    /// Reads a JSON request body of at most `len_max` bytes.
-    pub(super) async fn json_body(
-        &self,
-        parts: &Parts,
-        body: Upload,
-        len_max: usize,
-    ) -> Result<BufferedBody<'_>, Reply> {
-        let is_json = parts.headers.get(CONTENT_TYPE).is_none_or(|content_type| {
-            let essence = content_type.to_str().unwrap_or_default().split(';').next();
-            // `curl --data` sends the second type by default.
-            ["application/json", "application/x-www-form-urlencoded"]
-                .iter()
-                .any(|known| essence.is_some_and(|e| e.trim().eq_ignore_ascii_case(known)))
-        });
-        if !is_json {
-            return Err(self.problem(415, "not-json", "send the body as application/json"));
-        }
-        self.read_buffered(body, len_max).await.map_err(|error| {
-            let detail = format!("the body exceeds the limit of {}", ByteSize::from(len_max));
-            self.body_error(error, "body-too-large", &detail)
-        })
-    }
+/// Forbids shared caches to store a response, which they would serve to clients without the
+/// password (RFC 9111, 5.2.2.7).
+fn make_private(headers: &mut HeaderMap) {
+    let value = match headers.get(CACHE_CONTROL).and_then(|value| value.to_str().ok()) {
+        Some(directives) if directives.contains("private") => return,
+        Some(directives) => HeaderValue::from_str(&format!("{directives}, private")).ok(),
+        None => None,
+    };
+    headers.insert(CACHE_CONTROL, value.unwrap_or(const { HeaderValue::from_static("private") }));
 }
 
 /// Returns the `Allow` header value for a 405 response. A path that supports GET also supports

@@ -16,6 +16,16 @@ pub(super) fn page_len() -> usize {
     rustix::param::page_size()
 }
 
+/// Makes the system allocator return buffers of 2 MiB or more as soon as they are freed. By default
+/// glibc keeps those of up to 32 MiB in each thread's heap, which can add over 100 MiB.
+pub(super) fn release_large_buffers() {
+    #[cfg(target_env = "gnu")]
+    for (option, len) in [(libc::M_MMAP_THRESHOLD, 2 << 20), (libc::M_TRIM_THRESHOLD, 4 << 20)] {
+        // SAFETY: `mallopt` takes no pointers, and locks the allocator's state itself.
+        unsafe { libc::mallopt(option, len) };
+    }
+}
+
 /// Reserves address space for twice the machine's memory, without committing any. Returns the base
 /// address and the number of chunks, or `None` if pages are larger than [`STEP`] or the reservation
 /// fails.

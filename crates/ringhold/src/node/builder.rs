@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::panic::resume_unwind;
 use std::time::Duration;
 
+use ringhold_node::membership::handshake::Secret;
 use tokio::task::spawn_blocking;
 
 use super::{Node, StartError};
-use crate::settings::{ListenAddress, Settings};
+use crate::settings::{ListenAddress, NodeConfig, Settings};
 
 /// Default memory limit of an embedded node, in bytes.
 const DEFAULT_MEMORY: u64 = 256 << 20;
@@ -16,7 +17,7 @@ const DEFAULT_MEMORY: u64 = 256 << 20;
 #[derive(Clone, Debug)]
 #[must_use = "call `start` to start the node"]
 pub struct NodeBuilder {
-    settings: Settings,
+    config: NodeConfig,
 }
 
 impl NodeBuilder {
@@ -32,20 +33,20 @@ impl NodeBuilder {
             peer: free,
             ..Settings::defaults(0, cores, name)
         };
-        Self { settings }
+        Self { config: settings.into() }
     }
 
     /// Sets the memory limit for entries, in bytes. The default is 256 MiB and the minimum is 8
     /// MiB.
     pub const fn memory(mut self, bytes: u64) -> Self {
-        self.settings.memory = bytes;
+        self.config.settings.memory = bytes;
         self
     }
 
     /// Sets the nodes to join, by their peer addresses ([`Node::peer`]) as `HOST:PORT`. Without
     /// any, the node bootstraps a new cluster.
     pub fn join(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.settings.join = nodes.into_iter().map(Into::into).collect();
+        self.config.join = nodes.into_iter().map(Into::into).collect();
         self
     }
 
@@ -54,20 +55,27 @@ impl NodeBuilder {
     /// For nodes on other machines, use an address that they can reach, or a wildcard such as
     /// `([0, 0, 0, 0], 7381)`. With a wildcard, the node announces the local address that routes to
     /// the cluster, unless [`Settings::announce_peer`] is set. A non-loopback address requires the
-    /// same [`Settings::secret_file`] on all nodes, or [`Settings::is_insecure`].
+    /// same [`secret`](Self::secret) on all nodes, or [`Settings::is_insecure`].
     pub fn peer(mut self, address: impl Into<SocketAddr>) -> Self {
-        self.settings.peer = ListenAddress::Tcp(address.into());
+        self.config.peer = ListenAddress::Tcp(address.into());
+        self
+    }
+
+    /// Sets the cluster secret, in place of [`Settings::secret_file`]. All nodes need the same one,
+    /// and it must have at least 16 bytes, or [`start`](Self::start) fails.
+    pub fn secret(mut self, secret: &str) -> Self {
+        self.config.secret = Some(Secret::parse(secret));
         self
     }
 
     /// Sets the HTTP listen address. The default is a free loopback port. A non-loopback address
     /// requires [`Settings::password_file`] or [`Settings::is_insecure`].
     pub fn http(mut self, address: impl Into<SocketAddr>) -> Self {
-        self.settings.http = vec![ListenAddress::Tcp(address.into())];
+        self.config.http = vec![ListenAddress::Tcp(address.into())];
         self
     }
 
-    /// Changes any other setting. All settings of `ringhold serve` are available.
+    /// Changes any of the [`Settings`].
     ///
     /// ```
     /// use ringhold::Node;
@@ -79,7 +87,13 @@ impl NodeBuilder {
     /// # drop(spare);
     /// ```
     pub fn with(mut self, change: impl FnOnce(&mut Settings)) -> Self {
-        change(&mut self.settings);
+        change(&mut self.config);
+        self
+    }
+
+    /// Changes any option of the [`NodeConfig`]. All settings of `ringhold serve` are available.
+    pub fn configure(mut self, change: impl FnOnce(&mut NodeConfig)) -> Self {
+        change(&mut self.config);
         self
     }
 
@@ -89,7 +103,7 @@ impl NodeBuilder {
     ///
     /// See [`Node::start`].
     pub async fn start(self) -> Result<Node, StartError> {
-        run_blocking(move || Node::start(&self.settings)).await
+        run_blocking(move || Node::start_with(&self.config)).await
     }
 }
 

@@ -3,7 +3,17 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use mio::Poll;
+use ringhold_cluster::map::command::Command;
+use ringhold_store::budget::{EngineConfig, Geometry};
+use ringhold_types::slot::SLOTS;
+
+use super::instance::{shared, state};
 use super::*;
+use crate::http::ControlPlane;
+use crate::worker::event_loop::{ListenerProtocol, Worker};
+use crate::worker::listen::bind;
+use crate::worker::mailbox::{Mail, Mailbox};
 
 /// Counts a worker's allocations over its lifetime. Each client sends `first` and then `request`
 /// `times` times, waiting for each reply.
@@ -14,7 +24,7 @@ fn allocations(
     request: &str,
     times: usize,
 ) -> u64 {
-    let settings = Settings::defaults(128 << 20, 1, "test");
+    let settings = NodeConfig::from(Settings::defaults(128 << 20, 1, "test"));
     let config = EngineConfig { limit: settings.memory, cores: 1, value_len_max: None };
     let geometry = Geometry::new(&config).expect("the memory settings are valid");
     let state = state(&settings, Passwords::default(), geometry, 0, 1);
@@ -107,11 +117,105 @@ fn node_with_a_hung_worker_loses_its_slots_and_warns() {
     };
     await_second(|primaries| primaries > 8000);
     let (hold, held) = std::sync::mpsc::sync_channel::<()>(0);
-    second.mailboxes[0].put(Mail::Hang(held));
+    second.supervisor.instance.lock().as_ref().expect("the node is a member").mailboxes[0]
+        .put(Mail::Hang(held));
     await_second(|primaries| primaries == 0);
     let membership = second.membership();
     let is_hang_notice = |notice| matches!(notice, cluster::Notice::WorkerHangs { worker: 0 });
     assert!(std::iter::from_fn(|| membership.next()).any(is_hang_notice));
     drop(hold);
     await_second(|primaries| primaries > 8000);
+}
+
+/// A long transaction holds its shards in the same way.
+#[test]
+fn heartbeats_continue_while_the_shards_are_locked() {
+    use ringhold_node::shard::access::ShardLocks as _;
+
+    let start = |name: &str, join: Vec<String>| {
+        let free = ListenAddress::loopback(0);
+        let (http, resp, resp_cluster) = (vec![free.clone()], vec![], vec![]);
+        let defaults = Settings::defaults(128 << 20, 1, name);
+        Node::start(&Settings { http, resp, resp_cluster, peer: free, join, ..defaults })
+    };
+    let first = start("a", Vec::new()).expect("the node starts");
+    let second = start("b", vec![first.peer().to_string()]).expect("the node joins");
+    let (begin, shared) = (crate::clock::boot_time(), second.supervisor.local.shared());
+    let step = || {
+        assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60));
+        std::thread::park_timeout(Duration::from_millis(5));
+    };
+    let view = || shared.status.view().expect("the node is a member");
+    let lease = || view().leases.held_until(ringhold_cluster::map::FIRST_MEMBER);
+    // Applying a map waits for every shard, so an attempt during which the map changes may fail.
+    loop {
+        while second.cluster().nodes[1].primaries < 8000 {
+            step();
+        }
+        let locked: Vec<_> =
+            (0..shared.shards.count()).map(|idx| shared.shards.write(idx)).collect();
+        let (since, before) = (crate::clock::boot_time(), lease());
+        while crate::clock::boot_time().since(since) < Duration::from_secs(1) {
+            step();
+        }
+        if lease().since(before) > Duration::from_millis(500) {
+            break;
+        }
+        drop(locked);
+        step();
+    }
+}
+
+#[test]
+fn embedded_node_rejoins_after_it_is_declared_dead() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime is available").block_on(async {
+        let builder = |name| Node::builder(name).memory(16 << 20).with(|it| it.threads = 1);
+        let first = builder("a").start().await.expect("the node starts");
+        let second = builder("b").join([first.peer().to_string()]).start().await;
+        let second = second.expect("the node joins");
+        let (client, membership) = (second.client(), second.membership());
+        client.set("greeting", "hello").await.expect("the cluster serves");
+        let await_second = |what: &str, is_expected: &dyn Fn() -> bool| {
+            let begin = crate::clock::boot_time();
+            while !is_expected() {
+                assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60), "{what}");
+                std::thread::park_timeout(Duration::from_millis(5));
+            }
+        };
+        let is_replicated = || second.cluster().slots.replicated == usize::from(SLOTS);
+        await_second("every slot has two replicas", &is_replicated);
+
+        let old = second.supervisor.local.shared();
+        let member = old.status.view().expect("the node is a member").me;
+        old.shards.outbox.send_command(Command::DeclareDead { member, term: None });
+        await_second("nothing else holds the old instance", &|| Arc::strong_count(&old) == 1);
+        await_second("the node has its replicas again", &is_replicated);
+        let value = client.get("greeting").await.expect("the old client still works");
+        assert_eq!(value.as_deref(), Some(&b"hello"[..]));
+        let remote = Client::connect([second.http()[0].to_string()]).await;
+        assert!(remote.expect("the address is unchanged").get("greeting").await.is_ok());
+
+        second.stop();
+        let is_end = |notice| matches!(notice, cluster::Notice::Ended(_));
+        assert!(!std::iter::from_fn(|| membership.next()).any(is_end));
+    });
+}
+
+#[test]
+fn node_that_bootstraps_during_a_rejoin_uses_its_configured_replicas() {
+    let mut settings = Settings::defaults(128 << 20, 1, "a");
+    let free = ListenAddress::loopback(0);
+    (settings.http, settings.resp, settings.resp_cluster) = (vec![free.clone()], vec![], vec![]);
+    (settings.peer, settings.replicas) = (free, Some(3));
+    let node = Node::start(&settings).expect("the node starts");
+    let view = || node.supervisor.local.shared().status.view().expect("the node is a member");
+    let (old, begin) = (view(), crate::clock::boot_time());
+    let command = Command::DeclareDead { member: old.me, term: None };
+    node.supervisor.local.shared().shards.outbox.send_command(command);
+    while view().map.cluster == old.map.cluster {
+        assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60));
+        std::thread::park_timeout(Duration::from_millis(5));
+    }
+    assert_eq!(view().map.settings.replicas, 3);
 }

@@ -39,27 +39,12 @@ const _: () = assert!(FRAME_LEN_MAX <= u32::MAX as usize, "a frame length fits i
 /// The stage of a connection's setup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// An outgoing connection attempt is in progress.
-    Dialing,
     /// Both sides are proving that they have the cluster's secret.
     Authenticating,
     /// An accepted connection is authenticated and waits for its first frame.
     Greeting,
     /// The connection is established.
     Open,
-}
-
-/// The result of a connection attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dial {
-    /// The attempt is still in progress.
-    Waiting,
-    /// The connection is established.
-    Open,
-    /// Nothing listens at the address.
-    Refused,
-    /// The host is unreachable or does not respond.
-    Failed,
 }
 
 /// The result of one read.
@@ -106,24 +91,6 @@ impl Connection {
         let writer = PeerWriter::new(SockRef::from(&stream).try_clone()?);
         let writer = Arc::new(Mutex::new(writer));
         Ok(Self { stream, stage, is_read_closed: false, handshake, input: Vec::new(), writer })
-    }
-
-    /// Returns the result of the connection attempt. Call this after an event for the socket.
-    pub(crate) fn dial_result(&self) -> Dial {
-        match self.stream.take_error() {
-            Ok(None) => {}
-            Ok(Some(error)) | Err(error) => return outcome_of(&error),
-        }
-        match (self.stream.peer_addr(), self.stream.local_addr()) {
-            // A TCP self-connection to a free port would keep any process from listening on that
-            // port.
-            (Ok(peer), Ok(local)) if peer == local => Dial::Refused,
-            (Ok(_), Ok(_)) => Dial::Open,
-            (Err(error), _) | (_, Err(error)) if error.kind() == io::ErrorKind::NotConnected => {
-                Dial::Waiting
-            }
-            _ => Dial::Failed,
-        }
     }
 
     /// Sets the socket options for peer connections: no Nagle delay, fixed buffer sizes and
@@ -224,11 +191,6 @@ impl Connection {
         }
         self.input = input;
     }
-}
-
-/// Classifies the error of a connection attempt.
-pub(crate) fn outcome_of(error: &io::Error) -> Dial {
-    if error.kind() == io::ErrorKind::ConnectionRefused { Dial::Refused } else { Dial::Failed }
 }
 
 /// The error for a frame that exceeds the maximum length.

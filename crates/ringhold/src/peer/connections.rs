@@ -19,7 +19,8 @@ use ringhold_types::id::Member;
 use ringhold_types::limits::NODES_MAX;
 use ringhold_types::time::Instant;
 
-use super::connection::{Connection, Dial, READ_LEN, ReadStatus, Stage, outcome_of};
+use super::connection::{Connection, READ_LEN, ReadStatus, Stage};
+use super::dial::{Dial, Outcome};
 use super::replication_reader::{DetachedReplication, Link, ReplicationReader};
 use super::request_reader::{DetachedRequests, RequestReader};
 use super::writer::PeerWriter;
@@ -45,7 +46,7 @@ const READS_PER_BATCH: usize = 1;
 pub(crate) enum Change {
     /// An outgoing connection was established and authenticated.
     Opened,
-    /// An outgoing connection was refused.
+    /// An outgoing connection was refused at every address.
     Refused,
     /// An incoming connection was authenticated.
     Accepted,
@@ -60,6 +61,8 @@ pub(crate) struct Connections {
     registry: Registry,
     secret: Secret,
     all: BTreeMap<u64, Connection>,
+    /// Outgoing connections that are not established yet.
+    dials: BTreeMap<u64, Dial>,
     /// Replication connections that workers read.
     detached: BTreeMap<u64, DetachedReplication>,
     /// Request connections that workers read.
@@ -95,6 +98,7 @@ impl Connections {
             registry,
             secret,
             all: BTreeMap::new(),
+            dials: BTreeMap::new(),
             detached: BTreeMap::new(),
             detached_requests: BTreeMap::new(),
             accepted_next: ACCEPTED_FROM,
@@ -112,7 +116,10 @@ impl Connections {
 
     /// Returns whether no connection is open.
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.detached.is_empty() && self.detached_requests.is_empty()
+        self.all.is_empty()
+            && self.dials.is_empty()
+            && self.detached.is_empty()
+            && self.detached_requests.is_empty()
     }
 
     /// Returns whether any connection may still have unread data.
@@ -135,29 +142,31 @@ impl Connections {
         std::mem::take(&mut self.rejected_peers)
     }
 
-    /// Starts an outgoing connection. The result is reported as a [`Change`].
-    pub(crate) fn dial(&mut self, now: Instant, connection: u64, address: SocketAddr) {
-        match self.try_dial(connection, address) {
-            Ok(()) => drop(self.deadlines.insert((now.after(DIAL_TIMEOUT), connection))),
-            Err(error) if outcome_of(&error) == Dial::Refused => {
-                self.changes.push((connection, Change::Refused));
+    /// Starts an outgoing connection to whichever of `addresses` accepts it first. The result is
+    /// reported as a [`Change`].
+    pub(crate) fn dial(&mut self, now: Instant, connection: u64, addresses: &[SocketAddr]) {
+        self.dials.insert(connection, Dial::start(addresses, &self.registry, token_of(connection)));
+        self.deadlines.insert((now.after(DIAL_TIMEOUT), connection));
+        self.poll_dial(connection);
+    }
+
+    fn poll_dial(&mut self, connection: u64) {
+        let Some(dial) = self.dials.get_mut(&connection) else { return };
+        let stream = match dial.poll() {
+            Outcome::Waiting => return,
+            Outcome::Refused => return self.lose(connection, Change::Refused),
+            Outcome::Failed => return self.lose(connection, Change::Closed),
+            Outcome::Open(stream) => stream,
+        };
+        self.dials.remove(&connection);
+        let handshake = random_bytes().map(|nonce| Handshake::dialer(self.secret.clone(), nonce));
+        match handshake.and_then(|it| Connection::new(stream, Stage::Authenticating, it)) {
+            Ok(entry) => {
+                entry.tune();
+                self.all.insert(connection, entry);
             }
-            Err(_) => self.changes.push((connection, Change::Closed)),
+            Err(_) => self.lose(connection, Change::Closed),
         }
-    }
-
-    fn try_dial(&mut self, connection: u64, address: SocketAddr) -> io::Result<()> {
-        let handshake = Handshake::dialer(self.secret.clone(), random_bytes()?);
-        let mut stream = TcpStream::connect(address)?;
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        self.registry.register(&mut stream, token_of(connection), interest)?;
-        self.all.insert(connection, Connection::new(stream, Stage::Dialing, handshake)?);
-        Ok(())
-    }
-
-    /// Reports a connection as closed because its attempt could not be started.
-    pub(crate) fn fail(&mut self, connection: u64) {
-        self.changes.push((connection, Change::Closed));
     }
 
     /// Returns the remote address of a connection.
@@ -185,6 +194,7 @@ impl Connections {
 
     /// Closes a connection after a last attempt to flush it.
     pub(crate) fn close(&mut self, connection: u64) {
+        self.dials.remove(&connection);
         if self.detached.remove(&connection).is_some()
             || self.detached_requests.remove(&connection).is_some()
         {
@@ -212,18 +222,10 @@ impl Connections {
             return;
         }
         let connection = u64::try_from(event.token().0).unwrap_or(0);
+        self.poll_dial(connection);
         let Some(entry) = self.all.get_mut(&connection) else { return };
-        if entry.stage == Stage::Dialing {
-            match entry.dial_result() {
-                Dial::Waiting => return,
-                Dial::Refused => return self.lose(connection, Change::Refused),
-                Dial::Failed => return self.lose(connection, Change::Closed),
-                Dial::Open => {
-                    entry.stage = Stage::Authenticating;
-                    entry.tune();
-                }
-            }
-        }
+        // The event may belong to a socket that lost the race for this connection. Reading then
+        // finds the connection open and only costs a system call.
         entry.is_read_closed |= event.is_read_closed();
         if event.is_readable() || event.is_read_closed() || event.is_error() {
             self.readable.insert(connection);
@@ -427,7 +429,9 @@ impl Connections {
         self.changes.extend(over.into_iter().map(|(connection, _)| (connection, Change::Closed)));
         while let Some(&(until, connection)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.deadlines.remove(&(until, connection));
-            if self.all.get(&connection).is_some_and(|entry| entry.stage != Stage::Open) {
+            if self.dials.contains_key(&connection)
+                || self.all.get(&connection).is_some_and(|entry| entry.stage != Stage::Open)
+            {
                 self.lose(connection, Change::Closed);
             }
         }

@@ -19,11 +19,13 @@ use mio::Waker;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::view::Leases;
 use ringhold_cluster::replication::{Event, Outbox, Release, Ticket};
 use ringhold_node::forward_frame::{self, SizeClass};
 use ringhold_node::membership::peers::{Channel, Frames, Lane};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::Instant;
 
 use crate::cluster::PeerWriter;
 use crate::worker::mailbox::{Mail, Mailbox};
@@ -218,6 +220,14 @@ impl SharedOutbox {
         let of_member = outgoing.requests.iter().filter(|(member, _)| *member == to);
         let here = length.sum(of_member.map(|(_, frame)| forward_frame::long_reply_len(frame)));
         here + writer.map_or(0, |writer| writer.replies_len(length))
+    }
+
+    /// Publishes in `leases` how long replication messages wait in each member's send queue.
+    pub(crate) fn measure_delays(&self, now: Instant, leases: &Leases) {
+        let channels = self.channels.read();
+        for (channel, writer) in channels.iter().filter(|(it, _)| it.lane == Lane::Data) {
+            leases.set_send_delay(channel.to, writer.lock().measure_delay(now));
+        }
     }
 
     /// Returns the bytes of replies from `from` in the size class `length` that are waiting in

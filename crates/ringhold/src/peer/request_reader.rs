@@ -22,7 +22,7 @@ use super::replication_reader::{Flow, PeerReader};
 /// Number of reads that drain the kernel's receive buffer, which is twice the configured size. With
 /// fewer, a worker with long batches would receive large values slowly and delay everything behind
 /// them.
-const READS_MAX: usize = 2 * SOCKET_BUFFER_LEN / READ_LEN + 1;
+pub(crate) const READS_MAX: usize = 2 * SOCKET_BUFFER_LEN / READ_LEN + 1;
 
 /// The state shared by the worker and the cluster thread.
 #[derive(Debug)]

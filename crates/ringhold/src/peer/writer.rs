@@ -10,6 +10,7 @@ use std::io::{self, IoSlice, Write};
 use std::net::Shutdown;
 
 use ringhold_node::forward_frame::{SizeClass, long_reply_len};
+use ringhold_types::time::{Duration, Instant};
 use socket2::Socket;
 
 use super::connection::FRAME_LEN_MAX;
@@ -40,13 +41,26 @@ pub(crate) struct PeerWriter {
     /// The large replies that are not fully sent, oldest first. Each holds the value of `taken_len`
     /// at its end, and its size in bytes.
     replies: VecDeque<(u64, usize)>,
+    /// A time before which all queued bytes have since been sent.
+    flushed_until: Instant,
+    /// The next value of `flushed_until`, and the value of `taken_len` at which it applies.
+    checkpoint: (Instant, u64),
 }
 
 impl PeerWriter {
     /// Creates a writer for a nonblocking socket.
     pub(crate) fn new(socket: Socket) -> Self {
         let (pieces, replies) = (VecDeque::new(), VecDeque::new());
-        Self { socket: Some(socket), pieces, sent: 0, unsent_len: 0, taken_len: 0, replies }
+        Self {
+            socket: Some(socket),
+            pieces,
+            sent: 0,
+            unsent_len: 0,
+            taken_len: 0,
+            replies,
+            flushed_until: Instant(u64::MAX),
+            checkpoint: (Instant(u64::MAX), 0),
+        }
     }
 
     /// Returns whether the connection is still open.
@@ -74,6 +88,16 @@ impl PeerWriter {
     /// Returns the number of queued bytes.
     pub(crate) fn unsent_len(&self) -> usize {
         self.unsent_len
+    }
+
+    /// Returns an upper bound on the age of the oldest queued byte. Call this periodically.
+    pub(crate) fn measure_delay(&mut self, now: Instant) -> Duration {
+        let (at, taken_len) = self.checkpoint;
+        if self.unsent_len == 0 || self.taken_len >= taken_len {
+            self.flushed_until = if self.unsent_len == 0 { now } else { at.min(now) };
+            self.checkpoint = (now, self.taken_len + self.unsent_len as u64);
+        }
+        now.since(self.flushed_until)
     }
 
     /// Returns the queued bytes of replies in the size class `length`.
@@ -198,6 +222,25 @@ mod tests {
             assert!(theirs.read(&mut piece).expect("the connection is open") > 0);
         }
         assert_eq!(writer.replies_len(SizeClass::Large), 0);
+    }
+
+    #[test]
+    fn delay_covers_the_oldest_queued_byte() {
+        let (near, mut far) = UnixStream::pair().expect("a socket pair can be created");
+        near.set_nonblocking(true).expect("the socket can be made nonblocking");
+        let (mut writer, at) = (PeerWriter::new(near.into()), Duration::from_secs);
+        let delay_at =
+            |writer: &mut PeerWriter, secs| writer.measure_delay(Instant(0).after(at(secs)));
+        assert_eq!(delay_at(&mut writer, 1), at(0));
+        writer.send(vec![0; 4 << 20]).expect("the queue is not full");
+        writer.flush().expect("the connection is open");
+        assert_eq!([2, 3].map(|secs| delay_at(&mut writer, secs)), [at(1), at(2)]);
+        while writer.unsent_len() > 0 {
+            assert!(far.read(&mut [0; 10_000]).expect("the connection is open") > 0);
+            writer.flush().expect("the connection is open");
+        }
+        writer.send(vec![0; 4 << 20]).expect("the queue is not full");
+        assert_eq!(delay_at(&mut writer, 4), at(2), "the first frame was queued by second 2");
     }
 
     #[test]

@@ -3,53 +3,19 @@
 use std::fmt;
 use std::str::FromStr;
 
+use ringhold_types::quantity::Size;
+
 /// A number of bytes that parses from text such as `512MiB`. Its `Display` output is exact and
 /// parses back to the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteCount(pub u64);
 
-/// Lowercase unit names and their shifts. `kb`, `mb` and `gb` are binary, as in redis.conf and
-/// memcached.
-const UNITS: [(&str, u32); 17] = [
-    ("", 0),
-    ("b", 0),
-    ("k", 10),
-    ("kb", 10),
-    ("kib", 10),
-    ("ki", 10),
-    ("m", 20),
-    ("mb", 20),
-    ("mib", 20),
-    ("mi", 20),
-    ("g", 30),
-    ("gb", 30),
-    ("gib", 30),
-    ("gi", 30),
-    ("t", 40),
-    ("tb", 40),
-    ("tib", 40),
-];
-
 impl FromStr for ByteCount {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at(digits);
-        let unit = unit.trim().to_ascii_lowercase();
-        let shift = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, shift)| *shift);
-        number
-            .parse::<u64>()
-            .ok()
-            .zip(shift)
-            .and_then(|(number, shift)| number.checked_mul(1 << shift))
-            .map(Self)
-            .ok_or_else(|| {
-                format!(
-                    "invalid size `{text}`: expected a size such as 512MiB or 2GiB, or a number \
-                     of bytes"
-                )
-            })
+        let bytes = text.parse().and_then(Size::bytes);
+        bytes.map(Self).map_err(|error| format!("invalid size `{text}`: {error}"))
     }
 }
 

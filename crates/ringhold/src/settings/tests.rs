@@ -20,13 +20,20 @@ fn byte_counts_parse_with_common_units() {
         ("1GiB", Some(1 << 30)),
         ("512mb", Some(512 << 20)),
         ("64 KiB", Some(65536)),
+        ("1.5GiB", Some(3 << 29)),
         ("7", Some(7)),
     ] {
         assert_eq!(text.parse().ok().map(|ByteCount(n)| n), bytes, "{text}");
     }
-    for text in ["", "GiB", "-1", "1.5GiB", "1XB", "99999999999TiB"] {
+    for (text, cause) in [
+        ("", "such as 512MiB"),
+        ("GiB", "such as 512MiB"),
+        ("-1", "negative"),
+        ("1XB", "use B, KiB"),
+        ("99999999999TiB", "too large"),
+    ] {
         let error = text.parse::<ByteCount>().expect_err(text);
-        assert!(error.contains("512MiB"), "{error}");
+        assert!(error.contains(cause), "{error}");
     }
     assert_eq!(ByteCount(1 << 30).to_string(), "1GiB");
     assert_eq!(ByteCount(1000).to_string(), "1000");
@@ -99,7 +106,7 @@ fn file_errors_name_the_line_key_and_valid_values() {
     for (line, valid) in [
         ("memroy = \"1GiB\"", "`memory`"),
         ("memory = \"much\"", "invalid size `much`: expected a size such as 512MiB"),
-        ("max-value = \"1XB\"", "invalid size `1XB`: expected a size such as 512MiB"),
+        ("max-value = \"1XB\"", "invalid size `1XB`: unknown unit: use B, KiB"),
         ("resp = [\"nowhere\"]", "expected ADDRESS:PORT"),
         ("resp = [7379]", "invalid value [7379]: expected a quoted string or a list of strings"),
         ("resp = 7379", "expected a quoted string or a list of strings"),
@@ -107,11 +114,11 @@ fn file_errors_name_the_line_key_and_valid_values() {
         ("node = 1", "invalid value 1: expected a quoted string"),
         ("data-dir = true", "invalid value true: expected a quoted string"),
         ("memory = 0.5", "expected a size such as \"512MiB\", or a number of bytes"),
-        ("max-in-flight = -1", "invalid size `-1`: expected a size such as 512MiB"),
+        ("max-in-flight = -1", "invalid size `-1`: the value must not be negative"),
         ("bootstrap = \"yes\"", "invalid value \"yes\": expected true or false"),
         ("weight = \"2\"", "expected a number, such as 1 or 0.5"),
         ("threads = \"two\"", "invalid value \"two\": expected an integer"),
-        ("idle-timeout = -1", "must be at least 0, got -1"),
+        ("idle-timeout = -1", "invalid value -1: expected a duration in whole seconds"),
         ("replicas = 300", "must be between 1 and 8, got 300"),
         ("memory =", "line 2"),
     ] {
@@ -131,4 +138,39 @@ fn file_errors_name_the_line_key_and_valid_values() {
     std::fs::remove_file(&path).expect("the file exists");
     let text = SettingsFile::read(&path).expect_err("the file was removed").to_string();
     assert!(text.contains(&name) && text.contains("cannot read"), "{text}");
+}
+
+#[test]
+fn announced_address_must_be_one_to_connect_to() {
+    let check = |address: &str| {
+        let mut client = super::NodeConfig::from(settings());
+        client.announce_resp = Some(address.to_owned());
+        client.check().map_err(|error| error.reason)
+    };
+    for valid in ["cache_1.example:1", "10.0.0.1:1", "[fd00::1]:1", "127.0.0.1:1"] {
+        assert_eq!(check(valid), Ok(()));
+    }
+    for wildcard in ["0.0.0.0:1", "[::]:1", "[::ffff:0.0.0.0]:1"] {
+        assert!(check(wildcard).expect_err(wildcard).contains("wildcard"));
+    }
+    for invalid in [":1", "0:1", "a", "a:0", "fd00::1:1", "a b:1", "a\r\n:1", "http://a:1"] {
+        assert!(check(invalid).expect_err(invalid).contains("HOST:PORT"));
+    }
+}
+
+#[test]
+fn announced_peer_address_accepts_what_releases_have_accepted() {
+    let check =
+        |address: &str| Settings { announce_peer: Some(address.to_owned()), ..settings() }.check();
+    assert_eq!(["0.0.0.0:1", "[fe80::1%lo]:1"].map(check), [Ok(()), Ok(())]);
+    assert!(check("a:0").is_err());
+}
+
+#[test]
+fn announced_address_needs_its_listener() {
+    let mut config = super::NodeConfig::from(settings());
+    config.announce_resp_cluster = Some("cache:1".to_owned());
+    config.resp_cluster.clear();
+    let error = config.check().expect_err("nothing listens").to_string();
+    assert!(error.starts_with("announce-resp-cluster: `resp-cluster` has no address"), "{error}");
 }

@@ -121,7 +121,7 @@ impl Worker {
 
     /// Reports that the connection limit is reached and closes the connection.
     fn reject(&self, mut stream: Stream, protocol: ListenerProtocol, now: Now) {
-        let mut reply = Output::at(now);
+        let mut reply = Output::at(self.shared.node.clock.wall(now));
         match protocol {
             ListenerProtocol::Http => {
                 http::write_refusal(&http::too_many_connections(), &self.shared.node, &mut reply);

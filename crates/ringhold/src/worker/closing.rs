@@ -175,7 +175,7 @@ impl Worker {
         if closes_silently || connection.linger.is_some() || connection.session.must_complete() {
             return self.close(idx);
         }
-        let mut out = Output::at(now);
+        let mut out = Output::at(self.shared.node.clock.wall(now));
         connection.session.abort_request(&self.shared.node, &mut out);
         match connection.send(&out, 0..out.bytes.len(), &[], now.instant) {
             Flushed::All => self.linger(idx, now),
@@ -187,6 +187,7 @@ impl Worker {
 /// Releases everything that a connection holds except its socket.
 fn release_resources(connection: &mut Connection, shared: &Shared) {
     connection.session.end(&shared.shards, &shared.node);
+    connection.backlog = None;
     connection.discharge(&shared.node.buffer_budget);
     if let Some(record) = connection.session.record() {
         shared.node.clients.remove(record.id);

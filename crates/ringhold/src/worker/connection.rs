@@ -19,6 +19,8 @@ use ringhold_node::session::Session;
 use ringhold_store::large::Large;
 use ringhold_types::time::{Duration, Instant};
 
+use super::backlog::Backlog;
+use super::read_ahead::Rejection;
 use super::slow_client::{PartialRequest, RequestRate};
 
 /// Maximum number of slices in one vectored write (`IOV_MAX` is 1024 on Linux).
@@ -152,8 +154,8 @@ pub(crate) enum Queueing {
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
     pub(crate) session: Session,
-    /// Output that could not be sent yet, oldest first. Nothing is read while it is not empty,
-    /// which applies backpressure to a client that does not read its replies.
+    /// Output that could not be sent yet, oldest first. Nothing is executed while it is not
+    /// empty, which applies backpressure to a client that does not read its replies.
     unsent: VecDeque<Unsent>,
     /// Bytes of `unsent` that the connection owns, which excludes shared large values.
     unsent_len: usize,
@@ -163,6 +165,18 @@ pub(crate) struct Connection {
     has_progressed: bool,
     /// The length of `unsent` last reported to the client registry.
     reported_pieces: usize,
+    /// Input that was [read ahead](super::read_ahead), which precedes the socket's. Never empty.
+    pub(crate) backlog: Option<Box<Backlog>>,
+    /// Set once the backlog has exceeded its limit.
+    pub(crate) rejection: Option<Box<Rejection>>,
+    /// Since when the client has had input waiting and has accepted no output.
+    pub(crate) stalled_since: Option<Instant>,
+    /// Since when, within that time, the backlog has been unable to grow.
+    pub(crate) over_budget_since: Option<Instant>,
+    /// When the connection must be served again even if no event arrives.
+    pub(crate) wake_at: Option<Instant>,
+    /// Whether the last read was skipped because the buffer budget is full.
+    pub(crate) is_read_deferred: bool,
     /// Whether the socket may have unread data. Edge-triggered readiness is reported only once.
     pub(crate) is_readable: bool,
     /// Whether an event reported that the client shut down its side. That event does not repeat, so
@@ -206,6 +220,12 @@ impl Connection {
             charged_len: 0,
             has_progressed: false,
             reported_pieces: 0,
+            backlog: None,
+            rejection: None,
+            stalled_since: None,
+            over_budget_since: None,
+            wake_at: None,
+            is_read_deferred: false,
             is_readable: true,
             is_eof_pending: false,
             queueing: Queueing::Out,
@@ -228,11 +248,17 @@ impl Connection {
         !self.unsent.is_empty()
     }
 
+    /// Returns whether there may be input that the session has not received.
+    pub(crate) fn has_input(&self) -> bool {
+        self.is_readable || self.backlog.is_some()
+    }
+
     /// Disconnects the client but keeps the session.
     pub(crate) fn abandon(&mut self) {
         self.is_abandoned = true;
         self.unsent.clear();
         self.unsent_len = 0;
+        self.backlog = None;
         // An error means that the connection was already reset.
         drop(self.stream.end_writing());
     }
@@ -246,6 +272,7 @@ impl Connection {
     pub(crate) fn only_needs_read(&self) -> bool {
         self.queueing == Queueing::Queued
             && self.is_readable
+            && self.backlog.is_none()
             && !self.is_blocked()
             && self.session.is_idle()
     }
@@ -259,7 +286,9 @@ impl Connection {
         stall_max: Duration,
         idle_max: Option<Duration>,
     ) -> bool {
-        if !self.is_blocked() && (self.session.is_paused() || self.session.awaits_budget()) {
+        let is_waiting =
+            self.session.is_paused() || self.session.awaits_budget() || self.is_read_deferred;
+        if !self.is_blocked() && is_waiting {
             // The client is waiting for the server, and has no unread replies that use up the
             // buffer budget.
             self.request_rate = RequestRate::new(now);
@@ -389,6 +418,7 @@ impl Connection {
             // A client that is slowly reading a long reply is not idle.
             self.active_at = now;
             self.has_progressed = true;
+            (self.stalled_since, self.over_budget_since) = (None, None);
         }
         while count > 0 {
             let Some(first) = self.unsent.front_mut() else { return };

@@ -48,6 +48,8 @@ pub(crate) const MAILBOX: Token = Token(0);
 const EVENTS_PER_POLL: usize = 1024;
 /// Interval between shard ticks and between checks for idle connections.
 const TICK: Duration = Duration::from_millis(100);
+/// Interval between attempts to read from a connection while the buffer budget is full.
+const BUDGET_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum time for which output to other members is coalesced, because a message costs as much as
 /// several writes. The output is sent when the worker goes idle, or after the first batch that ends
 /// past this time.
@@ -154,7 +156,7 @@ impl Worker {
         control: ControlPlane,
         shared: Arc<Shared>,
     ) -> io::Result<Self> {
-        let mut clock = Clock::start();
+        let mut clock = Clock::of(&shared.node.clock);
         let now = clock.now();
         let mut registered = Vec::new();
         for (number, (listener, protocol)) in listeners.into_iter().enumerate() {
@@ -353,7 +355,7 @@ impl Worker {
     /// First pass for one connection: reads and decodes its input.
     fn read(&mut self, idx: usize, now: Now) {
         if idx >= PEER_SESSION_FIRST {
-            return self.read_peer_session(idx);
+            return self.read_peer_session(idx, now);
         }
         let Some(connection) = self.connections.get(idx) else { return };
         // The queue may also hold this index for an earlier, closed connection. Reading a
@@ -371,7 +373,7 @@ impl Worker {
                 return self.close(idx);
             }
             if flushed == Flushed::Blocked {
-                return self.continue_command(idx, now);
+                return self.settle(idx, now);
             }
         }
         let awaits_replies = connection.session.awaits_replies();
@@ -401,20 +403,35 @@ impl Worker {
     /// Reads from a connection's socket if it may accept more input, and decodes its input.
     fn read_input(&mut self, idx: usize, is_paused: bool, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
+        let session = &mut connection.session;
+        if is_paused && self.batch.add_if_throttled(idx, session, &self.shared.shards, now) {
+            return;
+        }
         // Do not read while requests are pending, or a client that sends faster than it is served
         // could make the worker buffer without limit.
-        let may_read = connection.is_readable
+        let may_read = connection.has_input()
             && !is_paused
             && !connection.session.has_work()
             && connection.session.disposition() == Disposition::Open;
         let capacity =
             if may_read { connection.session.read_allowance(&self.shared.node) } else { 0 };
-        if may_read && capacity == 0 {
+        connection.is_read_deferred = may_read && capacity == 0;
+        // Pending replies are released only in a batch, and they free the budget.
+        if connection.is_read_deferred && !connection.session.awaits_replies() {
             return self.await_buffer_space(idx, now);
         }
+        let may_read = capacity > 0;
         let buffer = self.batch.read_buffer(&mut connection.session);
         let capacity = buffer.len().min(capacity);
         let buffer = &mut buffer[..capacity];
+        if let Some(backlog) = connection.backlog.as_mut().filter(|_| may_read) {
+            let len = backlog.front().len().min(capacity);
+            buffer[..len].copy_from_slice(&backlog.front()[..len]);
+            backlog.consume(len);
+            connection.backlog.take_if(|backlog| backlog.len() == 0);
+            connection.active_at = now.instant;
+            return self.batch.received(&self.shared.node, idx, &mut connection.session, len);
+        }
         let stream = &mut connection.stream;
         let len = match if may_read { self.uring.read(stream, buffer) } else { Ok(0) } {
             Ok(0) => {
@@ -445,6 +462,14 @@ impl Worker {
         }
         // The server is causing the delay, so the client is not idle.
         connection.active_at = now.instant;
+        self.wake_at(idx, now.instant.after(BUDGET_RETRY_INTERVAL));
+    }
+
+    /// Parks a connection until `at`.
+    pub(super) fn wake_at(&mut self, idx: usize, at: Instant) {
+        let Some(connection) = self.connections.get(idx) else { return };
+        connection.wake_at = Some(at);
+        self.wait_end = Some(self.wait_end.map_or(at, |end| end.min(at)));
         self.paused.insert(idx);
     }
 
@@ -485,6 +510,7 @@ impl Worker {
             return self.close(idx);
         }
         if connection.is_blocked() {
+            self.read_ahead(idx, now);
             return self.continue_command(idx, now);
         }
         if connection.session.next_poll_at().is_some() {
@@ -494,11 +520,14 @@ impl Worker {
         match connection.session.disposition() {
             Disposition::Open if connection.session.is_paused() => self.keep_waiting(idx),
             Disposition::Close | Disposition::HandOver if connection.session.awaits_replies() => {}
+            Disposition::Close if connection.rejection.is_some() => self.reject_commands(idx, now),
             Disposition::Close => self.linger(idx, now),
             Disposition::HandOver => self.hand_over(idx),
-            Disposition::Open if connection.session.has_work() || connection.is_readable => {
-                self.enqueue(idx);
+            Disposition::Open if connection.session.has_work() => self.enqueue(idx),
+            Disposition::Open if connection.is_read_deferred => {
+                self.wake_at(idx, now.instant.after(BUDGET_RETRY_INTERVAL));
             }
+            Disposition::Open if connection.has_input() => self.enqueue(idx),
             Disposition::Open if connection.session.awaits_replies() => {}
             Disposition::Open if connection.is_read_closed => self.close(idx),
             Disposition::Open if is_draining && connection.session.is_between_requests() => {
@@ -523,11 +552,12 @@ impl Worker {
         self.peer_sessions.session(idx)
     }
 
-    /// Requeues all parked connections after a change in the state of some slot.
+    /// Requeues all parked connections after a change in the state of some slot. The writes that
+    /// have waited longest for replication go first.
     fn retry_waiting(&mut self) {
-        for idx in std::mem::take(&mut self.paused) {
-            self.enqueue(idx);
-        }
+        let mut idxs = Vec::from_iter(std::mem::take(&mut self.paused));
+        idxs.sort_by_cached_key(|&idx| self.session(idx).and_then(|it| it.throttled_since()));
+        idxs.into_iter().for_each(|idx| self.enqueue(idx));
     }
 
     /// Requeues the connections whose blocked command has timed out or been unblocked.
@@ -538,6 +568,13 @@ impl Worker {
         }
         let shared = Arc::clone(&self.shared);
         for idx in std::mem::take(&mut self.paused) {
+            let connection =
+                if idx < PEER_SESSION_FIRST { self.connections.get(idx) } else { None };
+            match connection.and_then(|connection| connection.wake_at.take()) {
+                Some(at) if at <= now.instant => self.enqueue(idx),
+                Some(at) => self.wake_at(idx, at),
+                None => {}
+            }
             let Some(session) = self.session(idx) else { continue };
             let is_over = session.has_wait() && !session.is_waiting(&shared.node, now);
             if is_over || session.next_poll_at().is_some_and(|at| at <= now.instant) {

@@ -102,8 +102,10 @@ impl Worker {
     }
 
     /// First pass for a peer session, whose request has already been received.
-    pub(super) fn read_peer_session(&mut self, idx: usize) {
-        if let Some(session) = self.peer_sessions.session(idx) {
+    pub(super) fn read_peer_session(&mut self, idx: usize, now: Now) {
+        if let Some(session) = self.peer_sessions.session(idx)
+            && !self.batch.add_if_throttled(idx, session, &self.shared.shards, now)
+        {
             self.batch.received(&self.shared.node, idx, session, 0);
         }
     }

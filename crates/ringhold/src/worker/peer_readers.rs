@@ -13,6 +13,7 @@ use ringhold_types::time::Now;
 use super::event_loop::Worker;
 use super::mailbox::Mail;
 use crate::cluster::{Flow, PeerReader, ReadBuffer, ReplicationReader, RequestReader, Stepper};
+use crate::peer::request_reader::READS_MAX;
 
 /// The first token for replication connections, above all client tokens.
 pub(super) const PEER_TOKEN_FIRST: usize = usize::MAX / 2;
@@ -125,7 +126,11 @@ impl Worker {
 
     /// Reads a bounded amount from each readable peer connection.
     pub(super) fn read_peers(&mut self, now: Now) {
-        if !self.peer_readers.replication.readable.is_empty() {
+        // Replication must keep up with the clients and forwarded requests that cause it.
+        for _ in 0..READS_MAX {
+            if self.peer_readers.replication.readable.is_empty() {
+                break;
+            }
             self.read_replication(now);
         }
         if !self.peer_readers.requests.readable.is_empty() {

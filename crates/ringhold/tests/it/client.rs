@@ -156,7 +156,7 @@ async fn each_method(client: &Client) -> Result<(), ClientError> {
     client.set("short", "x").ttl(Duration::from_secs(90)).stale_for(DEADLINE).await?;
     let entry = client.entry("short").await?.expect("the entry exists");
     assert!(
-        entry.ttl.is_some_and(|ttl| (60..90).contains(&ttl.as_secs())) && !entry.is_stale,
+        entry.ttl.is_some_and(|ttl| (60..=90).contains(&ttl.as_secs())) && !entry.is_stale,
         "{entry:?}"
     );
     assert!(entry.version > Version(0));

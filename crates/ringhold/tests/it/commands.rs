@@ -406,9 +406,10 @@ fn maxmemory_policy_selects_eviction_or_oom_errors() {
     let get_policy = "CONFIG GET maxmemory-policy\r\n";
     client.check(get_policy, &policy("allkeys-lfu"));
     client.check(
-        "CONFIG SET maxmemory-policy volatile-lru\r\n",
+        "CONFIG SET maxmemory-policy newest\r\n",
         "-ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - argument(s) must be one of \
-         the following: allkeys-lfu, noeviction\r\n",
+         the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, allkeys-lru, \
+         allkeys-lfu, allkeys-random, noeviction\r\n",
     );
     client.check("CONFIG SET maxmemory-policy noeviction\r\n", "+OK\r\n");
     client.check(get_policy, &policy("noeviction"));
@@ -422,6 +423,10 @@ fn maxmemory_policy_selects_eviction_or_oom_errors() {
     };
     let refused = fill(&mut client).expect("the writes eventually fill 128 MiB");
     assert_eq!(refused, "-OOM command not allowed when used memory > 'maxmemory'.");
+    client.check("EXPIRE k1 600\r\nRENAME k2 r2\r\nMOVE k3 1\r\n", ":1\r\n+OK\r\n:1\r\n");
+    client.check("CONFIG SET maxmemory-policy volatile-lru\r\n", "+OK\r\n");
+    client.check(get_policy, &policy("volatile-lru"));
+    assert_eq!(fill(&mut client), Some(refused), "keys without a TTL are not evicted");
     client.check("GETRANGE k0 999999 -1\r\n", "$1\r\nx\r\n");
     client.check(
         "MULTI\r\nCONFIG SET maxmemory-policy allkeys-lfu\r\nEXEC\r\n",

@@ -264,7 +264,7 @@ fn head_response_never_has_a_body() {
     }
     client.send("HEAD /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 999999999\r\n\r\n");
     let refused = client.rest();
-    assert!(refused.starts_with("HTTP/1.1 413 ") && refused.ends_with("\r\n\r\n"), "{refused}");
+    assert!(refused.starts_with("HTTP/1.1 400 ") && refused.ends_with("\r\n\r\n"), "{refused}");
     node.stop();
 }
 
@@ -495,7 +495,8 @@ fn ttl_comes_from_query_or_header_and_is_replaced_with_the_value() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     let mut age = |line: &str, fields: &str| {
-        let (status, body, head) = fetch(&mut client, line, fields, "7");
+        let value = if line.starts_with("PUT") { "7" } else { "" };
+        let (status, body, head) = fetch(&mut client, line, fields, value);
         assert!((200..300).contains(&status), "{line}: {body}");
         let (_, value, read) = fetch(&mut client, "GET /v1/keys/k", "", "");
         assert!(!read.contains("\r\nage:"), "{read}");

@@ -308,11 +308,11 @@ fn batch_returns_a_result_for_each_operation() {
     ] {
         assert_eq!(send(&mut client, "POST /v1/batch", "", &body).0, status);
     }
-    let wrong = r#"{"operations":[{"op":"get","key":"k"},{"op":"get","key":"k","ttl":5}]}"#;
+    let wrong = r#"{"operations":[{"op":"get","key":"k"},{"op":"get","key":"k","ttl":true}]}"#;
     let (_, _, body) = send(&mut client, "POST /v1/batch", "", wrong);
     let problem: serde_json::Value = serde_json::from_str(&body).expect("JSON");
     let detail = problem["detail"].as_str().expect("the problem has a detail");
-    assert!(detail.starts_with("operation 2: invalid type"), "{detail}");
+    assert!(detail.starts_with("operations[1].ttl: invalid type"), "{detail}");
     let xml = "Content-Type: text/xml\r\n";
     assert_eq!(send(&mut client, "POST /v1/batch", xml, "<a/>").0, 415);
     node.stop();

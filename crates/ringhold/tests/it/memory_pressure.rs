@@ -1,8 +1,9 @@
 //! Tests a cluster under a workload much larger than its memory.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use ringhold::settings::Settings;
+use ringhold::settings::{NodeConfig, Settings};
 use ringhold::{ClusterSnapshot, Node};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::SLOTS;
@@ -20,8 +21,10 @@ const KEYS: u64 = 40_000;
 const BATCH: usize = 100;
 
 fn start_small(name: &str, join: &[&Node]) -> Node {
-    let settings = Settings { memory: MEMORY, ..named(name, join) };
-    Node::start(&settings).expect("the node starts")
+    let mut config = NodeConfig::from(Settings { memory: MEMORY, ..named(name, join) });
+    // The lost node does not return, and the test is about the rebuild that follows the delay.
+    config.rebuild_delay = Duration::from_secs(1);
+    Node::start_with(&config).expect("the node starts")
 }
 
 /// The results that a client has observed.

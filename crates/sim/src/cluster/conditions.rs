@@ -7,9 +7,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use ringhold_cluster::map::Settings;
 use ringhold_cluster::replication::message::{Body, Message};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::Duration;
 
 use crate::cluster::groups;
 use crate::time::SECOND;
@@ -32,6 +34,10 @@ pub struct Conditions {
     pub is_heavy: Cell<bool>,
     /// Whether replication messages are corrupted so that they fail the receiver's checks.
     pub is_corrupting: Cell<bool>,
+    /// The settings that the cluster is bootstrapped with, unless they are the defaults.
+    pub settings: Cell<Option<Settings>>,
+    /// The nodes' rebuild delay, unless it is the usual one of simulated nodes.
+    pub rebuild_delay: Cell<Option<Duration>>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
 }

@@ -20,7 +20,7 @@ pub struct Memory {
 
 /// Memory limit of a node in bytes. It is the smallest that the engine supports, so runs start
 /// quickly.
-const LIMIT: u64 = 8 << 20;
+pub(super) const LIMIT: u64 = 8 << 20;
 /// Memory limit under memory pressure, in bytes.
 const LIMIT_TIGHT: u64 = 1400 << 10;
 

@@ -2,6 +2,8 @@
 //! metadata log.
 
 mod admin;
+mod entry;
+mod surveyor;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -10,14 +12,15 @@ use std::sync::Arc;
 
 use ringhold_cluster::codec::Encode as _;
 use ringhold_cluster::map::node::{Addresses, Announcement};
+use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::{AckMode, BootstrapParams, ClusterId, Settings};
 use ringhold_cluster::meta::Durability;
-use ringhold_cluster::meta::disk::{self, Expected};
+use ringhold_cluster::meta::disk::{self, Expected, Recovered};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::Role;
 use ringhold_node::membership::controller::{Controller, Identity};
 use ringhold_node::membership::{
-    Input as MemberInput, MemberMachine, Origin, Output as MemberOutput, Write,
+    Input as MemberInput, MemberMachine, Origin, Output as MemberOutput, Rejoin, Seeds, Write,
 };
 use ringhold_node::shard::content_types::ContentTypes;
 use ringhold_node::shard::invalidation::InvalidationPolls;
@@ -27,6 +30,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::cluster::conditions::Conditions;
+use crate::cluster::deployment::Deployment;
 use crate::cluster::memory::Memory;
 use crate::cluster::operator::Order;
 use crate::cluster::shards::{Shards, Staggered};
@@ -55,7 +59,9 @@ const RECLAIMED_MAX: u64 = 512;
 const TICKS_PER_REPORT: u64 = 200;
 /// Port for connections between nodes.
 const PORT_PEER: u16 = 1;
-/// Bytes of slot transfers that a node sends per tick.
+/// The rebuild delay of most runs. It is short enough to fit into the recovery time (S7).
+const REBUILD_DELAY: Duration = Duration::from_secs(1);
+/// Maximum bytes of slot transfers that a node sends per tick.
 const TRANSFER_LEN: usize = 256 * 1024;
 /// Seed of the key hash.
 pub(crate) const HASH_SEED: u64 = 1;
@@ -67,7 +73,14 @@ const LOG: &str = "meta";
 /// The state machine of one simulated node process.
 #[derive(Debug)]
 pub struct Node {
+    host: HostId,
+    deployment: Option<Rc<Deployment>>,
+    /// Present until the process has found its cluster. `machine` is a placeholder until then.
+    starting: Option<Box<entry::Starting>>,
+    surveyor: surveyor::Surveyor,
     machine: MemberMachine,
+    /// The host's clocks in the current step. Only the member machine reads them.
+    system: Now,
     shards: Shards,
     worker: Worker,
     memory: Memory,
@@ -130,6 +143,9 @@ pub struct NodeConfig {
     pub ack: AckMode,
     /// The host that votes but holds no data.
     pub witness: Option<u32>,
+    /// The deployment whose discovery the node runs. Without one, host 0 bootstraps the cluster,
+    /// and every other process joins it.
+    pub deployment: Option<Rc<Deployment>>,
 }
 
 impl NodeConfig {
@@ -145,56 +161,46 @@ impl Node {
     #[must_use]
     pub fn new(birth: &StartContext<'_>, config: &NodeConfig) -> Self {
         let NodeConfig { hosts, slots, .. } = *config;
-        let mut prng = Prng::new(birth.seed);
-        let nonce = u128::from(prng.next_u64()) << 64 | u128::from(prng.next_u64());
-        let file = birth.disk.read(LOG).unwrap_or_default();
-        let is_new = config.successor == Successor::NewNode && birth.incarnation > 0;
-        let recovered = disk::recover(file, Expected::default()).ok().filter(|_| !is_new);
-        let raft_id =
-            recovered.as_ref().map_or_else(|| RaftId(prng.next_u64() | 1), |it| it.header.raft_id);
-        let mut announced = Announcement::of(nonce, raft_id.0, &birth.host.0.to_string());
-        let view = format!("{}:{PORT_RESP_CLUSTER}", birth.host.0);
-        announced.resp_cluster = Addresses(std::iter::once(Arc::from(view)).collect());
-        if hosts == ZONED_HOSTS {
-            announced.zone = Arc::from(format!("zone-{}", birth.host.0 / 2));
-        }
-        announced.is_witness = config.witness == Some(config.name_of.unwrap_or(birth.host.0));
-        let identity = Identity {
-            name: if is_new {
-                admin::name_of_next(birth.host.0, birth.incarnation)
-            } else {
-                admin::name_of(config.name_of.unwrap_or(birth.host.0))
-            },
-            announced,
-            seed: prng.next_u64(),
-            durability: Durability::Disk,
-        };
-        let settings = Settings { replicas: 2, ..Settings::DEFAULT };
+        let (identity, recovered) = identity_and_log(birth, config);
+        let deployment = config.deployment.as_deref();
+        let settings = config.conditions.settings.get().unwrap_or(Settings::DEFAULT);
         let bootstrap =
             BootstrapParams { cluster: ClusterId(1), hash_seed: HASH_SEED, settings, slots };
+        let starting = deployment.map(|deployment| {
+            let (identity, recovered) = (identity.clone(), recovered.clone());
+            Box::new(entry::Starting::new(deployment, birth.host, identity, recovered, bootstrap))
+        });
         let origin = match &recovered {
+            _ if starting.is_some() => Origin::Join,
             Some(recovered) => Origin::Recover(recovered),
             None if birth.host.0 == 0 && birth.incarnation == 0 => Origin::Bootstrap(bootstrap),
             None => Origin::Join,
         };
         let others = (0..hosts).filter(|&host| host != birth.host.0);
-        let seeds = others.map(|host| Arc::from(format!("{host}"))).collect();
+        let found: Vec<Arc<str>> = others.map(|host| Arc::from(format!("{host}"))).collect();
+        let seeds = Seeds { configured: found.clone(), found, ..Seeds::default() };
         let memory = Memory::new(HASH_SEED);
         let content_types = Arc::new(ContentTypes::default());
-        let is_bootstrap_node = matches!(origin, Origin::Bootstrap(_));
         let mut shards = Shards::new(
             &memory,
             Arc::clone(&content_types),
             Rc::clone(&config.conditions),
-            is_bootstrap_node,
+            matches!(origin, Origin::Bootstrap(_)),
         );
         shards.journal = (config.ack == AckMode::Relaxed).then(RefCell::default);
+        let worker = Worker::new(&memory, content_types);
         Self {
-            machine: MemberMachine::new(Now::default(), identity, &origin, seeds, 0),
+            host: birth.host,
+            deployment: config.deployment.clone(),
+            starting,
+            surveyor: surveyor::Surveyor::default(),
+            machine: MemberMachine::new(Now::default(), identity, &origin, seeds, 0)
+                .with_clock(Arc::clone(worker.clock())),
+            system: Now::default(),
             shards,
             ack: config.ack,
             takeover_lost: None,
-            worker: Worker::new(&memory, content_types),
+            worker,
             memory,
             conditions: Rc::clone(&config.conditions),
             syncs: 0,
@@ -261,15 +267,15 @@ impl Node {
         let (shards, worker) = (&mut self.shards, &mut self.worker);
         if self.is_staggered {
             let mut shards = Staggered { shards, worker, out };
-            self.machine.step(now, input, &mut shards, &mut member_outputs);
+            self.machine.step(self.system, input, &mut shards, &mut member_outputs);
         } else {
-            self.machine.step(now, input, shards, &mut member_outputs);
+            self.machine.step(self.system, input, shards, &mut member_outputs);
         }
         if self.controller().map().idx != before.idx {
             out.note(|| trace::changes(&before, self.controller().map()));
         }
         map_changes::report(&before, self.controller().map(), out);
-        self.apply_outputs(member_outputs, out);
+        self.apply_outputs(now, member_outputs, out);
         self.run_until_idle(now, out);
     }
 
@@ -288,21 +294,27 @@ impl Node {
                 requests.into_iter().map(|(to, frame)| MemberInput::Request { to, frame });
             let messages = (!messages.is_empty()).then_some(MemberInput::Messages { messages });
             for input in messages.into_iter().chain(requests) {
-                self.machine.step(now, input, &mut self.shards, &mut member_outputs);
+                self.machine.step(self.system, input, &mut self.shards, &mut member_outputs);
             }
-            self.apply_outputs(member_outputs, out);
+            self.apply_outputs(now, member_outputs, out);
         }
         self.shards.journal.iter_mut().for_each(|journal| journal.get_mut().report(out));
         self.shards.covered.drain(..).for_each(|event| out.cover(event));
     }
 
-    fn apply_outputs(&mut self, mut member_outputs: Vec<MemberOutput>, out: &mut Outputs) {
+    fn apply_outputs(
+        &mut self,
+        now: Now,
+        mut member_outputs: Vec<MemberOutput>,
+        out: &mut Outputs,
+    ) {
         for output in member_outputs.drain(..) {
             match output {
                 MemberOutput::Connect { connection, address } => {
-                    let host =
-                        HostId(address.parse().expect("a simulated address is a host number"));
-                    out.connect(conn(connection), Address { host, port: PORT_PEER });
+                    out.connect(
+                        conn(connection),
+                        peer_address(&address, self.deployment.as_deref()),
+                    );
                 }
                 MemberOutput::Send { connection, frame } => out.send(conn(connection), frame),
                 // The simulator does all peer I/O on one thread, so there is no connection to hand
@@ -311,17 +323,7 @@ impl Node {
                 | MemberOutput::ReplicationOpen { .. }
                 | MemberOutput::RequestsOpen { .. } => {}
                 MemberOutput::Close { connection } => out.push(Output::Close(conn(connection))),
-                MemberOutput::Write { write } => {
-                    self.syncs += 1;
-                    let id = DiskId(self.syncs);
-                    match write {
-                        Write::Append(bytes) => {
-                            out.push(Output::Append { file: LOG, bytes });
-                            out.push(Output::Sync { file: LOG, id });
-                        }
-                        Write::Replace(bytes) => out.push(Output::Replace { file: LOG, bytes, id }),
-                    }
-                }
+                MemberOutput::Write { write } => self.write_log(write, out),
                 MemberOutput::Request { from, frame } => {
                     self.shards.outbox.get_mut().received.push((from, frame));
                 }
@@ -335,17 +337,52 @@ impl Node {
                 MemberOutput::VersionMismatch { .. } => {
                     unreachable!("all simulated nodes run the same version")
                 }
-                MemberOutput::Recalled { .. } => unreachable!("a run has only one cluster"),
-                MemberOutput::NameTaken | MemberOutput::Superseded => {
-                    if matches!(output, MemberOutput::NameTaken) {
-                        out.cover("cluster.name-taken");
-                    }
+                MemberOutput::Survey { survey } => {
+                    self.surveyor.start(now.instant, survey, self.deployment.as_deref(), out);
+                }
+                MemberOutput::Recalled { .. }
+                | MemberOutput::OtherCluster { .. }
+                | MemberOutput::Rejoin { rejoin: Rejoin::Merge { .. } }
+                    if self.deployment.is_none() =>
+                {
+                    unreachable!("a run without a deployment has only one cluster")
+                }
+                MemberOutput::Recalled { connection, recall } => {
+                    self.on_recall(connection, recall, out);
+                }
+                MemberOutput::OtherCluster { .. } => out.cover("restart.other-cluster"),
+                MemberOutput::TookOver { replicas } => out.cover(match replicas {
+                    Replicas::Kept => "restart.replicas-kept",
+                    Replicas::Discarded => "restart.replicas-discarded",
+                }),
+                MemberOutput::Rejoin { rejoin } => {
+                    let is_merge = rejoin.abandoned().is_some();
+                    out.cover(if is_merge { "restart.merged" } else { "restart.rediscovered" });
+                    self.rejoin(rejoin, out);
+                }
+                MemberOutput::Superseded => {
+                    self.rejoin(Rejoin::declared_dead(self.controller().map()), out);
+                }
+                MemberOutput::NameTaken => {
+                    out.cover("cluster.name-taken");
                     self.has_exited = true;
                     out.push(Output::Exit);
                 }
             }
         }
         self.member_outputs = member_outputs;
+    }
+
+    fn write_log(&mut self, write: Write, out: &mut Outputs) {
+        self.syncs += 1;
+        let id = DiskId(self.syncs);
+        match write {
+            Write::Append(bytes) => {
+                out.push(Output::Append { file: LOG, bytes });
+                out.push(Output::Sync { file: LOG, id });
+            }
+            Write::Replace(bytes) => out.push(Output::Replace { file: LOG, bytes, id }),
+        }
     }
 
     /// Starts listening on all ports and starts the member machine.
@@ -402,10 +439,10 @@ impl Node {
         self.worker.tick(now);
         self.step_machine(now, MemberInput::Tick, out);
         if self.machine.is_transferring() {
-            self.step_machine(now, MemberInput::Transfer { len: TRANSFER_LEN }, out);
+            self.step_machine(now, MemberInput::Transfer { len: self.transfer_len() }, out);
         }
         self.track_voter_changes(out);
-        if self.ticks.is_multiple_of(TICKS_PER_REPORT) {
+        if self.ticks.is_multiple_of(TICKS_PER_REPORT) || self.controller().is_load_requested() {
             let report = self.worker.load(now, &self.shards);
             self.step_machine(now, MemberInput::Load { report }, out);
             self.tune(now, out);
@@ -418,8 +455,15 @@ impl Node {
 }
 
 impl Machine for Node {
-    fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs) {
-        if self.has_exited {
+    fn deadline_clock(&self, instant: Instant) -> Option<Now> {
+        self.machine.clock().has_timeline().then(|| self.worker.clock().at(instant))
+    }
+
+    fn step(&mut self, system: Now, input: Input<'_>, out: &mut Outputs) {
+        self.system = system;
+        self.worker.clock().start(system);
+        let now = self.worker.clock().at(system.instant);
+        if self.intercept(now, &input, out) {
             return;
         }
         let input = match input {
@@ -479,6 +523,50 @@ impl Machine for Node {
         };
         self.step_machine(now, input, out);
     }
+}
+
+/// Returns the identity of a new process, and the log that it finds on its disk.
+fn identity_and_log(
+    birth: &StartContext<'_>,
+    config: &NodeConfig,
+) -> (Identity, Option<Recovered>) {
+    let mut prng = Prng::new(birth.seed);
+    let nonce = u128::from(prng.next_u64()) << 64 | u128::from(prng.next_u64());
+    let file = birth.disk.read(LOG).unwrap_or_default();
+    let is_new = config.successor == Successor::NewNode && birth.incarnation > 0;
+    let recovered = disk::recover(file, Expected::default()).ok().filter(|_| !is_new);
+    let raft_id =
+        recovered.as_ref().map_or_else(|| RaftId(prng.next_u64() | 1), |it| it.header.raft_id);
+    let deployment = config.deployment.as_deref();
+    let address = deployment.map_or(birth.host.0, |it| it.address_of(birth.host));
+    let mut announced = Announcement::of(nonce, raft_id.0, &address.to_string());
+    let view = format!("{}:{PORT_RESP_CLUSTER}", birth.host.0);
+    announced.resp_cluster = Addresses(std::iter::once(Arc::from(view)).collect());
+    if config.hosts == ZONED_HOSTS {
+        announced.zone = Arc::from(format!("zone-{}", birth.host.0 / 2));
+    }
+    announced.is_witness = config.witness == Some(config.name_of.unwrap_or(birth.host.0));
+    let identity = Identity {
+        name: if is_new {
+            admin::name_of_next(birth.host.0, birth.incarnation)
+        } else {
+            admin::name_of(config.name_of.unwrap_or(birth.host.0))
+        },
+        announced,
+        seed: prng.next_u64(),
+        durability: match deployment.is_none_or(|it| it.has_disk(birth.host)) {
+            true => Durability::Disk,
+            false => Durability::Memory,
+        },
+        rebuild_delay: config.conditions.rebuild_delay.get().unwrap_or(REBUILD_DELAY),
+    };
+    (identity, recovered)
+}
+
+/// Returns where a connection to the peer address `address` arrives.
+fn peer_address(address: &str, deployment: Option<&Deployment>) -> Address {
+    let address = address.parse().expect("a simulated address is a number");
+    Address { host: deployment.map_or(HostId(address), |it| it.host_at(address)), port: PORT_PEER }
 }
 
 fn conn(connection: u64) -> ConnId {

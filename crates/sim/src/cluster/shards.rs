@@ -120,10 +120,23 @@ impl Shards {
         shards
     }
 
+    /// Returns the shards for a node that bootstraps, to replace these unused ones.
+    pub(crate) fn standalone(&self, memory: &Memory) -> Self {
+        Self::new(memory, Arc::clone(&self.content_types), Rc::clone(&self.conditions), true)
+    }
+
+    /// Returns whether the node is its cluster's only member and holds no entries.
+    pub(crate) fn is_standalone_and_empty(&self) -> bool {
+        let is_empty = |state: &RefCell<ShardState>| state.borrow().store().stats().entries == 0;
+        self.standalone_view.is_some() && self.states.iter().all(is_empty)
+    }
+
     /// Enables replication on every shard and routes requests by `view`.
     fn enable_replication(&self, view: &Arc<View>, replicas: impl Fn(usize) -> Replicas) {
+        let log_excess = self.states[0].borrow().new_log_excess();
         for (idx, shard) in self.states.iter().enumerate() {
-            shard.borrow_mut().enable_replication(replicas(idx), Arc::clone(&self.content_types));
+            let (types, excess) = (Arc::clone(&self.content_types), Arc::clone(&log_excess));
+            shard.borrow_mut().enable_replication(replicas(idx), types, excess);
         }
         *self.routes.borrow_mut() = Some(Arc::clone(view));
     }

@@ -25,6 +25,7 @@ use ringhold_node::state::{
     DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
 };
 use ringhold_node::stats::Stats;
+use ringhold_types::clock::NodeClock;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Instant, Now};
 
@@ -101,6 +102,11 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    /// Returns the node's deadline clock and wall time.
+    pub(crate) fn clock(&self) -> &Arc<NodeClock> {
+        &self.node.clock
+    }
+
     /// Creates the worker of a starting node.
     #[must_use]
     pub(crate) fn new(memory: &Memory, content_types: Arc<ContentTypes>) -> Self {
@@ -109,6 +115,7 @@ impl Worker {
             http_fields: http_fields("sim"),
             run_id: String::new(),
             started: Now::default(),
+            clock: Arc::default(),
             resp_port: 0,
             workers: 1,
             hash_seed: memory.seed,
@@ -262,7 +269,7 @@ impl Worker {
             while self.batch.has_capacity()
                 && let Some(idx) = self.ready.pop_front()
             {
-                self.read(idx);
+                self.read(idx, now, shards);
             }
             let (connections, peer_sessions) = (&mut self.connections, &mut self.peer_sessions);
             self.batch.execute(
@@ -315,9 +322,11 @@ impl Worker {
     }
 
     /// First pass of a batch: passes a session's received bytes to the batch.
-    fn read(&mut self, idx: usize) {
+    fn read(&mut self, idx: usize, now: Now, shards: &Shards) {
         if idx >= PEER_SESSION_FIRST {
-            if let Some(session) = self.peer_sessions.session(idx) {
+            if let Some(session) = self.peer_sessions.session(idx)
+                && !self.batch.add_if_throttled(idx, session, shards, now)
+            {
                 self.batch.received(&self.node, idx, session, 0);
             }
             return;
@@ -328,6 +337,9 @@ impl Worker {
             return;
         }
         let session = &mut connection.session;
+        if self.batch.add_if_throttled(idx, session, shards, now) {
+            return;
+        }
         let may_read = !session.is_paused()
             && !session.has_work()
             && session.disposition() == Disposition::Open;

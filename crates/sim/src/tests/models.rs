@@ -177,15 +177,12 @@ fn clock_follows_its_rate_and_is_monotonic() {
 }
 
 #[test]
-fn wall_clock_jump_is_slewed_until_the_process_restarts() {
+fn wall_clock_jumps_without_the_monotonic_clock() {
     let mut clock = HostClock::exact(50_000_000);
     assert_eq!(clock.read(Moment(SECOND)).unix_micros, 51_000_000);
     clock.jump_wall(-10_000_000);
-    assert_eq!(clock.read(Moment(2 * SECOND)).unix_micros, 51_990_000);
-    clock.process_started();
-    assert_eq!(clock.read(Moment(2 * SECOND)).unix_micros, 42_000_000);
-    clock.jump_wall(20_000_000);
-    assert_eq!(clock.read(Moment(3 * SECOND)).unix_micros, 43_010_000);
+    let expected = Now { instant: Instant(2 * SECOND), unix_micros: 42_000_000 };
+    assert_eq!(clock.read(Moment(2 * SECOND)), expected);
 }
 
 #[test]

@@ -30,7 +30,6 @@ impl World {
         state.process_epoch += 1;
         state.is_up = true;
         state.disk_free = self.now;
-        state.clock.process_started();
         // A random phase keeps the ticks of different hosts from coinciding.
         let phase = Duration::from_nanos(state.prng.below(crate::time::nanos(self.profile.tick)));
         state.tick_next = state.clock.local(self.now).after(phase);
@@ -119,6 +118,13 @@ impl World {
         let process_epoch = state.process_epoch;
         let wait = state.prng.below(SUPERVISOR_NANOS_MAX);
         self.queue.push(Moment(self.now.0 + wait), Event::Start { host, process_epoch });
+    }
+
+    /// Keeps the supervisor from restarting a process that has exited.
+    pub(crate) fn cancel_restart(&mut self, host: HostId) {
+        let state = &mut self.hosts[host.idx()];
+        assert!(state.machine.is_none(), "the host has no process");
+        state.process_epoch += 1;
     }
 
     /// Pauses a process, as `SIGSTOP` does. Its kernel keeps accepting connections and receiving

@@ -11,7 +11,7 @@ use ringhold_types::slot::Slot;
 
 use super::Shard;
 use crate::budget::BudgetClass;
-use crate::entry::{Change, Log, Role};
+use crate::entry::{Change, Eviction, Log, Role};
 use crate::evict::LocatedEntry;
 use crate::hash::KeyHash;
 use crate::namespace::{NamespaceStore, ShardContext};
@@ -38,8 +38,7 @@ pub struct UsageByRole {
 impl NamespaceStore {
     /// Returns the bytes used by the Backup queue, including large values.
     fn backup_queue_bytes(&self, context: &ShardContext) -> u64 {
-        let backup = Queue::Backup.idx();
-        self.seg_count[backup] * context.seg_bytes() + self.large_bytes[backup]
+        self.usage.queue(Queue::Backup).bytes(context.seg_bytes())
     }
 }
 
@@ -49,13 +48,13 @@ impl Shard {
     #[must_use]
     pub fn backup_bytes_needed(&self, slot: Slot, count: usize, len: usize) -> u64 {
         let table_idx = self.normal.table_idx(slot);
-        let tables = self.stores.iter().map(|store| store.tables[table_idx].charge());
+        let tables =
+            self.stores.iter().map(|store| store.tables[table_idx].growth_charge_max(count));
         let per_entry =
             u64::try_from(count).unwrap_or(u64::MAX).saturating_mul(REPLICATED_ENTRY_OVERHEAD);
         let entries = per_entry.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
-        // The remainder of an open segment may be too short for any of the entries. A table is
-        // rebuilt while the old one still exists, and grows by at most half.
-        let rest = 3 * tables.sum::<u64>() + 2 * self.normal.seg_bytes();
+        // The remainder of an open segment may be too short for any of the entries.
+        let rest = tables.sum::<u64>() + 2 * self.normal.seg_bytes();
         entries.saturating_mul(2).saturating_add(rest)
     }
 
@@ -98,19 +97,16 @@ impl Shard {
         !self.is_over_limit() && self.can_fit_replicated(slot, need)
     }
 
-    /// Returns whether less than half of the backup reserve is free.
+    /// Returns whether less than half of the backup reserve is free, or entries that may not be
+    /// evicted have started to fill the headroom.
     #[must_use]
     pub fn is_backup_reserve_low(&self) -> bool {
         let budget = &self.normal.budget;
         let [context, all] = [BudgetClass::Normal, BudgetClass::Backup]
             .map(|budget_class| budget.ceiling(budget_class));
-        budget.used() > context + (all - context) / 2 && all > context
-    }
-
-    /// Returns whether eviction is enabled for a namespace.
-    #[must_use]
-    pub fn evicts(&self, ns: NamespaceId) -> bool {
-        self.store(ns).map_or_else(|| !self.eviction_disabled.contains(&ns), |store| store.evicts)
+        let is_low = budget.used() > context + (all - context) / 2
+            || !budget.can_commit(0, budget.headroom() / 4 * 3);
+        is_low && all > context
     }
 
     /// Returns the memory limit of the whole engine, in bytes.
@@ -145,7 +141,7 @@ impl Shard {
         for store in &self.stores {
             let backup = store.backup_queue_bytes(&self.normal);
             let backup_bytes = backup.saturating_sub(store.promoted);
-            let primary = store.primary_bytes(&self.normal).iter().sum::<u64>();
+            let primary = store.usage.total().bytes(self.normal.seg_bytes()) - backup;
             usage.backup_bytes += backup_bytes;
             usage.primary_bytes += primary + (backup - backup_bytes);
         }
@@ -161,7 +157,7 @@ impl Shard {
         mut offer: impl FnMut(NamespaceId, KeyHash, Version),
     ) -> u64 {
         let context = &self.normal;
-        let stores = self.stores.iter_mut().filter(|store| store.evicts);
+        let stores = self.stores.iter_mut().filter(|store| store.can_evict());
         let Some(store) = stores.max_by_key(|store| store.backup_queue_bytes(context)) else {
             return 0;
         };
@@ -171,6 +167,7 @@ impl Shard {
         let open = store.open[backup].iter().filter(|id| **id != 0);
         let segments = store.queues[backup].iter().chain(open).copied();
         let seg = |id: u32| &store.segs[id as usize];
+        let segments = segments.filter(|&id| store.eviction == Eviction::All || seg(id).class != 0);
         let (cursor_seq, offered_to) = store.offer_cursor;
         let is_same =
             |id: u32| seg(id).creation_seq == cursor_seq && seg(id).len as usize > offered_to;
@@ -214,12 +211,13 @@ impl Shard {
         log: &mut impl Log,
     ) -> bool {
         let table_idx = self.normal.table_idx(key_hash.slot);
-        let Some(store) = self.stores.iter_mut().find(|store| store.ns == ns && store.evicts)
-        else {
+        let Some(store) = self.stores.iter_mut().find(|store| store.ns == ns) else {
             return false;
         };
-        let is_offered =
-            |table_entry: TableEntry| store.item(table_entry.location()).version() == version;
+        let is_offered = |table_entry: TableEntry| {
+            let item = store.item(table_entry.location());
+            item.version() == version && store.eviction.applies_to(item.hard())
+        };
         let found = store.tables[table_idx].find(key_hash.fragment(), is_offered);
         let Some((idx, table_entry)) = found.filter(|_| log.may_evict(key_hash.slot)) else {
             return false;

@@ -96,7 +96,14 @@ impl Shard {
             self.remove(target, log, |key| Change::Expire { key });
             current = None;
         }
-        match decision {
+        if found.is_none()
+            && !matches!(decision, Decision::Delete)
+            && let Some(store) = self.store(ns)
+        {
+            store.small_share.record_miss(key_hash.hash);
+        }
+        self.normal.is_relocating = matches!(decision, Decision::Touch(_) | Decision::Move(_));
+        let outcome = match decision {
             Decision::Keep => Ok(Outcome::Kept),
             Decision::Delete if found.is_some() => {
                 self.remove(target, log, |key| Change::Delete { key });
@@ -111,11 +118,13 @@ impl Shard {
                 Ok(Outcome::Kept)
             }
             Decision::Touch(deadlines) => self.touch(target, deadlines, log),
-            Decision::Put(put) => {
-                let version = self.put(target, current, put, log)?;
-                Ok(Outcome::Put { version, created: found.is_none() || is_expired })
+            Decision::Put(put) | Decision::Move(put) => {
+                let created = found.is_none() || is_expired;
+                self.put(target, current, put, log).map(|version| Outcome::Put { version, created })
             }
-        }
+        };
+        self.report_protected_if_needed();
+        outcome
     }
 
     /// Reserves memory for a large value and returns its writer. May evict segments in proportion
@@ -353,6 +362,32 @@ impl Shard {
         store.ghosts.take(target.key_hash.hash);
     }
 
+    /// Refuses a value of `len` bytes that may not be evicted and would take up the headroom.
+    #[inline]
+    fn admit(
+        &self,
+        target: Target<'_>,
+        found: Option<Found>,
+        deadlines: Deadlines,
+        len: usize,
+    ) -> Result<(), UpdateError> {
+        let (eviction, context) = (self.eviction(target.ns), &self.normal);
+        if eviction.applies_to(deadlines.hard)
+            || context.is_relocating
+            || context.role(target.key_hash.slot) == Role::Backup
+        {
+            return Ok(());
+        }
+        let old = found.map(|found| self.stores[found.store_idx].entry(found.table_entry));
+        let growth = match old.filter(|old| !eviction.applies_to(old.item.hard())) {
+            Some(old) => len.saturating_sub(old.value().len()),
+            None => (target.key.len() + len).max(1),
+        };
+        let budget = &context.budget;
+        let fits = growth == 0 || budget.can_commit(growth as u64, budget.headroom());
+        if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
+    }
+
     fn put(
         &mut self,
         target: Target<'_>,
@@ -381,14 +416,16 @@ impl Shard {
                     return Err(UpdateError::TooLarge { len: value.len(), max });
                 }
                 draft.payload = Payload::Inline { key: target.key, value };
-                if draft.len() <= self.normal.geometry.large_len_min {
+                if self.normal.geometry.is_inline(draft.len()) {
                     let written =
                         found.and_then(|found| self.overwrite(target, found, draft, value, log));
-                    return match written {
-                        Some(version) => Ok(version),
-                        None => self.put_inline(target, found.is_some(), draft, value, log),
-                    };
+                    if let Some(version) = written {
+                        return Ok(version);
+                    }
+                    self.admit(target, found, put.deadlines, value.len())?;
+                    return self.put_inline(target, found.is_some(), draft, value, log);
                 }
+                self.admit(target, found, put.deadlines, value.len())?;
                 let key_charge = LargeEntry::key_charge(target.key.len());
                 self.normal.incoming_charge = large::charge_of(value.len()) + key_charge;
                 let mut writer = match is_backup {
@@ -402,7 +439,11 @@ impl Shard {
                 own = Some(writer);
                 &mut own
             }
-            Value::Large(writer) => writer,
+            Value::Large(writer) => {
+                let len = writer.as_ref().map_or(0, LargeWriter::len);
+                self.admit(target, found, put.deadlines, len)?;
+                writer
+            }
         };
         self.put_large(target, draft, writer, log)
     }
@@ -472,7 +513,7 @@ impl Shard {
         let (len, table_idx) = (draft.len(), context.table_idx(key_hash.slot));
         let fits = context.role(key_hash.slot) == Role::Backup
             && key.len() <= KEY_LEN_MAX
-            && len <= context.geometry.large_len_min
+            && context.geometry.is_inline(len)
             && store.fits_open_segment(context, segment, len)
             && store.tables[table_idx].has_capacity(key_hash.fragment());
         if !fits || store.find(table_idx, key_hash, key).is_some() {
@@ -520,7 +561,7 @@ impl Shard {
         if class != 0 {
             let after = Item::new(bytes).hard();
             store.segs[location.seg()].move_deadline(before, after, draft.len());
-            store.expiring.record_change(before, after);
+            store.record_deadline(self.normal.table_idx(target.key_hash.slot), before, after);
         }
         store.tables[self.normal.table_idx(target.key_hash.slot)].set(idx, table_entry.with_hit());
         Some(version)
@@ -587,7 +628,7 @@ impl Shard {
         let handle = store.handles.add(LargeEntry { key, value, location });
         draft.payload = Payload::Handle { handle, value_len };
         store.charged_bytes += charge;
-        store.large_bytes[queue.idx()] += charge;
+        store.usage.of(kind).large_bytes += charge;
         store.write_item(&mut self.normal, target.key_hash, kind, &draft, version, old);
         Ok(version)
     }
@@ -606,15 +647,17 @@ impl Shard {
         let location = table_entry.location();
         let bytes = &mut store.bufs[location.seg()][location.offset()..];
         let before = Item::new(bytes).hard();
-        if item::set_deadlines(bytes, deadlines) {
+        // Neither the sweep nor volatile eviction visits a segment of class 0.
+        let has_class = deadlines.hard.is_none() || store.segs[location.seg()].class != 0;
+        if has_class && item::set_deadlines(bytes, deadlines) {
             let item = Item::new(bytes);
             let (after, len) = (item.hard(), item.len());
             store.segs[location.seg()].move_deadline(before, after, len);
-            store.expiring.record_change(before, after);
+            store.record_deadline(self.normal.table_idx(target.key_hash.slot), before, after);
             log.append(target.ns, target.key_hash.slot, change);
             return Ok(Outcome::Touched);
         }
-        // The header has no field for the new deadlines, so rewrite the item and keep its version.
+        // The item cannot take the new deadlines in place, so rewrite it and keep its version.
         let copy: Box<[u8]> = bytes[..Item::new(bytes).len()].into();
         let item = Item::new(&copy);
         let handle = item.is_large().then(|| item.handle());
@@ -641,7 +684,7 @@ impl Shard {
         log.append(target.ns, target.key_hash.slot, change);
         let store = &mut self.stores[idx];
         if let Some(handle) = handle {
-            store.move_large(handle, table_entry.location(), queue);
+            store.move_large(handle, table_entry.location(), kind);
         }
         let old = Some((at, table_entry));
         let version = item.version();

@@ -158,7 +158,10 @@ impl Shard {
     #[must_use]
     pub fn finish(&self, probe: &Probe, key: &[u8], now: UnixTime) -> Lookup<'_> {
         let Some(store) = self.stores.get(probe.store_idx) else { return Lookup::Miss };
-        let Some((idx, table_entry)) = probe.found else { return Lookup::Miss };
+        let Some((idx, table_entry)) = probe.found else {
+            store.small_share.record_miss(probe.key_hash.hash);
+            return Lookup::Miss;
+        };
         let item = store.item(table_entry.location());
         if item.is_large() || item.key() != key {
             // Either the item is large and does not contain its key, or another key has the same

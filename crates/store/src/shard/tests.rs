@@ -117,7 +117,7 @@ fn check_segments(store: &NamespaceStore) {
         let count = u64::try_from(count.count()).expect("count is in range");
         assert_eq!(
             count,
-            store.seg_count[queue.idx()],
+            store.usage.queue(queue).segs,
             "the segment count of {queue:?} is correct"
         );
     }
@@ -129,14 +129,14 @@ fn check_segments(store: &NamespaceStore) {
     let sealed = store.segs.iter().filter(|seg| seg.state == SegmentState::Sealed);
     assert_eq!(
         sealed.map(|seg| seg.dead()).sum::<u64>(),
-        store.dead,
+        store.usage.total().dead,
         "the dead byte count is correct"
     );
     let ttl =
         store.segs.iter().filter(|seg| seg.state != SegmentState::Free && seg.class != 0).count();
     assert_eq!(
         u64::try_from(ttl).expect("count is in range"),
-        store.ttl_segs,
+        store.usage.with_ttl().segs,
         "the TTL segment count is correct"
     );
 }
@@ -185,7 +185,9 @@ fn check_items(context: &ShardContext, store: &NamespaceStore) {
         assert!(!store.detached.is_empty() || live == seg.live, "only indexed items count as live");
     }
     assert_eq!(entries, store.entries, "every table entry points to an item with its key");
-    assert_eq!(large_bytes, store.large_bytes, "the large value byte counts are correct");
+    let counted =
+        [Queue::Small, Queue::Main, Queue::Backup].map(|it| store.usage.queue(it).large_bytes);
+    assert_eq!(large_bytes, counted, "the large value byte counts are correct");
     assert_eq!(large_count, store.handles.iter().count(), "every handle belongs to an item");
 }
 

@@ -13,6 +13,7 @@ use super::harness::{CallKind, Harness, KIB, Key, bytes_of};
 use super::reference_model::Content;
 use crate::budget::{EngineConfig, Geometry};
 use crate::entry::Decision;
+use crate::entry::Eviction;
 use crate::shard::{EVACUATIONS_MAX, WorkCounters};
 
 /// Maximum number of table entries that one call moves.
@@ -141,7 +142,7 @@ fn calls_on_a_full_shard_stay_within_work_limits() {
     let mut calls = 0;
     while !engine.world.call(idx, CallKind::Configure, |shard, model| {
         shard
-            .configure(NamespaceId(0), Some(quota), true, now, model)
+            .configure(NamespaceId(0), Some(quota), Eviction::All, now, model)
             .expect("enough memory is available")
     }) {
         calls += 1;
@@ -166,7 +167,7 @@ fn namespace_is_writable_after_a_large_quota_reduction() {
     let (now, quota) = (engine.world.model.now, engine.quota_min());
     while !engine.world.call(0, CallKind::Configure, |shard, model| {
         shard
-            .configure(NamespaceId(0), Some(quota), true, now, model)
+            .configure(NamespaceId(0), Some(quota), Eviction::All, now, model)
             .expect("enough memory is available")
     }) {}
     for n in 0..100 {

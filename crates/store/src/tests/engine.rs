@@ -11,7 +11,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use super::{Fixture, Model, MultiShard, NS, START, key, plain};
-use crate::entry::{Decision, Lookup, Put, UpdateError, Value};
+use crate::entry::{Decision, Eviction, Lookup, Put, UpdateError, Value};
 use crate::large::IncomingValue;
 
 #[test]
@@ -423,7 +423,7 @@ fn namespace_without_eviction_is_compacted() {
     let model = &mut fixture.model;
     fixture
         .shard
-        .configure(NS, None, false, fixture.now, model)
+        .configure(NS, None, Eviction::Off, fixture.now, model)
         .expect("enough memory is available");
     let mut filled = 0;
     while fixture.put(&key(filled), &[1; 100], None).is_ok() {
@@ -468,7 +468,7 @@ fn value_larger_than_quota_is_rejected_without_eviction() {
     let model = &mut fixture.model;
     fixture
         .shard
-        .configure(NS, Some(quota.into()), true, fixture.now, model)
+        .configure(NS, Some(quota.into()), Eviction::All, fixture.now, model)
         .expect("enough memory is available");
     for n in 0..1000 {
         fixture.put(&key(n), &[1; 100], None).expect("enough memory is available");
@@ -498,7 +498,13 @@ fn configuring_an_empty_namespace_uses_no_memory() {
     for evicts in [false, true, false] {
         fixture
             .shard
-            .configure(NS, None, evicts, fixture.now, model)
+            .configure(
+                NS,
+                None,
+                if evicts { Eviction::All } else { Eviction::Off },
+                fixture.now,
+                model,
+            )
             .expect("the operation allocates nothing");
     }
     assert_eq!(fixture.budget.used(), used);

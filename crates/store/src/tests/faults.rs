@@ -17,7 +17,7 @@ use ringhold_types::time::UnixTime;
 
 use super::harness::{CallKind, Harness, Key, SMALL, bytes_of};
 use super::reference_model::Content;
-use crate::entry::{Decision, Outcome, Role};
+use crate::entry::{Decision, Eviction, Outcome, Role};
 
 /// Creates a harness with `left` bytes of free memory.
 fn harness_with_free(left: u64) -> Harness {
@@ -79,7 +79,7 @@ fn script(harness: &mut Harness) {
             12 => {
                 let quota = Some(SMALL.quota_min() / 16);
                 harness.call(idx, CallKind::Configure, |shard, model| {
-                    let _result = shard.configure(key.ns, quota, true, now, model);
+                    let _result = shard.configure(key.ns, quota, Eviction::All, now, model);
                 });
             }
             15 | 25 => {

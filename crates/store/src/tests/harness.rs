@@ -297,7 +297,9 @@ impl Harness {
 
     /// Returns the kind of call that writes a value of `value_len` bytes to `key`.
     pub(super) fn call_for(&self, key: &Key, value_len: usize) -> CallKind {
-        if value_len + key.bytes.len() + 64 > self.geometry.large_len_min {
+        // The header adds up to 64 bytes.
+        let len = value_len + key.bytes.len();
+        if (len..=len + 64).any(|len| !self.geometry.is_inline(len)) {
             CallKind::Large {
                 charge: charge_of(value_len) + LargeEntry::key_charge(key.bytes.len()),
             }

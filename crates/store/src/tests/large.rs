@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines};
 
 use super::{Fixture, NS};
-use crate::entry::{Decision, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
+use crate::entry::{Decision, Eviction, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
 use crate::large::{IncomingValue, LargeWriter, PAGE_LEN};
 
 /// Builds a put of the value in `writer`.
@@ -113,8 +113,13 @@ fn growing_a_value_evicts_in_a_full_namespace() {
     // Test both appending to an existing value and creating a new one.
     for before in [300_000, 0] {
         let mut fixture = Fixture::new();
-        let result =
-            fixture.shard.configure(NS, Some(quota), true, fixture.now, &mut fixture.model);
+        let result = fixture.shard.configure(
+            NS,
+            Some(quota),
+            Eviction::All,
+            fixture.now,
+            &mut fixture.model,
+        );
         result.expect("enough memory is available");
         let fill = |fixture: &mut Fixture, first: u32| {
             for number in first..first + 20_000 {

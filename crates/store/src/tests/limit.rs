@@ -11,9 +11,9 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use super::harness::{KIB, SMALL, bytes_of};
-use super::{NS, START, VersionLog};
+use super::{MultiShard, NS, START, VersionLog};
 use crate::budget::{Budget, BudgetClass};
-use crate::entry::{Decision, Put, Role, UpdateError, Value};
+use crate::entry::{Decision, Eviction, Put, Role, UpdateError, Value};
 use crate::hash::{HashSeed, KeyHash};
 use crate::large::{IncomingValue, LargeWriter};
 use crate::shard::Shard;
@@ -229,4 +229,17 @@ fn only_backup_entries_use_the_reserve() {
         "there is no reserve without backup slots"
     );
     assert_eq!(Slot::of_key(&engine.keys[0].0), backup);
+}
+
+#[test]
+fn headroom_stays_free_if_memory_fills_between_two_ticks() {
+    let mut engine = MultiShard::new(128 << 20);
+    for shard in &mut engine.shards {
+        shard.configure(NS, None, Eviction::Off, START, &mut engine.log).expect("memory is empty");
+    }
+    let value = alloc::vec![1; 2_000_000];
+    let stored = (0..).take_while(|n| engine.put(&format!("k{n}"), &value).is_ok()).count();
+    let free = engine.budget.limit() - engine.budget.used();
+    assert!(stored > 50, "{stored} values fill memory");
+    assert!(free >= engine.budget.headroom() * 3 / 4, "{free} bytes are free");
 }

@@ -15,7 +15,7 @@ use ringhold_types::time::UnixTime;
 use super::harness::{CallKind, Harness, Key, SMALL, bytes_of};
 use super::reference_model::Content;
 use crate::budget::{EngineConfig, Geometry};
-use crate::entry::{Decision, Outcome, Role, UpdateError};
+use crate::entry::{Decision, Eviction, Outcome, Role, UpdateError};
 
 /// Number of namespaces that a run uses. The next constants give the number of hash tags (one slot
 /// each) and of keys per tag.
@@ -299,7 +299,13 @@ impl Run {
         let quota = quota.filter(|_| self.is_enabled(Op::Quota));
         let (idx, now) = (self.harness.shard_of(slot), self.harness.model.now);
         let result = self.harness.call(idx, CallKind::Configure, |shard, model| {
-            shard.configure(ns, quota, evicts, now, model)
+            shard.configure(
+                ns,
+                quota,
+                if evicts { Eviction::All } else { Eviction::Off },
+                now,
+                model,
+            )
         });
         if let Err(error) = result {
             assert!(matches!(error, UpdateError::Full { .. } | UpdateError::NeedRoom { .. }));

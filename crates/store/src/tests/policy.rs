@@ -97,3 +97,30 @@ fn new_entries_get_credit_only_if_far_below_the_mean_size() {
     let long = (0..4000).filter(|&n| is_cached(n * 10 + 1)).count();
     assert!(short > 2 * long, "{short} short and {long} long entries remain");
 }
+
+#[test]
+fn values_of_any_length_fill_memory() {
+    for len in [3300, 4100, 5000, 8200, 17_000] {
+        let mut engine = MultiShard::new(2 * LIMIT);
+        engine.access_loop(3 * LIMIT / len, &alloc::vec![1; usize::try_from(len).expect("short")]);
+        let entries: u64 = engine.shards.iter().map(|shard| shard.stats().entries).sum();
+        assert!(entries * len >= 2 * LIMIT * 85 / 100, "{entries} values of {len} bytes");
+        engine.shards.iter().for_each(super::Shard::check_consistency);
+    }
+}
+
+#[test]
+fn new_keys_survive_until_their_first_read_without_write_back() {
+    let mut engine = MultiShard::new(LIMIT);
+    let (keys, mut hits) = (LIMIT / 340, 0);
+    engine.access_loop(2 * keys, &[1; 300]);
+    for n in 0..2 * keys {
+        engine.put(&format!("new {:08}", n + keys / 4), &[2; 300]).expect("a small write succeeds");
+        let key = format!("new {n:08}");
+        let at = engine.seed.key(key.as_bytes());
+        let shard = &engine.shards[at.slot.index() % engine.shards.len()];
+        let is_hit = matches!(shard.lookup(NS, key.as_bytes(), at, START), Lookup::Hit(_));
+        hits += u64::from(is_hit && n >= keys);
+    }
+    assert!(hits * 10 > keys * 9, "{hits} of the last {keys} first reads hit");
+}

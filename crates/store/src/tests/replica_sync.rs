@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::{Fixture, NS, plain};
+use crate::entry::Eviction;
 use crate::entry::Role;
 use crate::shard::Target;
 
@@ -53,7 +54,7 @@ fn reclaiming_a_cleared_slot_is_urgent_only_when_nearly_full() {
         let mut fixture = Fixture::new();
         fixture
             .shard
-            .configure(NS, quota, true, fixture.now, &mut fixture.model)
+            .configure(NS, quota, Eviction::All, fixture.now, &mut fixture.model)
             .expect("enough memory is available");
         for number in 0..count {
             fixture

@@ -15,7 +15,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 
 use super::target::{FILL_WITHIN_DEFAULT, parse_target};
-pub use super::target::{TTL_MAX, database, duration};
+pub use super::target::{TTL_MAX, database};
 
 /// Maximum length of a request line in bytes: the longest key with every byte percent-encoded, plus
 /// the rest of the line.
@@ -81,6 +81,8 @@ pub struct Request<'a> {
     pub initial: i64,
     /// Whether deleting a missing key is an error (`strict=true`).
     pub is_strict: bool,
+    /// Whether a backup may serve this read (`consistency=eventual`).
+    pub is_eventual: bool,
     /// `fill_within=`: the duration of a fill lease.
     pub fill_within: Duration,
     /// `early=`: refresh a value that expires within this time.
@@ -148,6 +150,7 @@ impl<'a> Request<'a> {
             by: 1,
             initial: 0,
             is_strict: false,
+            is_eventual: false,
             fill_within: FILL_WITHIN_DEFAULT,
             early: Duration::ZERO,
             lease: None,
@@ -178,6 +181,7 @@ impl<'a> Request<'a> {
         let has_uncommon_options = self.if_match.is_some()
             || self.if_none_match.is_some()
             || self.is_strict
+            || self.is_eventual
             || self.lease.is_some()
             || self.content_type.is_some()
             || self.content_encoding.is_some()
@@ -424,6 +428,8 @@ pub(super) struct DeferredHeaders<'a> {
     pub(super) ttl: Option<&'a [u8]>,
     /// `Ringhold-Fill-Lease`.
     pub(super) lease: Option<&'a [u8]>,
+    /// Whether there is a `Content-Range`.
+    pub(super) has_content_range: bool,
 }
 
 /// Parses the header fields into `request`.
@@ -463,6 +469,7 @@ fn fields<'a>(
             }
             13 if is("if-none-match") => add_to_list(&mut request.if_none_match, field.value),
             13 if is("authorization") => request.authorization = Some(field.value),
+            13 if is("content-range") => deferred.has_content_range = true,
             14 if is("content-length") => {
                 let len = parse_content_length(field.value)?;
                 if body_len.replace(len).is_some_and(|before| before != len) {

@@ -86,7 +86,8 @@ pub enum Comparison {
 }
 
 /// Returns whether an entity tag list (`If-Match`, `If-None-Match`) matches `version`. `*` matches
-/// every version (RFC 9110, 13.1).
+/// every version (RFC 9110, 13.1). The quotes may be omitted, because JSON responses report a
+/// version without them.
 #[must_use]
 pub fn matches_version(list: &[u8], version: u64, comparison: Comparison) -> bool {
     let mut buffer = itoa::Buffer::new();
@@ -98,7 +99,7 @@ pub fn matches_version(list: &[u8], version: u64, comparison: Comparison) -> boo
             Comparison::Weak => tag.strip_prefix(b"W/").unwrap_or(tag),
         };
         let digits = strong.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
-        tag == b"*" || digits.is_some_and(|digits| digits == version)
+        tag == b"*" || digits.unwrap_or(strong) == version
     })
 }
 

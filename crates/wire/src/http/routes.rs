@@ -72,19 +72,19 @@ pub enum Resource<'p> {
     LandingPage,
 }
 
-/// Maps `path` to a resource, or returns `None` if no route matches. A `/` in a key must be encoded
-/// as `%2F`.
+/// Maps `path` to a resource, or returns `None` if no route matches. A key is the rest of the path,
+/// so it may contain `/`.
 #[must_use]
 pub fn resource(path: &str) -> Option<Resource<'_>> {
     if let Some(key) = path.strip_prefix("/v1/keys/") {
-        return (!key.contains('/')).then_some(Resource::Key { namespace: None, key });
+        return Some(Resource::Key { namespace: None, key });
     }
     if let Some(rest) = path.strip_prefix("/v1/ns/") {
         return match rest.split_once('/') {
             None => (!rest.is_empty()).then_some(Resource::Namespace(rest)),
             Some((name, "keys")) => Some(Resource::Keys { namespace: Some(name) }),
             Some((name, rest)) => {
-                let key = rest.strip_prefix("keys/").filter(|key| !key.contains('/'))?;
+                let key = rest.strip_prefix("keys/")?;
                 Some(Resource::Key { namespace: Some(name), key })
             }
         };
@@ -96,7 +96,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
         return (!id.is_empty() && !id.contains('/')).then_some(Resource::ClusterNode(id));
     }
     if let Some(key) = path.strip_prefix("/v1/cluster/locate/") {
-        return (!key.is_empty() && !key.contains('/')).then_some(Resource::Locate(key));
+        return (!key.is_empty()).then_some(Resource::Locate(key));
     }
     match path {
         "/v1/keys" => Some(Resource::Keys { namespace: None }),
@@ -141,7 +141,7 @@ pub fn decode_name(segment: &str) -> Cow<'_, str> {
 /// The kind of value that a parameter takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A duration such as `250ms`, `30s`, `5m`, `2h` or `7d`. A bare number means seconds.
+    /// A duration such as `250ms`, `30s`, `1h30m` or `7d`. A bare number means seconds.
     Duration,
     /// A signed 64-bit integer.
     Integer,
@@ -237,8 +237,8 @@ const TTL: Parameter = query("ttl", Kind::Duration, "the time to live");
 const CONSISTENCY: Parameter = query(
     "consistency",
     Kind::Enum(CONSISTENCIES),
-    "linearizable (default), or eventual: any node with an up-to-date replica may respond; both \
-     are the same on a standalone node",
+    "linearizable (default), or eventual: a node that holds a backup of the key responds from it, \
+     without asking the primary",
 );
 const IF_MATCH: Parameter = field(
     "If-Match",
@@ -550,11 +550,15 @@ const NAMESPACE_KEYS_ROUTES: [Route; 2] = keys_routes!("/v1/ns/{ns}/keys", "Of",
 /// returned.
 pub fn matching(path: &str) -> impl Iterator<Item = &'static Route> {
     let is_match = |template: &str| {
-        let (mut named, mut given) = (template.split('/'), path.split('/'));
-        let all_match = named.by_ref().zip(given.by_ref()).all(|(named, given)| {
-            (named.starts_with('{') && named.ends_with('}')) || named == given
+        // A key is the rest of the path.
+        let count =
+            if template.ends_with("{key}") { template.split('/').count() } else { usize::MAX };
+        let mut given = path.splitn(count, '/');
+        let all_match = template.split('/').all(|named| {
+            let is_variable = named.starts_with('{') && named.ends_with('}');
+            given.next().is_some_and(|given| is_variable || named == given)
         });
-        all_match && template.matches('/').count() == path.matches('/').count()
+        all_match && given.next().is_none()
     };
     all().filter(move |route| is_match(route.path))
 }

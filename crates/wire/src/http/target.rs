@@ -6,9 +6,10 @@ use core::time::Duration;
 
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
+use ringhold_types::quantity::parse_duration;
 
 use super::decode::{DeferredHeaders, Method, Refusal, Request, decimal, for_control, refusal};
-use super::routes::{Resource, resource};
+use super::routes::{Resource, decode_name, resource};
 
 /// Maximum time to live, ten years. An entry that should live longer is stored without one.
 pub const TTL_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 60 * 60);
@@ -60,6 +61,7 @@ pub(super) fn parse_target<'a>(
         _ => return Err(refusal(413, "key-too-long", "a key may be at most 65535 bytes")),
     }
     parameters(query, request)?;
+    check_body(deferred, request)?;
     if let Some(text) = deferred.lease {
         let detail = "Ringhold-Fill-Lease must be the number returned when the lease was granted";
         request.lease = Some(decimal(text).ok_or_else(|| refusal(400, "bad-lease", detail))?);
@@ -79,14 +81,29 @@ pub(super) fn parse_target<'a>(
     }
 }
 
+/// Rejects a body that the operation would ignore, or would mistake for the whole value.
+fn check_body(deferred: DeferredHeaders<'_>, request: &Request<'_>) -> Result<(), Refusal> {
+    if !request.method.has_value() && request.body_len > 0 {
+        let detail = if request.method == Method::Incr {
+            ":incr takes no body: pass the amount in the query, for example :incr?by=5"
+        } else {
+            "this request takes no body: pass its parameters in the query"
+        };
+        return Err(refusal(400, "unexpected-body", detail));
+    }
+    // RFC 9110, 14.5.
+    if request.method.has_value() && deferred.has_content_range {
+        let detail = "partial writes are not supported: send the whole value without \
+             Content-Range, or add to it with :append";
+        return Err(refusal(400, "partial-write", detail));
+    }
+    Ok(())
+}
+
 /// Returns the still-encoded key of a path and records its namespace in `request`.
 fn route<'a>(path: &'a str, request: &mut Request<'a>) -> Result<&'a str, Refusal> {
     let Some(Resource::Key { namespace, key }) = resource(path) else {
-        return Err(for_control(refusal(
-            404,
-            "no-such-route",
-            "keys are at /v1/keys/{key}; encode / in a key as %2F",
-        )));
+        return Err(for_control(refusal(404, "no-such-route", "keys are at /v1/keys/{key}")));
     };
     if let Some(name) = namespace {
         match database(name) {
@@ -132,6 +149,8 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
     let mut seen = 0u8;
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let value = form_decoded(value);
+        let value = &*value;
         let bit = match name {
             "ttl" if accepts_ttl => {
                 request.ttl = Some(parse_ttl(value.as_bytes())?);
@@ -171,8 +190,10 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
                 request.is_strict = value == "true";
                 16
             }
-            // Validated but ignored: a linearizable read satisfies either level.
-            "consistency" if is_read && CONSISTENCIES.contains(&value) => 64,
+            "consistency" if is_read && CONSISTENCIES.contains(&value) => {
+                request.is_eventual = value == "eventual";
+                64
+            }
             _ => return Err(refusal(400, "unknown-parameter", parameters_hint(method))),
         };
         if seen & bit != 0 {
@@ -181,6 +202,15 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
         seen |= bit;
     }
     Ok(())
+}
+
+/// Decodes a query value as an HTML form would encode it: `+` is a space. Returns a value with an
+/// invalid escape unchanged, and no parameter accepts such a value.
+fn form_decoded(text: &str) -> Cow<'_, str> {
+    if !text.bytes().any(|byte| matches!(byte, b'%' | b'+')) {
+        return Cow::Borrowed(text);
+    }
+    Cow::Owned(decode_name(&text.replace('+', " ")).into_owned())
 }
 
 const fn parameters_hint(method: Method) -> &'static str {
@@ -198,7 +228,9 @@ const fn parameters_hint(method: Method) -> &'static str {
 }
 
 fn integer(text: &str) -> Result<i64, Refusal> {
-    text.parse()
+    // The sign in `by=+5` decodes to a space.
+    text.trim()
+        .parse()
         .map_err(|_| refusal(400, "bad-integer", "by and initial must be signed 64-bit integers"))
 }
 
@@ -206,26 +238,13 @@ fn parse_ttl(text: &[u8]) -> Result<Duration, Refusal> {
     duration(text).filter(|ttl| !ttl.is_zero() && *ttl <= TTL_MAX).ok_or(refusal(
         400,
         "bad-ttl",
-        "ttl must be a duration (250ms, 30s, 5m, 2h, 7d) from 1ms to ten years; a bare number \
+        "ttl must be a duration (250ms, 30s, 1h30m, 7d) from 1ms to ten years; a bare number \
          means seconds",
     ))
 }
 
-/// Parses a duration: a number followed by `ms`, `s`, `m`, `h` or `d`. A bare number means seconds.
-#[must_use]
-pub fn duration(text: &[u8]) -> Option<Duration> {
-    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let (number, unit) = text.split_at_checked(digits)?;
-    let number = decimal(number)?;
-    let millis = match unit {
-        b"ms" => 1,
-        b"" | b"s" => 1_000,
-        b"m" => 60_000,
-        b"h" => 3_600_000,
-        b"d" => 86_400_000,
-        _ => return None,
-    };
-    number.checked_mul(millis).map(Duration::from_millis)
+fn duration(text: &[u8]) -> Option<Duration> {
+    parse_duration(core::str::from_utf8(text).ok()?).ok()
 }
 
 /// Percent-decodes `text`, borrowing it if it has no escapes. Returns `None` for an invalid escape.

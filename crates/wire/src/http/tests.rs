@@ -12,9 +12,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::prng::Prng;
 
-use super::decode::{
-    Decoder, FIELDS_LEN_MAX, Method, PlainRequest, REQUEST_LINE_LEN_MAX, Refusal, duration,
-};
+use super::decode::{Decoder, FIELDS_LEN_MAX, Method, PlainRequest, REQUEST_LINE_LEN_MAX, Refusal};
 use super::encode::{Comparison, Head, ProblemDetails, matches_version, problem};
 use super::prefix_cache::{CachedRequest, RequestCache};
 
@@ -133,7 +131,13 @@ fn other_requests_go_to_the_control_plane() {
 fn rejecting_a_well_framed_request_keeps_the_connection() {
     for (line, wanted) in [
         ("GET / HTTP/1.1", 404),
-        ("GET /v1/keys/a/b HTTP/1.1", 404),
+        ("GET /v1/keys/k HTTP/1.1", 400),
+        ("DELETE /v1/keys/k HTTP/1.1", 400),
+        ("POST /v1/keys/k:incr HTTP/1.1", 400),
+        ("POST /v1/keys/k:touch?ttl=1 HTTP/1.1", 400),
+        ("POST /v1/keys/k:fill-lease HTTP/1.1", 400),
+        ("PUT /v1/keys/k HTTP/1.1\r\nContent-Range: bytes 0-2/9", 400),
+        ("POST /v1/keys/k:append HTTP/1.1\r\nContent-Range: bytes 0-2/9", 400),
         ("PATCH /v1/keys/k HTTP/1.1", 405),
         ("GET /v1/keys/ HTTP/1.1", 400),
         ("GET /v1/keys/%zz HTTP/1.1", 400),
@@ -181,23 +185,10 @@ fn leading_empty_lines_are_ignored() {
 }
 
 #[test]
-fn durations_have_a_unit_or_are_seconds() {
-    for (text, millis) in [
-        ("250ms", Some(250)),
-        ("30s", Some(30_000)),
-        ("5m", Some(300_000)),
-        ("2h", Some(7_200_000)),
-        ("7d", Some(604_800_000)),
-        ("12", Some(12_000)),
-        ("", None),
-        ("s", None),
-        ("-1s", None),
-        ("1.5s", None),
-        ("99999999999999999999s", None),
-        ("18446744073709551615d", None),
-    ] {
-        assert_eq!(duration(text.as_bytes()), millis.map(Duration::from_millis), "{text}");
-    }
+fn query_values_are_form_decoded_and_keys_are_not() {
+    let head = "POST /v1/keys/a+b/c:incr?by=+5&initial=%2D1&ttl=1h+30m HTTP/1.1\r\nHost: h\r\n\r\n";
+    let read = check(head, |it| (it.key.into_owned(), it.by, it.initial, it.ttl));
+    assert_eq!(read, Ok((b"a+b/c".to_vec(), 5, -1, Some(Duration::from_secs(5400)))));
 }
 
 #[test]
@@ -207,7 +198,9 @@ fn entity_tags_match_strongly_or_weakly() {
         ("\"7\"", true, true),
         ("\"6\", \"7\"", true, true),
         ("W/\"7\"", false, true),
-        ("7", false, false),
+        ("7", true, true),
+        ("77", false, false),
+        ("\"7", false, false),
         ("\"77\"", false, false),
         ("", false, false),
     ] {

@@ -44,10 +44,11 @@ impl Kind {
     /// Infers the type of an argument from its name.
     fn of(name: &str) -> Self {
         match name {
-            "key" | "newkey" | "source" | "destination" => Self::Key,
+            "key" | "key1" | "key2" | "newkey" | "source" | "destination" => Self::Key,
             "seconds" | "milliseconds" | "increment" | "decrement" | "start" | "end" | "offset"
             | "destination-db" | "cursor" | "count" | "numreplicas" | "timeout" | "index"
-            | "protover" | "client-id" | "maxage" | "slot" | "version" | "first" => Self::Integer,
+            | "protover" | "client-id" | "maxage" | "slot" | "version" | "first" | "numkeys"
+            | "db" | "min-match-len" => Self::Integer,
             "number" => Self::Double,
             "pattern" => Self::Pattern,
             "unix-time-seconds" | "unix-time-milliseconds" => Self::UnixTime,

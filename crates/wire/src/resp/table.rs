@@ -32,6 +32,8 @@ pub struct KeySpec {
     pub last: i8,
     /// Distance between consecutive keys.
     pub step: usize,
+    /// Whether argument `first` is instead the number of keys, which follow it.
+    pub is_counted: bool,
     /// The Redis key flags, such as `RO` or `update`.
     pub access: &'static [&'static str],
     /// The note that Redis attaches to this specification.
@@ -105,8 +107,12 @@ impl Command {
         );
         let has_many_keys = !matches!(self.keys, [] | [KeySpec { last: 0, .. }]);
         assert!(
-            has_many_keys == matches!(self.routing, Routing::PerSlot(_) | Routing::MultiStep(_)),
-            "exactly the commands with several keys are routed PerSlot or MultiStep"
+            has_many_keys
+                == matches!(
+                    self.routing,
+                    Routing::PerSlot(_) | Routing::MultiStep(_) | Routing::Gather
+                ),
+            "exactly the commands with several keys are routed PerSlot, MultiStep or Gather"
         );
         if matches!(self.routing, Routing::PerSlot(_)) {
             assert!(
@@ -144,9 +150,21 @@ impl Command {
         self.flags.has(Flags::WRITE)
     }
 
-    /// Returns the indices of the keys, in order, for a call with `count` arguments.
-    pub fn key_idxs(&self, count: usize) -> impl Iterator<Item = usize> {
+    /// Returns the indices of the keys, in order, for a call with `count` arguments. `number_at`
+    /// parses an argument that holds a number of keys. If that number is invalid, there are no
+    /// keys.
+    pub fn key_idxs(
+        &self,
+        count: usize,
+        number_at: impl Fn(usize) -> Option<usize>,
+    ) -> impl Iterator<Item = usize> {
         self.keys.iter().flat_map(move |spec| {
+            if spec.is_counted {
+                let len = number_at(spec.first).and_then(|keys| keys.checked_mul(spec.step));
+                let end =
+                    len.and_then(|len| len.checked_add(spec.first)).filter(|end| *end < count);
+                return (spec.first.saturating_add(1)..=end.unwrap_or(0)).step_by(spec.step);
+            }
             let last = usize::from(spec.last.unsigned_abs());
             let end = if spec.last < 0 {
                 count.saturating_sub(last)
@@ -219,7 +237,7 @@ const _: () = {
     while let [command, others @ ..] = rest {
         command.check();
         if let [first_key, ..] = command.keys {
-            assert!(first_key.first == 1, "the first key of a command follows its name");
+            assert!(first_key.first == 1, "the first key, or the key count, follows the name");
         }
         rest = others;
     }
@@ -230,7 +248,7 @@ impl CommandId {
     #[inline]
     #[must_use]
     pub fn is_keyed(self) -> bool {
-        !self.command().keys.is_empty()
+        matches!(self.command().keys, [KeySpec { is_counted: false, .. }, ..])
     }
 
     /// Returns the command's row.

@@ -162,7 +162,7 @@ fn command_lookup_is_case_insensitive() {
 #[test]
 fn key_positions_and_arity_follow_the_table() {
     let keys = |name: &str, count| -> Vec<usize> {
-        find(name.as_bytes()).map_or(vec![], |id| id.command().key_idxs(count).collect())
+        find(name.as_bytes()).map_or(vec![], |id| id.command().key_idxs(count, |_| None).collect())
     };
     assert_eq!(keys("get", 2), [1]);
     assert_eq!(keys("set", 5), [1]);

@@ -229,6 +229,21 @@ fn one_hot_slot_does_not_block_balancing_of_other_nodes() {
 }
 
 #[test]
+fn nothing_moves_between_nodes_that_are_not_the_busy_one() {
+    let mut fixture = cluster(3, 3000);
+    let primary = |it: Slot| fixture.map.slot(it).primary;
+    let fuller = fixture.map.members().find(|it| Some(*it) != primary(slot(7)));
+    // The busy node has 1.4 times the mean in one slot, and the others have 1.08 and 0.52 times.
+    let others = fixture.map.slots().filter(|it| primary(*it) != primary(slot(7)));
+    let cost = |it| (it, if primary(it) == fuller { 108 } else { 52 } * CORE / 200_000);
+    let mut costs: Costs = others.map(cost).collect();
+    costs.insert(slot(7), 140 * CORE / 200);
+    let decisions = fixture.run_with_load(90, &costs);
+    assert!(!decisions.is_empty(), "the busy node starts the balancer");
+    assert!(decisions.iter().all(|it| it.chosen.strategy == Strategy::Nothing), "{decisions:?}");
+}
+
+#[test]
 fn data_is_copied_when_there_are_no_backups() {
     let mut fixture = cluster(3, 3000);
     fixture.apply(Command::SetCluster { settings: Settings { replicas: 1, ..Settings::DEFAULT } });
@@ -301,7 +316,7 @@ fn outcome_is_not_measured_after_a_membership_change() {
             // The new leader has not seen the node leave.
             let state = NodeState::Draining;
             fixture.apply(Command::SetNode { node: NodeId(2), state, weight: Weight::ONE });
-            fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM);
+            fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM, Duration::ZERO);
         } else {
             let (name, announced) =
                 (NodeName::new("n5").expect("valid name"), Box::new(announced(5)));
@@ -542,7 +557,7 @@ fn new_leader_continues_from_earlier_decisions() {
     let costs = skewed(1000, CORE, 5);
     let first = fixture.run_with_load(20, &costs);
     assert!(!first.is_empty(), "balancing should have started");
-    fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM);
+    fixture.leader = Leader::new(fixture.now, FIRST_MEMBER, TERM, Duration::ZERO);
     let second = fixture.run_with_load(50, &costs);
     let moved = |decisions: &[Decision], slot| decisions.iter().any(|it| it.has_moved(slot));
     assert!(!fixture.map.slots().any(|slot| moved(&first, slot) && moved(&second, slot)));

@@ -174,6 +174,18 @@ fn transfer_with_a_missing_part_is_restarted() {
 }
 
 #[test]
+fn operation_is_not_sent_again_while_it_may_be_in_the_send_queue() {
+    let mut stage = Stage::of(2);
+    stage.set_send_delay(A, member(2), ringhold_types::time::Duration::from_millis(200));
+    let ticket = stage.write(A, 0, 7);
+    stage.lose(|_| true);
+    stage.run(400);
+    assert_eq!(stage.reply(ticket), None);
+    stage.run(100);
+    assert_eq!(stage.reply(ticket), Some(Release::Done));
+}
+
+#[test]
 fn unresponsive_transfer_target_does_not_block_writes() {
     // The first run hits the slot's limit on operations, and the second the shard's limit on bytes.
     for len_max in [usize::MAX, 10_000] {

@@ -386,8 +386,14 @@ impl Stage {
     }
 
     /// Limits the uncommitted writes of member `of` to `len_max` bytes.
+    pub(super) fn set_send_delay(&self, from: Member, to: Member, delay: Duration) {
+        self.nodes[&from].replicas.view().leases.set_send_delay(to, delay);
+    }
+
     pub(super) fn set_logs_len_max(&mut self, of: Member, len_max: usize) {
-        self.step_node(of, |node, _| node.replicas.set_logs_len_max(len_max));
+        self.step_node(of, |node, _| {
+            node.replicas.limit_logs(len_max, Arc::default());
+        });
     }
 
     /// Evicts a key on `by`, if that member may remove entries.

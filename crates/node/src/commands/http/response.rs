@@ -14,47 +14,49 @@ use crate::output::Output;
 use crate::session::Disposition;
 use crate::state::NodeState;
 
+/// Keeps a proxy from serving the response to other clients, which may lack the password.
+const PRIVATE: &[u8] = b"cache-control: private\r\n";
+
 /// The data for an entry's `Cache-Control` (RFC 9111, RFC 5861) and `Cache-Status` (RFC 9211)
 /// fields.
 #[derive(Clone, Copy, Debug)]
 struct Freshness {
-    /// Whole seconds until the entry becomes stale or expires. Negative if it is already stale;
-    /// `None` if it has no TTL.
-    ttl_s: Option<i64>,
+    /// Milliseconds until the entry becomes stale or expires. Zero or negative if it is already
+    /// stale; `None` if it has no TTL.
+    ttl_ms: Option<i64>,
     /// Whole seconds for which the entry can still be served stale.
     stale_for_s: Option<u64>,
     /// Whether the key is hot enough that clients should spread its reads over all nodes.
     is_hot: bool,
+    /// Whether the request needed a password, so that shared caches must not store the response.
+    is_private: bool,
 }
 
 impl Freshness {
-    fn of(deadlines: Deadlines, clock: UnixTime, is_hot: bool) -> Self {
-        let deadline = deadlines.soft.or(deadlines.hard);
-        let signed = |millis: u64| i64::try_from(millis).unwrap_or(i64::MAX);
-        // Subtract one millisecond so that an entry that becomes stale right now has a negative
-        // TTL.
-        let remaining_ms =
-            |deadline: UnixTime| signed(deadline.as_millis()) - signed(clock.as_millis()) - 1;
-        let ttl_s = deadline.map(|deadline| remaining_ms(deadline).div_euclid(1000));
-        let stale_for_s = deadlines
-            .soft
-            .zip(deadlines.hard)
-            .map(|(soft, hard)| hard.remaining(soft.max(clock)).as_secs());
-        Self { ttl_s, stale_for_s, is_hot }
-    }
-
     fn fields(self, head: &mut Head<'_>) {
         let detail = if self.is_hot { HOT_KEY_MARKER } else { "" };
-        let Some(ttl_s) = self.ttl_s else {
+        let Some(ttl_ms) = self.ttl_ms else {
+            if self.is_private {
+                head.fields(PRIVATE);
+            }
             head.fields(b"cache-status: ringhold; hit").fields(detail.as_bytes()).fields(b"\r\n");
             return;
         };
-        let mut control = format!("max-age={}", ttl_s.max(0));
+        // Subtract one millisecond so that an entry that becomes stale right now has a negative
+        // TTL.
+        let ttl_s = ttl_ms.saturating_sub(1).div_euclid(1000);
+        let mut number = itoa::Buffer::new();
+        head.fields(b"cache-control: max-age=").fields(number.format(ttl_s.max(0)).as_bytes());
         if let Some(stale_for_s) = self.stale_for_s {
-            control.extend([", stale-while-revalidate=", &stale_for_s.to_string()]);
+            head.fields(b", stale-while-revalidate=").fields(number.format(stale_for_s).as_bytes());
         }
-        head.field("cache-control", control.as_bytes());
-        head.field("cache-status", format!("ringhold; hit; ttl={ttl_s}{detail}").as_bytes());
+        if self.is_private {
+            head.fields(b", private");
+        }
+        head.fields(b"\r\ncache-status: ringhold; hit; ttl=");
+        head.fields(number.format(ttl_s).as_bytes()).fields(detail.as_bytes());
+        head.fields(b"\r\nringhold-ttl-ms: ").fields(number.format(ttl_ms).as_bytes());
+        head.fields(b"\r\n");
     }
 }
 
@@ -94,6 +96,16 @@ impl<'a> ResponseWriter<'a> {
 
     /// Writes the status line and the header fields common to all responses.
     pub(super) fn head(&mut self, status: u16) -> Head<'_> {
+        let is_private = self.node.passwords.are_required();
+        let mut head = self.head_of_entry(status);
+        if is_private {
+            head.fields(PRIVATE);
+        }
+        head
+    }
+
+    /// Like [`Self::head`], but leaves `Cache-Control` to [`Freshness::fields`].
+    fn head_of_entry(&mut self, status: u16) -> Head<'_> {
         let mut head = Head::new(&mut self.out.bytes, status);
         head.fields(self.out.date.line());
         head.fields(self.node.http_fields.as_bytes());
@@ -191,8 +203,15 @@ impl<'a> ResponseWriter<'a> {
     }
 
     fn freshness(&self, entry: &EntryRef<'_>, clock: UnixTime) -> Freshness {
-        let is_hot = self.at.is_some_and(|at| self.node.load.has_hot_key_hint(at.hash));
-        Freshness::of(entry.deadlines(), clock, is_hot)
+        let Deadlines { hard, soft } = entry.deadlines();
+        let signed = |time: UnixTime| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+        let stale_for = |(soft, hard): (UnixTime, UnixTime)| hard.remaining(soft.max(clock));
+        Freshness {
+            ttl_ms: soft.or(hard).map(|deadline| signed(deadline) - signed(clock)),
+            stale_for_s: soft.zip(hard).map(|both| stale_for(both).as_secs()),
+            is_hot: self.at.is_some_and(|at| self.node.load.has_hot_key_hint(at.hash)),
+            is_private: self.node.passwords.are_required(),
+        }
     }
 
     pub(super) fn value(&mut self, entry: &EntryRef<'_>, clock: UnixTime) {
@@ -200,7 +219,7 @@ impl<'a> ResponseWriter<'a> {
         let freshness = self.freshness(entry, clock);
         self.out.bytes.reserve(512 + value.len());
         let node = self.node;
-        let mut head = self.head(200);
+        let mut head = self.head_of_entry(200);
         head.number("content-length", to_u64(value.len()));
         head.etag(entry.version().0);
         freshness.fields(&mut head);
@@ -220,7 +239,7 @@ impl<'a> ResponseWriter<'a> {
 
     pub(super) fn not_modified(&mut self, entry: &EntryRef<'_>, clock: UnixTime) {
         let freshness = self.freshness(entry, clock);
-        let mut head = self.head(304);
+        let mut head = self.head_of_entry(304);
         freshness.fields(head.etag(entry.version().0));
         head.end();
     }

@@ -19,6 +19,7 @@ use ringhold_cluster::meta::output::MetaOut;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Instant;
 
+use super::removals::DelayedRemovals;
 use super::{Controller, Destination, Output, ProbeOutcome, Sender, member_of, reply_to, send};
 
 /// Maximum number of commands waiting to be proposed. Further commands are dropped, and their
@@ -50,6 +51,7 @@ pub(super) struct LeaderState {
     /// being probed.
     claims: BTreeMap<Member, NameClaim>,
     pub(super) voters_checked_at: Instant,
+    removals: DelayedRemovals,
 }
 
 #[derive(Debug)]
@@ -152,11 +154,12 @@ impl Controller {
         {
             if self.leading.as_ref().is_none_or(|leading| leading.lead.term() != term) {
                 self.leading = Some(LeaderState {
-                    lead: Leader::new(now, me, term),
+                    lead: Leader::new(now, me, term, self.identity.rebuild_delay),
                     waiting: Vec::new(),
                     rounds: BTreeMap::new(),
                     claims: BTreeMap::new(),
                     voters_checked_at: now,
+                    removals: DelayedRemovals::default(),
                 });
             }
             self.leader = Some((term, me));
@@ -204,11 +207,8 @@ impl Controller {
         if mine.0 == 0 || self.me.is_none() {
             return;
         }
-        let mut log = MetaLog::join(mine, self.identity.seed, self.identity.durability);
-        let ids: Vec<RaftId> =
-            self.map.nodes().map(|(_, record)| RaftId(record.announced.raft_id)).collect();
-        log.admit(&ids);
-        self.log = Some(log);
+        self.log = Some(MetaLog::join(mine, self.identity.seed, self.identity.durability));
+        self.admit_known_voters();
     }
 
     pub(super) fn on_meta_beat(
@@ -231,6 +231,7 @@ impl Controller {
         if Some(member) != self.me || now < confirmed_at.after(REPORT_WINDOW) {
             leading.lead.on_heartbeat(now, member, suspicions, &self.map, &mut lead_out);
         }
+        leading.removals.confirm(member, map_idx);
         if leading.waiting.len() < WAITING_MAX {
             leading.waiting.push((member, id));
         }
@@ -245,11 +246,17 @@ impl Controller {
     fn acknowledge_round(&mut self, now: Instant, round: u64, out: &mut Vec<Output>) {
         let Some(leading) = &mut self.leading else { return };
         let term = leading.lead.term();
-        for (member, id) in leading.rounds.remove(&round).unwrap_or_default() {
+        let beats = leading.rounds.remove(&round).unwrap_or_default();
+        let is_short_of_voters = self.is_short_of_voters(now);
+        for (member, id) in beats {
             let raft_id = self.raft_id_of(member);
             let is_voter = raft_id
                 .zip(self.log.as_ref())
                 .is_some_and(|(id, log)| log.membership().is_voter(id));
+            // While a seat is open, any node that stays may have to fill it. This is how members
+            // without the log learn that the cluster cannot lose another node yet.
+            let is_staying = self.map.node(member.node).is_some_and(|it| !it.state.is_draining());
+            let is_voter = is_voter || is_short_of_voters && is_staying;
             self.send_or_handle(now, member, Control::MetaBeatReply { id, term, is_voter }, out);
         }
     }
@@ -296,7 +303,12 @@ impl Controller {
                     }
                     self.handle_lead_outputs(now, lead_out, out);
                 }
-                None => self.enqueue_command(command),
+                None => {
+                    let admit = |it: &mut LeaderState| it.removals.admit(now, &self.map, command);
+                    if let Some(command) = self.leading.as_mut().and_then(admit) {
+                        self.enqueue_command(command);
+                    }
+                }
             },
         }
     }
@@ -368,6 +380,7 @@ impl Controller {
             || log.membership().voters.iter().filter_map(|id| member_of(map, *id)).collect();
         let mut lead_out = LeaderOutput::default();
         leading.lead.tick(now, map, voters, &mut lead_out);
+        lead_out.commands.extend(leading.removals.take_due(now, map));
         if !leading.waiting.is_empty() {
             self.round += 1;
             let round = self.round;
@@ -386,6 +399,9 @@ impl Controller {
     fn handle_lead_outputs(&mut self, now: Instant, lead_out: LeaderOutput, out: &mut Vec<Output>) {
         lead_out.commands.into_iter().for_each(|command| self.enqueue_command(command));
         out.extend(lead_out.probes.into_iter().map(|member| Output::Probe { member }));
+        for member in lead_out.report_requests {
+            self.request_load(now, member, out);
+        }
         for order in lead_out.orders {
             if Some(order.primary) == self.me {
                 out.push(Output::Migrate { order });

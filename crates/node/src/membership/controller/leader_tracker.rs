@@ -68,6 +68,7 @@ impl Controller {
         self.lost_sole_voter = None;
         self.is_voter = is_voter;
         self.meta_acked_at = self.meta_acked_at.max(sent_at);
+        self.exits.note_leader_reply(self.meta_acked_at);
         self.view.leases.hold_meta(sent_at.after(META_LEASE));
     }
 

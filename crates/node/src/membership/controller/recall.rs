@@ -1,10 +1,9 @@
 //! Decides which nodes to recall. A process that restarts under a member's name may not know about
 //! the cluster ([`crate::membership::peers::Recall`]).
 //!
-//! The metadata leader sends the recalls. Without a leader, they are sent by every node that has a
-//! log or could take over without one ([`super::takeover`]). One node is recalled per tick, in
-//! round-robin order. This bounds the cost, yet is frequent enough to reach a recently lost node
-//! while its new process is listening for a recall.
+//! The metadata leader sends the recalls. Without a leader, every member does. One node is
+//! recalled per tick, in round-robin order. This bounds the cost, yet is frequent enough to reach a
+//! recently lost node while its new process is listening for a recall.
 
 use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_types::id::{Member, NodeId};
@@ -34,8 +33,7 @@ impl Controller {
     /// Returns whether this node is responsible for sending recalls.
     fn should_send_recalls(&self, now: Instant) -> bool {
         let has_leader = self.leader.is_some() && now.since(self.meta_acked_at) <= LEADER_TIMEOUT;
-        self.leading.is_some()
-            || !has_leader && (self.log.is_some() || self.lost_sole_voter.is_some())
+        self.leading.is_some() || !has_leader
     }
 
     /// Handles a connection rejected at `member`'s address. A new process may have started there

@@ -4,14 +4,16 @@
 //! and then adds voters like any leader. The new index and term exceed those of the old log, so the
 //! other members accept the new map and discard their old logs.
 //!
-//! Normally an operator must confirm that the voters are gone. Takeover is automatic in one case:
-//! in a two-node cluster, the sole voter restarts without its log, and the other node was in
-//! contact with it until it ended. The voter had no time to continue alone, so the other node has
-//! every acknowledged write.
+//! An operator can force a takeover. It is automatic when a survey proves that the voters have
+//! restarted without their logs ([`crate::membership::recovery`]). A two-node cluster need not wait
+//! for that if the other node was in contact with the sole voter until it ended: the voter had no
+//! time to continue alone, so the other node has every acknowledged write.
 
 use std::sync::Arc;
 
 use ringhold_cluster::failover::detector::DETECT;
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::takeover::Replicas;
 use ringhold_cluster::map::view::LEADER_TIMEOUT;
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
@@ -40,18 +42,38 @@ impl Controller {
     }
 
     fn take_over(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if let Some(me) = self.me {
+            self.replace_log(now, self.map.for_replacement_log(me.node), out);
+        }
+    }
+
+    /// Takes over after a survey has proven that the members in `gone` took the quorum with them.
+    pub(super) fn take_over_from(
+        &mut self,
+        now: Instant,
+        gone: &[Member],
+        replicas: Replicas,
+        out: &mut Vec<Output>,
+    ) {
+        let is_persisting = self.log.as_ref().is_some_and(MetaLog::is_persisting);
+        // If the takeover is skipped, later surveys reach the same verdict.
+        let own = self.map.node_by_name(&self.identity.name).filter(|_| !is_persisting);
+        let Some((node, _)) = own else { return };
+        let map = self.map.for_automatic_takeover(node, gone, replicas);
+        out.push(Output::TookOver { replicas });
+        self.replace_log(now, map, out);
+    }
+
+    /// Starts a log that begins with `map` and has this node as its only voter.
+    fn replace_log(&mut self, now: Instant, map: Map, out: &mut Vec<Output>) {
         let id = RaftId(self.identity.announced.raft_id);
-        let Some(me) = self.me.filter(|_| id.0 != 0) else { return };
+        if id.0 == 0 {
+            return;
+        }
         let terms = [self.log.as_ref().map(MetaLog::term), self.leader.map(|(term, _)| term)];
         let term = terms.into_iter().flatten().max().unwrap_or(0) + TERMS_SKIPPED;
         let (seed, durability) = (self.identity.seed, self.identity.durability);
-        self.log = Some(MetaLog::bootstrap_at_term(
-            id,
-            seed,
-            durability,
-            self.map.for_replacement_log(me.node),
-            term,
-        ));
+        self.log = Some(MetaLog::bootstrap_at_term(id, seed, durability, map, term));
         (self.leading, self.leader, self.lost_sole_voter) = (None, None, None);
         self.start_log(now, out);
     }
@@ -69,6 +91,7 @@ impl Controller {
 
     /// Records that `member`'s process appears to have ended.
     pub(super) fn note_process_exit(&mut self, now: Instant, member: Member) {
+        self.exits.note_exit(now, member);
         let map = Arc::clone(&self.map);
         let mut others = map.members().filter(|other| Some(*other) != self.me);
         let is_only_other = others.next() == Some(member) && others.next().is_none();

@@ -16,9 +16,9 @@ use ringhold_cluster::meta::{Durability, MetaLog};
 use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
-use super::voters::{Candidate, Liveness, changes};
+use super::voters::{Candidate, Liveness, changes, is_short};
 use super::{Controller, Identity, Input, Output, ProbeOutcome, Sender};
 use crate::membership::peers::Recall;
 
@@ -49,6 +49,7 @@ fn joining(map: &Map) -> Controller {
         announced: Announcement::of(9, 9, "j"),
         seed: 1,
         durability: Durability::Memory,
+        rebuild_delay: Duration::ZERO,
     };
     let mut controller = Controller::join(Instant(0), identity);
     deliver(&mut controller, Control::MapSnapshot { map: Arc::new(map.clone()) });
@@ -133,9 +134,9 @@ fn message_from_removed_voter_is_not_a_violation() {
     assert!(is_violation(RaftId(77), RaftId(78)), "a message for another Raft id is a violation");
 }
 
-/// Asserts the voter changes for a cluster in which each letter is a node. An uppercase letter is a
-/// node that is gone. Nodes `u` to `w` share one zone, and `x` to `z` share another.
-fn check_voter_changes(voters: &str, learners: &str, candidates: &str, expected: &[Change]) {
+/// Describes a cluster in which each letter is a node. An uppercase letter is a node that is gone.
+/// Nodes `u` to `w` share one zone, and `x` to `z` share another.
+fn cluster_of(voters: &str, learners: &str, nodes: &str) -> (Membership, Vec<Candidate<'static>>) {
     let ids = |text: &str| text.bytes().map(|it| RaftId(it.into())).collect::<Vec<_>>();
     let membership =
         Membership { voters: ids(voters), learners: ids(learners), ..Membership::default() };
@@ -152,8 +153,30 @@ fn check_voter_changes(voters: &str, learners: &str, candidates: &str, expected:
             is_caught_up: is_there,
         }
     };
-    let candidates: Vec<Candidate<'_>> = candidates.chars().map(candidate).collect();
+    (membership, nodes.chars().map(candidate).collect())
+}
+
+/// Asserts the voter changes for a cluster that [`cluster_of`] describes.
+fn check_voter_changes(voters: &str, learners: &str, nodes: &str, expected: &[Change]) {
+    let (membership, candidates) = cluster_of(voters, learners, nodes);
     assert_eq!(changes(&membership, &candidates, 0), expected, "{voters} {learners}");
+}
+
+#[test]
+fn voters_are_short_only_while_a_node_can_fill_the_seat() {
+    for (voters, nodes, expected) in [
+        ("abc", "abcd", false),
+        ("abc", "abCd", true),
+        ("abc", "abde", true),
+        ("abc", "abC", false),
+        ("a", "ab", false),
+        ("a", "abC", false),
+        ("a", "abcd", true),
+        ("abcde", "abcDEfG", true),
+    ] {
+        let (membership, candidates) = cluster_of(voters, "", nodes);
+        assert_eq!(is_short(&membership, &candidates, 0), expected, "{voters} of {nodes}");
+    }
 }
 
 fn add(id: char) -> Change {
@@ -301,6 +324,7 @@ fn leading() -> Controller {
         announced: Announcement::of(1, 7, "a"),
         seed: 1,
         durability: Durability::Memory,
+        rebuild_delay: Duration::ZERO,
     };
     let settings = Settings::DEFAULT;
     let bootstrap = BootstrapParams { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };

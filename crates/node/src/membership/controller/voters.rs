@@ -9,6 +9,7 @@
 use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::{Change, Membership, RaftId};
+use ringhold_cluster::readiness::Vote;
 use ringhold_types::id::NodeId;
 use ringhold_types::time::{Duration, Instant};
 
@@ -43,6 +44,28 @@ impl Controller {
                 let _refused = log.propose_members(&changes, meta).is_err();
             }
         });
+    }
+
+    /// Returns whether this leader has fewer responsive voters than it wants and has the nodes for.
+    pub(super) fn is_short_of_voters(&self, now: Instant) -> bool {
+        self.log.as_ref().is_some_and(|log| {
+            is_short(log.membership(), &self.candidates(now, log), self.map.settings.voters)
+        })
+    }
+
+    /// Returns whether the cluster needs this node's vote, and whether it has it.
+    #[must_use]
+    pub fn vote(&self) -> Vote {
+        // The log of a removed voter stays as it was, and may still list this node.
+        let log = self.log.as_ref().filter(|log| log.map().idx >= self.map.idx);
+        let is_seated = log.is_some_and(|log| {
+            !log.membership().is_joint() && log.membership().is_voter(log.raft_id())
+        });
+        match (self.is_voter, is_seated) {
+            (false, _) => Vote::NotNeeded,
+            (true, false) => Vote::Pending,
+            (true, true) => Vote::Held,
+        }
     }
 
     /// Returns the nodes eligible to vote: the leader first, then the others in map order.
@@ -186,6 +209,21 @@ pub(super) fn changes(
         .min_by_key(|it| same_zone_count(it, &chosen, candidates));
     let is_learning = membership.learners.len() >= missing;
     spare.filter(|_| !is_learning).map(|it| Change::AddLearner { id: it.id }).into_iter().collect()
+}
+
+/// Returns whether [`changes`] has yet to complete the set of responsive voters, and can.
+pub(super) fn is_short(
+    membership: &Membership,
+    candidates: &[Candidate<'_>],
+    configured_count: u8,
+) -> bool {
+    let wanted = wanted_count(configured_count, membership.voters.len(), candidates);
+    let responsive = candidates.iter().filter(|it| it.liveness == Liveness::Responsive);
+    let voting = responsive.clone().filter(|it| membership.voters.contains(&it.id));
+    let (responsive, voting) = (responsive.count(), voting.count());
+    let can_grow = responsive >= wanted;
+    let can_replace = voting < membership.voters.len().min(responsive);
+    membership.is_joint() || voting < wanted && (can_grow || can_replace)
 }
 
 /// Returns how many other nodes in `ids` share the zone of `candidate`.

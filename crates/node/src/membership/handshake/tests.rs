@@ -68,3 +68,26 @@ fn foreign_protocol_and_short_secret_are_rejected() {
     assert_eq!(refused, Err((HandshakeError::NotAPeer, Vec::new())));
     assert_eq!(Secret::parse(" short ").expect_err("the secret is too short").len, 5);
 }
+
+const SAVED: &str = "\u{FEFF}# the cluster secret\r\n\r\n  #123456789abcdef \r\n";
+
+#[test]
+fn secret_files_match_however_they_were_saved() {
+    let [plain, saved] = ["#123456789abcdef", SAVED].map(|it| Secret::parse(it).expect("valid"));
+    assert_eq!(run_handshake(&plain, &saved, 100), [Ok(()), Ok(())]);
+    assert_eq!(run_handshake(&saved, &plain, 100), [Ok(()), Ok(())]);
+    assert_eq!(Secret::parse("# put the cluster secret here").err(), Some(TooShort { len: 0 }));
+}
+
+#[test]
+fn older_release_with_the_same_file_connects_in_both_directions() {
+    let (secret, whole) = (Secret::parse(SAVED).expect("valid"), Sha256::digest(SAVED.trim()));
+    let old_dialer = Secret { key: whole.to_vec(), legacy_key: whole.to_vec() };
+    assert_eq!(run_handshake(&secret, &old_dialer, 100), [Ok(()), Ok(())]);
+    let mut old_greeting = [&GREETING[..], &[1; 32]].concat();
+    let expected = [[2; 32], proof_of(&whole, Side::Dialer, &[1; 32], &[2; 32])].concat();
+    assert_eq!(
+        Handshake::dialer(secret, [2; 32]).step(&mut old_greeting),
+        Ok(Step::Send(expected))
+    );
+}

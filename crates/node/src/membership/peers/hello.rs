@@ -1,12 +1,13 @@
 //! The hello, a connection's first frame, which identifies both ends and the lane.
 
-use ringhold_cluster::codec::Encode;
+use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader};
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_types::id::{MapIdx, Member};
 
-use super::{Accepted, PeerOutput, Peers};
+use super::{Accepted, PeerOutput, Peers, Recall};
 use crate::membership::controller::Sender;
+use crate::membership::survey::NodeStatus;
 
 /// Version of the peer protocol.
 pub const PEER_VERSION: u8 = 12;
@@ -102,6 +103,77 @@ pub fn map_request() -> [Vec<u8>; 2] {
 }
 
 impl Peers {
+    /// Closes a member's previous request connection after it has reconnected. The old connection
+    /// is dead even if this side has not noticed, and replies on it may be lost.
+    fn close_previous(&mut self, new: Accepted, to: Member, out: &mut Vec<PeerOutput>) {
+        let is_older = |_: &u64, it: &mut Option<Accepted>| *it == Some(new);
+        for (connection, _) in self.accepted.extract_if(.., is_older) {
+            out.push(PeerOutput::Close { connection });
+            out.push(PeerOutput::Lost { to });
+        }
+    }
+
+    /// Handles the first frame of an inbound connection.
+    pub(super) fn on_hello(
+        &mut self,
+        connection: u64,
+        frame: &[u8],
+        out: &mut Vec<PeerOutput>,
+    ) -> Result<(), Malformed> {
+        if let Some(&version) = frame.first().filter(|version| **version != PEER_VERSION) {
+            // Do not parse further, since the rest of the frame may have a different format.
+            out.push(PeerOutput::VersionMismatch { connection, version });
+            out.push(PeerOutput::Send { connection, frame: version_mismatch_reply() });
+            return Err(Malformed::OutOfRange { field: "version" });
+        }
+        let mut reader = Reader::new(frame);
+        let hello = Hello::decode(&mut reader)?;
+        let is_ours = hello.cluster == 0 || self.cluster.0 == 0 || hello.cluster == self.cluster.0;
+        let is_me = match hello.lane {
+            Lane::Raft => hello.to_voter == self.raft_id && hello.from_voter != RaftId(0),
+            Lane::Control
+            | Lane::Data
+            | Lane::Transfers
+            | Lane::Probe
+            | Lane::Requests
+            | Lane::Recall
+            | Lane::Relay => hello.to.is_none() || hello.to == self.me,
+        };
+        if !is_ours || !is_me {
+            return Err(Malformed::OutOfRange { field: "hello" });
+        }
+        if hello.lane == Lane::Control
+            && let Some(caller) = NodeStatus::decode_request(reader.clone())
+        {
+            // The reply ends the exchange, so later frames are ignored.
+            self.accepted.remove(&connection);
+            out.push(PeerOutput::Surveyed { connection, caller: Box::new(caller) });
+            return Ok(());
+        }
+        if hello.lane == Lane::Probe {
+            out.push(PeerOutput::Send { connection, frame: self.nonce.to_bytes() });
+        }
+        if let Some(recall) = Recall::decode_after(&hello, reader) {
+            out.push(PeerOutput::Recalled { connection, recall });
+        }
+        let from = match (hello.lane, hello.from) {
+            (Lane::Raft, _) => Sender::Voter(hello.from_voter),
+            (_, Some(member)) => Sender::Member(member),
+            (_, None) => Sender::Unregistered(connection),
+        };
+        let accepted = Accepted { from, lane: hello.lane };
+        if let (Lane::Requests, Some(to)) = (hello.lane, hello.from) {
+            self.close_previous(accepted, to, out);
+        }
+        self.accepted.insert(connection, Some(accepted));
+        out.extend(match (hello.lane, hello.from) {
+            (Lane::Data, Some(from)) => Some(PeerOutput::ReplicationOpen { connection, from }),
+            (Lane::Requests, Some(from)) => Some(PeerOutput::RequestsOpen { connection, from }),
+            _ => None,
+        });
+        Ok(())
+    }
+
     /// Closes all inbound connections from `from` after a protocol violation. A correct peer
     /// reconnects and starts over.
     pub(crate) fn disconnect(&mut self, from: Sender, out: &mut Vec<PeerOutput>) {

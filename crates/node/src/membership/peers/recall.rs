@@ -13,6 +13,7 @@ use ringhold_cluster::map::{ClusterId, Map};
 use ringhold_types::id::NodeId;
 
 use super::hello::{Hello, Lane};
+use crate::membership::survey::NodeStatus;
 
 /// Maximum number of addresses in a recall. Any one of them is enough to find the cluster.
 const ADDRESSES_MAX: usize = 16;
@@ -65,6 +66,8 @@ pub enum InboundPurpose {
     Recall(Recall),
     /// A peer is trying to reach the member that used to be at this address, and will find it gone.
     ForPredecessor,
+    /// The process with this status surveys this one.
+    Survey(Box<NodeStatus>),
     /// A request that only a running node can handle.
     Other,
 }
@@ -76,6 +79,11 @@ impl InboundPurpose {
         let mut reader = Reader::new(frame);
         let hello = Hello::decode(&mut reader).ok().filter(Hello::is_current_version);
         let Some(hello) = hello else { return Self::Other };
+        if hello.lane == Lane::Control
+            && let Some(caller) = NodeStatus::decode_request(reader.clone())
+        {
+            return Self::Survey(Box::new(caller));
+        }
         match Recall::decode_after(&hello, reader) {
             Some(recall) => Self::Recall(recall),
             None if hello.to.is_some() => Self::ForPredecessor,

@@ -1,4 +1,4 @@
-//! Conditional writes that span several members: `MSETNX`, and `EXEC` with watched keys.
+//! Conditional writes that span several members: `MSETNX`, `MSETEX`, and `EXEC` with watched keys.
 //!
 //! The parts run one [`Phase`] at a time. The command stops after the first phase in which a part
 //! fails or its condition is false. One write runs before the others, and it is chosen by key
@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use ringhold_store::hash::HashSeed;
-use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
@@ -17,6 +16,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::exec::ReplyPlan;
 use super::{MultiStepCommand, Next, Request, StepError};
 use crate::args::Args;
+use crate::commands::{Pairs, SlotPairs};
 use crate::error::Failure;
 use crate::routing::merge::{WriteProgress, head, split_replies};
 use crate::session::resp::RespSession;
@@ -35,7 +35,8 @@ pub(super) enum Phase {
 /// The command being executed.
 #[derive(Debug)]
 pub(super) enum Kind {
-    MSetNx,
+    /// `MSETNX` or `MSETEX`, with the reply by which each part shows that its condition holds.
+    Pairs(Vec<usize>),
     Exec(ReplyPlan),
 }
 
@@ -53,29 +54,26 @@ pub(crate) struct Conditional {
     progress: WriteProgress,
 }
 
-pub(super) fn begin_msetnx(
+pub(super) fn begin_pairs(
+    id: CommandId,
     args: Args<'_>,
     session: &RespSession,
     seed: HashSeed,
 ) -> Result<(MultiStepCommand, Next), Failure> {
-    if args.len().is_multiple_of(2) {
-        return Err(Failure::arity(CommandId::MSetNx.command()));
+    let (pairs, namespace) = (Pairs::parse(id, args)?, session.namespace);
+    let (mut parts, mut expected) = (Vec::new(), Vec::new());
+    for SlotPairs { slot, keys, command } in pairs.by_slot(args, seed) {
+        let is_first = parts.is_empty() && pairs.must_exist.is_some();
+        if let Some(must_exist) = pairs.must_exist {
+            let check = [&[&b"EXISTS"[..]], &keys[..]].concat();
+            parts.push((Phase::Check, Request::read(slot, namespace, &check)));
+            expected.push(if must_exist { keys.len() } else { 0 });
+        }
+        let phase = if is_first { Phase::First } else { Phase::Rest };
+        parts.push((phase, Request { slot, namespace, bytes: command, is_write: true }));
+        expected.push(1);
     }
-    let mut slots: BTreeMap<Slot, [Vec<&[u8]>; 2]> = BTreeMap::new();
-    for idx in (1..args.len()).step_by(2) {
-        let (key, value) = (args.get(idx), args.get(idx + 1));
-        let [check, write] =
-            slots.entry(seed.key(key).slot).or_insert_with(|| [vec![b"EXISTS"], vec![b"MSETNX"]]);
-        check.push(key);
-        write.extend([key, value]);
-    }
-    let mut parts = Vec::new();
-    for (slot, [check, write]) in slots {
-        let phase = if parts.is_empty() { Phase::First } else { Phase::Rest };
-        parts.push((Phase::Check, Request::read(slot, session.namespace, &check)));
-        parts.push((phase, Request::write(slot, session.namespace, &write)));
-    }
-    Ok(Conditional::begin(Kind::MSetNx, parts, session.protocol))
+    Ok(Conditional::begin(Kind::Pairs(expected), parts, session.protocol))
 }
 
 impl Conditional {
@@ -108,7 +106,7 @@ impl Conditional {
         for (&number, step_reply) in self.sent.1.iter().zip(step_replies) {
             // The reply to `EXEC` comes after the replies to `MULTI` and the queued commands.
             let reply = split_replies(step_reply).pop().unwrap_or_default();
-            match self.is_condition_met(reply) {
+            match self.is_condition_met(number, reply) {
                 Ok(true) => {
                     self.progress.done += usize::from(is_write);
                     self.replies[number] = reply.to_vec();
@@ -134,12 +132,13 @@ impl Conditional {
     }
 
     /// Returns whether a part's reply shows that its condition was true.
-    fn is_condition_met(&self, reply: &[u8]) -> Result<bool, StepError> {
-        match (&self.kind, self.sent.0, head(reply)) {
-            (Kind::MSetNx, Phase::Check, Some(Item::Integer(found))) => Ok(found == 0),
-            (Kind::MSetNx, _, Some(Item::Integer(written))) => Ok(written == 1),
-            (Kind::Exec(_), _, Some(Item::Array(_))) => Ok(true),
-            (Kind::Exec(_), _, Some(Item::Null)) => Ok(false),
+    fn is_condition_met(&self, number: usize, reply: &[u8]) -> Result<bool, StepError> {
+        match (&self.kind, head(reply)) {
+            (Kind::Pairs(expected), Some(Item::Integer(count))) => {
+                Ok(usize::try_from(count) == Ok(expected[number]))
+            }
+            (Kind::Exec(_), Some(Item::Array(_))) => Ok(true),
+            (Kind::Exec(_), Some(Item::Null)) => Ok(false),
             _ => Err(StepError::of(reply)),
         }
     }
@@ -147,7 +146,7 @@ impl Conditional {
     fn next_phase(&mut self) -> Next {
         let Some((phase, parts)) = self.unsent.pop_first() else {
             return Next::Reply(match &self.kind {
-                Kind::MSetNx => b":1\r\n".to_vec(),
+                Kind::Pairs(_) => b":1\r\n".to_vec(),
                 Kind::Exec(replies) => replies.merge(&self.replies, self.protocol),
             });
         };
@@ -160,7 +159,7 @@ impl Conditional {
         let mut bytes = Vec::new();
         let mut reply = Encoder::new(&mut bytes, self.protocol);
         match self.kind {
-            Kind::MSetNx => reply.integer(0),
+            Kind::Pairs(_) => reply.integer(0),
             Kind::Exec(_) => reply.null_array(),
         }
         Next::Reply(bytes)

@@ -20,7 +20,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::{MultiStepCommand, Next, Request, StepError, error};
 use crate::args::Args;
-use crate::commands::copy_options;
+use crate::commands::{copy_options, header_for_rename};
 use crate::error::Failure;
 use crate::routing::merge::{WriteProgress, elements, head};
 
@@ -133,9 +133,11 @@ impl Copying {
             return None;
         };
         self.source.header = header.to_vec();
+        let header =
+            if self.id == CommandId::Copy { header.to_vec() } else { header_for_rename(header)? };
         self.state = State::Writing;
         let Endpoint { slot, namespace, key, header: expected } = &self.target;
-        let args: [&[u8]; 6] = [b"CLUSTER", b"KEY-IMPORT", key, expected, header, value];
+        let args: [&[u8]; 6] = [b"CLUSTER", b"KEY-IMPORT", key, expected, &header, value];
         Some(Next::Step(vec![Request::write(*slot, *namespace, &args)]))
     }
 

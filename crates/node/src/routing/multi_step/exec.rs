@@ -18,6 +18,7 @@ use super::conditional::{Conditional, Kind, Phase};
 use super::{MultiStepCommand, Next, Placement, Request};
 use crate::args::Args;
 use crate::error::Failure;
+use crate::routing::client_context::ClientContext;
 use crate::routing::merge::{Merge, elements, merge};
 use crate::routing::split::{self, RoutedCommand, Scope, encode_args};
 use crate::session::queue::Queue;
@@ -80,7 +81,17 @@ pub(super) fn begin(
     let home = shares.first().map_or(Slot::MIN, |share| share.slot);
     let (mut commands, mut share_idxs) = (Vec::new(), Vec::new());
     for (id, args) in queue.iter() {
-        let (parts, rule) = split(id, args, home, placement)?;
+        for &slot in split::scope(id, args, placement.seed).slots() {
+            share_idx_of(slot, &mut shares, placement);
+        }
+    }
+    for (id, args) in queue.iter() {
+        let (parts, rule) = if ClientContext::is_changed_by(id) {
+            let part = |share: &Share<'_>| (Route::Slot(share.slot), split::encode_command(args));
+            (shares.iter().map(part).collect(), Merge::FirstNonNull)
+        } else {
+            split(id, args, home, placement)?
+        };
         commands.push((rule, parts.len()));
         for (route, bytes) in parts {
             let Route::Slot(slot) = route else { unreachable!("keyed commands go to a slot") };
@@ -115,8 +126,8 @@ fn split(
     let slot = match split::scope(id, args, placement.seed) {
         Scope::Slot(slot) => Some(slot),
         Scope::Slots(slots) => placement.common_slot(&slots),
-        Scope::Session if split::runs_on_any_node(id) => Some(home),
-        Scope::Session | Scope::AllSlots => {
+        Scope::Session => Some(home),
+        Scope::AllSlots => {
             return Err(Failure::owned(format!(
                 "ERR '{}' cannot be in a transaction with watched keys that involves other nodes",
                 id.command().name

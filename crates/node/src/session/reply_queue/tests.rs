@@ -398,6 +398,31 @@ fn possibly_applied_flush_is_in_doubt_if_its_retry_times_out() {
 }
 
 #[test]
+fn flush_that_a_handover_interrupts_is_repeated_until_the_timeout() {
+    let (ok, doubt, retry) = ("+OK\r\n", "-INDOUBT deposed\r\n", "-TRYAGAIN held\r\n");
+    let cases = [
+        (&[doubt, retry, ok][..], ok),
+        (&[retry; 3], "-TRYAGAIN ;"),
+        (&[doubt, retry, retry], "-INDOUBT ;"),
+        (&["-NOREPLICAS too few\r\n"], "-NOREPLICAS too few\r\n"),
+    ];
+    for (replies, expected) in cases {
+        let mut fixture = Fixture::new();
+        let member = Route::Member(FIRST_MEMBER, Subject::Slots(b"+OK\r\n"));
+        fixture.push(0, parts(&[member], Merge::One), "");
+        for (sent, reply) in (1..).zip(replies) {
+            fixture.look();
+            assert_eq!(fixture.sent, sent);
+            assert!(fixture.queue.on_reply(0, MapIdx(1), Outcome::Done(reply.as_bytes())));
+            fixture.now = fixture.now.after(HOLD_TIMEOUT);
+        }
+        fixture.now = fixture.now.after(ACK_TIMEOUT);
+        fixture.look();
+        fixture.expect_output(expected);
+    }
+}
+
+#[test]
 fn flush_in_a_transaction_is_not_repeated_after_a_later_write() {
     let mut fixture = Fixture::new();
     let (all, one) =

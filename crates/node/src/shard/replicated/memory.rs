@@ -6,19 +6,21 @@
 //! fast enough. On its own, this would let backup data crowd out a node's primary data. So when
 //! memory is full and the primary slots hold much less than their share, the node nominates its
 //! oldest backup entries to their primaries. The primaries evict the unused ones as ordinary
-//! replicated operations.
+//! replicated operations. A node that has too little primary data to evict, such as one that is
+//! still syncing its share, nominates entries in the same way until the message fits.
 
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
 use ringhold_cluster::replication::message::{Body, EntryVersion, Message};
+use ringhold_cluster::replication::{Role, TRANSFER_RETRY_DELAY};
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::Shard;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Duration, Instant, Now};
 
 use super::super::ShardState;
 use super::ReplicaStore;
@@ -35,6 +37,17 @@ const EVICTIONS_MIN: u64 = 8;
 /// Bytes that one eviction is assumed to free at least, even if most entries that it examines are
 /// retained.
 const EVICTED_LEN_MIN: u64 = 4096;
+/// How long memory is kept free for a message that did not fit. This covers the restart of a
+/// refused transfer.
+const SHORTFALL_TIMEOUT: Duration = TRANSFER_RETRY_DELAY.saturating_add(Duration::from_millis(500));
+
+/// Memory that a slot needs and that evicting from the local primary slots did not free.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shortfall {
+    slot: Slot,
+    len: u64,
+    until: Instant,
+}
 
 /// Returns an upper bound on the memory that the operations in `message` need in `shard`, or `None`
 /// if it has no operations.
@@ -92,17 +105,45 @@ impl ShardState {
                 replication.note_memory_pressure();
             }
             if !self.evict_one(now) {
-                return;
+                break;
             }
             mark("memory.freed");
         }
+        if !self.store.can_fit_replicated(message.slot, need) {
+            self.note_shortfall(now.instant, message.slot, need);
+        }
     }
 
-    /// Requests evictions from other primaries if memory is full and their data exceeds its share.
-    pub(super) fn request_evictions(&mut self) {
+    /// Records that `need` bytes for `slot` could not be freed locally.
+    fn note_shortfall(&mut self, now: Instant, slot: Slot, need: u64) {
+        let slot_len = |namespace| self.store.slot_stats(namespace, slot).charged_bytes;
+        let held_len: u64 = self.store.namespaces().map(slot_len).sum();
+        let Some(replication) = self.replication_mut() else { return };
+        // A refused transfer starts over, so it needs the memory for its earlier parts again.
+        let is_syncing = replication.replicas.role(slot) == Role::Syncing;
+        let len = need.saturating_add(if is_syncing { held_len } else { 0 });
+        if replication.shortfall.is_none_or(|known| known.len <= len) {
+            let until = now.after(SHORTFALL_TIMEOUT);
+            replication.shortfall = Some(Shortfall { slot, len, until });
+        }
+    }
+
+    /// Returns the length of the recent shortfall, or 0 if there is none or it fits by now.
+    fn shortfall_len(&mut self, now: Instant) -> u64 {
+        let Some(replication) = self.replication_mut() else { return 0 };
+        replication.shortfall.take_if(|shortfall| now >= shortfall.until);
+        let shortfall = replication.shortfall;
+        let is_unmet = |it: &Shortfall| !self.store.can_fit_replicated(it.slot, it.len);
+        shortfall.filter(is_unmet).map_or(0, |shortfall| shortfall.len)
+    }
+
+    /// Requests evictions from other primaries if memory is full and their data exceeds its share,
+    /// or if nothing else can make a message fit.
+    pub(super) fn request_evictions(&mut self, now: Instant) {
+        let shortfall_len = self.shortfall_len(now);
         let evicted = self.store.work().evicted;
         let Some(replication) = self.replication_mut() else { return };
-        let is_under_pressure = mem::take(&mut replication.is_under_pressure);
+        let is_under_pressure = mem::take(&mut replication.is_under_pressure) || shortfall_len > 0;
         if mem::replace(&mut replication.evicted, evicted) == evicted && !is_under_pressure {
             return;
         }
@@ -115,7 +156,8 @@ impl ShardState {
         let (primary_slots, backup_slots) = replication.slot_counts.1;
         let share = (halves.primary_bytes + halves.backup_bytes).saturating_mul(primary_slots)
             / (primary_slots + backup_slots).max(1);
-        let mut missing = (share / 4 * PRIMARY_QUARTERS_MIN).saturating_sub(halves.primary_bytes);
+        let below_share = (share / 4 * PRIMARY_QUARTERS_MIN).saturating_sub(halves.primary_bytes);
+        let mut missing = below_share.max(shortfall_len);
         let mut nominated: BTreeMap<Slot, Vec<EntryVersion>> = BTreeMap::new();
         for _ in 0..SEGMENTS_NOMINATED_MAX {
             if missing == 0 {
@@ -154,6 +196,6 @@ impl ShardState {
                 mark("memory.evicted-for-backup");
             }
         }
-        self.end_step();
+        self.end_steps();
     }
 }

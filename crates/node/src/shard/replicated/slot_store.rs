@@ -198,7 +198,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         let namespaces: Vec<NamespaceId> = self.shard.namespaces().collect();
         namespaces.into_iter().for_each(|namespace| self.shard.clear(namespace, slot, self.log));
         self.log.leases.invalidate_slot(slot);
-        self.clocks.ahead.remove(&slot);
+        self.clocks.release(slot);
     }
 
     fn set_role(&mut self, slot: Slot, kept: StoreRole) {
@@ -207,9 +207,9 @@ impl SlotStore for ReplicaStore<'_, '_> {
             StoreRole::Backup => Role::Backup,
         };
         if kept == StoreRole::Primary {
-            self.clocks.take_over(slot, self.log.micros);
+            self.clocks.take_over(slot, self.log.now);
         } else {
-            self.clocks.ahead.remove(&slot);
+            self.clocks.release(slot);
         }
         if let Some(marks) = &mut self.log.marks {
             marks.mark_role_change(slot);
@@ -227,7 +227,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         let mut namespaces: SmallVec<[NamespaceId; 8]> =
             self.shard.namespaces().filter(|namespace| *namespace >= first).collect();
         namespaces.sort_unstable();
-        let clock = UnixTime(self.clocks.of(slot, self.log.micros) / 1000);
+        let clock = UnixTime(self.clocks.of(slot, self.log.now) / 1000);
         let mut namespaces = namespaces.into_iter().peekable();
         let Some(namespace) = namespaces.next() else {
             self.emit_leases(slot, clock, emit);
@@ -264,13 +264,13 @@ impl SlotStore for ReplicaStore<'_, '_> {
 
     fn stamp(&self, slot: Slot) -> Stamp {
         let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
-        Stamp { clock_us: self.clocks.of(slot, self.log.micros), version }
+        Stamp { clock_us: self.clocks.of(slot, self.log.now), version }
     }
 
     fn observe(&mut self, slot: Slot, stamp: Stamp) {
         let last = self.version(slot);
         *last = Version(stamp.version).min(VERSION_MAX).max(*last);
-        self.clocks.observe(slot, stamp.clock_us.min(VERSION_MAX.0), self.log.micros);
+        self.clocks.observe(slot, stamp.clock_us.min(VERSION_MAX.0), self.log.now);
     }
 }
 

@@ -10,7 +10,7 @@ use ringhold_cluster::map::{
 use ringhold_cluster::replication::Admission;
 use ringhold_cluster::replication::{ApplyError, SlotStore as _, StoreRole};
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
-use ringhold_store::entry::{Decision, Put, Role, Value};
+use ringhold_store::entry::{Decision, Eviction, Put, Role, Value};
 use ringhold_store::entry::{Lookup, Outcome, UpdateError, ValueRef};
 use ringhold_store::shard::Probe;
 use ringhold_types::entry::{ContentType, Deadlines};
@@ -49,7 +49,11 @@ fn shard() -> (ShardState, Arc<ContentTypes>) {
     let leases = Arc::new(Leases::default());
     let view = View { map: Arc::new(Map::unknown()), me: Member::default(), leases };
     let types = Arc::new(ContentTypes::default());
-    shard.enable_replication(Replicas::new(Arc::new(view), 0, 1), Arc::clone(&types));
+    shard.enable_replication(
+        Replicas::new(Arc::new(view), 0, 1),
+        Arc::clone(&types),
+        Arc::default(),
+    );
     (shard, types)
 }
 
@@ -206,7 +210,7 @@ fn backup_ignores_local_quota_and_size_limit() {
     let slot = Slot::of_key(b"{s}");
     to.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Backup));
     // The large value exceeds both this quota and the node's maximum value size.
-    assert_eq!(to.configure(NamespaceId(0), Some(600_000), true, START), Ok(true));
+    assert_eq!(to.configure(NamespaceId(0), Some(600_000), Eviction::All, START), Ok(true));
     let (small, large) = (vec![b'x'; 100], vec![b'y'; (1 << 20) + 1]);
     let mut writer = Writer::new(START.unix());
     for (name, value) in [(&b"{s}1"[..], &small), (b"{s}2", &large)] {
@@ -450,6 +454,7 @@ fn pair() -> (ShardState, ShardState, Member) {
     first.enable_replication(
         Replicas::standalone(view_of(&single_node_map, FIRST_MEMBER), 0, 1),
         Arc::default(),
+        Arc::default(),
     );
     first.set_view(START, view_of(&map, FIRST_MEMBER));
     second.set_view(START, view_of(&map, newcomer));
@@ -522,10 +527,61 @@ fn reply_waits_according_to_the_ack_mode() {
 }
 
 #[test]
+fn step_replicates_one_operation_per_slot_without_superseded_puts() {
+    let (mut first, mut second, other) = pair();
+    let now = later(Duration::from_secs(3));
+    let names: [&[u8]; 3] = [b"{a}1", b"{a}2", b"{b}"];
+    let mut slots = [b"a", b"b"].map(|tag| Slot::of_key(tag));
+    slots.sort_unstable();
+    let last =
+        |first: &ShardState| slots.map(|slot| first.replicas().expect("enabled").last(slot).0);
+    let before = last(&first);
+    slots.into_iter().for_each(|slot| first.begin_step(slot));
+    for (round, name) in (0..=u8::MAX).zip(names.into_iter().cycle()) {
+        let value = vec![round; 2000 + usize::from(round)];
+        let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
+        first.update(key(0, name), now, |_| decision).expect("enough memory is free");
+    }
+    first.end_steps();
+    assert_eq!(last(&first), before.map(|seq| seq + 1));
+    let len = first.replicas().expect("replication is enabled").logs_len();
+    assert!(len < 50_000, "{len} of the 545,000 bytes written are replicated");
+    first.flush(now);
+    exchange(now, &mut first, &mut second, other);
+    for name in names {
+        let [expected, found] = [&first, &second].map(|it| value_of(it.peek(key(0, name), now)));
+        assert!(expected.is_some() && found == expected);
+    }
+}
+
+#[test]
+fn large_operations_of_one_shard_hold_back_the_others() {
+    let (single_node_map, map, _) = with_newcomer();
+    let excess = bare_shard().new_log_excess();
+    let [mut busy, idle] = [(); 2].map(|()| {
+        let mut shard = bare_shard();
+        let replicas = Replicas::standalone(view_of(&single_node_map, FIRST_MEMBER), 0, 1);
+        shard.enable_replication(replicas, Arc::default(), Arc::clone(&excess));
+        shard.set_view(START, view_of(&map, FIRST_MEMBER));
+        shard
+    });
+    let slot = Slot::of_key(b"k");
+    for tick in 1..200 {
+        busy.tick_replication(later(Duration::from_millis(10) * tick));
+        busy.transfer(later(Duration::from_millis(10) * tick), &mut (1 << 20));
+    }
+    assert_eq!(idle.may_write(slot, START), Ok(()));
+    let value = vec![0; 1 << 20];
+    let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
+    busy.update(key(0, b"k"), START, |_| decision).expect("enough memory is free");
+    assert_eq!(idle.may_write(slot, START), Err(Admission::Throttled));
+}
+
+#[test]
 fn no_evict_write_is_rejected_while_a_replica_is_full() {
     let (mut first, _, other) = pair();
     let now = later(Duration::from_secs(3));
-    first.configure(NamespaceId(18), None, false, now).expect("enough memory is free");
+    first.configure(NamespaceId(18), None, Eviction::Off, now).expect("enough memory is free");
     let write = |first: &mut ShardState, namespace: u16, name: &[u8]| {
         let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
         first.update(key(namespace, name), now, |_| decision)
@@ -542,6 +598,32 @@ fn no_evict_write_is_rejected_while_a_replica_is_full() {
 }
 
 #[test]
+fn full_backup_without_primary_slots_gets_memory_from_the_primary() {
+    let (mut first, mut second, other) = pair();
+    // Other data takes most of the backup's memory, so that it is full long before the primary.
+    second.store().update_charge(0, 7 << 20);
+    let value = vec![b'v'; 50_000];
+    let mut now = later(Duration::from_secs(3));
+    for number in 0..60 {
+        let name = format!("k{number}");
+        let key = key(0, name.as_bytes());
+        let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
+        first.update(key, now, |_| decision).expect("the primary has memory");
+        // This is less time than a backup takes to give up.
+        for _ in 0..30 {
+            now.instant = now.instant.after(Duration::from_millis(10));
+            first.flush(now);
+            first.tick_replication(now);
+            second.tick_replication(now);
+            exchange(now, &mut first, &mut second, other);
+        }
+        let replicas = first.replicas().expect("replication is enabled");
+        assert_eq!(replicas.commit(key.at.slot), replicas.last(key.at.slot), "{name}");
+    }
+    assert!(first.removed().evicted > 0, "the entries do not all fit");
+}
+
+#[test]
 fn standalone_data_is_kept_and_synced_to_a_new_member() {
     let (single_node_map, both, newcomer) = with_newcomer();
     let (mut first, mut second) = (bare_shard(), shard().0);
@@ -553,7 +635,7 @@ fn standalone_data_is_kept_and_synced_to_a_new_member() {
     let written: Vec<_> =
         names.iter().map(|name| value_of(first.peek(key(0, name.as_bytes()), START))).collect();
     let replicas = Replicas::standalone(view_of(&single_node_map, FIRST_MEMBER), 0, 1);
-    first.enable_replication(replicas, Arc::new(ContentTypes::default()));
+    first.enable_replication(replicas, Arc::default(), Arc::default());
     let slot = Slot::of_key(b"key0");
     assert_eq!(first.may_write(slot, START), Ok(()), "the node keeps serving");
     first.set_view(START, view_of(&both, FIRST_MEMBER));
@@ -644,4 +726,29 @@ fn each_rule_has_its_history() {
     fails_without(Rule::EvictionGate, miss_waits_until_the_removal_is_replicated);
     fails_without(Rule::VersionClock, versions_keep_increasing_after_a_slot_is_reset);
     fails_without(Rule::InvalidateOnServe, promotion_invalidates_the_slot_in_near_caches);
+}
+
+#[test]
+fn deadline_clock_that_catches_up_does_not_push_the_slot_clock() {
+    let (mut to, _) = shard();
+    let slot = Slot::of_key(b"a");
+    let caught_up = Now { instant: START.instant, ..later(Duration::from_secs(3600)) };
+    to.with_replication(START, |_, store, _| {
+        store.observe(slot, Stamp { clock_us: caught_up.unix_micros, version: 0 });
+    });
+    to.with_replication(caught_up, |_, store, _| store.set_role(slot, StoreRole::Primary));
+    assert_eq!(to.clock(slot, caught_up), caught_up.unix());
+}
+
+#[test]
+fn stamp_of_an_abandoned_timeline_is_forgotten() {
+    let (mut to, _) = shard();
+    let slot = Slot::of_key(b"a");
+    to.with_replication(START, |_, store, _| {
+        for now in [later(Duration::from_secs(3600)), START] {
+            store.observe(slot, Stamp { clock_us: now.unix_micros, version: 0 });
+        }
+        store.set_role(slot, StoreRole::Primary);
+    });
+    assert_eq!(to.clock(slot, START), START.unix());
 }

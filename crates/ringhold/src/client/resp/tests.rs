@@ -85,11 +85,11 @@ fn decoded(bytes: &[u8], kind: Kind, piece: usize) -> Option<String> {
             Ok((used, Some(DecodedResponse { response, is_last }))) => {
                 assert_eq!((used, end), (bytes.len(), bytes.len()));
                 let Response { status, version, absence, body, extras: more, .. } = response;
-                let ResponseExtras { ttl_s, code, .. } = *more.unwrap_or_default();
+                let ResponseExtras { ttl_ms, code, .. } = *more.unwrap_or_default();
                 let body = String::from_utf8_lossy(&body).into_owned();
                 let version = version.map_or(0, |Version(version)| version);
                 return Some(format!(
-                    "{status} {version} {ttl_s:?} {absence:?} {code} {body} {is_last}"
+                    "{status} {version} {ttl_ms:?} {absence:?} {code} {body} {is_last}"
                 ));
             }
             Ok((used, None)) => assert_eq!(used, 0),
@@ -106,8 +106,8 @@ fn replies_map_to_http_statuses_however_they_are_split() {
         (Kind::Value, "$0\r\n\r\n", "200 0 None Unclear   false"),
         (Kind::Value, "$-1\r\n", "404 0 None No no-such-key  false"),
         (Kind::Entry, "*3\r\n$1\r\nv\r\n:7\r\n$-1\r\n", "200 7 None No  v false"),
-        (Kind::Entry, "*3\r\n$1\r\nv\r\n:7\r\n:1500\r\n", "200 7 Some(1) No  v false"),
-        (Kind::Entry, "*3\r\n$0\r\n\r\n:7\r\n:0\r\n", "200 7 Some(-1) No   false"),
+        (Kind::Entry, "*3\r\n$1\r\nv\r\n:7\r\n:1500\r\n", "200 7 Some(1500) No  v false"),
+        (Kind::Entry, "*3\r\n$0\r\n\r\n:7\r\n:0\r\n", "200 7 Some(0) No   false"),
         (Kind::Put, "+OK\r\n", "204 0 None No   false"),
         (Kind::Put, ":7\r\n", "204 7 None No   false"),
         (Kind::Put, "$-1\r\n", "412 0 None No precondition-failed  false"),

@@ -3,39 +3,24 @@
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use mio::{Events, Poll};
-use ringhold_cluster::codec::{Decode, Encode};
-use ringhold_cluster::control_message::Control;
+use mio::{Events, Poll, Waker};
+use ringhold_node::membership::discovery::FrameAction;
 use ringhold_node::membership::handshake::Secret;
-use ringhold_node::membership::peers::InboundPurpose;
 
 use crate::clock::Clock;
-use crate::peer::connections::Connections;
+use crate::peer::connections::{Connections, WAKER};
 
 /// Maximum number of events taken per poll.
 const EVENTS_PER_POLL: usize = 64;
-/// Poll timeout, which bounds how long the responder thread takes to stop.
-const POLL_TIMEOUT: Duration = Duration::from_millis(10);
-
-/// The action to take on a received frame.
-pub(crate) enum FrameAction {
-    /// Keep waiting.
-    Wait,
-    /// Reply with this frame.
-    Reply(Vec<u8>),
-    /// Close the connection.
-    Close,
-}
 
 /// The peer listener with its own connections and event queue.
 pub(crate) struct BootstrapListener {
     poll: Poll,
     events: Events,
     connections: Connections,
+    waker: Arc<Waker>,
     clock: Clock,
 }
 
@@ -46,12 +31,18 @@ impl BootstrapListener {
         let registry = poll.registry().try_clone()?;
         let connections = Connections::new(listener.try_clone()?, registry, secret.clone())?;
         let events = Events::with_capacity(EVENTS_PER_POLL);
-        Ok(Self { poll, events, connections, clock: Clock::start() })
+        let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
+        Ok(Self { poll, events, connections, waker, clock: Clock::start() })
     }
 
-    /// Returns whether no connection is open.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.connections.is_empty()
+    /// Returns a waker that ends the wait of [`BootstrapListener::poll_once`].
+    pub(crate) fn waker(&self) -> Arc<Waker> {
+        Arc::clone(&self.waker)
+    }
+
+    /// Returns whether any connection is open.
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.connections.is_empty()
     }
 
     /// Waits up to `wait` for events and passes each received frame to `on_frame`.
@@ -85,64 +76,6 @@ impl BootstrapListener {
     }
 }
 
-/// A thread that answers map requests by reporting that this process is also starting. Dropping the
-/// value stops the thread.
-#[derive(Debug)]
-pub(crate) struct StartupResponder {
-    /// This process's random rank in the bootstrap election.
-    pub(crate) rank: u128,
-    state: Arc<ResponderState>,
-    thread: Option<JoinHandle<()>>,
-}
-
-#[derive(Debug, Default)]
-struct ResponderState {
-    is_candidate: AtomicBool,
-    is_stopped: AtomicBool,
-}
-
-impl StartupResponder {
-    /// Starts answering on `listener`. See [`Control::Starting`] for `rank`.
-    pub(crate) fn start(listener: &TcpListener, secret: &Secret, rank: u128) -> io::Result<Self> {
-        let mut bootstrap_listener = BootstrapListener::open(listener, secret)?;
-        let state = Arc::<ResponderState>::default();
-        let thread_state = Arc::clone(&state);
-        let thread = std::thread::Builder::new().name("doorkeeper".to_owned());
-        let thread = thread.spawn(move || {
-            let on_frame = |frame: &[u8]| match (
-                InboundPurpose::of_frame(frame),
-                Control::from_bytes(frame),
-            ) {
-                (InboundPurpose::Other, Ok(Control::MapRequest { .. })) => {
-                    let is_candidate = thread_state.is_candidate.load(Ordering::SeqCst);
-                    FrameAction::Reply(Control::Starting { rank, is_candidate }.to_bytes())
-                }
-                (InboundPurpose::Other, _) => FrameAction::Wait,
-                (InboundPurpose::Recall(_) | InboundPurpose::ForPredecessor, _) => {
-                    FrameAction::Close
-                }
-            };
-            let mut is_open = true;
-            while is_open && !thread_state.is_stopped.load(Ordering::Relaxed) {
-                is_open = bootstrap_listener.poll_once(POLL_TIMEOUT, on_frame).is_ok();
-            }
-        })?;
-        Ok(Self { rank, state, thread: Some(thread) })
-    }
-
-    /// Sets whether replies report this process as a candidate to bootstrap.
-    pub(crate) fn set_candidate(&self, is_candidate: bool) {
-        self.state.is_candidate.store(is_candidate, Ordering::SeqCst);
-    }
-}
-
-impl Drop for StartupResponder {
-    fn drop(&mut self) {
-        self.state.is_stopped.store(true, Ordering::Relaxed);
-        drop(self.thread.take().map(JoinHandle::join));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{Read as _, Write as _};
@@ -152,6 +85,8 @@ mod tests {
     use ringhold_node::membership::handshake::{Handshake, Step};
 
     use super::*;
+
+    const POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
     #[test]
     fn frame_followed_by_eof_is_delivered_and_the_connection_closed() {
@@ -196,11 +131,11 @@ mod tests {
                 FrameAction::Wait
             };
             bootstrap_listener.poll_once(POLL_TIMEOUT, on_frame).expect("polling succeeds");
-            if bootstrap_listener.is_empty() {
+            if !bootstrap_listener.has_connections() {
                 break;
             }
         }
-        assert!(bootstrap_listener.is_empty(), "the listener noticed the EOF");
+        assert!(!bootstrap_listener.has_connections(), "the listener noticed the EOF");
         assert_eq!(received, [9]);
     }
 }

@@ -24,6 +24,8 @@ use serde_json::{Value, json};
 
 use super::nodes::find;
 use crate::cluster::{decision_json, describe_decision, describe_level, level_number};
+use crate::http::query::Query;
+use crate::http::request_body::JsonBytes;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
@@ -39,7 +41,7 @@ struct BalancerChange {
     settle_s: Option<u32>,
     cooldown_s: Option<u32>,
     copies: Option<u32>,
-    bytes_per_s: Option<u64>,
+    bytes_per_s: Option<JsonBytes>,
     busy: Option<f64>,
     cpu: Option<u8>,
     bytes: Option<u8>,
@@ -50,6 +52,9 @@ struct BalancerChange {
     spread_from: Option<u32>,
     /// Alias of `hot_key_lease_ms`.
     loan_ms: Option<u32>,
+    /// Read-only. Accepted so that a response can be sent back.
+    #[serde(rename = "placed_slots")]
+    _placed_slots: Option<u64>,
 }
 
 impl BalancerChange {
@@ -75,7 +80,7 @@ impl BalancerChange {
             settle_s: self.settle_s.unwrap_or(now.settle_s),
             cooldown_s: self.cooldown_s.unwrap_or(now.cooldown_s),
             copies_max: self.copies.unwrap_or(now.copies_max),
-            rate: self.bytes_per_s.unwrap_or(now.rate),
+            rate: self.bytes_per_s.map_or(now.rate, |JsonBytes(rate)| rate),
             busy_min: level(self.busy, now.busy_min)?,
             mix: LoadWeights {
                 cpu: self.cpu.unwrap_or(now.mix.cpu),
@@ -129,7 +134,13 @@ struct Assessment {
 
 impl State {
     /// Handles a balancer request. `part` is the last segment of the path.
-    pub(crate) async fn balancer(&self, part: &str, parts: &Parts, body: Upload) -> Reply {
+    pub(crate) async fn balancer(
+        &self,
+        part: &str,
+        parts: &Parts,
+        query: &Query,
+        body: Upload,
+    ) -> Reply {
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let map = &view.map;
         match part {
@@ -155,13 +166,13 @@ impl State {
                 if part == "plan" {
                     return json_reply(&self.plan_json(map, &assessment).await);
                 }
-                self.why(map, &assessment, long_uri::query(parts)).await
+                self.why(map, &assessment, query).await
             }
         }
     }
 
     async fn update_balancer(&self, map: &Map, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{\"enabled\":false}; other fields: threshold, goal, hold_s, settle_s, cooldown_s, copies, bytes_per_s, busy, cpu, bytes, operations, hot_key_reads_per_s and hot_key_lease_ms"#;
+        let example = r#"{"enabled":false} or {"threshold":1.2}"#;
         let change: BalancerChange = match self.parse_body(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
@@ -194,7 +205,7 @@ impl State {
         let reports: BTreeMap<Member, LoadReport> = reported.iter().filter_map(report).collect();
         let plausible = reports.iter().filter(|(_, report)| report.is_plausible());
         let reports = plausible.map(|(member, report)| (*member, report)).collect();
-        let now_ms = self.now().unix().as_millis();
+        let now_ms = self.shared.node.clock.wall(self.now()).unix().as_millis();
         let model = LoadModel::new(map, &reports, &slots_in_cooldown(&map.balancing, now_ms));
         let model = model.map_err(|node| {
             let name = map.node(node).map_or("a node", |record| record.name.as_str());
@@ -270,8 +281,11 @@ impl State {
     }
 
     /// Explains the load of a node or the placement of a slot.
-    async fn why(&self, map: &Map, assessment: &Assessment, query: &str) -> Reply {
-        if let Some((node, record)) = query.strip_prefix("node=").and_then(|id| find(map, id)) {
+    async fn why(&self, map: &Map, assessment: &Assessment, query: &Query) -> Reply {
+        if query.text("node").is_some() && query.text("slot").is_some() {
+            return self.problem(400, "bad-parameter", "specify either node or slot, not both");
+        }
+        if let Some((node, record)) = query.text("node").and_then(|id| find(map, id)) {
             let level =
                 assessment.model.levels().find(|(of, _)| *of == node).map(|(_, level)| level);
             let has =
@@ -286,7 +300,7 @@ impl State {
                 "decisions": about.map(|it| decision_json(map, it)).collect::<Vec<_>>(),
             }));
         }
-        let slot = query.strip_prefix("slot=").and_then(|number| Slot::new(number.parse().ok()?));
+        let slot = query.text("slot").and_then(|number| Slot::new(number.parse().ok()?));
         let Some(slot) = slot else {
             let detail =
                 "specify node=NAME for a node of this cluster, or slot=NUMBER from 0 to 16383";

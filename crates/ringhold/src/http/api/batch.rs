@@ -1,27 +1,34 @@
 //! `POST /v1/batch`: several operations in one request, each executed as an independent request.
 
+use std::borrow::Cow;
 use std::fmt;
 
-use http_body_util::BodyExt;
-use hyper::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderValue};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use ringhold_node::commands::http::{in_doubt, overloaded};
+use ringhold_wire::http::encode::Head;
+use ringhold_wire::http::response;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::http::json::{bytes_json, bytes_of};
-use crate::http::routes::{Reply, State, json_reply};
+use crate::http::pipeline::{self, Requests, Response};
+use crate::http::request_body::{Scalar, parse_json};
+use crate::http::routes::{Reply, State, text_reply};
 use crate::http::server::upload::Upload;
+use crate::json::bytes_of;
 
 /// Maximum number of operations in a batch.
 const OPERATIONS_MAX: usize = 1000;
 /// Size limit in bytes for the request body, and for the values in the response.
 const BATCH_LEN_MAX: usize = 16 * 1024 * 1024;
-/// Maximum number of characters of a parse error that are included in a response.
-const ERROR_LEN_MAX: usize = 300;
-/// Number of operations executed before yielding to other requests.
-const OPERATIONS_PER_YIELD: usize = 32;
+/// The bytes that are percent-encoded in a request target. A key without any of them takes the fast
+/// path.
+const ESCAPED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b':').remove(b'@').remove(b'~');
 
 /// The request body.
 #[derive(Deserialize)]
@@ -53,10 +60,7 @@ impl<'de> Visitor<'de> for OperationsVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<BatchOperation>, A::Error> {
         let mut operations = Vec::new();
-        let number = |error, before| A::Error::custom(format!("operation {}: {error}", before + 1));
-        while let Some(operation) =
-            list.next_element().map_err(|error| number(error, operations.len()))?
-        {
+        while let Some(operation) = list.next_element()? {
             if operations.len() == OPERATIONS_MAX {
                 return Err(A::Error::custom(TOO_MANY));
             }
@@ -77,13 +81,13 @@ struct BatchOperation {
     value_b64: Option<String>,
     content_type: Option<String>,
     content_encoding: Option<String>,
-    ttl: Option<String>,
-    stale_for: Option<String>,
+    ttl: Option<Scalar>,
+    stale_for: Option<Scalar>,
     by: Option<i64>,
     initial: Option<i64>,
     strict: Option<bool>,
-    if_match: Option<String>,
-    if_none_match: Option<String>,
+    if_match: Option<Scalar>,
+    if_none_match: Option<Scalar>,
 }
 
 #[derive(Clone, Copy, Deserialize, PartialEq, Eq)]
@@ -98,80 +102,95 @@ enum Op {
     Prepend,
 }
 
-impl BatchOperation {
-    /// Builds the head and body of the equivalent HTTP request. `Err` describes the invalid field.
-    fn request(
-        &self,
-        authorization: Option<&HeaderValue>,
-    ) -> Result<(Vec<u8>, Vec<u8>), &'static str> {
-        let key = bytes_of(self.key.as_deref(), self.key_b64.as_deref())
-            .ok_or("an operation requires exactly one of key and key_b64 (base64)")?;
-        let takes_value = matches!(self.op, Op::Put | Op::Append | Op::Prepend);
-        let body = if takes_value {
-            bytes_of(self.value.as_deref(), self.value_b64.as_deref()).ok_or(
-                "put, append and prepend require exactly one of value and value_b64 (base64)",
-            )?
-        } else if self.value.is_some() || self.value_b64.is_some() {
-            return Err("only put, append and prepend accept a value");
-        } else {
-            Vec::new()
-        };
-        let (method, verb) = match self.op {
-            Op::Get => ("GET", ""),
-            Op::Put => ("PUT", ""),
-            Op::Delete => ("DELETE", ""),
-            Op::Incr => ("POST", ":incr"),
-            Op::Touch => ("POST", ":touch"),
-            Op::Append => ("POST", ":append"),
-            Op::Prepend => ("POST", ":prepend"),
-        };
-        let name = self.ns.as_deref().unwrap_or("default");
-        let name = percent_encode(name.as_bytes(), NON_ALPHANUMERIC);
-        let key = percent_encode(&key, NON_ALPHANUMERIC);
-        let mut query = Vec::new();
-        for (name, text) in [("ttl", &self.ttl), ("stale_for", &self.stale_for)] {
-            if let Some(text) = text {
-                let text = percent_encode(text.as_bytes(), NON_ALPHANUMERIC);
-                query.push(format!("{name}={text}"));
-            }
+impl Op {
+    /// Returns the method, and the verb after the key.
+    const fn method_and_verb(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Get => ("GET", ""),
+            Self::Put => ("PUT", ""),
+            Self::Delete => ("DELETE", ""),
+            Self::Incr => ("POST", ":incr"),
+            Self::Touch => ("POST", ":touch"),
+            Self::Append => ("POST", ":append"),
+            Self::Prepend => ("POST", ":prepend"),
         }
-        query.extend(self.by.map(|by| format!("by={by}")));
-        query.extend(self.initial.map(|initial| format!("initial={initial}")));
-        query.extend(self.strict.map(|strict| format!("strict={strict}")));
-        let query = query.join("&");
-        let mut fields = vec![format!("content-length: {}\r\n", body.len())];
-        for (name, value) in [
-            ("content-type", &self.content_type),
-            ("content-encoding", &self.content_encoding),
-            ("if-match", &self.if_match),
-            ("if-none-match", &self.if_none_match),
-        ] {
-            if let Some(value) = value {
-                HeaderValue::from_str(value)
-                    .map_err(|_| "header values must not contain line breaks")?;
-                fields.push(format!("{name}: {value}\r\n"));
-            }
-        }
-        let target = format!("/v1/ns/{name}/keys/{key}{verb}?{query}");
-        let fields = fields.concat();
-        let head = format!("{method} {target} HTTP/1.1\r\nhost: localhost\r\n{fields}");
-        let mut head = head.into_bytes();
-        if let Some(authorization) = authorization {
-            head.extend_from_slice(b"authorization: ");
-            head.extend_from_slice(authorization.as_bytes());
-            head.extend_from_slice(b"\r\n");
-        }
-        head.extend_from_slice(b"\r\n");
-        Ok((head, body))
     }
 }
 
-/// Returns the error text, truncated and without quotes, backslashes or control characters, because
-/// it may echo client input.
-fn sanitized_text(error: &serde_json::Error) -> String {
-    let text = error.to_string();
-    let plain = |char: char| if char.is_control() || "\"\\".contains(char) { '\'' } else { char };
-    text.chars().take(ERROR_LEN_MAX).map(plain).collect()
+impl BatchOperation {
+    /// Appends the equivalent HTTP request. `Err` describes the invalid field, and `out` may then
+    /// hold a part of the request.
+    fn encode(&self, out: &mut Vec<u8>) -> Result<(), &'static str> {
+        let body = self.body()?;
+        self.encode_request_line(out)?;
+        let mut head = Head::resume(out);
+        head.fields(b"host: localhost\r\n").number("content-length", body.len() as u64);
+        for (name, value) in [
+            ("content-type", self.content_type.as_deref().map(Cow::from)),
+            ("content-encoding", self.content_encoding.as_deref().map(Cow::from)),
+            ("if-match", self.if_match.as_ref().map(entity_tag)),
+            ("if-none-match", self.if_none_match.as_ref().map(entity_tag)),
+        ] {
+            if let Some(value) = value {
+                HeaderValue::from_str(&value)
+                    .map_err(|_| "header values must not contain line breaks")?;
+                head.field(name, value.as_bytes());
+            }
+        }
+        head.end();
+        out.extend_from_slice(&body);
+        Ok(())
+    }
+
+    fn body(&self) -> Result<Cow<'_, [u8]>, &'static str> {
+        if matches!(self.op, Op::Put | Op::Append | Op::Prepend) {
+            bytes_of(self.value.as_deref(), self.value_b64.as_deref()).ok_or(
+                "put, append and prepend require exactly one of value and value_b64 (base64)",
+            )
+        } else if self.value.is_some() || self.value_b64.is_some() {
+            Err("only put, append and prepend accept a value")
+        } else {
+            Ok(Cow::default())
+        }
+    }
+
+    fn encode_request_line(&self, out: &mut Vec<u8>) -> Result<(), &'static str> {
+        let key = bytes_of(self.key.as_deref(), self.key_b64.as_deref())
+            .ok_or("an operation requires exactly one of key and key_b64 (base64)")?;
+        let (method, verb) = self.op.method_and_verb();
+        let mut add = |prefix: &str, text: &[u8]| {
+            out.extend_from_slice(prefix.as_bytes());
+            percent_encode(text, ESCAPED).for_each(|part| out.extend_from_slice(part.as_bytes()));
+        };
+        add(method, b"");
+        if let Some(name) = &self.ns {
+            add(" /v1/ns/", name.as_bytes());
+            add("/keys/", &key);
+        } else {
+            add(" /v1/keys/", &key);
+        }
+        add(verb, b"");
+        let mut separator = "?";
+        for (name, value) in [
+            ("ttl=", self.ttl.as_ref().map(|Scalar(text)| text.clone())),
+            ("stale_for=", self.stale_for.as_ref().map(|Scalar(text)| text.clone())),
+            ("by=", self.by.map(|by| by.to_string())),
+            ("initial=", self.initial.map(|initial| initial.to_string())),
+            ("strict=", self.strict.map(|strict| strict.to_string())),
+        ] {
+            if let Some(value) = value {
+                add(std::mem::replace(&mut separator, "&"), b"");
+                add(name, value.as_bytes());
+            }
+        }
+        add(" HTTP/1.1\r\n", b"");
+        Ok(())
+    }
+}
+
+/// Quotes a bare version, which a primary of an earlier release would not match.
+fn entity_tag(Scalar(text): &Scalar) -> Cow<'_, str> {
+    if text.parse::<u64>().is_ok() { format!("\"{text}\"").into() } else { text.into() }
 }
 
 impl State {
@@ -181,75 +200,122 @@ impl State {
             Ok(body) => body,
             Err(reply) => return reply,
         };
-        let batch = match serde_json::from_slice::<Batch>(&body.bytes) {
-            Ok(batch) => batch,
-            Err(error) if error.to_string().starts_with(TOO_MANY) => {
-                return self.problem(
-                    413,
-                    "batch-too-large",
-                    "a batch may contain at most 1000 operations",
-                );
+        let operations = match parse_json::<Batch>(&body.bytes) {
+            Ok(batch) => batch.operations,
+            Err(why)
+                if why.strip_prefix("operations: ").is_some_and(|it| it.starts_with(TOO_MANY)) =>
+            {
+                let detail = "a batch may contain at most 1000 operations";
+                return self.problem(413, "batch-too-large", detail);
             }
-            Err(error) => {
-                let detail =
-                    format!("{}; see /openapi.json for the batch format", sanitized_text(&error));
+            Err(why) => {
+                let detail = format!("{why}; see /openapi.json for the batch format");
                 return self.problem(400, "bad-batch", &detail);
             }
         };
-        let (mut results, mut values_len) = (Vec::with_capacity(batch.operations.len()), 0);
-        for (number, operation) in batch.operations.iter().enumerate() {
-            if number % OPERATIONS_PER_YIELD == OPERATIONS_PER_YIELD - 1 {
-                tokio::task::yield_now().await;
-            }
-            let result = if operation.op == Op::Get && values_len >= BATCH_LEN_MAX {
-                let detail = "the values in this response already total 16 MiB: read this key in a \
-                     separate request";
-                self.error_result(413, "answer-too-large", detail)
-            } else {
-                match operation.request(parts.headers.get(AUTHORIZATION)) {
-                    Ok((head, body)) => self.execute_one(&head, &body, &mut values_len).await,
-                    Err(detail) => self.error_result(400, "bad-operation", detail),
-                }
-            };
-            results.push(result);
-        }
-        json_reply(&json!({ "results": results }))
+        let results = vec![String::new(); operations.len()];
+        let mut execution = Execution { state: self, operations, results, values_len: 0 };
+        pipeline::run(&self.local, &mut execution).await;
+        let results = execution.results.join(",");
+        text_reply("application/json", format!("{{\"results\":[{results}]}}\n"))
+    }
+}
+
+/// A batch in progress.
+struct Execution<'a> {
+    state: &'a State,
+    operations: Vec<BatchOperation>,
+    /// The JSON result of each operation. Empty until it is known.
+    results: Vec<String>,
+    /// Total length of the values in `results`, in bytes.
+    values_len: usize,
+}
+
+impl Execution<'_> {
+    fn fail(&mut self, idx: usize, status: u16, code: &str, detail: &str) {
+        let problem = self.state.problem_text(status, code, detail);
+        self.results[idx] = format!("{{\"problem\":{problem},\"status\":{status}}}");
     }
 
-    async fn execute_one(&self, head: &[u8], body: &[u8], values_len: &mut usize) -> Value {
-        let Some(reply) = self.serve_plain(head, body).await else {
-            return self.error_result(500, "internal", "failed to parse the internal response");
+    /// Fails operation `idx` if it is a read and the response is full. Returns whether it did.
+    fn fail_if_full(&mut self, idx: usize) -> bool {
+        let is_full = self.operations[idx].op == Op::Get && self.values_len >= BATCH_LEN_MAX;
+        if is_full {
+            let detail = "the values in this response already total 16 MiB: read this key in a \
+                 separate request";
+            self.fail(idx, 413, "answer-too-large", detail);
+        }
+        is_full
+    }
+}
+
+impl Requests for Execution<'_> {
+    fn count(&self) -> usize {
+        self.operations.len()
+    }
+
+    fn encode(&mut self, idx: usize, out: &mut Vec<u8>) {
+        let start = out.len();
+        if !self.fail_if_full(idx)
+            && let Err(detail) = self.operations[idx].encode(out)
+        {
+            out.truncate(start);
+            self.fail(idx, 400, "bad-operation", detail);
+        }
+    }
+
+    fn receive(&mut self, idx: usize, response: Option<Response<'_>>) {
+        let Some(response) = response else {
+            let refusal =
+                if self.operations[idx].op == Op::Get { overloaded() } else { in_doubt() };
+            return self.fail(idx, refusal.status, refusal.code, refusal.detail);
         };
-        let (parts, body) = reply.into_parts();
-        let body = body.collect().await.unwrap_or_else(|never| match never {}).to_bytes();
-        let mut result = json!({ "status": parts.status.as_u16() });
-        let text = |name| parts.headers.get(name).and_then(|value| value.to_str().ok());
-        if let Some(etag) = text(ETAG) {
-            result["version"] = etag.trim_matches('"').into();
+        if self.fail_if_full(idx) {
+            return;
         }
-        if !parts.status.is_success() {
-            result["problem"] = serde_json::from_slice(&body).unwrap_or(Value::Null);
-            return result;
+        let body = response.body();
+        if response.head.status == 200 {
+            self.values_len += body.len();
         }
-        if parts.status == 200 {
-            *values_len += body.len();
-            if let (Value::Object(into), Value::Object(value)) =
-                (&mut result, bytes_json("value", &body))
+        self.results[idx] = result_json(&response.head, &body);
+    }
+}
+
+/// Formats the result of an operation. Building a `Value` for each would cost as much as executing
+/// the operation.
+fn result_json(head: &response::Head<'_>, body: &[u8]) -> String {
+    let mut json = String::with_capacity(64 + body.len());
+    let mut add = |name: &str, value: &str| {
+        let separator = if json.is_empty() { "{\"" } else { ",\"" };
+        json.extend([separator, name, "\":", value]);
+    };
+    let quoted = |text: &str| Value::from(text).to_string();
+    let field = |name| std::str::from_utf8(head.field(name)?).ok();
+    match head.status {
+        200 => {
+            for (name, header) in
+                [("content_encoding", "content-encoding"), ("content_type", "content-type")]
             {
-                into.extend(value);
-            }
-            for (name, field) in
-                [("content_type", CONTENT_TYPE), ("content_encoding", CONTENT_ENCODING)]
-            {
-                if let Some(value) = text(field) {
-                    result[name] = value.into();
+                if let Some(text) = field(header) {
+                    add(name, &quoted(text));
                 }
             }
         }
-        result
+        300.. => {
+            add("problem", str::from_utf8(body).ok().filter(|it| !it.is_empty()).unwrap_or("null"));
+        }
+        _ => {}
     }
-
-    fn error_result(&self, status: u16, code: &str, detail: &str) -> Value {
-        json!({ "status": status, "problem": self.problem_json(status, code, detail) })
+    add("status", &head.status.to_string());
+    if head.status == 200 {
+        match str::from_utf8(body) {
+            Ok(text) => add("value", &quoted(text)),
+            Err(_) => add("value_b64", &quoted(&STANDARD.encode(body))),
+        }
     }
+    // An entity tag is a quoted number, which is also a JSON string.
+    if let Some(tag) = field("etag") {
+        add("version", tag);
+    }
+    json + "}"
 }

@@ -16,14 +16,13 @@ use ringhold_cluster::map::node::{Addresses, NodeRecord};
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
-use ringhold_wire::http::decode::duration;
 use ringhold_wire::http::encode::{Comparison, matches_version};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::{MemberSlotCounts, VoterStatus, settings_json, state_name};
+use crate::cluster::{MemberSlotCounts, MemberStatus, VoterStatus, settings_json, state_name};
+use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
-use crate::http::server::long_uri;
 
 /// Maximum duration of a long poll for a newer map.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -36,10 +35,9 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 impl State {
     /// Returns the map. With `after` and `wait`, first waits for a newer one.
-    pub(crate) async fn cluster(&self, parts: &Parts) -> Reply {
-        let Some(params) = MapQuery::parse(long_uri::query(parts)) else {
-            let detail =
-                "supported parameters: slots=false, packed=true, and after=INDEX with wait=30s";
+    pub(crate) async fn cluster(&self, parts: &Parts, query: &Query) -> Reply {
+        let Some(params) = MapQuery::of(query) else {
+            let detail = "after must be the index of a map, as in after=7&wait=30s";
             return self.problem(400, "bad-parameter", detail);
         };
         if let Some(after) = params.after {
@@ -68,7 +66,7 @@ impl State {
         } else {
             {
                 let has_ranges = params.has_slots && !params.is_packed;
-                let mut json = map_json(&view.map, has_ranges, &self.shared.status.voter_status());
+                let mut json = map_json(&view.map, has_ranges, &self.shared.status);
                 if params.is_packed {
                     json["packed"] = packed(&view.map);
                 }
@@ -97,7 +95,7 @@ impl State {
     }
 
     /// Makes this node the sole voter, to recover from the permanent loss of a quorum.
-    pub(crate) async fn force_takeover(&self, parts: &Parts) -> Reply {
+    pub(crate) async fn force_takeover(&self, query: &Query) -> Reply {
         let status = &self.shared.status;
         let Some(view) = status.view() else { return self.not_joined() };
         if status.voter_status().has_quorum {
@@ -105,8 +103,7 @@ impl State {
             return self.problem(409, "has-leader", detail);
         }
         let id = format!("{:032x}", view.map.cluster.0);
-        let query = long_uri::query(parts);
-        if !query.split('&').any(|pair| pair.strip_prefix("confirm=") == Some(&id)) {
+        if query.text("confirm") != Some(&id) {
             let detail = format!(
                 "this node would become the sole voter of its cluster. Acknowledged writes that \
                  are not on a reachable node will be lost. If the other nodes are only \
@@ -126,7 +123,7 @@ impl State {
             }
         };
         match timeout(COMMIT_TIMEOUT, decided).await.ok().and_then(|()| status.view()) {
-            Some(view) => json_reply(&map_json(&view.map, false, &status.voter_status())),
+            Some(view) => json_reply(&map_json(&view.map, false, status)),
             None => self.commit_timed_out(),
         }
     }
@@ -177,30 +174,28 @@ struct MapQuery {
 }
 
 impl MapQuery {
-    fn parse(query: &str) -> Option<Self> {
-        let mut params =
-            Self { has_slots: true, is_packed: false, after: None, wait: Duration::ZERO };
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            match pair.split_once('=')? {
-                ("slots", text) => params.has_slots = text.parse().ok()?,
-                ("packed", text) => params.is_packed = text.parse().ok()?,
-                ("after", text) => params.after = Some(text.parse().ok()?),
-                ("wait", text) => params.wait = duration(text.as_bytes())?.min(WAIT_MAX),
-                _ => return None,
-            }
-        }
-        Some(params)
+    /// Returns `None` if `after` is out of range.
+    fn of(query: &Query) -> Option<Self> {
+        let (after, wait) = (query.parsed("after").ok()?, query.duration("wait"));
+        Some(Self {
+            has_slots: query.flag("slots").unwrap_or(true),
+            is_packed: query.flag("packed").unwrap_or(false),
+            after,
+            wait: wait.unwrap_or_default().min(WAIT_MAX),
+        })
     }
 }
 
-fn map_json(map: &Map, has_slots: bool, voter_status: &VoterStatus) -> Value {
+fn map_json(map: &Map, has_slots: bool, status: &MemberStatus) -> Value {
+    let unlisted = status.unlisted_nodes(map);
+    let listed = map.nodes().filter(|(id, _)| !unlisted.contains(id));
     let counts = SlotCounts::of(map);
-    let nodes: Vec<Value> = map.nodes().map(|(id, record)| node_json(map, id, record)).collect();
+    let nodes: Vec<Value> = listed.map(|(id, record)| node_json(map, id, record)).collect();
     let mut json = json!({
         "index": map.idx.0,
         "id": format!("{:032x}", map.cluster.0),
         "settings": settings_json(map),
-        "metadata": metadata_json(map, voter_status),
+        "metadata": metadata_json(map, &status.voter_status()),
         "served": counts.served,
         "replicated": counts.replicated,
         "degraded": counts.degraded,

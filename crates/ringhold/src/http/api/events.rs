@@ -49,6 +49,8 @@ impl State {
         let headers = reply.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        // nginx would otherwise hold the events back until its buffer is full.
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
         reply
     }
 

@@ -33,6 +33,16 @@ impl State {
         is_list.then(|| reply.items().filter_map(text_of).collect())
     }
 
+    /// Returns the number of keys of a namespace in the whole cluster, as `DBSIZE` reports it.
+    /// Returns `None` if any node fails to reply.
+    pub(crate) async fn count_keys(&self, namespace: NamespaceId) -> Option<u64> {
+        let bytes = timeout(FAN_OUT_TIMEOUT, self.command(namespace, &[b"DBSIZE"])).await.ok()?;
+        let Item::Integer(count) = Decoder::new(LIMITS).decode(&bytes).ok()??.head else {
+            return None;
+        };
+        count.try_into().ok()
+    }
+
     /// Returns the operations of all nodes, after canceling the one with the given id (none if the
     /// id is empty). Returns `None` if any node fails to reply.
     async fn collect_operations(&self, cancelled: &str) -> Option<Vec<Value>> {

@@ -16,6 +16,14 @@ use crate::http::server::long_uri;
 /// Interval between readiness checks while the node is starting.
 const STARTUP_POLL_PERIOD: Duration = Duration::from_millis(100);
 
+/// Returns whether a health check asks for details.
+pub(crate) fn is_verbose(parts: &Parts) -> bool {
+    long_uri::query(parts).split('&').any(|pair| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        name == "verbose" && !matches!(value, "false" | "0")
+    })
+}
+
 impl State {
     /// Checks readiness until the node has been ready once. Without this, a node whose first probe
     /// arrives during some later outage would still count as starting.
@@ -37,6 +45,7 @@ impl State {
             me: view.me,
             has_quorum: view.has_quorum(self.now().instant),
             voters: &voters,
+            vote: status.vote,
             suspects: &status.suspects,
         })
     }
@@ -67,7 +76,7 @@ impl State {
             return self.problem(503, code, &reason.to_string());
         }
         let mut text = "ready\n".to_owned();
-        if long_uri::query(parts).starts_with("verbose") {
+        if is_verbose(parts) {
             let connections_max = node.tunables.connections_max.load(Relaxed);
             text = format!(
                 "workers: {}\nconnections: {} of {connections_max}\nmemory: {} of {} bytes\n{}{text}",

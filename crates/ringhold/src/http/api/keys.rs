@@ -21,11 +21,12 @@ use serde_json::json;
 
 use super::operations::{Operation, Subject};
 use crate::clock::Clock;
-use crate::http::json::bytes_json;
+use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 use crate::http::server::read_body::ReceivedBody;
 use crate::http::server::upload::Upload;
+use crate::json::bytes_json;
 use crate::shared::Shared;
 
 /// Default and maximum number of keys on a page.
@@ -128,12 +129,12 @@ impl State {
     }
 
     /// Returns one page of a namespace's keys.
-    pub(crate) async fn list(&self, namespace: NamespaceId, parts: &Parts) -> Reply {
-        let Ok(params) = KeysQuery::parse(long_uri::query(parts)) else {
+    pub(crate) async fn list(&self, namespace: NamespaceId, query: &Query) -> Reply {
+        let Some(params) = KeysQuery::of(query) else {
             return self.problem(
                 400,
                 "bad-parameter",
-                "supported parameters: prefix=, cursor= and limit=1..1000",
+                "limit must be 1 to 1000, and cursor the next field of the previous page",
             );
         };
         let Some(from) = ScanPosition::of_cursor(params.cursor) else {
@@ -167,15 +168,13 @@ impl State {
         id: NamespaceId,
         name: String,
         parts: &Parts,
+        query: &Query,
     ) -> Reply {
-        let query = long_uri::query(parts);
-        let params = KeysQuery::parse(query)
-            .ok()
-            .filter(|params| params.is_all || !params.prefix.is_empty());
-        let Some(params) = params else {
+        let prefix = query.bytes("prefix").unwrap_or_default().to_vec();
+        if prefix.is_empty() && query.flag("all") != Some(true) {
             return self.problem(400, "nothing-named", "specify prefix=… or all=true");
-        };
-        let subject = Subject::Keys { namespace: name, prefix: params.prefix.clone() };
+        }
+        let subject = Subject::Keys { namespace: name, prefix: prefix.clone() };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
             return self.problem(
                 503,
@@ -184,20 +183,10 @@ impl State {
             );
         };
         let task = if self.shared.shards.is_routed() {
-            tokio::spawn(Arc::clone(self).clear_cluster_keys(
-                Arc::clone(&operation),
-                id,
-                params.prefix,
-            ))
+            tokio::spawn(Arc::clone(self).clear_cluster_keys(Arc::clone(&operation), id, prefix))
         } else {
             let shared = Arc::clone(&self.shared);
-            tokio::spawn(clear_in_steps(
-                shared,
-                Arc::clone(&operation),
-                id,
-                params.prefix,
-                self.clock(),
-            ))
+            tokio::spawn(clear_in_steps(shared, Arc::clone(&operation), id, prefix, self.clock()))
         };
         let is_async =
             parts.headers.get_all("prefer").iter().any(|preference| {
@@ -232,9 +221,6 @@ fn requested_wait(parts: &Parts) -> Option<Duration> {
 }
 
 /// Deletes matching keys until none remain or the operation is canceled.
-///
-/// `clock` must not be newly started: a new clock could be ahead of the workers' clocks, and
-/// entries that are still live for the workers would be skipped as expired.
 async fn clear_in_steps(
     shared: Arc<Shared>,
     operation: Arc<Operation>,
@@ -312,33 +298,19 @@ fn delete_prefix_step(
     (next, deleted)
 }
 
-/// Query parameters for listing or deleting keys.
+/// Query parameters for listing keys.
 pub(crate) struct KeysQuery {
     pub(crate) prefix: Vec<u8>,
     pub(crate) cursor: u64,
     pub(crate) limit: u64,
-    is_all: bool,
 }
 
 impl KeysQuery {
-    fn parse(query: &str) -> Result<Self, ()> {
-        let mut params = Self { prefix: Vec::new(), cursor: 0, limit: PAGE_KEYS, is_all: false };
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            match pair.split_once('=').ok_or(())? {
-                ("prefix", text) => {
-                    params.prefix = percent_encoding::percent_decode_str(text).collect();
-                }
-                ("cursor", text) => params.cursor = text.parse().map_err(drop)?,
-                ("limit", text) => {
-                    params.limit = text.parse().map_err(drop)?;
-                    if !(1..=PAGE_KEYS_MAX).contains(&params.limit) {
-                        return Err(());
-                    }
-                }
-                ("all", "true") => params.is_all = true,
-                _ => return Err(()),
-            }
-        }
-        Ok(params)
+    /// Returns `None` if the cursor or the limit is out of range.
+    fn of(query: &Query) -> Option<Self> {
+        let prefix = query.bytes("prefix").unwrap_or_default().to_vec();
+        let cursor = query.parsed("cursor").ok()?.unwrap_or(0);
+        let limit = query.parsed("limit").ok()?.unwrap_or(PAGE_KEYS);
+        (1..=PAGE_KEYS_MAX).contains(&limit).then_some(Self { prefix, cursor, limit })
     }
 }

@@ -3,16 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use hyper::http::request::Parts;
 use ringhold_node::commands::load_text;
 use ringhold_node::load::{Amounts, HotKey, MEASURES, Measure, WINDOWS};
 use ringhold_node::shard::access::Access;
 use ringhold_types::slot::{SLOTS, Slot};
 use serde_json::{Value, json};
 
-use crate::http::json::bytes_json;
+use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
-use crate::http::server::long_uri;
+use crate::json::bytes_json;
 
 /// Default number of slots reported per node.
 const SLOTS_DEFAULT: usize = 20;
@@ -75,12 +74,12 @@ fn rates_json(rates: &Amounts) -> Value {
 
 impl State {
     /// Returns the load of all nodes, by slot or by key.
-    pub(crate) async fn load(&self, is_by_key: bool, parts: &Parts) -> Reply {
+    pub(crate) async fn load(&self, is_by_key: bool, query: &Query) -> Reply {
         if is_by_key {
-            return self.hot_keys(parts).await;
+            return self.hot_keys(query).await;
         }
         let param = CountParam { name: "slots", default: SLOTS_DEFAULT, max: usize::from(SLOTS) };
-        let Some(count) = parse_count(parts, param) else {
+        let Some(count) = parse_count(query, param) else {
             return self.problem(
                 400,
                 "bad-parameter",
@@ -100,9 +99,9 @@ impl State {
     }
 
     /// Returns the hottest keys of the whole cluster.
-    async fn hot_keys(&self, parts: &Parts) -> Reply {
+    async fn hot_keys(&self, query: &Query) -> Reply {
         let param = CountParam { name: "limit", default: KEYS_DEFAULT, max: KEYS_MAX };
-        let Some(count) = parse_count(parts, param) else {
+        let Some(count) = parse_count(query, param) else {
             return self.problem(
                 400,
                 "bad-parameter",
@@ -207,14 +206,9 @@ struct CountParam {
     max: usize,
 }
 
-/// Parses the query `name=COUNT`. Returns `default` for an empty query, and `None` for any other
-/// query or a count above `max`.
-fn parse_count(parts: &Parts, CountParam { name, default, max }: CountParam) -> Option<usize> {
-    let query = long_uri::query(parts);
-    if query.is_empty() {
-        return Some(default);
-    }
-    let count = query.strip_prefix(name)?.strip_prefix('=')?.parse().ok()?;
+/// Returns the parameter `name`, or `None` if it is negative or above `max`.
+fn parse_count(query: &Query, CountParam { name, default, max }: CountParam) -> Option<usize> {
+    let count = query.parsed(name).ok()?.unwrap_or(default);
     (count <= max).then_some(count)
 }
 

@@ -10,6 +10,7 @@ use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 use ringhold_types::time::Now;
 
+use crate::cluster::RejoinCounts;
 use crate::shared::Shared;
 
 /// Content type of the metrics response.
@@ -32,6 +33,7 @@ struct Snapshot<'s> {
     cut_links: usize,
     invalidated_replicas: u64,
     violations: u64,
+    rejoins: RejoinCounts,
 }
 
 /// A metric family: its name without the `ringhold_` prefix, type, help text and labeled samples.
@@ -85,6 +87,8 @@ families! {
          leader." |f|
         vec![("", f.undeclared as u64)];
     gauge "cluster_cut_links" "Nodes that this node reaches only through a relay." |f| vec![("", f.cut_links as u64)];
+    counter "rejoins" "Times that this node dropped its entries and joined a cluster again." |f| vec![("", f.rejoins.rejoins)];
+    counter "merge_lost_entries" "Entries that this node dropped when its cluster merged into another." |f| vec![("", f.rejoins.lost_entries)];
     counter "invalidated_replicas" "Slot replicas discarded after failing a consistency check." |f| vec![("", f.invalidated_replicas)];
     counter "voided_copies" "Deprecated alias of ringhold_invalidated_replicas." |f| vec![("", f.invalidated_replicas)];
     counter "peer_violations" "Peer messages that violated the protocol." |f| vec![("", f.violations)];
@@ -126,6 +130,7 @@ pub(crate) fn text(shared: &Shared, now: Now) -> String {
         cut_links: shared.status.cut_links(),
         invalidated_replicas: shared.status.invalidated_replicas(),
         violations: shared.status.violations(),
+        rejoins: shared.status.rejoin_counts(),
     };
     Access::each(&shared.shards).read_each(|shard| {
         let stats = shard.store().stats();
@@ -134,6 +139,7 @@ pub(crate) fn text(shared: &Shared, now: Now) -> String {
         snapshot.removed.expired += shard.removed().expired;
         snapshot.removed.evicted += shard.removed().evicted;
     });
+    snapshot.removed = shared.node.stats.removed_since_reset(snapshot.removed);
     let mut text = String::new();
     for Family { name, kind, help, samples } in FAMILIES {
         let suffix = if *kind == "counter" { "_total" } else { "" };

@@ -13,27 +13,37 @@ use ringhold_node::shard::access::Access;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::size::ByteSize;
-use ringhold_wire::http::decode::{TTL_MAX, duration};
+use ringhold_wire::http::decode::TTL_MAX;
 use ringhold_wire::http::routes::decode_name;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::http::request_body::{JsonDuration, JsonSize, SETTINGS_LEN_MAX, parse_json};
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::body::ResponseBody;
 use crate::http::server::upload::Upload;
-use crate::settings::ByteCount;
 
-/// Maximum size of a namespace settings body, in bytes.
-const BODY_LEN_MAX: usize = 64 * 1024;
+/// A valid body, for error responses.
+const EXAMPLE: &str = r#"{"quota":"64MiB","default_ttl":"5m","eviction":true,"ack":"strict"}"#;
 
-/// Namespace settings in a request body.
+/// Namespace settings in a request body. The read-only fields are accepted so that a response can
+/// be sent back.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SettingsBody {
-    quota: Option<Value>,
-    default_ttl: Option<Value>,
+    quota: Option<JsonSize>,
+    default_ttl: Option<JsonDuration>,
     eviction: Option<bool>,
     ack: Option<Ack>,
+    name: Option<String>,
+    #[serde(rename = "id")]
+    _id: Option<u64>,
+    #[serde(rename = "entries")]
+    _entries: Option<u64>,
+    #[serde(rename = "entries_partial")]
+    _entries_partial: Option<bool>,
+    #[serde(rename = "used_bytes")]
+    _used_bytes: Option<u64>,
 }
 
 /// The JSON form of an ack mode.
@@ -74,22 +84,27 @@ impl State {
     }
 
     /// Returns a namespace's settings and usage.
-    pub(crate) fn namespace(&self, name: &str) -> Reply {
+    pub(crate) async fn namespace(&self, name: &str) -> Reply {
         match self.shared.node.namespaces.get(name) {
-            Some(namespace) => json_reply(&self.namespace_json(&namespace)),
+            Some(namespace) => json_reply(&self.namespace_json(&namespace).await),
             None => self.no_such_namespace(),
         }
     }
 
-    fn namespace_json(&self, namespace: &Namespace) -> Value {
-        let (mut entries, mut bytes) = (0, 0);
+    /// Reports the entries of the whole cluster, but the bytes of this node, to which the quota
+    /// applies.
+    async fn namespace_json(&self, namespace: &Namespace) -> Value {
+        let entries = self.count_keys(namespace.id).await;
+        let (mut own_entries, mut bytes) = (0, 0);
         Access::each(&self.shared.shards).read_each(|shard| {
-            let stats = shard.store().namespace_stats(namespace.id);
-            entries += stats.entries;
-            bytes += stats.charged_bytes;
+            own_entries += shard.entries(namespace.id);
+            bytes += shard.store().namespace_stats(namespace.id).charged_bytes;
         });
         let mut json = settings_json(namespace);
-        json["entries"] = entries.into();
+        json["entries"] = entries.unwrap_or(own_entries).into();
+        if entries.is_none() {
+            json["entries_partial"] = true.into();
+        }
         json["used_bytes"] = bytes.into();
         json
     }
@@ -101,20 +116,28 @@ impl State {
 
     /// Creates a namespace or replaces its settings.
     pub(crate) async fn put_namespace(&self, name: &str, parts: &Parts, body: Upload) -> Reply {
-        let body = match self.json_body(parts, body, BODY_LEN_MAX).await {
+        let body = match self.json_body(parts, body, SETTINGS_LEN_MAX).await {
             Ok(body) => body,
             Err(reply) => return reply,
         };
         let text: &[u8] = if body.bytes.is_empty() { b"{}" } else { &body.bytes };
-        let settings: SettingsBody = match serde_json::from_slice(text) {
+        let settings: SettingsBody = match parse_json(text) {
             Ok(settings) => settings,
-            Err(_) => {
-                let detail = "expected a body like \
-                     {\\\"quota\\\":\\\"64MiB\\\",\\\"default_ttl\\\":\\\"5m\\\",\\\"eviction\\\":true,\\\"ack\\\":\\\"strict\\\"}; \
-                     all fields are optional";
-                return self.problem(400, "bad-namespace", detail);
+            Err(why) => {
+                let detail = format!("{why}; a valid body is {EXAMPLE}, with all fields optional");
+                let code = match why.split(':').next() {
+                    Some("quota") => "bad-quota",
+                    Some("default_ttl") => "bad-ttl",
+                    _ => "bad-namespace",
+                };
+                return self.problem(400, code, &detail);
             }
         };
+        if settings.name.as_ref().is_some_and(|other| other != name) {
+            let detail = "name differs from the name in the path: a namespace cannot be renamed; \
+                 to copy its settings, omit name";
+            return self.problem(400, "bad-namespace", detail);
+        }
         let policy = match self.parse_policy(&settings) {
             Ok(policy) => policy,
             Err(reply) => return *reply,
@@ -137,7 +160,7 @@ impl State {
             // Keep the namespace: it may already be in use on other nodes.
             return self.out_of_memory(error);
         }
-        let mut reply = json_reply(&self.namespace_json(&namespace));
+        let mut reply = json_reply(&self.namespace_json(&namespace).await);
         if is_new {
             *reply.status_mut() = StatusCode::CREATED;
         }
@@ -212,36 +235,18 @@ impl State {
 
     fn parse_policy(&self, settings: &SettingsBody) -> Result<NamespacePolicy, Box<Reply>> {
         let node = &self.shared.node;
-        let quota = match &settings.quota {
-            None | Some(Value::Null) => None,
-            Some(quota) => {
-                let of_text = |text: &str| text.parse().ok().map(|ByteCount(bytes)| bytes);
-                let bytes = quota.as_str().map_or_else(|| quota.as_u64(), of_text);
-                let min = node.geometry.quota_min();
-                let Some(bytes) = bytes.filter(|&bytes| bytes >= min) else {
-                    let detail = format!(
-                        "quota must be a number of bytes or a size such as 64MiB, and at least \
-                         {} ({min} bytes) on this node",
-                        ByteSize(min)
-                    );
-                    return Err(Box::new(self.problem(400, "bad-quota", &detail)));
-                };
-                Some(bytes)
-            }
-        };
-        let default_ttl = match &settings.default_ttl {
-            None | Some(Value::Null) => None,
-            Some(ttl) => {
-                let text = ttl.as_str().map_or_else(|| ttl.to_string(), str::to_owned);
-                let ttl = duration(text.as_bytes());
-                let Some(ttl) = ttl.filter(|ttl| !ttl.is_zero() && *ttl <= TTL_MAX) else {
-                    let detail = "default_ttl must be a duration (250ms, 30s, 5m, 2h, 7d) or a number of \
-                         seconds, from 1ms to ten years";
-                    return Err(Box::new(self.problem(400, "bad-ttl", detail)));
-                };
-                Some(ttl)
-            }
-        };
+        let quota = settings.quota.map(|JsonSize(size)| size.of(node.budget.limit()));
+        let min = node.geometry.quota_min();
+        if quota.is_some_and(|quota| quota < min) {
+            let detail =
+                format!("quota must be at least {} ({min} bytes) on this node", ByteSize(min));
+            return Err(Box::new(self.problem(400, "bad-quota", &detail)));
+        }
+        let default_ttl = settings.default_ttl.map(|JsonDuration(ttl)| ttl);
+        if default_ttl.is_some_and(|ttl| ttl.is_zero() || ttl > TTL_MAX) {
+            let detail = "default_ttl must be from 1ms to ten years, or null for none";
+            return Err(Box::new(self.problem(400, "bad-ttl", detail)));
+        }
         let ack = self.shared.status.view().map_or(AckMode::Strict, |view| view.map.ack);
         Ok(NamespacePolicy {
             quota,

@@ -21,19 +21,18 @@ use ringhold_types::limits::ZONE_LEN_MAX;
 use ringhold_types::node::Weight;
 use ringhold_wire::http::routes::{Resource, decode_name};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 use super::cluster_change::{Change, has_other_data_nodes};
 use super::move_progress::Phase;
 use super::namespaces::Ack;
 use super::operations::{Operation, Subject};
+use crate::http::query::Query;
+use crate::http::request_body::JsonBytes;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
 use crate::settings::MEMORY_MIN;
 
-/// Maximum size of a request body, in bytes.
-const BODY_LEN_MAX: usize = 64 * 1024;
 /// Polling interval while the map does not change.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which progress is recounted while replicas sync. Counting visits every slot, and the
@@ -85,8 +84,8 @@ struct ClusterChange {
     replicas: Option<u8>,
     min_insync: Option<u8>,
     voters: Option<u8>,
-    transfer_rate: Option<u64>,
-    memory: Option<u64>,
+    transfer_rate: Option<JsonBytes>,
+    memory: Option<JsonBytes>,
     auto_reset: Option<bool>,
     ack: Option<Ack>,
 }
@@ -100,20 +99,21 @@ impl State {
         self: &Arc<Self>,
         resource: Resource<'_>,
         parts: &Parts,
+        query: &Query,
         body: Upload,
     ) -> Reply {
         match (resource, parts.method.as_str()) {
             (Resource::Cluster, "PATCH") => self.change_cluster(parts, body).await,
             (Resource::ClusterNodes, "POST") => self.add_node(parts, body).await,
             (Resource::ClusterNode(id), "PATCH") => self.change_node(id, parts, body).await,
-            (Resource::ClusterNode(id), "DELETE") => self.remove_node(id, parts).await,
+            (Resource::ClusterNode(id), "DELETE") => self.remove_node(id, query).await,
             _ => self.not_allowed(long_uri::path(parts)),
         }
     }
 
     /// Activates a standby node.
     async fn add_node(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{\"peer\":\"10.0.0.7:7381\",\"weight\":1,\"zone\":\"a\"}"#;
+        let example = r#"{"peer":"10.0.0.7:7381","weight":1,"zone":"a"}"#;
         let new: NewNode = match self.parse_body(parts, body, example).await {
             Ok(new) => new,
             Err(reply) => return *reply,
@@ -144,7 +144,7 @@ impl State {
 
     /// Changes a node's weight or zone, drains the node, or reactivates it.
     async fn change_node(self: &Arc<Self>, id: &str, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{\"weight\":2}, {\"zone\":\"a\"} or {\"drain\":true}"#;
+        let example = r#"{"weight":2}, {"zone":"a"} or {"drain":true}"#;
         let change: NodeChange = match self.parse_body(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
@@ -177,11 +177,12 @@ impl State {
 
     /// Removes a node: after draining it, or immediately with `mode=dead`. Repeating the request
     /// gives the same result.
-    async fn remove_node(self: &Arc<Self>, id: &str, parts: &Parts) -> Reply {
-        let Some((is_dead, is_forced)) = parse_removal(long_uri::query(parts)) else {
-            let detail = "supported parameters: mode=drain, mode=dead and force=true";
-            return self.problem(400, "bad-parameter", detail);
-        };
+    async fn remove_node(self: &Arc<Self>, id: &str, query: &Query) -> Reply {
+        let is_dead = query.text("mode") == Some("dead");
+        let is_forced = query.flag("force") == Some(true);
+        if is_forced && !is_dead {
+            return self.problem(400, "bad-parameter", "force=true requires mode=dead");
+        }
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let Some((node, record)) = find(&view.map, id) else { return self.no_such_node() };
         let (member, weight) = (record.member(node), record.announced.weight);
@@ -222,7 +223,7 @@ impl State {
 
     /// Changes cluster-wide settings.
     async fn change_cluster(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{\"replicas\":3}; other fields: min_insync, voters, transfer_rate, memory, auto_reset and ack"#;
+        let example = r#"{"replicas":3} or {"memory":"4GiB"}"#;
         let change: ClusterChange = match self.parse_body(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
@@ -234,9 +235,9 @@ impl State {
             insync_min: change.min_insync.unwrap_or(now.insync_min),
             is_auto_reset: change.auto_reset.unwrap_or(now.is_auto_reset),
             voters: change.voters.unwrap_or(now.voters),
-            transfer_rate: change.transfer_rate.unwrap_or(now.transfer_rate),
+            transfer_rate: change.transfer_rate.map_or(now.transfer_rate, |JsonBytes(rate)| rate),
         };
-        if change.memory.is_some_and(|memory| (1..MEMORY_MIN).contains(&memory)) {
+        if change.memory.is_some_and(|JsonBytes(memory)| (1..MEMORY_MIN).contains(&memory)) {
             let detail =
                 "memory must be at least 8 MiB, or 0 for a fraction of each machine's memory";
             return self.problem(400, "bad-setting", detail);
@@ -247,7 +248,7 @@ impl State {
             return self.problem(400, "bad-setting", detail);
         }
         let ack = change.ack.map(|ack| Command::SetAck { ack: ack.into() });
-        let memory = change.memory.map(|memory| Command::SetMemory { memory });
+        let memory = change.memory.map(|JsonBytes(memory)| Command::SetMemory { memory });
         let first = [Command::SetCluster { settings }].into_iter().chain(ack).chain(memory);
         let first = first.collect();
         self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 }).await
@@ -404,19 +405,6 @@ impl State {
         drop(tokio::time::timeout(POLL_INTERVAL, newer).await);
     }
 
-    /// Reads and deserializes a JSON request body. The error response shows `example`.
-    pub(crate) async fn parse_body<T: DeserializeOwned>(
-        &self,
-        parts: &Parts,
-        body: Upload,
-        example: &str,
-    ) -> Result<T, Box<Reply>> {
-        let body = self.json_body(parts, body, BODY_LEN_MAX).await.map_err(Box::new)?;
-        serde_json::from_slice(&body.bytes).map_err(|_| {
-            Box::new(self.problem(400, "bad-body", &format!("expected a body like {example}")))
-        })
-    }
-
     fn no_such_node(&self) -> Reply {
         let detail = "no live node of this cluster has this id or name: `ringhold node list` and \
              GET /v1/cluster list the nodes";
@@ -467,19 +455,4 @@ fn slots_lost_with(map: &Map, member: Member) -> usize {
     };
     let only = map.configs().filter(|(config, _)| is_only(&config.isr));
     only.map(|(_, count)| usize::from(count)).sum()
-}
-
-/// Parses the query of a removal into (the node is dead, data loss is accepted).
-fn parse_removal(query: &str) -> Option<(bool, bool)> {
-    let (mut is_dead, mut is_forced) = (false, false);
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        match pair {
-            "mode=drain" => is_dead = false,
-            "mode=dead" => is_dead = true,
-            "force=true" => is_forced = true,
-            "force=false" => is_forced = false,
-            _ => return None,
-        }
-    }
-    Some((is_dead, is_forced))
 }

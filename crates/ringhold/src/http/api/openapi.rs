@@ -72,7 +72,7 @@ fn parameter(parameter: &Parameter) -> Value {
     };
     let schema = match parameter.kind {
         Kind::Duration => {
-            json!({ "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)?$", "examples": ["5s"] })
+            json!({ "type": "string", "examples": ["5s", "1h30m"] })
         }
         Kind::Integer => json!({ "type": "integer", "format": "int64" }),
         Kind::Boolean => json!({ "type": "boolean" }),
@@ -127,10 +127,11 @@ fn balancer_settings() -> Value {
         "additionalProperties": false,
         "properties": {
             "enabled": { "type": "boolean" }, "threshold": rate, "goal": rate, "hold_s": count, "settle_s": count, "cooldown_s": count,
-            "copies": count, "bytes_per_s": count, "busy": rate, "cpu": count, "bytes": count, "operations": count,
+            "copies": count, "bytes_per_s": { "type": ["integer", "string"] }, "busy": rate, "cpu": count, "bytes": count, "operations": count,
             "hot_key_reads_per_s": count, "hot_key_lease_ms": count,
             "spread_from": alias(&count, "hot_key_reads_per_s"),
             "loan_ms": alias(&count, "hot_key_lease_ms"),
+            "placed_slots": { "type": "integer", "readOnly": true },
         },
     })
 }
@@ -139,7 +140,10 @@ fn balancer_settings() -> Value {
 fn requests() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let base64 = json!({ "type": "string", "contentEncoding": "base64" });
-    let duration = json!({ "type": ["string", "null"], "examples": ["5m"] });
+    let duration = json!({ "type": ["string", "number", "null"], "examples": ["5m"] });
+    let size = json!({ "type": ["integer", "string"], "examples": ["64MiB"] });
+    let version = json!({ "type": ["string", "integer"] });
+    let read_only = json!({ "type": ["integer", "null"], "description": "read-only, and ignored" });
     let number = json!({ "type": "number", "minimum": 0.01, "maximum": 100 });
     let (flag, count) = (json!({ "type": "boolean" }), json!({ "type": "integer", "minimum": 0 }));
     let ack = json!({ "enum": ["strict", "relaxed", "confirm"] });
@@ -149,8 +153,8 @@ fn requests() -> Map<String, Value> {
             "type": "object",
             "additionalProperties": false,
             "properties": {
-                "replicas": count, "min_insync": count, "voters": { "enum": [0, 1, 3, 5] }, "transfer_rate": count,
-                "memory": count, "auto_reset": flag, "ack": ack,
+                "replicas": count, "min_insync": count, "voters": { "enum": [0, 1, 3, 5] }, "transfer_rate": size,
+                "memory": size, "auto_reset": flag, "ack": ack,
             },
         },
         "BalancerChange": balancer_settings(),
@@ -173,6 +177,9 @@ fn requests() -> Map<String, Value> {
                 "default_ttl": duration,
                 "eviction": { "type": "boolean", "default": true },
                 "ack": ack,
+                "name": { "type": "string", "description": "must equal the name in the path" },
+                "id": read_only, "entries": read_only, "entries_partial": read_only,
+                "used_bytes": read_only,
             },
         },
         "Batch": list_of("operations", "BatchOperation"),
@@ -183,9 +190,9 @@ fn requests() -> Map<String, Value> {
             "properties": {
                 "op": { "enum": ["get", "put", "delete", "incr", "touch", "append", "prepend"] },
                 "ns": text, "key": text, "key_b64": base64, "value": text, "value_b64": base64,
-                "content_type": text, "content_encoding": text, "ttl": text, "stale_for": text,
+                "content_type": text, "content_encoding": text, "ttl": duration, "stale_for": duration,
                 "by": { "type": "integer" }, "initial": { "type": "integer" }, "strict": { "type": "boolean" },
-                "if_match": text, "if_none_match": text,
+                "if_match": version, "if_none_match": version,
             },
         },
     });
@@ -231,7 +238,10 @@ fn responses() -> Map<String, Value> {
             "required": ["name", "id", "quota", "default_ttl", "eviction", "ack"],
             "properties": {
                 "name": text, "id": count, "quota": { "type": ["integer", "null"] }, "default_ttl": duration,
-                "eviction": { "type": "boolean" }, "ack": text, "entries": count, "used_bytes": count,
+                "eviction": { "type": "boolean" }, "ack": text,
+                "entries": { "type": "integer", "description": "keys in the whole cluster" },
+                "entries_partial": { "type": "boolean", "description": "present if a node did not respond, so that entries counts only the keys of this node" },
+                "used_bytes": { "type": "integer", "description": "memory used on this node, including backups" },
             },
         },
         "BatchResults": list_of("results", "BatchResult"),
@@ -413,13 +423,11 @@ fn balancer() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let count = json!({ "type": "integer", "minimum": 0 });
     let rate = json!({ "type": "number", "minimum": 0 });
-    let mut tuning = balancer_settings();
-    tuning["properties"]["placed_slots"] = count.clone();
     let means = json!({ "enum": ["nothing", "hand-overs", "copies"] });
     let alternative =
         json!({ "type": "object", "properties": { "means": means, "most": rate, "bytes": count } });
     let schemas = json!({
-        "Balancer": tuning,
+        "Balancer": balancer_settings(),
         "Decisions": list_of("decisions", "Decision"),
         "Decision": {
             "type": "object",

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
+use ringhold_types::clock::NodeClock;
 use ringhold_types::slot::SLOTS;
-use ringhold_types::time::{Duration, Now};
+use ringhold_types::time::{Duration, Now, UnixTime};
 use serde_json::{Value, json};
 
 use super::move_progress::MigrationProgress;
-use crate::http::json::bytes_json;
+use crate::json::bytes_json;
 
 /// Number of operations kept in the history.
 const HISTORY_MAX: usize = 100;
@@ -62,6 +63,8 @@ pub(crate) struct Operation {
     node: Arc<str>,
     subject: Subject,
     started: Now,
+    /// The wall time of the start.
+    started_at: UnixTime,
     pub(crate) slots_done: AtomicU16,
     pub(crate) slots_total: AtomicU16,
     pub(crate) deleted: AtomicU64,
@@ -143,7 +146,7 @@ impl Operation {
             "state": state,
             "slots_done": done,
             "slots_total": total,
-            "started_ms": started_ms,
+            "started_ms": self.started_at.as_millis(),
             "elapsed_ms": elapsed_ms,
             "remaining_ms": if state == "running" { remaining_ms } else { None },
         });
@@ -187,14 +190,15 @@ pub(crate) fn node_of(id: &str) -> Option<&str> {
 #[derive(Debug)]
 pub(crate) struct Operations {
     node: Arc<str>,
+    clock: Arc<NodeClock>,
     history: Mutex<VecDeque<Arc<Operation>>>,
     last: AtomicU64,
 }
 
 impl Operations {
     /// Creates an empty history for the node with the given name.
-    pub(crate) fn new(node: &str) -> Self {
-        Self { node: node.into(), history: Mutex::default(), last: AtomicU64::new(0) }
+    pub(crate) fn new(node: &str, clock: Arc<NodeClock>) -> Self {
+        Self { node: node.into(), clock, history: Mutex::default(), last: AtomicU64::new(0) }
     }
 
     /// Registers a new operation. Returns `None` if too many are running.
@@ -213,6 +217,7 @@ impl Operations {
             node: Arc::clone(&self.node),
             subject,
             started: now,
+            started_at: self.clock.wall(now).unix(),
             slots_done: AtomicU16::new(0),
             slots_total: AtomicU16::new(SLOTS),
             deleted: AtomicU64::new(0),

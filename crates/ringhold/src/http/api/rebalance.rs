@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use hyper::http::request::Parts;
 use ringhold_cluster::leader::target::TargetPlacement;
 use ringhold_cluster::map::Map;
 use ringhold_types::id::Member;
@@ -12,25 +11,14 @@ use serde_json::{Value, json};
 
 use super::cluster_change::Change;
 use super::move_progress::SlotLens;
+use crate::http::query::Query;
 use crate::http::routes::{Reply, State, json_reply};
-use crate::http::server::long_uri;
 
 impl State {
     /// Returns the plan for a dry run. Otherwise starts an operation that tracks the migration.
-    pub(crate) async fn rebalance(self: &Arc<Self>, parts: &Parts) -> Reply {
-        let is_dry_run = match long_uri::query(parts) {
-            "" | "dry_run=false" => false,
-            "dry_run=true" => true,
-            _ => {
-                return self.problem(
-                    400,
-                    "bad-parameter",
-                    "the only supported parameter is dry_run=true",
-                );
-            }
-        };
+    pub(crate) async fn rebalance(self: &Arc<Self>, query: &Query) -> Reply {
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
-        if is_dry_run {
+        if query.flag("dry_run") == Some(true) {
             return json_reply(&plan_json(&view.map, &self.slot_lens(&view.map)));
         }
         // No command is needed: the leader carries out the plan on its own.

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::framing::Framer;
 use super::idle_timeout::{Activity, FrameScanner};
 use super::long_uri;
-use crate::clock::Clock;
+use crate::clock::boot_time;
 use crate::shared::{Admission, Shared};
 use crate::worker::connection::Stream as WorkerStream;
 
@@ -248,7 +248,8 @@ impl ReplayStream {
 
     /// Starts closing the connection with an error response.
     fn reject(&mut self, refusal: &Refusal, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut output = Output::at(Clock::start().now());
+        let clock = &self.shared.node.clock;
+        let mut output = Output::at(clock.wall(clock.at(boot_time())));
         http::write_refusal(&Refusal { used: None, ..*refusal }, &self.shared.node, &mut output);
         let response = output.bytes;
         self.rejection = Some(Rejection { response, sent: 0, is_shut_down: false, discarded: 0 });

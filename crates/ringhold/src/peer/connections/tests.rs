@@ -7,6 +7,7 @@ use ringhold_types::id::{Incarnation, NodeId};
 
 use super::*;
 use crate::cluster::{Flow, PeerReader as _};
+use crate::test_sockets::{refusing, unresponsive};
 
 const FROM: Member = Member { node: NodeId(2), incarnation: Incarnation(1) };
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -146,4 +147,47 @@ fn worker_reads_nothing_after_close_or_end_of_membership() {
         let end = peer.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
         assert!(matches!(end, Ok(_) | Err(io::ErrorKind::ConnectionReset)), "{end:?}");
     }
+}
+
+/// Dials `addresses`, followed by the dialer's own listener if `has_live` is set. Returns the first
+/// change of the connection. The dial times out only if `has_live` is not set.
+fn dial(addresses: &[SocketAddr], has_live: bool) -> Change {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
+    listener.set_nonblocking(true).expect("the listener can be made nonblocking");
+    let live = listener.local_addr().ok().filter(|_| has_live);
+    let mut poll = Poll::new().expect("an event queue can be created");
+    let registry = poll.registry().try_clone().expect("the registry can be cloned");
+    let mut connections = Connections::new(listener, registry, Secret::default())
+        .expect("the listener can be registered");
+    connections.dial(Instant(0), DIALED_FROM, &[addresses, live.as_slice()].concat());
+    let mut events = Events::with_capacity(8);
+    loop {
+        connections.accept(Instant(0));
+        connections.read(|_, _| ());
+        connections.flush();
+        if let Some((_, change)) = connections.changes().into_iter().find(|it| it.0 == DIALED_FROM)
+        {
+            assert!(connections.dials.is_empty());
+            return change;
+        }
+        if !connections.has_more() {
+            let wait = if has_live { TIMEOUT } else { DIAL_TIMEOUT };
+            poll.poll(&mut events, Some(wait)).expect("polling succeeds");
+            events.iter().for_each(|event| connections.on_event(event));
+            if events.is_empty() {
+                connections.tick(Instant(0).after(DIAL_TIMEOUT));
+            }
+        }
+    }
+}
+
+#[test]
+fn connection_is_refused_only_if_every_address_refuses() {
+    let ((closed, _socket), (silent, _queue)) = (refusing(), unresponsive());
+    assert_eq!(dial(&[closed], true), Change::Opened);
+    assert_eq!(dial(&[silent, closed], true), Change::Opened);
+    assert_eq!(dial(&[closed, closed], false), Change::Refused);
+    assert_eq!(dial(&[closed, silent], false), Change::Closed);
+    assert_eq!(dial(&[], false), Change::Closed, "a failed lookup proves nothing");
+    assert_eq!(dial(&[closed; 17], false), Change::Closed, "an untried address proves nothing");
 }

@@ -56,6 +56,7 @@ impl World {
             http_fields: http_fields("test"),
             run_id: String::new(),
             started: now(0),
+            clock: Arc::default(),
             resp_port: 0,
             workers,
             hash_seed: seed,

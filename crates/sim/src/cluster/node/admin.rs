@@ -13,21 +13,21 @@ use ringhold_node::membership::leave::{
 use ringhold_types::id::Member;
 use ringhold_types::time::{Instant, Now};
 
-use super::Node;
+use super::{Node, TRANSFER_LEN};
 use crate::cluster::operator::Order;
 use crate::machine::{Output, Outputs};
 
 /// Interval in ticks between retries of an operator's order.
 const TICKS_PER_RETRY: u64 = 10;
+const TICKS_PER_SECOND: u64 = 100;
 
 /// The phases of a graceful leave, which match those of a real server during shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Leaving {
-    HandingOver(GracefulLeave),
+    /// The node stops waiting at the deadline, if there is one.
+    HandingOver { leave: GracefulLeave, deadline: Option<Instant> },
     /// The departure was proposed. The process exits at this time even if it does not commit.
-    Departing {
-        deadline: Instant,
-    },
+    Departing { deadline: Instant },
 }
 
 /// Balancer tuning for simulated runs, which last half a minute, use no CPU time per request and
@@ -72,8 +72,7 @@ impl Node {
                 self.set_state_command(host, NodeState::Active)
             }
             Order::Leave(_) => {
-                self.leaving
-                    .get_or_insert(Leaving::HandingOver(GracefulLeave::new(HandOver::Replicas)));
+                self.stop(HandOver::Replicas, None);
                 None
             }
             Order::Replicas(replicas) => {
@@ -172,12 +171,24 @@ impl Node {
         Some(Command::SetNode { node, state, weight: record.announced.weight })
     }
 
+    /// Starts a graceful leave, as a stop signal does. The handover ends at `deadline`.
+    pub(crate) fn stop(&mut self, hand_over: HandOver, deadline: Option<Instant>) {
+        let leave = GracefulLeave::new(hand_over);
+        self.leaving.get_or_insert(Leaving::HandingOver { leave, deadline });
+    }
+
+    /// Returns the bytes of slot transfers that the node sends per tick.
+    pub(super) fn transfer_len(&self) -> usize {
+        let len = self.controller().map().settings.transfer_rate.div_ceil(TICKS_PER_SECOND);
+        usize::try_from(len).map_or(TRANSFER_LEN, |len| len.min(TRANSFER_LEN))
+    }
+
     /// Advances a graceful leave, if one was ordered.
     pub(super) fn leave(&mut self, now: Now, out: &mut Outputs) {
         let Some(leaving) = self.leaving else { return };
         let Some(me) = self.controller().me() else { return };
-        let mut leave = match leaving {
-            Leaving::HandingOver(leave) => leave,
+        let (mut leave, deadline) = match leaving {
+            Leaving::HandingOver { leave, deadline } => (leave, deadline),
             Leaving::Departing { deadline } if now.instant < deadline => return,
             Leaving::Departing { .. } => {
                 self.has_exited = true;
@@ -186,17 +197,20 @@ impl Node {
         };
         let map = Arc::clone(self.controller().map());
         let step = leave.poll(now.instant, &map, me, self.controller().is_voter());
-        self.leaving = Some(Leaving::HandingOver(leave));
+        self.leaving = Some(Leaving::HandingOver { leave, deadline });
+        let mut depart = |event| {
+            out.cover(event);
+            let deadline = now.instant.after(DEPARTURE_TIMEOUT);
+            self.leaving = Some(Leaving::Departing { deadline });
+            departure(&map, me)
+        };
         let command = match step {
+            LeaveStep::HandedOver => depart("cluster.left"),
+            LeaveStep::RebuildPostponed => depart("cluster.left-unreplaced"),
+            _ if deadline.is_some_and(|it| now.instant >= it) => depart("cluster.left-late"),
             LeaveStep::Propose(command) => Some(command),
             // The simulated operator never stops the last node that holds data.
             LeaveStep::Wait | LeaveStep::NoSuccessor => None,
-            LeaveStep::HandedOver => {
-                out.cover("cluster.left");
-                let deadline = now.instant.after(DEPARTURE_TIMEOUT);
-                self.leaving = Some(Leaving::Departing { deadline });
-                departure(&map, me)
-            }
         };
         if let Some(command) = command {
             self.step_machine(now, MemberInput::Operate { command }, out);

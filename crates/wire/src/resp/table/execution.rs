@@ -12,6 +12,8 @@ pub enum Routing {
     PerSlot(Combine),
     /// As a sequence of dependent requests when its keys are on other nodes.
     MultiStep(Steps),
+    /// On the node of the client's connection, with the values read from their primaries.
+    Gather,
     /// On every primary, each for its own slots.
     AllSlots {
         /// How the replies become one.
@@ -45,7 +47,7 @@ pub enum Combine {
 pub enum Steps {
     /// Reads an entry, writes it under another key, and may delete the source.
     Transfer,
-    /// Writes key-value pairs only if none of the keys exists.
+    /// Writes key-value pairs only if none of the keys exists, or only if all do.
     ConditionalSet,
     /// Registers a watch with the primary of each key.
     Watch,
@@ -115,6 +117,10 @@ impl Traits {
     pub const INTERNAL: Self = Self(1 << 4);
     /// May touch a database other than the selected one.
     pub const CROSS_DATABASE: Self = Self(1 << 5);
+
+    /// Writes a value that is derived from a stored one, so its effect can be much larger than its
+    /// arguments.
+    pub const REWRITES_VALUE: Self = Self(1 << 6);
 
     /// Returns the union of both sets.
     #[must_use]

@@ -30,19 +30,27 @@ macro_rules! command_rows { ($consumer:ident) => { $consumer! {
         syntax: "key [key ...]", complexity: O_KEYS,
         summary: "Reads the strings stored under several keys.",
     }
-    MSet => strings::mset {
+    MSet => pairs::mset {
         name: "mset", arity: -3, group: Group::String, since: "1.0.1", flags: WM,
         keys: REPLACE_PAIRS, tips: MULTI_SHARD_ALL,
         routing: Routing::PerSlot(Combine::AllOk), streamed: Streamed::Pairs,
         syntax: "key value [key value ...]", complexity: O_KEYS,
         summary: "Stores several key-value pairs.",
     }
-    MSetNx => strings::msetnx {
+    MSetNx => pairs::msetnx {
         name: "msetnx", arity: -3, group: Group::String, since: "1.0.1", flags: WM,
         keys: CREATE_PAIRS, tips: MULTI_SHARD_MIN,
         routing: Routing::MultiStep(Steps::ConditionalSet), streamed: Streamed::Pairs,
         syntax: "key value [key value ...]", complexity: O_KEYS,
         summary: "Stores several key-value pairs if none of the keys exists.",
+    }
+    MSetEx => pairs::msetex {
+        name: "msetex", arity: -4, group: Group::String, since: "9.1.0",
+        flags: WM.and(Flags::MOVABLE_KEYS), keys: COUNTED_PAIRS, tips: MULTI_SHARD_ALL,
+        routing: Routing::MultiStep(Steps::ConditionalSet),
+        syntax: "numkeys key value [key value ...] [NX|XX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
+        complexity: O_KEYS,
+        summary: "Stores several key-value pairs, optionally with a condition and a TTL.",
     }
     SetEx => strings::setex {
         name: "setex", arity: 4, group: Group::String, since: "2.0.0", flags: WM, keys: REPLACE,
@@ -77,9 +85,26 @@ macro_rules! command_rows { ($consumer:ident) => { $consumer! {
         streamed: Streamed::Value(2), returns_value: ReturnsValue::Always,
         syntax: "key value", summary: "Stores a string and returns the old value.",
     }
-    DelIfEq => strings::delifeq {
+    DelIfEq => compare::delifeq {
         name: "delifeq", arity: 3, group: Group::String, since: "9.0.0", flags: WF, keys: TAKE,
         syntax: "key value", summary: "Deletes a key if it holds the given value.",
+    }
+    DelEx => compare::delex {
+        name: "delex", arity: -2, group: Group::String, since: "8.4.0", flags: WF, keys: DELETE_IF,
+        syntax: "key [IFEQ ifeq-value|IFNE ifne-value|IFDEQ ifdeq-digest|IFDNE ifdne-digest]",
+        complexity: O_VALUE,
+        summary: "Deletes a key, optionally depending on its value or digest.",
+    }
+    Digest => compare::digest {
+        name: "digest", arity: 2, group: Group::String, since: "8.4.0", flags: RF, keys: READ,
+        syntax: "key", complexity: O_VALUE, summary: "Returns the XXH3 hash of a string.",
+    }
+    Lcs => lcs::lcs {
+        name: "lcs", arity: -3, group: Group::String, since: "7.0.0", flags: R, keys: READ_TWO,
+        routing: Routing::Gather,
+        syntax: "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
+        complexity: "O(N*M) where N and M are the lengths of the strings",
+        summary: "Finds the longest common subsequence of two strings.",
     }
     ExGet => versions::exget {
         name: "exget", arity: -2, group: Group::String, since: "5.0.0", flags: RF, keys: READ,
@@ -120,12 +145,12 @@ macro_rules! command_rows { ($consumer:ident) => { $consumer! {
     }
     IncrByFloat => counters::incrbyfloat {
         name: "incrbyfloat", arity: 3, group: Group::String, since: "2.6.0", flags: WMF,
-        keys: CHANGE,
+        keys: CHANGE, traits: Traits::REWRITES_VALUE,
         syntax: "key number", summary: "Adds a floating-point number to a counter.",
     }
     Append => ranges::append {
         name: "append", arity: 3, group: Group::String, since: "2.0.0", flags: WMF, keys: EXTEND,
-        streamed: Streamed::Fragment(2),
+        streamed: Streamed::Fragment(2), traits: Traits::REWRITES_VALUE,
         syntax: "key value", complexity: O_VALUE, summary: "Adds bytes to the end of a string.",
     }
     StrLen => ranges::strlen {
@@ -144,7 +169,7 @@ macro_rules! command_rows { ($consumer:ident) => { $consumer! {
     }
     SetRange => ranges::setrange {
         name: "setrange", arity: 4, group: Group::String, since: "2.2.0", flags: WM, keys: UPDATE,
-        streamed: Streamed::Fragment(3),
+        streamed: Streamed::Fragment(3), traits: Traits::REWRITES_VALUE,
         syntax: "key offset value", complexity: O_VALUE,
         summary: "Writes bytes into a string at an offset.",
     }
@@ -225,22 +250,29 @@ macro_rules! command_rows { ($consumer:ident) => { $consumer! {
     }
     Rename => keys::rename {
         name: "rename", arity: 3, group: Group::Generic, since: "1.0.0", flags: W, keys: MOVE,
-        routing: Routing::MultiStep(Steps::Transfer),
+        routing: Routing::MultiStep(Steps::Transfer), traits: Traits::REWRITES_VALUE,
         syntax: "key newkey", complexity: O_VALUE,
         summary: "Moves a value to a new key, replacing any value there.",
     }
     RenameNx => keys::renamenx {
         name: "renamenx", arity: 3, group: Group::Generic, since: "1.0.0", flags: WF,
         keys: MOVE_NEW,
-        routing: Routing::MultiStep(Steps::Transfer),
+        routing: Routing::MultiStep(Steps::Transfer), traits: Traits::REWRITES_VALUE,
         syntax: "key newkey", complexity: O_VALUE,
         summary: "Moves a value to a new key if that key does not exist.",
     }
     Copy => keys::copy {
         name: "copy", arity: -3, group: Group::Generic, since: "6.2.0", flags: WM, keys: COPY,
-        routing: Routing::MultiStep(Steps::Transfer), traits: Traits::CROSS_DATABASE,
+        routing: Routing::MultiStep(Steps::Transfer),
+        traits: Traits::CROSS_DATABASE.and(Traits::REWRITES_VALUE),
         syntax: "source destination [DB destination-db] [REPLACE]", complexity: O_VALUE,
         summary: "Duplicates a value under another key.",
+    }
+    Move => keys::move_to_database {
+        name: "move", arity: 3, group: Group::Generic, since: "1.0.0", flags: WF, keys: CHANGE,
+        traits: Traits::CROSS_DATABASE.and(Traits::REWRITES_VALUE),
+        syntax: "key db", complexity: O_VALUE,
+        summary: "Moves a key to another database if it does not exist there.",
     }
     Object => object::object {
         name: "object", arity: -2, group: Group::Generic, since: "2.2.3", subcommands: OBJECT,

@@ -3,7 +3,7 @@
 use super::{Flags, KeySpec};
 
 const fn spec(first: usize, last: i8, step: usize, access: &'static [&'static str]) -> KeySpec {
-    KeySpec { first, last, step, access, notes: None }
+    KeySpec { first, last, step, is_counted: false, access, notes: None }
 }
 
 pub(super) const READ: &[KeySpec] = &[spec(1, 0, 1, &["RO", "access"])];
@@ -31,6 +31,10 @@ pub(super) const TAKE: &[KeySpec] = &[spec(1, 0, 1, &["RW", "access", "delete"])
 pub(super) const DELETE_ALL: &[KeySpec] = &[spec(1, -1, 1, &["RM", "delete"])];
 pub(super) const REPLACE_PAIRS: &[KeySpec] = &[spec(1, -1, 2, &["OW", "update"])];
 pub(super) const CREATE_PAIRS: &[KeySpec] = &[spec(1, -1, 2, &["OW", "insert"])];
+pub(super) const COUNTED_PAIRS: &[KeySpec] =
+    &[KeySpec { is_counted: true, ..spec(1, -1, 2, &["OW", "update"]) }];
+pub(super) const READ_TWO: &[KeySpec] = &[spec(1, 1, 1, &["RO", "access"])];
+pub(super) const DELETE_IF: &[KeySpec] = &[spec(1, 0, 1, &["RW", "delete"])];
 pub(super) const MOVE: &[KeySpec] =
     &[spec(1, 0, 1, &["RW", "access", "delete"]), spec(2, 0, 1, &["OW", "update"])];
 pub(super) const MOVE_NEW: &[KeySpec] =

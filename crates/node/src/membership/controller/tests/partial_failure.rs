@@ -246,14 +246,20 @@ impl World {
                 };
                 self.schedule(delay, host, Event::Input(Input::Probed { member, outcome }));
             }
-            Output::Recall { .. } => {}
+            Output::Recall { .. } | Output::Survey { .. } => {}
             // A reply sent to a joining process can arrive after it has become a member.
             Output::ProtocolViolation { from: Sender::Unregistered(_) } => {}
             Output::Superseded => {
                 self.hosts[host].is_alive = false;
                 self.superseded += 1;
             }
-            Output::Persist { .. } | Output::NameTaken | Output::ProtocolViolation { .. } => {
+            Output::Persist { .. }
+            | Output::NameTaken
+            | Output::ProtocolViolation { .. }
+            | Output::VoterMoved { .. }
+            | Output::OtherCluster { .. }
+            | Output::TookOver { .. }
+            | Output::Rejoin { .. } => {
                 panic!("host {host}: {output:?}")
             }
         }
@@ -391,6 +397,7 @@ fn identity(host: usize, nonce: u128, raft_id: u64, seed: u64) -> Identity {
         announced: Announcement::of(nonce, raft_id, "peer"),
         seed,
         durability: Durability::Memory,
+        rebuild_delay: Duration::ZERO,
     }
 }
 

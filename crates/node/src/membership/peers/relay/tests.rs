@@ -121,6 +121,7 @@ impl Net {
                 | PeerOutput::Rejected { .. }
                 | PeerOutput::Probed { .. }
                 | PeerOutput::RecallAccepted { .. }
+                | PeerOutput::Surveyed { .. }
                 | PeerOutput::VersionMismatch { .. }
                 | PeerOutput::Recalled { .. } => panic!("{output:?}"),
             }

@@ -4,7 +4,8 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 /// Returns the machine's memory in bytes, or the cgroup limit if that is lower.
-pub(crate) fn memory() -> u64 {
+#[must_use]
+pub fn machine_memory() -> u64 {
     let info = rustix::system::sysinfo();
     let machine = info.totalram.saturating_mul(u64::from(info.mem_unit));
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();

@@ -17,7 +17,7 @@ mod tests;
 
 /// The state of a queried node that did not return a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Presence {
+pub(super) enum Presence {
     /// No process is reachable at the address.
     Absent,
     /// The address gave no usable reply. A process there may be about to bootstrap.
@@ -33,7 +33,7 @@ pub(crate) enum Presence {
 
 /// A node's next step in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ElectionStep {
+pub(super) enum ElectionStep {
     /// Query again without being a candidate.
     Wait,
     /// Become or remain a candidate, and query again.
@@ -44,7 +44,7 @@ pub(crate) enum ElectionStep {
 
 /// Returns the next step of the node with `rank` after a round of queries. `is_candidate` must have
 /// been constant throughout the round.
-pub(crate) fn next(rank: u128, is_candidate: bool, others: &[Presence]) -> ElectionStep {
+pub(super) fn next(rank: u128, is_candidate: bool, others: &[Presence]) -> ElectionStep {
     let (mut is_clear, mut is_first) = (true, true);
     for other in others {
         match *other {

@@ -1,0 +1,53 @@
+//! Reports the addresses of a node that has started.
+
+use ringhold::Node;
+use ringhold::settings::{ListenAddress, Settings};
+use ringhold_types::size::ByteSize;
+use tracing::info;
+
+use crate::print_stderr;
+
+fn join(addresses: &[ListenAddress]) -> String {
+    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Logs the facts of [`announce`] as one event.
+pub(super) fn log_start(node: &Node, settings: &Settings) {
+    info!(
+        version = env!("CARGO_PKG_VERSION"),
+        node = settings.node,
+        memory_bytes = settings.memory,
+        threads = settings.threads,
+        http = join(node.http()),
+        resp = join(node.resp()),
+        resp_cluster = join(node.resp_cluster()),
+        peer = %node.peer(),
+        "started"
+    );
+}
+
+/// Prints the node's addresses. Scripts parse these lines, so they have no timestamp or level.
+pub(super) fn announce(node: &Node, settings: &Settings) {
+    print_stderr(&format!(
+        "ringhold {} · node {} · {} for entries · {} {}",
+        env!("CARGO_PKG_VERSION"),
+        settings.node,
+        ByteSize(settings.memory),
+        settings.threads,
+        if settings.threads == 1 { "thread" } else { "threads" }
+    ));
+    print_stderr(&format!("  HTTP  {}", join(node.http())));
+    print_stderr(&format!("  RESP  {}", join(node.resp())));
+    print_stderr(&format!("        {} for clients of Redis Cluster", join(node.resp_cluster())));
+    print_stderr(&format!("  peer  {}", node.peer()));
+    let others = node.cluster().nodes.len().saturating_sub(1);
+    if others > 0 {
+        let plural = if others == 1 { "" } else { "s" };
+        print_stderr(&format!(
+            "  joined a cluster with {others} other node{plural}; see `ringhold node list`"
+        ));
+    }
+    if let Some(ListenAddress::Tcp(address)) = node.http().first() {
+        print_stderr(&format!("try: curl -X PUT --data hello http://{address}/v1/keys/greeting"));
+    }
+}

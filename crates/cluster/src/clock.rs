@@ -1,0 +1,276 @@
+//! Keeps the members' deadline clocks together and agrees on the wall time
+//! (docs/design/replication.md, section 13).
+//!
+//! **Deadline clock.** A node starts a *timeline* when it first becomes a primary. A member adopts
+//! the oldest timeline that it hears of, so the wall clock of a joining node does not matter. On
+//! one timeline, a member that lags catches up, and no clock goes back.
+//!
+//! **Wall time.** Each member reports how far its system's wall clock is from the deadline clock.
+//! The median of these offsets applies, so wrong clocks in a minority have no effect.
+//!
+//! Older builds exchange no readings. The stamps of their transfers take the place of readings.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use ringhold_types::clock::NodeClock;
+use ringhold_types::id::{MapIdx, Member, NodeId};
+use ringhold_types::time::{Duration, Instant, Now};
+
+use crate::control_message::Control;
+use crate::failover::detector::{ClockReading, HeartbeatMessage};
+use crate::map::view::View;
+use crate::replication::message::{Body, Message};
+use crate::timing::STAMP_DELAY_MAX_US;
+
+/// Interval between two messages to a peer.
+const SEND_INTERVAL: Duration = Duration::from_millis(500);
+/// Clocks that differ by at most this many milliseconds count as equal. Clocks that NTP keeps in
+/// sync are therefore never adjusted, and a deadline reads back exactly as it was set.
+const TOLERANCE_MS: u64 = 50;
+/// A change of the wall time by at most this many milliseconds may be caused by a delayed reading.
+/// In a cluster, it applies only after it has lasted for [`SMALL_CHANGE_DELAY`].
+const SMALL_CHANGE_MS: u64 = 1000;
+const SMALL_CHANGE_DELAY: Duration = Duration::from_secs(2);
+/// How long the offset of a peer that has left still counts in a cluster of fewer than three
+/// clocks. Otherwise, restarting the good node of a pair would make the wrong clock the cluster's.
+const ABSENCE_MAX: Duration = Duration::from_secs(600);
+/// The clock values that are accepted from peers, in Unix microseconds: 2025 to 2200.
+const VALID_MICROS: RangeInclusive<u64> = 1_735_689_600_000_000..=7_258_118_400_000_000;
+
+/// Tells a peer that this node accepts [`HeartbeatMessage::Clock`]. An older build would close the
+/// connection on a reading, but it ignores a reply to a heartbeat that it never sent.
+const OFFER: HeartbeatMessage = HeartbeatMessage::Reply { id: u64::MAX, idx: MapIdx(0) };
+
+/// One member's side of the clock agreement, which sets its [`NodeClock`].
+#[derive(Debug, Default)]
+pub struct ClockSync {
+    clock: Arc<NodeClock>,
+    /// The last reading of the system's clocks.
+    system: Now,
+    /// The origin of this node's timeline, or `None` until it starts or adopts one.
+    origin_us: Option<u64>,
+    peers: BTreeMap<Member, Peer>,
+    /// The last offset of each former peer, and when it left.
+    absent: BTreeMap<NodeId, (i64, Instant)>,
+    /// Since when the median has differed from the wall time.
+    differs_since: Option<Instant>,
+    /// The offset of the system's wall clock in the last readings that were sent.
+    sent_offset_ms: i64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Peer {
+    accepts_readings: bool,
+    /// The peer's system wall clock minus the deadline clock, if known for this timeline.
+    offset_ms: Option<i64>,
+    send_at: Instant,
+}
+
+impl ClockSync {
+    /// Creates the state of a member whose threads read `clock`.
+    #[must_use]
+    pub fn new(clock: Arc<NodeClock>) -> Self {
+        Self { clock, ..Self::default() }
+    }
+
+    /// Returns whether this node has started or adopted a timeline.
+    #[must_use]
+    pub fn has_timeline(&self) -> bool {
+        self.origin_us.is_some()
+    }
+
+    /// Records a reading of the system's clocks and returns the time on the deadline clock. The
+    /// other methods act at the time of the last such reading.
+    pub fn read(&mut self, system: Now) -> Now {
+        self.system = system;
+        self.clock.start(system);
+        self.now()
+    }
+
+    /// Applies a newer view, in which this node exchanges heartbeats with `peers`.
+    pub fn set_view(&mut self, view: &View, peers: &BTreeSet<Member>) {
+        self.set_peers(peers);
+        let mut primaries = view.map.configs().map(|(config, _)| config.primary);
+        if self.origin_us.is_none() && primaries.any(|primary| primary == Some(view.me)) {
+            self.start_timeline();
+        }
+    }
+
+    /// Handles `control` if it belongs to the clock agreement, and returns whether it does.
+    pub fn receive(&mut self, from: Member, control: &Control) -> bool {
+        let Control::Beat { beat } = *control else { return false };
+        let reading = match beat {
+            HeartbeatMessage::Clock { reading } => Some(reading),
+            OFFER => None,
+            HeartbeatMessage::Request { .. } | HeartbeatMessage::Reply { .. } => return false,
+        };
+        let Some(peer) = self.peers.get_mut(&from) else { return true };
+        if !peer.accepts_readings {
+            *peer = Peer { accepts_readings: true, ..Peer::default() };
+        }
+        if let Some(reading) = reading.filter(ClockReading::is_valid) {
+            self.on_reading(from, reading);
+        }
+        true
+    }
+
+    /// Takes the time from the state transfers that `messages` complete. A node receives a slot
+    /// before it serves the slot, so it has the cluster's time even if no reading has arrived.
+    pub fn observe(&mut self, from: Member, messages: &[Message]) {
+        for message in messages {
+            if let Body::TransferDone { stamp, .. } = message.body
+                && VALID_MICROS.contains(&stamp.clock_us)
+            {
+                self.on_stamp(from, stamp.clock_us);
+            }
+        }
+    }
+
+    /// Updates the wall time and returns the messages that are due.
+    pub fn tick(&mut self) -> Vec<(Member, Control)> {
+        self.update_wall_time();
+        let (now, offset_ms) = (self.now(), self.system_offset_ms());
+        if offset_ms.abs_diff(self.sent_offset_ms) > TOLERANCE_MS {
+            self.sent_offset_ms = offset_ms;
+            self.send_soon();
+        }
+        let reading = self.origin_us.map(|origin_us| ClockReading {
+            origin_us,
+            clock_us: now.unix_micros,
+            wall_us: self.clock.wall(now).unix_micros,
+            system_us: self.system.unix_micros.min(*VALID_MICROS.end()),
+        });
+        let due = self.peers.iter_mut().filter(|(_, peer)| peer.send_at <= now.instant);
+        let send = |(member, peer): (&Member, &mut Peer)| {
+            peer.send_at = now.instant.after(SEND_INTERVAL);
+            let reading = reading.filter(|_| peer.accepts_readings);
+            let beat = reading.map_or(OFFER, |reading| HeartbeatMessage::Clock { reading });
+            (*member, Control::Beat { beat })
+        };
+        due.map(send).collect()
+    }
+
+    fn now(&self) -> Now {
+        self.clock.at(self.system.instant)
+    }
+
+    fn system_offset_ms(&self) -> i64 {
+        millis_between(self.now().unix_micros, self.system.unix_micros)
+    }
+
+    fn set_peers(&mut self, members: &BTreeSet<Member>) {
+        let former = self.peers.extract_if(.., |member, _| !members.contains(member));
+        let now = self.system.instant;
+        self.absent.extend(former.filter_map(|(it, peer)| Some((it.node, (peer.offset_ms?, now)))));
+        for &member in members {
+            self.peers.entry(member).or_default();
+        }
+    }
+
+    fn start_timeline(&mut self) {
+        self.origin_us = Some(self.now().unix_micros);
+        self.send_soon();
+    }
+
+    fn send_soon(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.send_at = Instant(0));
+    }
+
+    fn step_to(&self, unix_micros: u64) {
+        self.clock.set(Now { unix_micros, ..self.system });
+    }
+
+    fn on_reading(&mut self, from: Member, reading: ClockReading) {
+        let ClockReading { origin_us, clock_us, wall_us, system_us } = reading;
+        let own_us = self.now().unix_micros;
+        let is_apart = millis_between(own_us, clock_us).unsigned_abs() > TOLERANCE_MS;
+        if self.origin_us == Some(origin_us) {
+            // A delayed reading only understates the sender's clock.
+            if is_apart && clock_us > own_us {
+                self.step_to(clock_us);
+            }
+        } else {
+            let own_age = self.origin_us.map(|origin| (own_us.saturating_sub(origin), origin));
+            if own_age > Some((clock_us - origin_us, origin_us)) {
+                return;
+            }
+            self.origin_us = Some(origin_us);
+            if is_apart {
+                self.step_to(clock_us);
+            }
+            self.clock.set_wall_offset_ms(millis_between(clock_us, wall_us));
+            self.peers.values_mut().for_each(|peer| peer.offset_ms = None);
+            self.absent.clear();
+            self.send_soon();
+        }
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.offset_ms = Some(millis_between(clock_us, system_us));
+            self.absent.remove(&from.node);
+        }
+    }
+
+    fn on_stamp(&mut self, from: Member, clock_us: u64) {
+        let sends_readings = self.peers.get(&from).is_some_and(|peer| peer.accepts_readings);
+        if self.origin_us.is_none() {
+            // If no reading will follow, nothing would correct the delay of this stamp.
+            let tolerance = if sends_readings { 1000 * TOLERANCE_MS } else { STAMP_DELAY_MAX_US };
+            if clock_us.abs_diff(self.now().unix_micros) > tolerance {
+                self.step_to(clock_us);
+                self.clock.set_wall_offset_ms(0);
+            }
+            self.start_timeline();
+        }
+        let own_us = self.now().unix_micros;
+        if let Some(peer) = self.peers.get_mut(&from).filter(|_| !sends_readings) {
+            // The slot clock of an older build is also its wall time.
+            let is_apart = clock_us.abs_diff(own_us) > STAMP_DELAY_MAX_US;
+            peer.offset_ms = Some(if is_apart { millis_between(own_us, clock_us) } else { 0 });
+        }
+    }
+
+    fn update_wall_time(&mut self) {
+        let known = self.peers.values().filter_map(|peer| peer.offset_ms);
+        let mut offsets: Vec<i64> = known.chain([self.system_offset_ms()]).collect();
+        self.absent.retain(|_, (_, since)| self.system.instant.since(*since) < ABSENCE_MAX);
+        let missing_count = 3_usize.saturating_sub(offsets.len());
+        offsets.extend(self.absent.values().map(|(offset_ms, _)| *offset_ms).take(missing_count));
+        offsets.sort_unstable();
+        let (current, count) = (self.clock.wall_offset_ms(), offsets.len());
+        // In a tie, every value between the two middle ones is a median. Keeping the current one
+        // means that only a majority changes the time.
+        let median = current.clamp(offsets[(count - 1) / 2], offsets[count / 2]);
+        let change_ms = median.abs_diff(current);
+        if change_ms <= TOLERANCE_MS {
+            self.differs_since = None;
+            return;
+        }
+        let lasted =
+            self.system.instant.since(*self.differs_since.get_or_insert(self.system.instant));
+        if self.peers.is_empty() || change_ms > SMALL_CHANGE_MS || lasted >= SMALL_CHANGE_DELAY {
+            self.differs_since = None;
+            self.clock.set_wall_offset_ms(if median.unsigned_abs() > TOLERANCE_MS {
+                median
+            } else {
+                0
+            });
+        }
+    }
+}
+
+impl ClockReading {
+    fn is_valid(&self) -> bool {
+        VALID_MICROS.contains(&self.clock_us)
+            && self.origin_us <= self.clock_us
+            && self.wall_us.max(self.system_us) <= *VALID_MICROS.end()
+    }
+}
+
+/// Returns `to_us - from_us` in milliseconds.
+fn millis_between(from_us: u64, to_us: u64) -> i64 {
+    to_us.wrapping_sub(from_us).cast_signed() / 1000
+}

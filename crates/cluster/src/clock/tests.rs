@@ -1,0 +1,199 @@
+//! Tests of the clock agreement among members whose messages arrive at once.
+
+use ringhold_types::id::{Incarnation, NodeId};
+use ringhold_types::slot::Slot;
+
+use super::*;
+use crate::codec::{Decode as _, Encode as _};
+use crate::replication::message::{Position, Stamp};
+
+const START_US: u64 = 1_800_000_000_000_000;
+const HOUR_MS: i64 = 3_600_000;
+
+fn member(idx: usize) -> Member {
+    Member { node: NodeId(u32::try_from(idx).expect("few nodes")), incarnation: Incarnation(1) }
+}
+
+#[derive(Default)]
+struct Host {
+    sync: ClockSync,
+    /// The error of the wall clock.
+    error_ms: i64,
+    /// The time that both clocks have lost in a pause.
+    lost_ms: u64,
+}
+
+/// Members whose messages arrive at once. The first one has started a timeline.
+struct Hosts {
+    all: Vec<Host>,
+    elapsed_ms: u64,
+}
+
+impl Hosts {
+    fn new(errors_ms: &[i64]) -> Self {
+        let host = |&error_ms| Host { error_ms, ..Host::default() };
+        let mut hosts = Self { all: errors_ms.iter().map(host).collect(), elapsed_ms: 0 };
+        hosts.run(10);
+        hosts.all[0].sync.start_timeline();
+        hosts.run(10);
+        hosts
+    }
+
+    fn connect(mut self) -> Self {
+        let count = self.all.len();
+        for (idx, host) in self.all.iter_mut().enumerate() {
+            host.sync.set_peers(&(0..count).filter(|&it| it != idx).map(member).collect());
+        }
+        self.run(100);
+        self
+    }
+
+    fn true_us(&self) -> u64 {
+        START_US + 1000 * self.elapsed_ms
+    }
+
+    fn run(&mut self, millis: u64) {
+        for _ in 0..millis / 10 {
+            self.elapsed_ms += 10;
+            for Host { sync, error_ms, lost_ms } in &mut self.all {
+                let local_us = 1000 * (1_000_000 + self.elapsed_ms - *lost_ms);
+                let unix_micros =
+                    (START_US - 1_000_000_000 + local_us).saturating_add_signed(*error_ms * 1000);
+                sync.read(Now { instant: Instant(1000 * local_us), unix_micros });
+            }
+            for from in 0..self.all.len() {
+                for (to, control) in self.all[from].sync.tick() {
+                    let control = Control::from_bytes(&control.to_bytes()).expect("valid message");
+                    assert!(self.all[to.node.0 as usize].sync.receive(member(from), &control));
+                }
+            }
+        }
+    }
+
+    /// Checks the errors of every member's deadline clock and wall time.
+    #[track_caller]
+    fn check(&self, clock_ms: i64, wall_ms: i64) {
+        for Host { sync, .. } in &self.all {
+            let times = [sync.now(), sync.clock.wall(sync.now())];
+            let errors = times.map(|time| millis_between(self.true_us(), time.unix_micros));
+            assert_eq!(errors, [clock_ms, wall_ms]);
+        }
+    }
+}
+
+fn transfer_done(clock_us: u64) -> [Message; 1] {
+    let (base, tail, stamp) =
+        (Position::default(), Default::default(), Stamp { clock_us, version: 0 });
+    [Message { slot: Slot::MIN, body: Body::TransferDone { sid: 1, number: 1, base, tail, stamp } }]
+}
+
+#[test]
+fn step_on_a_single_node_moves_only_the_wall_time_at_once() {
+    let mut hosts = Hosts::new(&[0]);
+    for error_ms in [HOUR_MS, -HOUR_MS, 200, 0] {
+        hosts.all[0].error_ms = error_ms;
+        hosts.run(10);
+        hosts.check(0, error_ms);
+    }
+}
+
+#[test]
+fn wrong_clocks_without_a_majority_have_no_effect() {
+    for errors in [&[0, HOUR_MS][..], &[0, -HOUR_MS], &[0, 0, HOUR_MS], &[0, HOUR_MS, -HOUR_MS]] {
+        let mut hosts = Hosts::new(errors).connect();
+        hosts.check(0, 0);
+        hosts.run(5000);
+        hosts.check(0, 0);
+    }
+}
+
+#[test]
+fn wrong_clock_does_not_take_over_while_the_good_one_restarts() {
+    let mut hosts = Hosts::new(&[0, HOUR_MS]).connect();
+    hosts.all.iter_mut().for_each(|host| host.sync.set_peers(&BTreeSet::new()));
+    hosts.run(5000);
+    hosts.check(0, 0);
+    hosts.all[0] = Host::default();
+    hosts.run(10);
+    let mut hosts = hosts.connect();
+    hosts.run(5000);
+    hosts.check(0, 0);
+}
+
+#[test]
+fn correction_applies_once_a_majority_has_it() {
+    let mut hosts = Hosts::new(&[HOUR_MS; 3]).connect();
+    for (idx, wall_ms) in [HOUR_MS, 0, 0].into_iter().enumerate() {
+        hosts.all[idx].error_ms = 0;
+        hosts.run(20);
+        hosts.check(HOUR_MS, wall_ms);
+    }
+}
+
+#[test]
+fn small_correction_in_a_cluster_applies_after_it_has_lasted() {
+    let mut hosts = Hosts::new(&[300; 3]).connect();
+    hosts.all.iter_mut().for_each(|host| host.error_ms = 0);
+    hosts.run(1000);
+    hosts.check(300, 300);
+    hosts.run(1100);
+    hosts.check(300, 0);
+}
+
+#[test]
+fn synchronized_clocks_are_never_adjusted() {
+    let mut hosts = Hosts::new(&[0, 20, -20]).connect();
+    hosts.run(5000);
+    for Host { sync, .. } in &hosts.all {
+        assert_eq!((sync.now(), sync.clock.wall_offset_ms()), (sync.system, 0));
+    }
+}
+
+#[test]
+fn member_catches_up_after_a_pause_that_stopped_its_clocks() {
+    let mut hosts = Hosts::new(&[0; 3]).connect();
+    hosts.all[0].lost_ms = 60_000;
+    hosts.run(600);
+    hosts.check(0, 0);
+}
+
+#[test]
+fn older_timeline_wins() {
+    for error_ms in [HOUR_MS, -HOUR_MS] {
+        let mut hosts = Hosts::new(&[0, error_ms]);
+        hosts.all[1].sync.start_timeline();
+        hosts.connect().check(0, 0);
+    }
+}
+
+#[test]
+fn older_builds_get_no_readings_and_their_stamps_set_the_clock() {
+    for error_ms in [HOUR_MS, -HOUR_MS] {
+        let mut sync = ClockSync::default();
+        let unix_micros = START_US.saturating_add_signed(1000 * error_ms);
+        sync.read(Now { instant: Instant(1), unix_micros });
+        sync.set_peers(&[member(1)].into());
+        sync.observe(member(1), &transfer_done(START_US));
+        assert_eq!(sync.tick(), [(member(1), Control::Beat { beat: OFFER })]);
+        assert_eq!(sync.clock.wall(sync.now()).unix_micros, START_US);
+        sync.observe(member(2), &transfer_done(unix_micros));
+        assert_eq!(sync.now().unix_micros, START_US, "only the first stamp sets the clock");
+    }
+}
+
+#[test]
+fn invalid_readings_and_strangers_are_ignored() {
+    let mut hosts = Hosts::new(&[0, 0]).connect();
+    let far_us = 2 * START_US;
+    let valid = ClockReading { origin_us: 0, clock_us: far_us, wall_us: 0, system_us: 0 };
+    for (from, reading) in [
+        (7, valid),
+        (1, ClockReading { clock_us: u64::MAX, ..valid }),
+        (1, ClockReading { origin_us: u64::MAX, ..valid }),
+        (1, ClockReading { wall_us: u64::MAX, ..valid }),
+    ] {
+        let beat = HeartbeatMessage::Clock { reading };
+        assert!(hosts.all[0].sync.receive(member(from), &Control::Beat { beat }));
+        hosts.check(0, 0);
+    }
+}

@@ -1,0 +1,93 @@
+//! Gives a returning node exactly the replicas that the cluster lacks.
+//!
+//! Placement nearly does that by itself. But it may round the shares differently than before, and
+//! it leaves the balancer's overrides out of them, so it can also move replicas to the other nodes.
+//! In a full cache, a restart would then evict their entries.
+
+use std::collections::BTreeMap;
+
+use ringhold_types::id::Member;
+
+use super::migration::TargetOwners;
+use crate::map::Map;
+use crate::testing::coverage::mark;
+
+/// Returns target owners that only add the missing replicas, on the one eligible member that holds
+/// none. Returns `None` if the `placed` owners should be used, because the missing replicas are not
+/// that member's share or its zone does not suit them.
+pub(super) fn restored_owners(
+    map: &Map,
+    eligible: &[Member],
+    placed: &[TargetOwners],
+) -> Option<Vec<TargetOwners>> {
+    let is_empty = |member: &&Member| map.configs().all(|(config, _)| !config.isr.contains(member));
+    let [&returning] = eligible.iter().filter(is_empty).collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let zone_of = |member: &Member| map.node(member.node).map(|record| &*record.announced.zone);
+    let zone = zone_of(&returning).filter(|zone| !zone.is_empty());
+    let mut restored = Vec::with_capacity(placed.len());
+    for (slot, placed) in map.slots().zip(placed) {
+        let config = map.slot(slot);
+        let holders = config.isr.iter().copied().filter(|member| eligible.contains(member));
+        let mut owners: TargetOwners = holders.take(placed.len()).collect();
+        if owners.len() < placed.len() {
+            let is_zone_taken = zone.is_some() && owners.iter().any(|it| zone_of(it) == zone);
+            if owners.len() + 1 < placed.len() || is_zone_taken {
+                return None;
+            }
+            owners.push(returning);
+        }
+        // The primary is the placed one if that is an owner, or else the current one.
+        owners.sort_by_key(|owner| (placed.first() != Some(owner), config.primary != Some(*owner)));
+        restored.push(owners);
+    }
+    let is_rounding = |member: &Member| {
+        replica_count(&restored, *member).abs_diff(replica_count(placed, *member)) <= 1
+    };
+    let is_its_share = if map.balancing.overrides.is_empty() {
+        eligible.iter().all(is_rounding)
+    } else {
+        is_near_share(map, eligible, &restored, returning)
+    };
+    is_its_share.then(|| {
+        mark("rebuild.restored");
+        balance_primaries(&mut restored, placed);
+        restored
+    })
+}
+
+/// Promotes backups in `restored` so that each member approaches its number of primaries in
+/// `placed`. Placement may have chosen the returning node's primaries among slots that it does not
+/// get.
+fn balance_primaries(restored: &mut [TargetOwners], placed: &[TargetOwners]) {
+    let mut surplus = BTreeMap::<Member, i64>::new();
+    for (owners, sign) in [(&*restored, 1), (placed, -1)] {
+        for &primary in owners.iter().filter_map(|owners| owners.first()) {
+            *surplus.entry(primary).or_default() += sign;
+        }
+    }
+    for owners in restored {
+        let surplus_of = |member: &Member| surplus.get(member).copied().unwrap_or(0);
+        let Some(&from) = owners.first().filter(|it| surplus_of(it) > 0) else { continue };
+        let backup = owners.iter().copied().enumerate().find(|(_, it)| surplus_of(it) < 0);
+        let Some((at, to)) = backup else { continue };
+        owners.swap(0, at);
+        *surplus.entry(from).or_default() -= 1;
+        *surplus.entry(to).or_default() += 1;
+    }
+}
+
+fn replica_count(owners: &[TargetOwners], member: Member) -> u64 {
+    owners.iter().filter(|owners| owners.contains(&member)).count() as u64
+}
+
+/// Returns whether `owners` give `member` its share by weight, to within a quarter.
+fn is_near_share(map: &Map, eligible: &[Member], owners: &[TargetOwners], member: Member) -> bool {
+    let weight_of = |member: &Member| {
+        map.node(member.node).map_or(0, |record| u64::from(record.announced.weight.hundredths()))
+    };
+    let total = owners.iter().map(|owners| owners.len() as u64).sum::<u64>();
+    let share = total * weight_of(&member) / eligible.iter().map(weight_of).sum::<u64>().max(1);
+    replica_count(owners, member).abs_diff(share) <= share / 4
+}

@@ -1,0 +1,195 @@
+//! Requests that need other members' replies before they can finish on this node: a [broadcast],
+//! and a forwarded transaction with [local commands](crate::routing::local_commands).
+//!
+//! Such a request waits until the connection has no pending replies, so that the reply to what it
+//! forwards is the only one in the reply queue. It stays on hold until that reply is released,
+//! which is taken from the output instead of being sent. The request is then executed again and
+//! finishes.
+
+use ringhold_wire::resp::table::CommandId;
+
+use super::route::{Footprint, RouteContext, RouteOutcome};
+use super::{ConnectionInput, RequestBatch, RequestKind};
+use crate::args::Args;
+use crate::commands;
+use crate::forward_frame::ticket;
+use crate::output::OutputPosition;
+use crate::routing::broadcast::{self, BroadcastResult};
+use crate::routing::client_context::ClientContext;
+use crate::routing::local_commands::{LocalCommands, is_local};
+use crate::routing::merge::Merge;
+use crate::session::reply_queue::{Dependency, Part, Scatter};
+use crate::session::resp::{ReplyMode, RespSession};
+use crate::session::{ProtocolState, Session};
+use crate::shard::access::{Access, ShardLocks};
+
+/// The state of a request whose forwarded part is in flight or has just been answered.
+#[derive(Debug)]
+pub(crate) struct Interception {
+    /// For a transaction, its local commands and the client's reply mode. `None` for a broadcast.
+    transaction: Option<(LocalCommands, ReplyMode)>,
+    reply: Option<Vec<u8>>,
+}
+
+impl Interception {
+    /// Returns whether the request may have changed data.
+    pub(crate) fn is_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+}
+
+/// Returns the state of a client that sees the cluster as one server.
+fn standalone_client(session: &mut Session) -> Option<&mut RespSession> {
+    let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
+    (session.forwarded.is_none() && !resp.is_cluster_view && resp.is_authenticated).then_some(resp)
+}
+
+impl RequestBatch {
+    /// Starts or continues the interception for request `idx`. Returns `None` if the request is to
+    /// be routed as usual.
+    #[inline]
+    pub(super) fn intercept<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        connection: usize,
+        session: &mut Session,
+        ctx: RouteContext<'_, C>,
+    ) -> Option<RouteOutcome> {
+        let RequestKind::Resp {
+            command: Some(CommandId::Info | CommandId::Client | CommandId::Config | CommandId::Exec),
+            ..
+        } = self.requests[idx].kind
+        else {
+            return None;
+        };
+        let resp = standalone_client(session)?;
+        match resp.interception.take_if(|it| it.reply.is_some()).map(|it| *it) {
+            Some(Interception { transaction: Some((local, mode)), reply }) => {
+                self.finish_transaction(&local, mode, &reply.unwrap_or_default(), resp, ctx);
+                Some(RouteOutcome::Done)
+            }
+            Some(Interception { transaction: None, reply }) => {
+                resp.broadcast = Some(Box::new(BroadcastResult::of(&reply.unwrap_or_default())));
+                None
+            }
+            None if resp.interception.is_some() => Some(RouteOutcome::Held),
+            None if resp.broadcast.is_some() => None,
+            None => self.begin_broadcast(idx, connection, session, ctx),
+        }
+    }
+
+    fn begin_broadcast<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        connection: usize,
+        session: &mut Session,
+        ctx: RouteContext<'_, C>,
+    ) -> Option<RouteOutcome> {
+        let has_pending = self.has_pending_replies(session);
+        let RequestKind::Resp { args, command: Some(id), is_inline, .. } = &self.requests[idx].kind
+        else {
+            return None;
+        };
+        let resp = standalone_client(session)?;
+        let input = if *is_inline { &self.inline } else { &self.input };
+        let args = Args { input, ranges: &self.ranges[args.clone()] };
+        let requests = broadcast::requests(*id, args, resp.queue.as_deref(), ctx.view)?;
+        // Without a quorum some nodes are unreachable, and `INFO` must report that at once.
+        if requests.is_empty()
+            || matches!(id, CommandId::Info | CommandId::Exec)
+                && !ctx.view.has_quorum(ctx.now.instant)
+        {
+            return None;
+        }
+        if has_pending {
+            return Some(RouteOutcome::Held);
+        }
+        let part = |(to, bytes): (_, Vec<u8>)| {
+            Part::new(ClientContext::RESP.frame(&bytes, false), to, false)
+        };
+        let mut parts = Scatter::new(requests.into_iter().map(part).collect(), Merge::Each);
+        parts.deadline = Some(ctx.now.instant.after(broadcast::TIMEOUT));
+        let first = self.take_tickets(parts.tickets());
+        parts.set_tickets(ticket(self.worker, connection, first));
+        self.released_end = self.output.position();
+        self.wait(self.released_end, first, Dependency::Peers(Box::new(parts)));
+        resp.interception = Some(Box::new(Interception { transaction: None, reply: None }));
+        Some(RouteOutcome::Held)
+    }
+
+    /// Forwards the `EXEC` at `idx` without its local commands. Returns `None` if the request is
+    /// not a transaction that has any.
+    pub(super) fn forward_without_local_commands<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        read: &ConnectionInput,
+        session: &mut Session,
+        footprint: Footprint<'_>,
+        ctx: RouteContext<'_, C>,
+    ) -> Option<RouteOutcome> {
+        let has_pending = self.has_pending_replies(session);
+        let resp = standalone_client(session)?;
+        let queue = resp.queue.as_deref_mut()?;
+        if !queue.iter().any(|(id, args)| is_local(id, args, ctx.node)) {
+            return None;
+        }
+        if has_pending {
+            return Some(RouteOutcome::Held);
+        }
+        let local = LocalCommands::take_from(queue, ctx.node);
+        // The reply shows whether the transaction was executed, so it is needed in every mode.
+        let transaction = Some((local, std::mem::replace(&mut resp.reply_mode, ReplyMode::On)));
+        resp.interception = Some(Box::new(Interception { transaction, reply: None }));
+        let from = self.output.position();
+        self.released_end = from;
+        self.forward_parts(idx, read, session, footprint, ctx);
+        if self.waiting.is_empty() {
+            self.take_intercepted_reply(from, session);
+            return self.intercept(idx, read.connection, session, ctx);
+        }
+        Some(RouteOutcome::Held)
+    }
+
+    fn has_pending_replies(&self, session: &Session) -> bool {
+        session.reply_queue.is_some() || !self.waiting.is_empty()
+    }
+
+    /// Moves the output after `from` to the session's interception, if it has one.
+    #[inline]
+    pub(super) fn take_intercepted_reply(&mut self, from: OutputPosition, session: &mut Session) {
+        if let ProtocolState::Resp(RespSession { interception: Some(interception), .. }) =
+            &mut session.protocol
+        {
+            interception.reply = Some(self.output.bytes.split_off(from.bytes));
+            (session.has_work, session.is_paused) = (true, false);
+        }
+    }
+
+    /// Runs the local commands of a transaction and writes its complete reply.
+    fn finish_transaction<C: ShardLocks>(
+        &mut self,
+        local: &LocalCommands,
+        mode: ReplyMode,
+        reply: &[u8],
+        resp: &mut RespSession,
+        ctx: RouteContext<'_, C>,
+    ) {
+        let from = self.output.position();
+        resp.reply_mode = if mode == ReplyMode::Off { mode } else { ReplyMode::On };
+        let mut call = commands::Call {
+            node: ctx.node,
+            session: resp,
+            access: &mut Access::each(ctx.shards),
+            now: ctx.now,
+            args: Args { input: &[], ranges: &[] },
+            large: &mut [],
+            may_exceed_budget: true,
+            counts: &mut self.counts,
+            out: &mut self.output,
+        };
+        commands::finish_forwarded(local, reply, &mut call);
+        if mode != ReplyMode::On || resp.reply_mode != ReplyMode::On {
+            self.output.truncate(from.bytes, from.inserts);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Commands that run on the client's node but involve all others, because `--resp` presents the
+//! cluster as one server: `INFO keyspace` counts every node's keys, and `CLIENT PAUSE` and
+//! `CONFIG SET` apply to every node. The other nodes are asked first, and the command then runs as
+//! usual with their replies.
+
+use std::collections::BTreeMap;
+
+use ringhold_cluster::map::view::View;
+use ringhold_types::time::Duration;
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::CommandId;
+
+use super::merge::{elements, head};
+use super::scatter::{Route, Subject};
+use super::split::{RoutedCommand, encode_args, encode_command};
+use crate::args::Args;
+use crate::commands::{self, KeyCounts};
+use crate::session::queue::Queue;
+
+/// How long the other nodes have to reply. Health checks rely on `INFO`, so it must not wait for a
+/// failover.
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
+
+/// The combined replies of the nodes.
+#[derive(Debug, Default)]
+pub(crate) struct BroadcastResult {
+    /// Number of nodes that failed or did not reply.
+    pub(crate) missing_count: usize,
+    /// For `INFO`, the totals of each database.
+    pub(crate) databases: BTreeMap<u16, KeyCounts>,
+}
+
+/// Returns the requests that must precede a command, or `None` if it needs none. `queue` is the
+/// open transaction.
+pub(crate) fn requests(
+    id: CommandId,
+    args: Args<'_>,
+    queue: Option<&Queue>,
+    view: &View,
+) -> Option<Vec<RoutedCommand>> {
+    let counts_keys = |(id, args)| id == CommandId::Info && commands::has_keyspace_section(args);
+    let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
+    let is_config_set = id == CommandId::Config && args.is(1, "set");
+    let needs_counts = match queue {
+        Some(queue) => id == CommandId::Exec && queue.iter().any(counts_keys),
+        None => counts_keys((id, args)),
+    };
+    let (bytes, subject) = if needs_counts {
+        (encode_args(&[b"INFO", b"keyspace"]), Subject::Slots(b"$0\r\n\r\n"))
+    } else if is_pause && queue.is_none() {
+        (encode_command(args), Subject::Settings)
+    } else if is_config_set && queue.is_none() {
+        (encode_args(&commands::shared_config_set(args)?), Subject::Settings)
+    } else {
+        return None;
+    };
+    let nodes = view.map.nodes().filter(|(_, it)| it.is_alive && !it.announced.is_witness);
+    let members = nodes.map(|(node, record)| record.member(node));
+    let asked = members.filter(|member| needs_counts || *member != view.me);
+    Some(asked.map(|member| (Route::Member(member, subject), bytes.clone())).collect())
+}
+
+impl BroadcastResult {
+    /// Parses an array with the reply of each node.
+    pub(crate) fn of(replies: &[u8]) -> Self {
+        let mut result = Self::default();
+        for reply in elements(replies) {
+            if let Some(Item::Bulk(text)) = head(reply) {
+                for (database, counts) in KeyCounts::parse_lines(text) {
+                    result.databases.entry(database).or_default().add(counts);
+                }
+            }
+            result.missing_count += usize::from(reply.starts_with(b"-"));
+        }
+        result
+    }
+}

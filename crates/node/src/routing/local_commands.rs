@@ -1,0 +1,60 @@
+//! Keeps the commands that concern the connection or its node out of a forwarded transaction.
+//!
+//! A peer would apply `SELECT`, `CLIENT SETNAME` or `CONFIG` to its own session and node. The
+//! transaction is therefore forwarded without them. If it executes, they run on the client's node,
+//! and their replies are put in place. `SELECT` and `HELLO` also affect the commands after them, so
+//! the peer gets a stand-in for each, whose reply is discarded.
+
+use ringhold_wire::resp::table::CommandId;
+
+use super::split::{self, Scope};
+use crate::args::Args;
+use crate::commands::{self, parse_database};
+use crate::session::queue::Queue;
+use crate::state::NodeState;
+
+/// Where a queued command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    Remote,
+    Local,
+    /// Locally, with a stand-in in the forwarded transaction.
+    Both,
+}
+
+/// The commands that were taken out of a transaction.
+#[derive(Debug, Default)]
+pub(crate) struct LocalCommands {
+    /// The place of every command of the original transaction.
+    pub(crate) places: Vec<Place>,
+    /// The commands that are not [`Place::Remote`].
+    pub(crate) queue: Queue,
+}
+
+/// Returns whether a queued command must run on the client's node.
+pub(crate) fn is_local(id: CommandId, args: Args<'_>, node: &NodeState) -> bool {
+    !split::runs_on_any_node(id) && split::scope(id, args, node.hash_seed) == Scope::Session
+}
+
+impl LocalCommands {
+    /// Takes the local commands out of `queue`, and leaves the transaction to forward.
+    pub(crate) fn take_from(queue: &mut Queue, node: &NodeState) -> Self {
+        let (all, mut local) = (std::mem::take(queue), Self::default());
+        for (id, args) in all.iter() {
+            if !is_local(id, args, node) {
+                queue.push_unchecked(id, args);
+                local.places.push(Place::Remote);
+                continue;
+            }
+            local.queue.push_unchecked(id, args);
+            let has_stand_in = id == CommandId::Select && parse_database(args.get(1)).is_ok()
+                || id == CommandId::Hello && commands::changes_protocol(args, node);
+            if has_stand_in {
+                // Only the database or the version: credentials and names stay here.
+                queue.push_unchecked(id, Args { ranges: &args.ranges[..2], ..args });
+            }
+            local.places.push(if has_stand_in { Place::Both } else { Place::Local });
+        }
+        local
+    }
+}

@@ -1,0 +1,127 @@
+//! Answers clients while a node waits for its cluster and has no workers yet.
+//!
+//! The wait has no bound, and a liveness probe that got no reply would have the node restarted.
+//! `/livez` succeeds, and every other request fails as it does on a node that has not joined.
+
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use ringhold_types::time::Instant;
+use ringhold_wire::http::encode::{ProblemDetails, problem};
+
+use crate::clock::boot_time;
+use crate::worker::event_loop::ListenerProtocol;
+use crate::worker::listen::{Bound, Listener};
+
+/// Clients stay in the accept queue for this long, so that those of a quick start are served.
+const OPENS_AFTER: Duration = Duration::from_millis(700);
+/// Maximum number of connections that are waiting to send their request.
+const CLIENTS_MAX: usize = 256;
+/// Time that a client has to send its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of bytes read from a client.
+const REQUEST_LEN_MAX: usize = 8 * 1024;
+
+const RESP_ERROR: &str = "-CLUSTERDOWN this node has not joined a cluster yet\r\n";
+const PROBLEM: ProblemDetails<'_> = ProblemDetails {
+    status: 503,
+    code: "joining",
+    detail: "this node is looking for its cluster: retry shortly, or see its log",
+};
+
+trait Stream: Read + Write {}
+impl<T: Read + Write> Stream for T {}
+
+/// The client listeners of a node that has no workers yet.
+pub(crate) struct WaitingRoom<'a> {
+    listeners: &'a [(ListenerProtocol, Vec<Bound>)],
+    /// The body of an HTTP error response.
+    problem: String,
+    opens_at: Instant,
+    clients: Vec<Client>,
+}
+
+struct Client {
+    stream: Box<dyn Stream>,
+    is_http: bool,
+    request: Vec<u8>,
+    deadline: Instant,
+}
+
+impl<'a> WaitingRoom<'a> {
+    pub(crate) fn new(listeners: &'a [(ListenerProtocol, Vec<Bound>)], node: &str) -> Self {
+        let problem = problem(PROBLEM, node, 0, None);
+        Self { listeners, problem, opens_at: boot_time().after(OPENS_AFTER), clients: Vec::new() }
+    }
+
+    /// Accepts new clients and answers those whose request has arrived. Never blocks.
+    pub(super) fn serve(&mut self) {
+        let now = boot_time();
+        if now < self.opens_at {
+            return;
+        }
+        for (protocol, all) in self.listeners {
+            for listener in all.iter().flat_map(|bound| &bound.sockets) {
+                while self.clients.len() < CLIENTS_MAX
+                    && let Ok(stream) = accept(listener)
+                {
+                    let is_http = matches!(protocol, ListenerProtocol::Http);
+                    let deadline = now.after(REQUEST_TIMEOUT);
+                    self.clients.push(Client { stream, is_http, request: Vec::new(), deadline });
+                }
+            }
+        }
+        self.clients.retain_mut(|client| client.is_waiting(&self.problem) && now < client.deadline);
+    }
+}
+
+fn accept(listener: &Listener) -> io::Result<Box<dyn Stream>> {
+    match listener {
+        Listener::Tcp(listener) => {
+            let (stream, _) = listener.accept()?;
+            stream.set_nonblocking(true)?;
+            Ok(Box::new(stream))
+        }
+        Listener::Unix(listener) => {
+            let (stream, _) = listener.accept()?;
+            stream.set_nonblocking(true)?;
+            Ok(Box::new(stream))
+        }
+    }
+}
+
+impl Client {
+    /// Reads what has arrived and replies if that is a whole request. Returns whether more is
+    /// expected.
+    fn is_waiting(&mut self, problem: &str) -> bool {
+        let left = (REQUEST_LEN_MAX - self.request.len()) as u64;
+        let read = self.stream.as_mut().take(left).read_to_end(&mut self.request);
+        let is_open = read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let is_complete = match self.is_http {
+            true => self.request.windows(4).any(|bytes| bytes == b"\r\n\r\n"),
+            false => !self.request.is_empty(),
+        };
+        if is_open && !is_complete {
+            return true;
+        }
+        let reply =
+            if self.is_http { http_reply(&self.request, problem) } else { RESP_ERROR.to_owned() };
+        // The reply fits into an empty socket buffer, so an error means that the client has gone.
+        drop(self.stream.write_all(reply.as_bytes()));
+        false
+    }
+}
+
+fn http_reply(request: &[u8], problem: &str) -> String {
+    let mut words = request.split(|byte| b" ?".contains(byte));
+    let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let (head, body) = match (method, path) {
+        (b"GET" | b"HEAD", b"/livez") => ("200 OK\r\ncontent-type: text/plain", "ok\n"),
+        _ => (
+            "503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1",
+            problem,
+        ),
+    };
+    let (len, body) = (body.len(), if method == b"HEAD" { "" } else { body });
+    format!("HTTP/1.1 {head}\r\ncontent-length: {len}\r\nconnection: close\r\n\r\n{body}")
+}

@@ -1,0 +1,176 @@
+//! Reads JSON request bodies, and rejects a body that a route would not use.
+
+use std::fmt;
+use std::time::Duration;
+
+use hyper::header::{CONTENT_RANGE, CONTENT_TYPE};
+use hyper::http::request::Parts;
+use ringhold_types::quantity::{Size, parse_duration};
+use ringhold_types::size::ByteSize;
+use serde::de::{DeserializeOwned, Error, Visitor};
+use serde::{Deserialize, Deserializer};
+
+use super::routes::{Reply, State};
+use super::server::read_body::BufferedBody;
+use super::server::upload::Upload;
+
+/// Maximum size of a body with settings, in bytes.
+pub(super) const SETTINGS_LEN_MAX: usize = 64 * 1024;
+/// Maximum number of characters of a field's path, or of a parser's message, in a response. Both
+/// may echo the client's input.
+const ECHO_LEN_MAX: usize = 400;
+/// The byte order mark with which Windows tools start a UTF-8 file. RFC 8259, 8.1 lets a parser
+/// ignore it.
+const BOM: &[u8] = "\u{feff}".as_bytes();
+
+impl State {
+    /// Reads a JSON request body of at most `len_max` bytes.
+    pub(super) async fn json_body(
+        &self,
+        parts: &Parts,
+        body: Upload,
+        len_max: usize,
+    ) -> Result<BufferedBody<'_>, Reply> {
+        let is_json = parts.headers.get(CONTENT_TYPE).is_none_or(|content_type| {
+            let essence = content_type.to_str().unwrap_or_default().split(';').next();
+            // `curl --data` sends the second type by default.
+            ["application/json", "application/x-www-form-urlencoded"]
+                .iter()
+                .any(|known| essence.is_some_and(|e| e.trim().eq_ignore_ascii_case(known)))
+        });
+        if !is_json {
+            return Err(self.problem(415, "not-json", "send the body as application/json"));
+        }
+        if parts.headers.contains_key(CONTENT_RANGE) {
+            let detail = "partial writes are not supported: send the body without Content-Range";
+            return Err(self.problem(400, "partial-write", detail));
+        }
+        self.read_buffered(body, len_max).await.map_err(|error| {
+            let detail = format!("the body exceeds the limit of {}", ByteSize::from(len_max));
+            self.body_error(error, "body-too-large", &detail)
+        })
+    }
+
+    /// Reads and deserializes a JSON body with settings. The error response shows `example`.
+    pub(super) async fn parse_body<T: DeserializeOwned>(
+        &self,
+        parts: &Parts,
+        body: Upload,
+        example: &str,
+    ) -> Result<T, Box<Reply>> {
+        let body = self.json_body(parts, body, SETTINGS_LEN_MAX).await.map_err(Box::new)?;
+        parse_json(&body.bytes).map_err(|why| {
+            Box::new(self.problem(400, "bad-body", &format!("{why}; a valid body is {example}")))
+        })
+    }
+
+    /// Checks that the request has no body.
+    pub(super) async fn reject_body(&self, body: &mut Upload) -> Result<(), Reply> {
+        // Of a chunked or HTTP/2 body, only its first frames show whether it is empty.
+        let has_content = async {
+            while body.size_hint().lower() == 0 {
+                match body.frame().await {
+                    None => return false,
+                    Some(Ok(frame)) if frame.data_ref().is_none_or(|data| data.is_empty()) => {}
+                    Some(_) => break,
+                }
+            }
+            true
+        };
+        if tokio::time::timeout(self.shared.stall_timeout, has_content).await == Ok(false) {
+            return Ok(());
+        }
+        let detail = "this request takes no body: pass its parameters in the query";
+        Err(self.problem(400, "unexpected-body", detail))
+    }
+}
+
+/// Deserializes a JSON document.
+///
+/// # Errors
+///
+/// A message with the field, the cause, and the line and column.
+pub(super) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let bytes = bytes.strip_prefix(BOM).unwrap_or(bytes);
+    if bytes.starts_with(b"\xFF\xFE") || bytes.starts_with(b"\xFE\xFF") {
+        return Err("the body is UTF-16: send it as UTF-8".to_owned());
+    }
+    serde_json::from_slice(bytes).map_err(|error| {
+        // Tracking the path allocates for each field, so only a failed parse is repeated with it.
+        let parser = &mut serde_json::Deserializer::from_slice(bytes);
+        let failure = serde_path_to_error::deserialize::<_, T>(parser).err();
+        let path = failure.map(|failure| failure.path().to_string()).unwrap_or_default();
+        let path = path.trim_end_matches(['.', '?']);
+        let separator = if path.is_empty() { "" } else { ": " };
+        let position = format!(" at line {} column {}", error.line(), error.column());
+        let cause = error.to_string();
+        let cause = cause.strip_suffix(&position).unwrap_or(&cause);
+        format!("{path:.ECHO_LEN_MAX$}{separator}{cause:.ECHO_LEN_MAX$}{position}")
+    })
+}
+
+/// A JSON string, or the text of a JSON number.
+#[derive(Debug)]
+pub(super) struct Scalar(pub(super) String);
+
+/// A duration in JSON: a string such as `"1h30m"`, or a number of seconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JsonDuration(pub(super) Duration);
+
+/// A size in JSON: a string such as `"1.5GiB"` or `"10%"`, or a number of bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JsonSize(pub(super) Size);
+
+/// A [`JsonSize`] that is not a percentage.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JsonBytes(pub(super) u64);
+
+impl<'de> Deserialize<'de> for Scalar {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(ScalarVisitor).map(Self)
+    }
+}
+
+impl<'de> Deserialize<'de> for JsonDuration {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        parse_duration(&Scalar::deserialize(from)?.0).map(Self).map_err(Error::custom)
+    }
+}
+
+impl<'de> Deserialize<'de> for JsonSize {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Scalar::deserialize(from)?.0.parse().map(Self).map_err(Error::custom)
+    }
+}
+
+impl<'de> Deserialize<'de> for JsonBytes {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        JsonSize::deserialize(from)?.0.bytes().map(Self).map_err(Error::custom)
+    }
+}
+
+struct ScalarVisitor;
+
+impl Visitor<'_> for ScalarVisitor {
+    type Value = String;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a string or a number")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<String, E> {
+        Ok(text.to_owned())
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+}

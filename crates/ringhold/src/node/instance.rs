@@ -1,0 +1,358 @@
+//! One run of a node's threads, from binding its listeners until its membership ends.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use mio::Poll;
+use ringhold_node::auth::Passwords;
+use ringhold_node::buffer_budget::BufferBudget;
+use ringhold_node::client_registry::Clients;
+use ringhold_node::load::Load;
+use ringhold_node::membership::Rejoin;
+use ringhold_node::shard::ShardState;
+use ringhold_node::state::{
+    DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
+};
+use ringhold_node::stats::Stats;
+use ringhold_store::budget::{Budget, EngineConfig, Geometry};
+use ringhold_store::hash::HashSeed;
+use ringhold_types::clock::NodeClock;
+
+use super::{ListenAddresses, StartError};
+use crate::clock::{Clock, boot_time, thread_cpu_nanos};
+use crate::cluster::{
+    self, Cluster, Entered, MemberStatus, Patience, PeerListener, StartContext, Startup,
+    WaitingRoom,
+};
+use crate::http::{ControlPlane, LocalDispatcher};
+use crate::process;
+use crate::random::random_u64;
+use crate::settings::{ListenAddress, MemoryBy, NodeConfig, Settings};
+use crate::shards::Shards;
+use crate::shared::Shared;
+use crate::watchdog::Watchdog;
+use crate::worker::backlog::BacklogBudget;
+use crate::worker::event_loop::{ListenerProtocol, Worker};
+use crate::worker::listen::{Bound, Listener, bind};
+use crate::worker::mailbox::{Mail, Mailbox};
+
+/// Time after which a connection with a partial request or an unread reply is closed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a departing node closes HTTP connections with their next response, before it closes the
+/// remaining ones.
+const DISCONNECT_GRACE: Duration = Duration::from_secs(1);
+/// Interval between checks for remaining connections.
+const DISCONNECT_POLL_PERIOD: Duration = Duration::from_millis(10);
+
+/// How long an instance without a membership may take to finish its requests.
+const RETIRE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a new instance waits for the addresses of the previous one to become free.
+const REBIND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The threads and state of a node. Dropping it stops them without notifying the other nodes.
+#[derive(Debug)]
+pub(super) struct Instance {
+    pub(super) addresses: ListenAddresses,
+    pub(super) peer: SocketAddr,
+    pub(super) mailboxes: Vec<Arc<Mailbox>>,
+    workers: Vec<JoinHandle<()>>,
+    control: Option<JoinHandle<()>>,
+    /// `None` until the node is a member.
+    cluster: Option<Cluster>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) local: Arc<LocalDispatcher>,
+}
+
+impl Instance {
+    /// Starts the threads and blocks until the node is a cluster member.
+    pub(super) fn start(
+        settings: &NodeConfig,
+        passwords: &Passwords,
+        mut context: StartContext<'_>,
+    ) -> Result<Self, StartError> {
+        let mut patience = Patience::new(settings.join_timeout, context.is_canceled);
+        // The workers of a retired instance may not have closed their listeners yet.
+        let mut retired_at = context.rejoin.as_ref().map(|_| boot_time());
+        loop {
+            let may_rebind = retired_at.is_some_and(|at| boot_time().since(at) < REBIND_TIMEOUT);
+            match Self::attempt(settings, passwords, &context, &mut patience) {
+                Err(StartError::Listen(_) | StartError::Peer(_))
+                    if may_rebind && !(context.is_canceled)() =>
+                {
+                    std::thread::park_timeout(DISCONNECT_POLL_PERIOD);
+                    continue;
+                }
+                Err(error) => return Err(error),
+                Ok(Ok(instance)) => return Ok(instance),
+                Ok(Err(Rejoin::Rediscover)) => {
+                    tracing::info!("the cluster that this node was joining is gone: starting over");
+                }
+                Ok(Err(rejoin)) => context.rejoin = Some(rejoin),
+            }
+            retired_at = Some(boot_time());
+        }
+    }
+
+    /// Makes one attempt. The inner error asks for another.
+    fn attempt(
+        settings: &NodeConfig,
+        passwords: &Passwords,
+        context: &StartContext<'_>,
+        patience: &mut Patience<'_>,
+    ) -> Result<Result<Self, Rejoin>, StartError> {
+        let geometry = Geometry::new(&EngineConfig {
+            limit: settings.memory,
+            cores: settings.threads,
+            value_len_max: settings.value_len_max,
+        })
+        .map_err(StartError::Memory)?;
+        let bound = [
+            (ListenerProtocol::Http, bind_all(&settings.http, settings.threads)?),
+            (ListenerProtocol::Resp, bind_all(&settings.resp, settings.threads)?),
+            (ListenerProtocol::RespCluster, bind_all(&settings.resp_cluster, settings.threads)?),
+        ];
+        let listener = PeerListener::bind(&settings.peer).map_err(StartError::Peer)?;
+        let peer = listener.address;
+        let waiting_room = WaitingRoom::new(&bound, &settings.node);
+        let entry = Startup::prepare(settings, listener, context, patience, waiting_room)
+            .map_err(StartError::Cluster)?;
+        let state =
+            state(settings, passwords.clone(), geometry, port_of(&bound[1].1), entry.hash_seed);
+        let mut shared = shared(settings, state.map_err(StartError::System)?);
+        shared.unix_listeners = bound.each_ref().map(|(_, bound)| unix_of(bound));
+        let shared = Arc::new(shared);
+        let shards = entry.shards(&shared);
+        let mut node = Self::run(bound, peer, &shared).map_err(StartError::System)?;
+        let outcome = match entry.enter(settings, &node.addresses, &shared, shards, patience) {
+            Ok(Entered::Member(cluster)) => {
+                node.cluster = Some(cluster);
+                return Ok(Ok(node));
+            }
+            Ok(Entered::Again(rejoin)) => Ok(Err(rejoin)),
+            Err(error) => Err(StartError::Cluster(error)),
+        };
+        node.retire();
+        outcome
+    }
+
+    fn run(
+        bound: [(ListenerProtocol, Vec<Bound>); 3],
+        peer: SocketAddr,
+        shared: &Arc<Shared>,
+    ) -> io::Result<Self> {
+        let (control, thread) = ControlPlane::start(Arc::clone(shared))?;
+        let mut node = Self {
+            addresses: ListenAddresses::default(),
+            mailboxes: Vec::new(),
+            workers: Vec::new(),
+            control: None,
+            peer,
+            cluster: None,
+            shared: Arc::clone(shared),
+            local: control.local(),
+        };
+        node.control = Some(thread);
+        let mut listeners: Vec<Vec<(Listener, ListenerProtocol)>> =
+            (0..shared.workers).map(|_| Vec::new()).collect();
+        for (protocol, all) in bound {
+            let addresses = all.iter().map(|bound| bound.address.clone()).collect();
+            match protocol {
+                ListenerProtocol::Http => node.addresses.http = addresses,
+                ListenerProtocol::Resp => node.addresses.resp = addresses,
+                ListenerProtocol::RespCluster => node.addresses.resp_cluster = addresses,
+            }
+            for bound in all {
+                for (idx, socket) in bound.sockets.into_iter().enumerate() {
+                    listeners[idx].push((socket, protocol));
+                }
+            }
+        }
+        for (idx, listeners) in listeners.into_iter().enumerate() {
+            let poll = Poll::new()?;
+            let mailbox = Arc::new(Mailbox::new(&poll)?);
+            let worker = Worker::new(
+                idx,
+                poll,
+                listeners,
+                Arc::clone(&mailbox),
+                control.clone(),
+                Arc::clone(shared),
+            )?;
+            let thread = std::thread::Builder::new().name(format!("worker-{idx}"));
+            node.workers.push(thread.spawn(move || worker.run())?);
+            node.mailboxes.push(mailbox);
+        }
+        let mailboxes = node.mailboxes.iter().cloned().chain([control.mailbox()]);
+        shared.shards.outbox.connect_workers(mailboxes.collect());
+        Ok(node)
+    }
+
+    /// Replaces the listen addresses in `settings` with those that this instance has bound.
+    pub(super) fn pin_addresses(&self, settings: &mut Settings) {
+        let ListenAddresses { http, resp, resp_cluster } = self.addresses.clone();
+        (settings.http, settings.resp, settings.resp_cluster) = (http, resp, resp_cluster);
+        settings.peer = ListenAddress::Tcp(self.peer);
+    }
+
+    /// Moves clients to other nodes. A client that sends nothing within [`DISCONNECT_GRACE`] has no
+    /// request in flight when its connection closes.
+    ///
+    /// The listeners close first. Otherwise the newest client could be disconnected before its
+    /// request arrives.
+    pub(super) fn disconnect_clients(&self) {
+        self.shared.node.process.is_leaving.store(true, Ordering::Relaxed);
+        for mailbox in &self.mailboxes {
+            mailbox.put(Mail::CloseListeners);
+        }
+        for _ in 0..DISCONNECT_GRACE.as_millis() / DISCONNECT_POLL_PERIOD.as_millis() {
+            // Sleep before checking, since the newest connection may not have been accepted yet.
+            std::thread::park_timeout(DISCONNECT_POLL_PERIOD);
+            if self.shared.node.connections() == 0 {
+                break;
+            }
+        }
+    }
+
+    /// See [`Node::stop`](super::Node::stop).
+    pub(super) fn stop(mut self) {
+        self.drain();
+        for worker in self.workers.drain(..) {
+            assert!(worker.join().is_ok(), "a worker thread panicked");
+        }
+        if let Some(control) = self.control.take() {
+            assert!(control.join().is_ok(), "the control thread panicked");
+        }
+        cluster::announce_departure(&self.shared);
+    }
+
+    /// Stops an instance that is not a member. A worker that a slow client holds up is left to
+    /// finish by itself, so that the next instance can answer probes.
+    pub(super) fn retire(self) {
+        self.drain();
+        let start = boot_time();
+        while !self.is_stopped() && boot_time().since(start) < RETIRE_TIMEOUT {
+            std::thread::park_timeout(DISCONNECT_POLL_PERIOD);
+        }
+    }
+
+    /// Starts draining client connections and returns immediately.
+    pub(super) fn drain(&self) {
+        self.shared.node.process.is_draining.store(true, Ordering::Relaxed);
+        for mailbox in &self.mailboxes {
+            mailbox.put(Mail::Drain);
+        }
+    }
+
+    /// Returns whether all worker threads have exited.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.workers.iter().chain(&self.control).all(JoinHandle::is_finished)
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        self.cluster = None;
+        self.drain();
+    }
+}
+
+/// Builds the state shared by the node's sessions.
+pub(super) fn state(
+    settings: &NodeConfig,
+    passwords: Passwords,
+    geometry: Geometry,
+    resp_port: u16,
+    hash_seed: u64,
+) -> io::Result<NodeState> {
+    let process = Process::default();
+    process.id.store(u64::from(std::process::id()), Ordering::Relaxed);
+    process::measure(&process);
+    process::measure_capacity(&process, settings.threads);
+    let idle_ms = u64::try_from(settings.idle_timeout.as_millis()).unwrap_or(u64::MAX);
+    let (started, clock) = (Clock::start().now(), Arc::<NodeClock>::default());
+    clock.start(started);
+    Ok(NodeState {
+        name: settings.node.clone(),
+        http_fields: http_fields(&settings.node),
+        run_id: run_id()?,
+        started,
+        clock,
+        resp_port,
+        workers: settings.threads,
+        hash_seed: HashSeed::new(hash_seed),
+        budget: Budget::new(&geometry),
+        geometry,
+        passwords,
+        server_names: settings.host_names(),
+        disabled_commands: DisabledCommands::of(&settings.disabled_commands).unwrap_or_default(),
+        namespaces: ringhold_node::namespaces::Namespaces::with_eviction_policy(
+            &settings.maxmemory_policy,
+        ),
+        content_types: Arc::default(),
+        tunables: Tunables::new(idle_ms, settings.connections_max),
+        clients: Clients::default(),
+        buffer_budget: BufferBudget::new(settings.in_flight_len_max),
+        stats: Stats::new(settings.threads),
+        load: Load::new(started.instant, thread_cpu_nanos),
+        operations: Default::default(),
+        process,
+        latest_view: LatestView::default(),
+    })
+}
+
+/// Builds the state shared by the workers, with empty shards.
+pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
+    let (geometry, seed, budget) = (&node.geometry, node.hash_seed, &node.budget);
+    let shard_states =
+        (0..geometry.shards).map(|idx| ShardState::new(idx, geometry, seed, budget)).collect();
+    Shared {
+        shards: Shards::new(shard_states),
+        node,
+        status: MemberStatus::default(),
+        memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),
+        stall_timeout: STALL_TIMEOUT,
+        backlog_budget: BacklogBudget::new(settings.pipeline_len_max),
+        drain_timeout: settings.drain_timeout,
+        drain: settings.drain,
+        io_uring: settings.io_uring,
+        workers: settings.threads,
+        watchdog: Watchdog::new(settings.threads),
+        unix_listeners: Default::default(),
+        probe_connections: Default::default(),
+        client_id_next: AtomicU64::new(1),
+        standalone_closed_count: AtomicU64::new(0),
+    }
+}
+
+fn bind_all(addresses: &[ListenAddress], workers: usize) -> Result<Vec<Bound>, StartError> {
+    addresses
+        .iter()
+        .map(|address| bind(address, workers))
+        .collect::<Result<_, _>>()
+        .map_err(StartError::Listen)
+}
+
+/// Returns the Unix socket addresses in `bound`, formatted as in the settings.
+fn unix_of(bound: &[Bound]) -> Vec<String> {
+    let is_unix = |address: &&ListenAddress| matches!(address, ListenAddress::Unix(_));
+    bound.iter().map(|bound| &bound.address).filter(is_unix).map(ToString::to_string).collect()
+}
+
+/// Returns the port of the first TCP address, or 0 if there is none.
+fn port_of(bound: &[Bound]) -> u16 {
+    let port = |bound: &Bound| match &bound.address {
+        ListenAddress::Tcp(address) => Some(address.port()),
+        ListenAddress::Unix(_) => None,
+    };
+    bound.iter().find_map(port).unwrap_or(0)
+}
+
+/// Generates a random run id of 40 hexadecimal digits.
+fn run_id() -> io::Result<String> {
+    let (high, middle, low) = (random_u64()?, random_u64()?, random_u64()?);
+    Ok(format!("{high:016x}{middle:016x}{:08x}", low >> 32))
+}

@@ -1,0 +1,135 @@
+//! The complete configuration of a node.
+
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+use ringhold_node::membership::handshake::{Secret, TooShort};
+use ringhold_node::namespaces::EVICTION_POLICIES;
+
+use super::announced::{check_announced, name_of};
+use super::{Alone, Settings, SettingsError};
+
+/// The complete configuration of a node: its [`Settings`], which it dereferences to, and further
+/// options. Create it with `NodeConfig::from(settings)`, and start the node with
+/// [`Node::start_with`](crate::Node::start_with).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeConfig {
+    /// The basic settings.
+    pub settings: Settings,
+    /// The `HOST:PORT` that HTTP clients use to connect to this node. `None` announces the listen
+    /// addresses.
+    pub announce_http: Option<String>,
+    /// Like `announce_http`, for RESP clients in single-server mode.
+    pub announce_resp: Option<String>,
+    /// Like `announce_http`, for Redis Cluster clients.
+    pub announce_resp_cluster: Option<String>,
+    /// The number of nodes, including this one, that must be up at the [`Settings::join`] addresses
+    /// before they bootstrap a cluster. Setting it implies [`Alone::BOOTSTRAP`].
+    pub bootstrap_expect: Option<usize>,
+    /// How long a starting node tries to join a cluster before it fails. `None` means without end.
+    /// Default: 30 s; `ringhold serve` has no limit by default. A rejoin never has one.
+    pub join_timeout: Option<Duration>,
+    /// How long the cluster waits for a lost node to return before it rebuilds that node's replicas
+    /// at the cost of evicting entries. Replicas that fit are rebuilt at once. The value of the
+    /// metadata leader applies.
+    pub rebuild_delay: Duration,
+    /// Limit on the commands, in bytes, that the node reads ahead from all RESP clients that are
+    /// not reading their replies yet. This is the longest pipeline that such a client can send.
+    /// Default: a quarter of [`Settings::memory`], between 16 MiB and 512 MiB.
+    pub pipeline_len_max: usize,
+    /// The eviction policy of the Redis databases at startup, by its Redis name. Default:
+    /// `allkeys-lfu`. Give all nodes the same one.
+    pub maxmemory_policy: String,
+    /// The cluster secret given to the builder, which replaces [`Settings::secret_file`].
+    pub(crate) secret: Option<Result<Secret, TooShort>>,
+}
+
+impl From<Settings> for NodeConfig {
+    fn from(settings: Settings) -> Self {
+        let quarter = usize::try_from(settings.memory / 4).unwrap_or(usize::MAX);
+        Self {
+            pipeline_len_max: quarter.clamp(16 << 20, 512 << 20),
+            settings,
+            maxmemory_policy: "allkeys-lfu".to_owned(),
+            secret: None,
+            announce_http: None,
+            announce_resp: None,
+            announce_resp_cluster: None,
+            bootstrap_expect: None,
+            join_timeout: Some(Duration::from_secs(30)),
+            rebuild_delay: Duration::from_secs(60),
+        }
+    }
+}
+
+impl Deref for NodeConfig {
+    type Target = Settings;
+
+    fn deref(&self) -> &Settings {
+        &self.settings
+    }
+}
+
+impl DerefMut for NodeConfig {
+    fn deref_mut(&mut self) -> &mut Settings {
+        &mut self.settings
+    }
+}
+
+impl NodeConfig {
+    /// Validates the configuration, including its [`Settings`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Settings::check`].
+    pub fn check(&self) -> Result<(), SettingsError> {
+        if let Some(Err(error)) = &self.secret {
+            return Err(SettingsError::new("secret", error.to_string()));
+        }
+        self.settings.check_with_secret(self.secret.is_some() || self.secret_file.is_some())?;
+        for (setting, address, listeners) in [
+            ("announce-http", &self.announce_http, &self.http),
+            ("announce-resp", &self.announce_resp, &self.resp),
+            ("announce-resp-cluster", &self.announce_resp_cluster, &self.resp_cluster),
+        ] {
+            let Some(address) = address else { continue };
+            check_announced(setting, address)?;
+            if listeners.is_empty() {
+                let listener = setting.trim_start_matches("announce-");
+                let reason = format!("`{listener}` has no address: set one, or omit `{setting}`");
+                return Err(SettingsError::new(setting, reason));
+            }
+        }
+        if !EVICTION_POLICIES.contains(&&*self.maxmemory_policy) {
+            let reason = format!("must be one of {}", EVICTION_POLICIES.join(", "));
+            return Err(SettingsError::new("maxmemory-policy", reason));
+        }
+        self.check_bootstrap_expect()
+    }
+
+    /// Returns the names that HTTP clients may use in `Host`: the configured ones and the announced
+    /// one.
+    pub(crate) fn host_names(&self) -> Vec<String> {
+        let announced =
+            self.announce_http.as_deref().and_then(name_of).map(str::to_ascii_lowercase);
+        self.server_names.iter().cloned().chain(announced).collect()
+    }
+
+    fn check_bootstrap_expect(&self) -> Result<(), SettingsError> {
+        let reason = match self.bootstrap_expect {
+            Some(0) => "must be at least 1",
+            Some(_) if self.join.is_empty() => {
+                "requires --join with the --peer addresses of the nodes, or a name that resolves to \
+                 them"
+            }
+            None | Some(_) => return Ok(()),
+        };
+        Err(SettingsError::new("bootstrap-expect", reason.to_owned()))
+    }
+
+    /// Returns whether the node may bootstrap a cluster although it has nodes to join.
+    pub(crate) fn may_bootstrap(&self) -> bool {
+        self.alone == Alone::Founds || self.bootstrap_expect.is_some()
+    }
+}

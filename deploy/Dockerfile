@@ -1,0 +1,22 @@
+# Build from the repository root: docker build -f deploy/Dockerfile -t ringhold .
+ARG RUST_IMAGE=rust:1.95-bookworm
+FROM ${RUST_IMAGE} AS build
+WORKDIR /src
+COPY . .
+RUN CARGO_PROFILE_RELEASE_DEBUG=0 cargo build --release --locked -p ringhold-cli \
+    && deploy/rootfs.sh target/release/ringhold /out
+
+FROM scratch
+COPY --from=build /out/root /
+# A named volume takes its owner from this directory.
+COPY --from=build --chown=65532:65532 /out/data /var/lib/ringhold
+USER 65532:65532
+# These addresses need a password and a cluster secret, or RINGHOLD_INSECURE=true.
+ENV RINGHOLD_HTTP=0.0.0.0:7380 \
+    RINGHOLD_RESP=0.0.0.0:7379 \
+    RINGHOLD_RESP_CLUSTER=0.0.0.0:7389 \
+    RINGHOLD_PEER=0.0.0.0:7381
+EXPOSE 7379 7380 7381 7389
+HEALTHCHECK --interval=2s --timeout=5s --start-period=5m CMD ["ringhold", "node", "ready"]
+ENTRYPOINT ["ringhold"]
+CMD ["serve"]
