@@ -369,6 +369,13 @@ impl Replicas {
         (self.logs_len_max, self.log_excess) = (len_max, excess);
     }
 
+    /// Changes the limit of [`Replicas::limit_logs`] while the logs are in use.
+    pub fn resize_logs(&mut self, len_max: usize) {
+        let excess = |len_max| self.log_sizes.own.saturating_sub(len_max);
+        self.log_excess.change(excess(self.logs_len_max), excess(len_max));
+        self.logs_len_max = len_max;
+    }
+
     /// Returns the total size of the slot logs in bytes.
     #[must_use]
     pub fn logs_len(&self) -> usize {

@@ -23,6 +23,7 @@ mod internal;
 mod key_counts;
 mod keys;
 pub mod keyspace;
+pub(crate) mod layout;
 mod lcs;
 mod load;
 mod object;
@@ -250,6 +251,7 @@ fn admit<C: ShardLocks>(
     if call.session.is_cluster_view {
         check_slots(command, call)?;
     }
+    layout::admit(id, call)?;
     Ok(id)
 }
 
@@ -276,12 +278,14 @@ fn check_keys(command: &Command, args: Args<'_>) -> CommandResult {
 fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> CommandResult {
     let mut slots = call.args.keys(command).map(Slot::of_key);
     let Some(first) = slots.next() else { return Ok(()) };
-    if slots.any(|slot| slot != first) {
+    let home = call.home_slot();
+    if home.is_none() && slots.any(|slot| slot != first) {
         return Err(cluster::CROSS_SLOT);
     }
     let view = call.session.queue.as_ref().and_then(|_| call.node.latest_view.get());
-    match view.filter(|view| view.map.slot(first).primary != Some(view.me)) {
-        Some(view) => Err(cluster::moved(&view.map, first)),
+    let slot = home.unwrap_or(first);
+    match view.filter(|view| view.map.slot(slot).primary != Some(view.me)) {
+        Some(view) => Err(cluster::moved(&view.map, slot, first)),
         None => Ok(()),
     }
 }
@@ -400,8 +404,7 @@ impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
     /// Returns argument `idx` as a key in the client's selected database.
     #[inline]
     pub(crate) fn key(&self, idx: usize) -> Key<'a> {
-        let bytes = self.args.get(idx);
-        Key { namespace: self.session.namespace, bytes, at: self.node.hash_seed.key(bytes) }
+        self.key_of(self.args.get(idx))
     }
 
     /// Parses argument `idx` as a signed integer.

@@ -22,6 +22,7 @@ pub mod forwarded;
 mod hot_key_cache;
 pub(crate) mod intercept;
 mod keyless;
+mod layout;
 mod measure;
 mod multi_step;
 mod peer_backpressure;

@@ -14,6 +14,7 @@ use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::database;
 
+use crate::layout::Layouts;
 use crate::shard::access::{ShardLocks, with_eviction};
 
 /// Maximum length of a namespace name, in bytes.
@@ -107,6 +108,7 @@ pub struct Namespaces {
     database_ttl_ms: [AtomicU64; DATABASES as usize],
     /// Whether any namespace was ever deleted, in which case shards may hold leftover entries.
     has_deleted: AtomicBool,
+    pub(crate) layouts: Layouts,
 }
 
 #[derive(Debug)]
@@ -140,6 +142,7 @@ impl Default for Namespaces {
             }),
             database_ttl_ms: [const { AtomicU64::new(0) }; DATABASES as usize],
             has_deleted: AtomicBool::new(false),
+            layouts: Layouts::default(),
         }
     }
 }
@@ -172,6 +175,13 @@ impl Namespaces {
     #[must_use]
     pub fn get(&self, name: &str) -> Option<Namespace> {
         self.table().all.iter().find(|namespace| namespace.name == name).cloned()
+    }
+
+    /// Returns the name of the namespace with this id, or an empty string if there is none.
+    #[must_use]
+    pub fn name_of(&self, id: NamespaceId) -> String {
+        let table = self.table();
+        table.all.iter().find(|it| it.id == id).map(|it| it.name.clone()).unwrap_or_default()
     }
 
     /// Returns all namespaces, starting with the databases.

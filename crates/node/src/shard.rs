@@ -56,6 +56,8 @@ pub struct Key<'a> {
 #[derive(Debug)]
 pub struct ShardState {
     idx: usize,
+    /// The shard gets 1/n of the node's limits on watches and uncommitted operations.
+    limit_divisor: usize,
     store: Shard,
     log: ShardLog,
 }
@@ -211,10 +213,10 @@ impl ShardLog {
     fn notify_watches(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         match change {
             Change::Put { key, .. } | Change::Touch { key, .. } => {
-                self.watches.note_change(namespace, self.seed.key(key).hash, true);
+                self.watches.note_change(namespace, self.seed.hash(key), true);
             }
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
-                self.watches.note_change(namespace, self.seed.key(key).hash, false);
+                self.watches.note_change(namespace, self.seed.hash(key), false);
             }
             Change::Clear => self.watches.note_clear(namespace, slot),
         }
@@ -225,7 +227,7 @@ impl ShardLog {
     fn end_leases(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         match change {
             Change::Put { key, .. } | Change::Delete { key } => {
-                self.leases.end(namespace, self.seed.key(key).hash);
+                self.leases.end(namespace, self.seed.hash(key));
             }
             Change::Touch { .. } | Change::Expire { .. } | Change::Evict { .. } => {}
             Change::Clear => self.leases.end_slot(namespace, slot),
@@ -240,6 +242,7 @@ impl ShardState {
         let slots = usize::from(SLOTS) / geometry.shards;
         Self {
             idx,
+            limit_divisor: geometry.shards,
             store: Shard::new(idx, *geometry, seed, Arc::clone(budget)),
             log: ShardLog {
                 now: Now::default(),

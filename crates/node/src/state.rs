@@ -6,14 +6,16 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use ringhold_cluster::map::view::View;
 use ringhold_store::budget::{Budget, Geometry};
-use ringhold_store::hash::HashSeed;
+use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::clock::NodeClock;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use crate::auth::Passwords;
 use crate::buffer_budget::BufferBudget;
 use crate::client_registry::Clients;
+use crate::layout::Layouts;
 use crate::load::Load;
 use crate::namespaces::Namespaces;
 use crate::shard::content_types::ContentTypes;
@@ -237,6 +239,20 @@ pub fn http_fields(name: &str) -> String {
 }
 
 impl NodeState {
+    /// Returns the slot and hash of `key` in `namespace`.
+    #[inline]
+    #[must_use]
+    pub fn locate(&self, namespace: NamespaceId, key: &[u8]) -> KeyHash {
+        KeyHash { slot: self.layouts().slot_of(namespace, key), hash: self.hash_seed.hash(key) }
+    }
+
+    /// Returns the layouts of the namespaces.
+    #[inline]
+    #[must_use]
+    pub fn layouts(&self) -> &Layouts {
+        &self.namespaces.layouts
+    }
+
     /// Returns the time since the node started.
     #[must_use]
     pub fn uptime(&self, now: Now) -> Duration {

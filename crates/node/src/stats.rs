@@ -35,6 +35,8 @@ pub enum Counter {
     BytesIn,
     /// Bytes sent to clients.
     BytesOut,
+    /// Transactions in a cluster that spanned slots, including refused ones.
+    CrossSlotTransactions,
     /// Reads of other nodes' hot keys that were served locally under a hot-key lease.
     LeasedReads,
 }

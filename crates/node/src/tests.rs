@@ -1,6 +1,7 @@
 //! Tests of request batches, without sockets or locks.
 
 mod commands;
+mod layouts;
 mod multi_step;
 mod value_types;
 mod versions;
@@ -21,8 +22,9 @@ use crate::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, BufferBudget, FREE_LEN_MAX};
 use crate::client_registry::{ClientRecord, Clients};
 use crate::dispatch::{RequestBatch, Sessions};
 use crate::forward_frame::SizeClass;
+use crate::layout::locator::Locator;
 use crate::load::Load;
-use crate::session::Session;
+use crate::session::{ProtocolState, Session};
 use crate::shard::ShardState;
 use crate::shard::access::ShardLocks;
 use crate::state::{DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields};
@@ -79,6 +81,13 @@ pub(crate) fn test_shards() -> TestShards {
     let budget = Budget::new(&geometry);
     let shard = |idx| RefCell::new(ShardState::new(idx, &geometry, hash_seed(), &budget));
     TestShards((0..geometry.shards).map(shard).collect())
+}
+
+/// Calls `act` with the locator of a new connection.
+pub(crate) fn with_locator<R>(act: impl FnOnce(Locator<'_>) -> R) -> R {
+    let world = World::resp();
+    let ProtocolState::Resp(resp) = &world.one.0.protocol else { unreachable!("a RESP session") };
+    act(Locator::of(&world.node, resp))
 }
 
 struct SingleSession(Session);

@@ -15,6 +15,7 @@
 use core::mem;
 
 use ringhold_types::prefetch::prefetch;
+use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::BudgetClass;
@@ -397,11 +398,26 @@ impl NamespaceStore {
         location: Location,
     ) -> Option<KeyHash> {
         let item = self.item(location);
-        if !item.is_large() {
-            return Some(context.seed.key(item.key()));
+        let key = if item.is_large() {
+            &self.handles.get(item.handle()).filter(|held| held.location == location)?.key
+        } else {
+            item.key()
+        };
+        let home = KeyHash { slot: Slot::home_of(self.ns), hash: context.seed.hash(key) };
+        let is_at_home = self.is_at_home(context, home, location);
+        Some(if is_at_home { home } else { KeyHash { slot: Slot::of_key(key), ..home } })
+    }
+
+    /// Returns whether the item at `location`, if it is live, is in the namespace's home slot.
+    ///
+    /// The tables decide this and not the namespace's layout, which a backup may learn late.
+    fn is_at_home(&self, context: &ShardContext, home: KeyHash, location: Location) -> bool {
+        if home.slot.index() & (context.geometry.shards - 1) != context.idx {
+            return false;
         }
-        let large_entry = self.handles.get(item.handle())?;
-        (large_entry.location == location).then(|| context.seed.key(&large_entry.key))
+        let table = &self.tables[context.table_idx(home.slot)];
+        u64::try_from(table.len()) == Ok(self.entries)
+            || table.find(home.fragment(), |entry| entry.location() == location).is_some()
     }
 
     /// Copies or removes one item. Returns false if there is no memory for the copy.

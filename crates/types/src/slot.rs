@@ -5,6 +5,8 @@
 //! clients compute the same slot. The checksum processes eight bytes at a time, using tables built
 //! at compile time ("slicing by 8", Kounavis and Berry, ISCC 2005).
 
+use crate::id::NamespaceId;
+
 /// Number of slots in a cluster.
 pub const SLOTS: u16 = 16_384;
 
@@ -30,6 +32,16 @@ impl Slot {
         let (crc, has_brace) = checksum(key);
         let crc = if has_brace { crc16_of_tag(key) } else { crc };
         Self(crc % SLOTS)
+    }
+
+    /// Returns the slot that holds all keys of `namespace` if it has the `single` layout.
+    #[inline]
+    #[must_use]
+    pub const fn home_of(namespace: NamespaceId) -> Self {
+        // The stride is 1 modulo every shard count, so consecutive namespaces are in different
+        // shards. It is large because adjacent slots tend to have the same primary.
+        const STRIDE: u16 = 7 * 1024 + 1;
+        Self(namespace.0.wrapping_mul(STRIDE) % SLOTS)
     }
 
     /// Returns the slot number, from 0 to 16383.

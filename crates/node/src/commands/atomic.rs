@@ -3,6 +3,7 @@
 use ringhold_wire::resp::table::CommandId;
 
 use super::Call;
+use crate::routing::split;
 use crate::session::queue::Queue;
 use crate::shard::access::{Access, ShardLocks};
 
@@ -45,9 +46,9 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
     /// Returns the shard indices of `scope`, unordered and with repeats.
     fn shards_of(&self, scope: LockScope<'_>) -> Vec<usize> {
         let shards = self.access.shards();
-        let shard_of = |key: &[u8]| shards.shard_of(self.node.hash_seed.key(key).slot);
+        let (locator, shard_of) = (self.locator(), |slot| shards.shard_of(slot));
         let queue = match scope {
-            LockScope::Command(id) => return self.args.keys(id.command()).map(shard_of).collect(),
+            LockScope::Command(id) => return locator.slots(id, self.args).map(shard_of).collect(),
             LockScope::Transaction(queue) => queue,
         };
         let watched = self.session.watched.values();
@@ -55,8 +56,8 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
         if queue.locks_all_shards() {
             return (0..shards.count()).collect();
         }
-        for (id, args) in queue.iter() {
-            idxs.extend(args.keys(id.resolve(args.get(1))).map(shard_of));
+        for (id, args, locator) in locator.through(queue) {
+            idxs.extend(split::scope(id, args, locator).slots().iter().copied().map(shard_of));
         }
         if idxs.is_empty() {
             // A transaction without keys also holds a lock, so that it runs as one step.

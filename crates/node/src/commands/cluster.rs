@@ -306,11 +306,13 @@ fn links(view: &Arc<View>, reply: &mut Encoder<'_>) {
 }
 
 /// Builds the `MOVED` error that redirects a client to the primary of `slot`.
-pub(crate) fn moved(map: &Map, slot: Slot) -> Failure {
+///
+/// `shown` is the slot that the client computes for the key, which differs in a `single` database.
+pub(crate) fn moved(map: &Map, slot: Slot, shown: Slot) -> Failure {
     let primary = map.slot(slot).primary.filter(|member| map.is_alive(*member));
     match primary.map(|member| endpoint_of(map, member)) {
         Some((host, port)) if port > 0 => {
-            Failure::owned(format!("MOVED {} {host}:{port}", slot.number()))
+            Failure::owned(format!("MOVED {} {host}:{port}", shown.number()))
         }
         _ => Failure::text("CLUSTERDOWN Hash slot not served"),
     }

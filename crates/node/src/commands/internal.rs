@@ -19,8 +19,8 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::session::queue::Queue;
 use crate::shard::access::ShardLocks;
+use crate::shard::content_types;
 use crate::shard::watch::Token;
-use crate::shard::{Key, content_types};
 use crate::state::NodeState;
 
 /// The metadata of an entry. Two headers are equal only if the value and the TTL are both
@@ -164,8 +164,7 @@ pub(super) fn guards_hold<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, 
         queue.iter().filter(|(id, args)| *id == CommandId::Cluster && args.is(1, "key-guard"))
     {
         let Ok(token) = Token::from_bytes(args.get(3)) else { return false };
-        let bytes = args.get(2);
-        let key = Key { namespace: token.namespace, bytes, at: call.node.hash_seed.key(bytes) };
+        let key = call.key_in(token.namespace, args.get(2));
         call.access.write(key.at.slot, |shard, _| {
             shard.remove_if_expired(key, call.now);
             is_changed |= shard.is_changed(key.at, token);

@@ -87,7 +87,7 @@ pub(super) fn renamenx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
 /// `COPY source destination [DB database] [REPLACE]`
 pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (database, may_replace) = copy_options(call.args, call.session.namespace)?;
-    let target = Key { namespace: database, ..call.key(2) };
+    let target = call.key_in(database, call.args.get(2));
     if call.key(1).bytes == target.bytes && call.session.namespace == database {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
@@ -104,7 +104,7 @@ pub(super) fn move_to_database<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Com
         return Err(Failure::text("ERR MOVE is not allowed in cluster mode"));
     }
     let (source, now) = (call.key(1), call.now);
-    let target = Key { namespace: super::parse_database(call.args.get(2))?, ..source };
+    let target = call.key_in(super::parse_database(call.args.get(2))?, source.bytes);
     if source.namespace == target.namespace {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }

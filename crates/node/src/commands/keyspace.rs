@@ -11,11 +11,13 @@ use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::Now;
 
 use super::keys::kind_name;
 use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::glob::Pattern;
+use crate::layout::locator::Locator;
 use crate::number;
 use crate::shard::ShardState;
 use crate::shard::access::{Access, ShardLocks};
@@ -79,7 +81,7 @@ pub fn walk<C: ShardLocks>(
     namespace: NamespaceId,
     from: ScanPosition,
     count_max: u64,
-    now: ringhold_types::time::Now,
+    now: Now,
     mut visit: impl FnMut(EntryRef<'_>) -> bool,
 ) -> Option<ScanPosition> {
     let mut count = 0;
@@ -94,20 +96,14 @@ pub fn walk<C: ShardLocks>(
             return Some(ScanPosition { slot, fragment });
         }
         let before = count;
-        let rest = access.visit(slot, |shard| {
-            let (clock, mut next) = (shard.clock(slot, now), Some(fragment));
-            while let Some(at) = next.filter(|_| !is_done && count < count_max) {
-                // Scan one hash fragment at a time so as not to overshoot `count_max`.
-                next = shard.store().scan(namespace, slot, at, 1, clock, |entry| {
-                    count += 1;
-                    is_done |= visit(entry);
-                });
-            }
-            next
+        let position = ScanPosition { slot, fragment };
+        let rest = walk_slot(access, namespace, position, now, |entry| {
+            count += 1;
+            is_done |= visit(entry);
+            is_done || count >= count_max
         });
-        access.record_visits(1 + count - before);
-        if let Some(fragment) = rest.flatten() {
-            return Some(ScanPosition { slot, fragment });
+        if rest.is_some() {
+            return rest;
         }
         fragment = 0;
         empty += u64::from(count == before);
@@ -122,6 +118,52 @@ pub fn walk<C: ShardLocks>(
         };
     }
     None
+}
+
+/// Visits the entries of one slot until `visit` returns true. Returns the position to resume from.
+fn walk_slot<C: ShardLocks>(
+    access: &mut Access<'_, C>,
+    namespace: NamespaceId,
+    ScanPosition { slot, fragment }: ScanPosition,
+    now: Now,
+    mut visit: impl FnMut(EntryRef<'_>) -> bool,
+) -> Option<ScanPosition> {
+    let (mut count, mut is_done) = (0, false);
+    let rest = access.visit(slot, |shard| {
+        let (clock, mut next) = (shard.clock(slot, now), Some(fragment));
+        while let Some(at) = next.filter(|_| !is_done) {
+            // Scan one hash fragment at a time so as not to overshoot.
+            next = shard.store().scan(namespace, slot, at, 1, clock, |entry| {
+                count += 1;
+                is_done |= visit(entry);
+            });
+        }
+        next
+    });
+    access.record_visits(1 + count);
+    rest.flatten().map(|fragment| ScanPosition { slot, fragment })
+}
+
+/// Like [`walk`], but touches only the home shard of a `single` database, which may be the only
+/// one that the request has locked.
+fn walk_database<C: ShardLocks>(
+    access: &mut Access<'_, C>,
+    locator: Locator<'_>,
+    from: ScanPosition,
+    count_max: u64,
+    now: Now,
+    mut visit: impl FnMut(EntryRef<'_>) -> bool,
+) -> Option<ScanPosition> {
+    let Some(slot) = locator.home() else {
+        return walk(access, locator.namespace, from, count_max, now, visit);
+    };
+    // A cursor from before the database was converted starts over.
+    let from = if from.slot == slot { from } else { ScanPosition { slot, fragment: 0 } };
+    let mut count = 0;
+    walk_slot(access, locator.namespace, from, now, |entry| {
+        count += 1;
+        visit(entry) || count >= count_max
+    })
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
@@ -151,8 +193,8 @@ pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     }
     let mut found = Vec::new();
     let mut keys_len = 0;
-    let namespace = call.session.namespace;
-    let next = walk(call.access, namespace, from, count.min(COUNT_MAX), call.now, |entry| {
+    let locator = call.locator();
+    let next = walk_database(call.access, locator, from, count.min(COUNT_MAX), call.now, |entry| {
         let is_of_kind =
             kind.as_ref().is_none_or(|kind| kind_name(entry.kind()).as_bytes() == kind);
         if is_of_kind && pattern.is_none_or(|pattern| pattern.matches(entry.key())) {
@@ -192,7 +234,7 @@ impl KeysProgress {
 /// `KEYS pattern`
 pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let pattern = Pattern::new(call.args.get(1))?;
-    let namespace = call.session.namespace;
+    let locator = call.locator();
     // Transactions must be atomic, and requests from a peer cannot yield.
     let access = &call.access;
     let is_single_step =
@@ -210,7 +252,7 @@ pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (mut is_too_long, mut has_capacity) = (false, true);
     let (node, may_exceed_budget, start) =
         (call.node, call.may_exceed_budget, call.out.bytes.len());
-    let next = walk(call.access, namespace, from, count_max, call.now, |entry| {
+    let next = walk_database(call.access, locator, from, count_max, call.now, |entry| {
         if pattern.matches(entry.key()) {
             encoder.bulk(entry.key());
             count += 1;
@@ -239,12 +281,18 @@ pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let mut prng = ringhold_types::prng::Prng::new(call.now.unix_micros);
     let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
-    let from =
-        Slot::new(chosen).map_or(ScanPosition::START, |slot| ScanPosition { slot, fragment: 0 });
+    let locator = call.locator();
+    let from = match locator.home() {
+        Some(slot) => {
+            let fragment = u32::try_from(prng.below(1 << FRAGMENT_BITS)).unwrap_or(0);
+            ScanPosition { slot, fragment }
+        }
+        None => ScanPosition { slot: Slot::new(chosen).unwrap_or_default(), fragment: 0 },
+    };
     let mut key = None;
     for from in [from, ScanPosition::START] {
         if key.is_none() {
-            walk(call.access, call.session.namespace, from, 1, call.now, |entry| {
+            walk_database(call.access, locator, from, 1, call.now, |entry| {
                 key.get_or_insert_with(|| entry.key().to_vec());
                 true
             });
@@ -260,8 +308,10 @@ pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandRes
 /// `DBSIZE`: as in Redis, includes expired entries that have not been reclaimed yet.
 pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let namespace = call.session.namespace;
-    let count = if call.access.has_slot_walk() {
-        let in_slot = |shard: &ShardState, slot| shard.store().slot_stats(namespace, slot).entries;
+    let in_slot = |shard: &ShardState, slot| shard.store().slot_stats(namespace, slot).entries;
+    let count = if let Some(home) = call.home_slot() {
+        call.access.read(home, |shard| in_slot(shard, home))
+    } else if call.access.has_slot_walk() {
         call.access.record_visits(u64::from(SLOTS));
         Slot::all().filter_map(|slot| call.access.visit(slot, |shard| in_slot(shard, slot))).sum()
     } else {
@@ -294,6 +344,11 @@ pub(super) fn flush<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
         return Err(Failure::SYNTAX);
     }
     let now = call.now;
+    if let Some(home) = call.home_slot().filter(|_| !is_all) {
+        call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
+        call.reply().ok();
+        return Ok(());
+    }
     call.access.record_visits(u64::from(SLOTS));
     let is_used = |namespace: &NamespaceId| {
         let mut is_used = false;

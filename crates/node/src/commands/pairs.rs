@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ringhold_store::entry::Lookup;
-use ringhold_store::hash::HashSeed;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
@@ -16,6 +15,7 @@ use super::strings::{check_streamed, new_value};
 use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
+use crate::layout::locator::Locator;
 use crate::number;
 use crate::routing::split::encode_args;
 use crate::shard::access::ShardLocks;
@@ -83,11 +83,11 @@ impl Pairs {
     }
 
     /// Splits the command by slot, in ascending order.
-    pub(crate) fn by_slot<'a>(&self, args: Args<'a>, seed: HashSeed) -> Vec<SlotPairs<'a>> {
+    pub(crate) fn by_slot<'a>(&self, args: Args<'a>, locator: Locator<'_>) -> Vec<SlotPairs<'a>> {
         let mut slots: BTreeMap<Slot, Vec<&[u8]>> = BTreeMap::new();
         for idx in self.key_idxs() {
             let pair = [args.get(idx), args.get(idx + 1)];
-            slots.entry(seed.key(pair[0]).slot).or_default().extend(pair);
+            slots.entry(locator.key(pair[0]).slot).or_default().extend(pair);
         }
         let part = |(slot, pairs): (Slot, Vec<&'a [u8]>)| {
             let count = (pairs.len() / 2).to_string();

@@ -11,11 +11,11 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::size::ByteSize;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
-use super::{Call, CommandResult, parse_database};
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
+use crate::layout::locator::Locator;
 use crate::session::queue::{QUEUE_LEN_MAX, Queue};
-use crate::shard::Key;
 use crate::shard::access::ShardLocks;
 use crate::{long_double, number};
 
@@ -43,11 +43,9 @@ pub(super) fn check<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> Com
     if !call.access.is_replicated() || !queue.iter().any(is_costly) {
         return Ok(());
     }
-    let (mut estimate, mut namespace) = (Estimate::default(), call.session.namespace);
-    for (id, args) in queue.iter() {
-        if id == CommandId::Select {
-            namespace = parse_database(args.get(1)).unwrap_or(namespace);
-        } else if id == CommandId::Lcs {
+    let mut estimate = Estimate::default();
+    for (id, args, Locator { namespace, .. }) in call.locator().through(queue) {
+        if id == CommandId::Lcs {
             let [one, other] = [1, 2].map(|idx| estimate.len_of(args.get(idx), namespace, call));
             estimate.copied_len += one + other + one.saturating_mul(other).min(COPIED_LEN_MAX) / 8;
         } else if rewrites((id, args)) {
@@ -131,7 +129,7 @@ fn inspect<C: ShardLocks, R>(
     call: &Call<'_, '_, C>,
     inspect: impl FnOnce(ValueRef<'_>) -> R,
 ) -> Option<R> {
-    let key = Key { namespace, bytes: key, at: call.node.hash_seed.key(key) };
+    let key = call.key_in(namespace, key);
     call.access.read(key.at.slot, |shard| match shard.peek(key, call.now) {
         Lookup::Hit(entry) => Some(inspect(entry.value())),
         Lookup::Miss | Lookup::Expired => None,

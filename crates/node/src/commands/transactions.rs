@@ -7,7 +7,7 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
-use super::{Call, CommandResult, internal, rewrite_limit, run};
+use super::{Call, CommandResult, internal, layout, parse_database, rewrite_limit, run};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
@@ -39,6 +39,9 @@ pub(super) fn queue<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) ->
     if !queue.push(id, args) {
         queue.has_error = true;
         return Err(Failure::text("ERR the transaction would exceed 64 MiB"));
+    }
+    if id == CommandId::Select && !call.session.is_cluster_view {
+        queue.selected = parse_database(args.get(1)).ok().or(queue.selected);
     }
     call.reply().simple("QUEUED");
     Ok(())
@@ -130,6 +133,7 @@ pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         unwatch_all(call.session, call.access);
         return Err(Failure::text("EXECABORT Transaction discarded because of previous errors."));
     }
+    layout::admit_queue(&queue, call).map_err(|failure| abort(call, &failure))?;
     call.atomically(LockScope::Transaction(&queue), |call| {
         rewrite_limit::check(&queue, call).map_err(|failure| abort(call, &failure))?;
         if !execute(&queue, call) {
@@ -183,6 +187,8 @@ fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let mut is_changed = !internal::guards_hold(queue, call);
     for ((namespace, _), watched) in &call.session.watched {
         let key = Key { namespace: *namespace, bytes: &watched.key, at: watched.at };
+        // After a change of the layout, the watch no longer sees the writes to its key.
+        is_changed |= call.node.layouts().slot_of(*namespace, key.bytes) != watched.at.slot;
         is_changed |= call.access.write(watched.at.slot, |shard, _| {
             // An entry that has expired since `WATCH` counts as changed.
             shard.remove_if_expired(key, now);

@@ -1,4 +1,6 @@
 //! The first phase of a batch: decodes input bytes into requests.
+//!
+//! Keys get their slot in a sharded namespace. [`super::layout`] corrects it for other layouts.
 
 use std::ops::Range;
 

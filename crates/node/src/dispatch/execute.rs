@@ -58,6 +58,9 @@ impl RequestBatch {
         if ctx.is_some() {
             self.undelivered.begin_batch(sessions);
         }
+        if !node.layouts().is_all_plain() {
+            self.apply_layouts(&reads, node);
+        }
         let batch = BatchContext { shards, node, now };
         let mut block = Block::empty();
         for read in &reads {
@@ -91,6 +94,8 @@ impl RequestBatch {
                     self.limit_peer_reply(read.connection, session, ctx);
                 }
                 self.release_ready_replies(session, ctx);
+            }
+            if ctx.is_some() || session.held_since.is_some() || session.poll_at.is_some() {
                 if !session.is_paused {
                     session.end_hold();
                 }
@@ -177,10 +182,7 @@ impl RequestBatch {
             }
             next = idx + 1;
             let step = match ctx {
-                None => {
-                    self.execute_one(idx, session, &mut Access::each(shards), node, now);
-                    RouteOutcome::Done
-                }
+                None => self.execute_standalone(idx, session, batch),
                 Some(ctx) => self.execute_routed(idx, read, session, ctx),
             };
             if step == RouteOutcome::Held {
@@ -600,7 +602,7 @@ fn begin_streaming<C: ShardLocks>(
             let mut incoming = if len > value_len_max {
                 StreamedValue::too_long(arg, len, value_len_max)
             } else {
-                let at = node.hash_seed.key(bytes);
+                let at = node.locate(resp.namespace, bytes);
                 if !is_streamed_locally(shards, at.slot, has_many_values(id)) {
                     return None;
                 }
@@ -631,11 +633,11 @@ fn begin_streaming<C: ShardLocks>(
             if !is_large {
                 return None;
             }
-            let at = node.hash_seed.key(&request.key);
+            let namespace = http::namespace_of(&request, node);
+            let at = node.locate(namespace.unwrap_or_default(), &request.key);
             if !is_streamed_locally(shards, at.slot, false) {
                 return None;
             }
-            let namespace = http::namespace_of(&request, node);
             let is_authorized = http.is_trusted || http::is_authorized(&request, node);
             let mut incoming = match namespace.filter(|_| is_authorized) {
                 Some(namespace) => {

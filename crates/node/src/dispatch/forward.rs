@@ -15,6 +15,7 @@ use crate::args::Args;
 use crate::commands::{self, cluster};
 use crate::error::Failure;
 use crate::forward_frame::ticket;
+use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::routing::split::{self, RoutedCommand, Scope, SplitRequest};
@@ -95,7 +96,9 @@ impl RequestBatch {
         }
         let split_result = if session.is_cluster_view() && !wants_lease {
             Err(match scope.slots() {
-                [slot] => cluster::moved(&ctx.view.map, *slot),
+                [slot] => {
+                    cluster::moved(&ctx.view.map, *slot, self.slot_for_client(idx).unwrap_or(*slot))
+                }
                 _ => cluster::CROSS_SLOT,
             })
         } else {
@@ -158,11 +161,11 @@ impl RequestBatch {
         let nodes = map.nodes().filter(|(_, record)| record.is_alive);
         let data_nodes = nodes.filter(|(_, record)| !record.announced.is_witness);
         let members: Vec<Member> = data_nodes.map(|(node, record)| record.member(node)).collect();
-        let seed = ctx.node.hash_seed;
+        let locator = Locator::of(ctx.node, resp);
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         let Some(queue) = resp.queue.take().filter(|_| *id == CommandId::Exec) else {
-            return split::split(*id, args, seed, &members).map(SplitRequest::of);
+            return split::split(*id, args, locator, &members).map(SplitRequest::of);
         };
         let mut primaries = scope.slots().iter().map(|slot| map.slot(*slot).primary);
         let first = primaries.next();
@@ -171,7 +174,7 @@ impl RequestBatch {
         {
             return whole(*slot, split::encode_transaction(&queue), Merge::Last);
         }
-        split::split_queue(&queue, client, seed, &members)
+        split::split_queue(&queue, client, locator, &members)
     }
 
     /// Returns the connection's disposition after request `idx` has been forwarded.
@@ -273,6 +276,10 @@ impl RequestBatch {
         let Some(at) = self.requests[idx].key().filter(|_| is_cacheable && !is_write) else {
             return Ok(false);
         };
+        if self.requests[idx].location.is_some_and(|it| !ctx.node.layouts().is_plain(it.namespace))
+        {
+            return Ok(false);
+        }
         let client = ClientContext::of(session);
         let request = &self.input[self.requests[idx].start..self.start_after(idx, read)];
         let hot_rate_min = ctx.view.map.balancing.tuning.hot_key_reads_min;

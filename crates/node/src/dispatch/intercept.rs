@@ -13,6 +13,7 @@ use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands;
 use crate::forward_frame::ticket;
+use crate::layout::locator::Locator;
 use crate::output::OutputPosition;
 use crate::routing::broadcast::{self, BroadcastResult};
 use crate::routing::client_context::ClientContext;
@@ -129,14 +130,15 @@ impl RequestBatch {
     ) -> Option<RouteOutcome> {
         let has_pending = self.has_pending_replies(session);
         let resp = standalone_client(session)?;
+        let locator = Locator::of(ctx.node, resp);
         let queue = resp.queue.as_deref_mut()?;
-        if !queue.iter().any(|(id, args)| is_local(id, args, ctx.node)) {
+        if !locator.through(queue).any(|(id, args, locator)| is_local(id, args, locator)) {
             return None;
         }
         if has_pending {
             return Some(RouteOutcome::Held);
         }
-        let local = LocalCommands::take_from(queue, ctx.node);
+        let local = LocalCommands::take_from(queue, locator);
         // The reply shows whether the transaction was executed, so it is needed in every mode.
         let transaction = Some((local, std::mem::replace(&mut resp.reply_mode, ReplyMode::On)));
         resp.interception = Some(Box::new(Interception { transaction, reply: None }));

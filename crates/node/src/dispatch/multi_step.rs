@@ -16,6 +16,7 @@ use crate::buffer_budget::FREE_LEN_MAX;
 use crate::commands::detach_watched;
 use crate::error::Failure;
 use crate::forward_frame::ticket;
+use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::multi_step::{MultiStepCommand, Next, Placement, Request};
 use crate::session::pending::SessionFormatter;
@@ -66,7 +67,7 @@ impl RequestBatch {
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         let primary_of = &|slot| ctx.view.map.slot(slot).primary;
-        let placement = Placement { seed: ctx.node.hash_seed, primary_of };
+        let placement = Placement { locator: Locator::of(ctx.node, resp), primary_of };
         let is_over_budget = resp.watched_len > FREE_LEN_MAX && ctx.node.buffer_budget.is_full();
         let started = if *id == CommandId::Watch && is_over_budget {
             Err(Failure::TRY_AGAIN)

@@ -22,9 +22,11 @@ use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
 use super::throttle::is_throttled;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
+use crate::commands::layout::is_refused_in_cluster;
 use crate::commands::{http, unwatch_all};
 use crate::error::Fault;
 use crate::forward_frame::ticket;
+use crate::layout::locator::Locator;
 use crate::output::OutputPosition;
 use crate::routing::client_context::ClientContext;
 use crate::routing::split::{self, Scope};
@@ -33,7 +35,7 @@ use crate::session::reply_queue::{
     self, Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue, Resume, Scatter,
 };
 use crate::session::resp::{ReplyMode, RespSession};
-use crate::session::{ForwardedOrigin, HotKeyLease, ProtocolState, Session};
+use crate::session::{HotKeyLease, ProtocolState, Session};
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
@@ -147,6 +149,10 @@ impl RequestBatch {
         let (scope, is_write) = self.scope_of(idx, session, ctx.node);
         let footprint = Footprint { scope: &scope, is_write };
         if session.forwarded.is_none() {
+            if let Err(failure) = self.check_transaction_scope(session, &scope, ctx.node) {
+                self.fail(idx, session, &failure, ctx);
+                return RouteOutcome::Done;
+            }
             return self.route_by_scope(idx, read, session, footprint, ctx);
         }
         // Forwarded requests for a slot execute in arrival order, so none may overtake one that is
@@ -180,6 +186,9 @@ impl RequestBatch {
         footprint: Footprint<'_>,
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
+        if self.is_frozen(idx, session, ctx.node) || self.awaits_gate(idx, session, ctx.node) {
+            return self.hold_for_map(idx, session, ctx);
+        }
         let slots = footprint.scope.slots();
         let is_behind = session.reply_queue.as_ref().is_some_and(|it| it.conflicts_with(slots));
         let sender_map = session.forwarded.map_or(MapIdx(0), |origin| origin.map);
@@ -256,13 +265,18 @@ impl RequestBatch {
                 if !resp.is_authenticated || !id.command().accepts_arity(args.len()) {
                     return (Scope::Session, false);
                 }
+                let locator = Locator::of(node, resp);
+                let is_refused = |(id, args, locator)| is_refused_in_cluster(id, args, locator);
                 match (&resp.queue, id) {
-                    (Some(queue), CommandId::Exec) if !queue.has_error => {
+                    (Some(queue), CommandId::Exec)
+                        if !queue.has_error && !locator.through(queue).any(is_refused) =>
+                    {
                         let watched = resp.watched.values().map(|watched| watched.at.slot);
                         let is_write = queue.iter().any(|(id, _)| id.command().is_write());
-                        (split::scope_of_queue(queue, watched, node.hash_seed), is_write)
+                        (split::scope_of_queue(queue, watched, locator), is_write)
                     }
                     (Some(_), _) => (Scope::Session, false),
+                    (None, id) if is_refused((*id, args, locator)) => (Scope::Session, false),
                     // Reject an internal command locally. If it were forwarded, the peer would
                     // trust it as coming from this member.
                     (None, id)
@@ -275,9 +289,7 @@ impl RequestBatch {
                     (None, CommandId::Info) if session.forwarded.is_some() => {
                         (Scope::AllSlots, false)
                     }
-                    (None, id) => {
-                        (split::scope(*id, args, node.hash_seed), split::is_write(*id, args))
-                    }
+                    (None, id) => (split::scope(*id, args, locator), split::is_write(*id, args)),
                 }
             }
             // Reject an unauthorized request locally, because the primary treats forwarded requests
@@ -346,7 +358,10 @@ impl RequestBatch {
         if let Some(slot) = step {
             let is_short = self.output.inserts.len() == from.inserts
                 && self.output.bytes.len() - from.bytes <= LEASED_REPLY_LEN_MAX;
-            if !is_write && namespace.is_none() && is_short {
+            let is_wanted = session.forwarded.is_some_and(|it| it.lease == HotKeyLease::Requested);
+            let may_lease = is_wanted && !is_write && namespace.is_none() && is_short;
+            // A lease blocks the writes to its slot, and a home slot holds a whole namespace.
+            if may_lease && !node.layouts().is_home(slot) {
                 self.grant_hot_key_lease(idx, session, &mut access, slot, now);
             }
         }
@@ -376,8 +391,7 @@ impl RequestBatch {
         Ok(())
     }
 
-    /// Grants a hot-key lease on the reply just written, if the peer requested one and the entry
-    /// does not expire soon.
+    /// Grants a hot-key lease on the reply just written, unless the entry expires soon.
     fn grant_hot_key_lease<C: ShardLocks>(
         &self,
         idx: usize,
@@ -386,8 +400,7 @@ impl RequestBatch {
         slot: Slot,
         now: Now,
     ) {
-        let wants = |origin: &&mut ForwardedOrigin| origin.lease == HotKeyLease::Requested;
-        let Some(origin) = session.forwarded.as_mut().filter(wants) else { return };
+        let Some(origin) = &mut session.forwarded else { return };
         let kind = &self.requests[idx].kind;
         let key = if let RequestKind::Resp { args, key: Some(at), namespace, .. } = kind {
             let bytes = &self.input[self.ranges[args.start + 1].clone()];
@@ -454,7 +467,11 @@ impl RequestBatch {
                 .eq([1]) =>
             {
                 let bytes = self.input.get(self.ranges.get(args.start + 1)?.clone())?;
-                Some(Key { namespace: resp.namespace, bytes, at: node.hash_seed.key(bytes) })
+                Some(Key {
+                    namespace: resp.namespace,
+                    bytes,
+                    at: node.locate(resp.namespace, bytes),
+                })
             }
             (RequestKind::Http { key, .. }, ProtocolState::Http(_)) => {
                 Some(Key { namespace: NamespaceId::DEFAULT, bytes: &[], at: *key })

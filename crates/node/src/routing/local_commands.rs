@@ -10,8 +10,8 @@ use ringhold_wire::resp::table::CommandId;
 use super::split::{self, Scope};
 use crate::args::Args;
 use crate::commands::{self, parse_database};
+use crate::layout::locator::Locator;
 use crate::session::queue::Queue;
-use crate::state::NodeState;
 
 /// Where a queued command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,23 +32,23 @@ pub(crate) struct LocalCommands {
 }
 
 /// Returns whether a queued command must run on the client's node.
-pub(crate) fn is_local(id: CommandId, args: Args<'_>, node: &NodeState) -> bool {
-    !split::runs_on_any_node(id) && split::scope(id, args, node.hash_seed) == Scope::Session
+pub(crate) fn is_local(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    !split::runs_on_any_node(id) && split::scope(id, args, locator) == Scope::Session
 }
 
 impl LocalCommands {
     /// Takes the local commands out of `queue`, and leaves the transaction to forward.
-    pub(crate) fn take_from(queue: &mut Queue, node: &NodeState) -> Self {
+    pub(crate) fn take_from(queue: &mut Queue, locator: Locator<'_>) -> Self {
         let (all, mut local) = (std::mem::take(queue), Self::default());
-        for (id, args) in all.iter() {
-            if !is_local(id, args, node) {
+        for (id, args, locator) in locator.through(&all) {
+            if !is_local(id, args, locator) {
                 queue.push_unchecked(id, args);
                 local.places.push(Place::Remote);
                 continue;
             }
             local.queue.push_unchecked(id, args);
             let has_stand_in = id == CommandId::Select && parse_database(args.get(1)).is_ok()
-                || id == CommandId::Hello && commands::changes_protocol(args, node);
+                || id == CommandId::Hello && commands::changes_protocol(args, locator.node);
             if has_stand_in {
                 // Only the database or the version: credentials and names stay here.
                 queue.push_unchecked(id, Args { ranges: &args.ranges[..2], ..args });

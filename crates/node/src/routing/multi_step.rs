@@ -14,7 +14,6 @@ mod copy;
 mod exec;
 mod watch;
 
-use ringhold_store::hash::HashSeed;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
@@ -23,6 +22,7 @@ use ringhold_wire::resp::table::{CommandId, Routing, Steps};
 
 use crate::args::Args;
 use crate::error::{Failure, Fault};
+use crate::layout::locator::Locator;
 use crate::routing::merge::WriteProgress;
 use crate::routing::split::{self, encode_args};
 use crate::session::resp::RespSession;
@@ -30,7 +30,7 @@ use crate::session::resp::RespSession;
 /// Maps keys to slots and slots to primaries.
 #[derive(Clone, Copy)]
 pub(crate) struct Placement<'a> {
-    pub(crate) seed: HashSeed,
+    pub(crate) locator: Locator<'a>,
     pub(crate) primary_of: &'a dyn Fn(Slot) -> Option<Member>,
 }
 
@@ -84,7 +84,7 @@ impl Next {
 pub(crate) enum MultiStepCommand {
     /// One member has all the keys and executes the command unchanged.
     SingleNode,
-    /// `COPY`, `RENAME` or `RENAMENX`.
+    /// `COPY`, `MOVE`, `RENAME` or `RENAMENX`.
     Copy(copy::Copying),
     /// `MSETNX`, `MSETEX`, or `EXEC` with watched keys.
     Conditional(conditional::Conditional),
@@ -99,7 +99,10 @@ impl MultiStepCommand {
         match id.command().routing {
             Routing::MultiStep(Steps::Watch) => true,
             Routing::MultiStep(Steps::Transfer | Steps::ConditionalSet) => slots.len() > 1,
+            // A key has different slots in databases of different layouts.
+            Routing::Single if id == CommandId::Move => slots.len() > 1,
             Routing::Single
+            | Routing::SameSlot
             | Routing::AnyNode
             | Routing::PerSlot(_)
             | Routing::Gather
@@ -119,23 +122,23 @@ impl MultiStepCommand {
         session: &RespSession,
         placement: Placement<'_>,
     ) -> Result<(Self, Next), Failure> {
-        let (namespace, seed) = (session.namespace, placement.seed);
+        let (namespace, locator) = (session.namespace, placement.locator);
         if let Some(queue) = &session.queue {
             return exec::begin(queue, session, placement);
         }
         let routing = id.command().routing;
         if routing == Routing::MultiStep(Steps::Watch) {
-            return watch::begin(args, session, seed);
+            return watch::begin(args, session, locator);
         }
-        if let Some(slot) = placement.common_slot(split::scope(id, args, seed).slots()) {
+        if let Some(slot) = placement.common_slot(split::scope(id, args, locator).slots()) {
             let request =
                 Request { slot, namespace, bytes: split::encode_command(args), is_write: true };
             return Ok((Self::SingleNode, Next::Step(vec![request])));
         }
         if routing == Routing::MultiStep(Steps::ConditionalSet) {
-            return conditional::begin_pairs(id, args, session, seed);
+            return conditional::begin_pairs(id, args, session, locator);
         }
-        copy::begin(id, args, namespace, seed)
+        copy::begin(id, args, namespace, locator)
     }
 
     /// Consumes the replies of a step, one per request and in request order, and returns the next

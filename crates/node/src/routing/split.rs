@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use ringhold_store::hash::HashSeed;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::command::command;
@@ -14,6 +13,7 @@ use ringhold_wire::resp::table::{Combine, Command, CommandId, KeySpec, ReturnsVa
 use crate::args::Args;
 use crate::commands::{LcsOptions, Pairs};
 use crate::error::Failure;
+use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::session::queue::Queue;
@@ -54,12 +54,15 @@ impl Scope {
 }
 
 /// Returns the scope of a command.
-pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
+pub(crate) fn scope(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> Scope {
     let command = id.resolve(args.get(1));
+    if let Some(home) = locator.home().filter(|_| is_confined_to_database(id, command)) {
+        return Scope::Slot(home);
+    }
     if matches!(command.routing, Routing::AllSlots { .. } | Routing::AllNodes) {
         return Scope::AllSlots;
     }
-    let mut slots = args.keys(command).map(|key| seed.key(key).slot);
+    let mut slots = locator.slots(id, args);
     match (slots.next(), slots.next()) {
         (None, _) => Scope::Session,
         (Some(slot), None) => Scope::Slot(slot),
@@ -67,6 +70,12 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
             Scope::of_slots([one, other].into_iter().chain(slots).collect())
         }
     }
+}
+
+/// Returns whether a command may use any key of the selected database, but of no other.
+fn is_confined_to_database(id: CommandId, command: &Command) -> bool {
+    use CommandId::{DbSize, FlushDb, Keys, RandomKey, Scan};
+    command.routing == Routing::SameSlot || matches!(id, DbSize | FlushDb | Keys | RandomKey | Scan)
 }
 
 /// Returns whether a command may change stored data.
@@ -104,11 +113,11 @@ pub(crate) fn kind(id: CommandId, args: Args<'_>) -> Kind {
 pub(crate) fn scope_of_queue(
     queue: &Queue,
     watched: impl Iterator<Item = Slot>,
-    seed: HashSeed,
+    locator: Locator<'_>,
 ) -> Scope {
     let mut slots: Vec<Slot> = watched.collect();
-    for (id, args) in queue.iter() {
-        match scope(id, args, seed) {
+    for (id, args, locator) in locator.through(queue) {
+        match scope(id, args, locator) {
             Scope::Session => {}
             Scope::Slot(slot) => slots.push(slot),
             Scope::Slots(more) => slots.extend(more),
@@ -148,21 +157,25 @@ impl SplitRequest {
 pub(crate) fn split(
     id: CommandId,
     args: Args<'_>,
-    seed: HashSeed,
+    locator: Locator<'_>,
     members: &[Member],
 ) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
+    if let Scope::Slot(slot) = scope(id, args, locator) {
+        return Ok((vec![(Route::Slot(slot), encode_command(args))], Merge::One));
+    }
     let command = id.resolve(args.get(1));
     let (rule, subject) = match command.routing {
         Routing::AllSlots { combine, empty } => {
-            (merge_of(command, combine, Vec::new(), seed), Subject::Slots(empty))
+            (merge_of(command, combine, Vec::new(), locator), Subject::Slots(empty))
         }
         Routing::AllNodes => (Merge::Concatenate, Subject::Node),
         Routing::Single
+        | Routing::SameSlot
         | Routing::AnyNode
         | Routing::PerSlot(_)
         | Routing::MultiStep(_)
         | Routing::Gather => {
-            return split_by_keys(id, args, seed);
+            return split_by_keys(id, args, locator);
         }
     };
     let bytes = encode_command(args);
@@ -173,13 +186,18 @@ pub(crate) fn split(
 }
 
 /// Returns the merge for a command's combine rule. `part_order` holds the part of each key.
-fn merge_of(command: &Command, combine: Combine, part_order: Vec<usize>, seed: HashSeed) -> Merge {
+fn merge_of(
+    command: &Command,
+    combine: Combine,
+    part_order: Vec<usize>,
+    locator: Locator<'_>,
+) -> Merge {
     let merge = match combine {
         Combine::Sum => Merge::Sum,
         Combine::AllOk => Merge::AllOk,
         Combine::InKeyOrder => Merge::Interleave(part_order),
         Combine::Concatenate => Merge::Concatenate,
-        Combine::ScanPages => Merge::Pages(seed),
+        Combine::ScanPages => Merge::Pages(locator.node.hash_seed),
         Combine::FirstNonNull => Merge::FirstNonNull,
     };
     if command.is_write() { Merge::Written(merge.into()) } else { merge }
@@ -188,14 +206,11 @@ fn merge_of(command: &Command, combine: Combine, part_order: Vec<usize>, seed: H
 fn split_by_keys(
     id: CommandId,
     args: Args<'_>,
-    seed: HashSeed,
+    locator: Locator<'_>,
 ) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
-    if let Scope::Slot(slot) = scope(id, args, seed) {
-        return Ok((vec![(Route::Slot(slot), encode_command(args))], Merge::One));
-    }
     let command = id.command();
     if command.routing == Routing::Gather {
-        let read = |key| (Route::Slot(seed.key(key).slot), encode_args(&[b"GET", key]));
+        let read = |key| (Route::Slot(locator.key(key).slot), encode_args(&[b"GET", key]));
         return Ok((args.keys(command).map(read).collect(), Merge::Lcs(LcsOptions::parse(args))));
     }
     if id == CommandId::MSetEx {
@@ -204,7 +219,7 @@ fn split_by_keys(
             Err(failure) => return Ok((Vec::new(), Merge::Fail(failure))),
         };
         if pairs.must_exist.is_none() {
-            let parts = pairs.by_slot(args, seed).into_iter();
+            let parts = pairs.by_slot(args, locator).into_iter();
             let parts = parts.map(|part| (Route::Slot(part.slot), part.command)).collect();
             return Ok((parts, Merge::Written(Merge::FirstNonNull.into())));
         }
@@ -224,7 +239,7 @@ fn split_by_keys(
     let mut part_of: BTreeMap<Slot, usize> = BTreeMap::new();
     let mut part_order = Vec::new();
     for idx in (1..args.len()).step_by(step) {
-        let slot = seed.key(args.get(idx)).slot;
+        let slot = locator.key(args.get(idx)).slot;
         let part = *part_of.entry(slot).or_insert_with(|| {
             parts.push((slot, vec![args.get(0)]));
             parts.len() - 1
@@ -233,7 +248,7 @@ fn split_by_keys(
         part_order.push(part);
     }
     let parts = parts.into_iter().map(|(slot, argv)| (Route::Slot(slot), encode_args(&argv)));
-    Ok((parts.collect(), merge_of(command, combine, part_order, seed)))
+    Ok((parts.collect(), merge_of(command, combine, part_order, locator)))
 }
 
 /// Splits the commands of a transaction, each of which is then executed independently. Its
@@ -245,17 +260,19 @@ fn split_by_keys(
 pub(crate) fn split_queue(
     queue: &Queue,
     mut client: ClientContext,
-    seed: HashSeed,
+    locator: Locator<'_>,
     members: &[Member],
 ) -> Result<SplitRequest, Failure> {
     let (mut parts, mut commands, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
     let mut contexts = Vec::new();
-    let home = queue.iter().find_map(|(id, args)| scope(id, args, seed).slots().first().copied());
-    for (id, args) in queue.iter() {
-        let (more, rule) = if scope(id, args, seed) == Scope::Session {
+    let home = locator
+        .through(queue)
+        .find_map(|(id, args, locator)| scope(id, args, locator).slots().first().copied());
+    for (id, args, locator) in locator.through(queue) {
+        let (more, rule) = if scope(id, args, locator) == Scope::Session {
             (vec![(Route::Slot(home.unwrap_or(Slot::MIN)), encode_command(args))], Merge::One)
         } else {
-            split(id, args, seed, members)?
+            split(id, args, locator, members)?
         };
         commands.push((rule, more.len()));
         parts.extend(more);
@@ -299,8 +316,9 @@ mod tests {
     use ringhold_wire::resp::table::find;
 
     use super::*;
+    use crate::tests::with_locator;
 
-    fn with_args<R>(argv: &[&str], act: impl FnOnce(CommandId, Args<'_>) -> R) -> R {
+    fn with_args<R>(argv: &[&str], act: impl FnOnce(CommandId, Args<'_>, Locator<'_>) -> R) -> R {
         let input: Vec<u8> = argv.concat().into_bytes();
         let mut at = 0;
         let ranges: Vec<_> = argv
@@ -311,17 +329,13 @@ mod tests {
             })
             .collect();
         let id = find(argv[0].as_bytes()).expect("known command");
-        act(id, Args { input: &input, ranges: &ranges })
-    }
-
-    fn seed() -> HashSeed {
-        HashSeed::new(7)
+        with_locator(|locator| act(id, Args { input: &input, ranges: &ranges }, locator))
     }
 
     #[test]
     fn scope_is_the_slots_of_the_keys() {
         let slot = |key: &str| Slot::of_key(key.as_bytes());
-        let scope_of = |argv: &[&str]| with_args(argv, |id, args| scope(id, args, seed()));
+        let scope_of = |argv: &[&str]| with_args(argv, scope);
         assert_eq!(scope_of(&["PING"]), Scope::Session);
         assert_eq!(scope_of(&["GET", "a"]), Scope::Slot(slot("a")));
         assert_eq!(scope_of(&["MSET", "{a}1", "x", "{a}2", "y"]), Scope::Slot(slot("a")));
@@ -335,16 +349,18 @@ mod tests {
 
     #[test]
     fn each_part_has_the_arguments_of_its_slot() {
-        let (parts, rule) =
-            with_args(&["MGET", "a", "b", "{a}2"], |id, args| split(id, args, seed(), &[]))
-                .expect("MGET can be split");
+        let (parts, rule) = with_args(&["MGET", "a", "b", "{a}2"], |id, args, locator| {
+            split(id, args, locator, &[])
+        })
+        .expect("MGET can be split");
         assert!(matches!(rule, Merge::Interleave(part_order) if part_order == [0, 1, 0]));
         let texts: Vec<_> = parts.iter().map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
         assert_eq!(
             texts,
             ["*3\r\n$4\r\nMGET\r\n$1\r\na\r\n$4\r\n{a}2\r\n", "*2\r\n$4\r\nMGET\r\n$1\r\nb\r\n"]
         );
-        let rejected = with_args(&["RENAME", "a", "b"], |id, args| split(id, args, seed(), &[]));
+        let rejected =
+            with_args(&["RENAME", "a", "b"], |id, args, locator| split(id, args, locator, &[]));
         assert!(rejected.is_err(), "the parts of RENAME depend on each other");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use ringhold_types::id::NamespaceId;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
 use crate::args::Args;
@@ -23,6 +24,10 @@ pub(crate) struct Queue {
     commands: Vec<(CommandId, Range<usize>)>,
     /// Whether queuing a command failed, which makes `EXEC` abort.
     pub(crate) has_error: bool,
+    /// The database that the queued commands leave selected, if they select one.
+    pub(crate) selected: Option<NamespaceId>,
+    /// Whether the transaction has been counted as spanning slots. `EXEC` may be routed repeatedly.
+    pub(crate) is_counted: bool,
 }
 
 impl Queue {

@@ -176,6 +176,14 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         !self.held.is_empty()
     }
 
+    /// Returns whether this node serves every slot and replicates nothing.
+    pub(crate) fn is_standalone(&self) -> bool {
+        match self.held.first() {
+            Some((_, shard)) => shard.is_standalone(),
+            None => self.shards.read(0).is_standalone(),
+        }
+    }
+
     /// Returns whether the held shards replicate their changes.
     pub(crate) fn is_replicated(&self) -> bool {
         self.held.first().is_some_and(|(_, shard)| !shard.is_standalone())

@@ -311,14 +311,14 @@ pub(crate) enum Effect<'a> {
 }
 
 impl Effect<'_> {
-    /// Returns the changed key, or `None` if the change does not name a single key.
+    /// Returns the changed key and its namespace, or `None` if the change names no single key.
     #[must_use]
-    pub(crate) fn key(&self) -> Option<&[u8]> {
+    pub(crate) fn key(&self) -> Option<(NamespaceId, &[u8])> {
         match self {
-            Self::Put { key, .. }
-            | Self::Touch { key, .. }
-            | Self::Delete { key, .. }
-            | Self::Remove { key, .. } => Some(key),
+            Self::Put { namespace, key, .. }
+            | Self::Touch { namespace, key, .. }
+            | Self::Delete { namespace, key }
+            | Self::Remove { namespace, key } => Some((*namespace, key)),
             Self::Clear { .. } | Self::Lease { .. } | Self::Reserve { .. } => None,
         }
     }

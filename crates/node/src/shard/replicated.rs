@@ -247,9 +247,7 @@ impl ShardState {
         content_types: Arc<ContentTypes>,
         log_excess: Arc<LogExcess>,
     ) {
-        let share = self.store.limit() / LOG_MEMORY_DIVISOR / self.store.shard_count();
-        replicas
-            .limit_logs(usize::try_from(share).unwrap_or(usize::MAX).min(LOG_LEN_MAX), log_excess);
+        replicas.limit_logs(self.logs_len_max(), log_excess);
         let modes = admission::modes_of(&replicas.view().map);
         // Discard the change marks, since the shard may now belong to a different cluster.
         self.log.marks = None;
@@ -268,6 +266,20 @@ impl ShardState {
             log_len: 0,
             slot_counts: (MapIdx(0), (0, 0)),
         }));
+    }
+
+    /// Gives this shard 1/`divisor` of the node's limits on watches and uncommitted operations.
+    pub fn share_limits(&mut self, divisor: usize) {
+        self.limit_divisor = divisor.max(1);
+        let len_max = self.logs_len_max();
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.resize_logs(len_max);
+        }
+    }
+
+    fn logs_len_max(&self) -> usize {
+        let total = usize::try_from(self.store.limit() / LOG_MEMORY_DIVISOR).unwrap_or(usize::MAX);
+        (total / self.limit_divisor).min(LOG_LEN_MAX)
     }
 
     /// Creates the limit on large uncommitted operations for the node of this shard.

@@ -25,7 +25,7 @@ impl ShardState {
 
     /// Lets a watch continue without a session, for a limited time.
     pub(crate) fn detach_watch(&mut self, at: KeyHash, token: Token, now: Now) {
-        let count_max = DETACHED_MIN.max(DETACHED_MAX >> self.log.shards_log2);
+        let count_max = DETACHED_MIN.max(DETACHED_MAX / self.limit_divisor);
         self.log.watches.detach(at, token, now.instant, count_max);
     }
 

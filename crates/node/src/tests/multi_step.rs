@@ -9,6 +9,7 @@ use ringhold_wire::resp::table::find;
 
 use super::*;
 use crate::args::Args;
+use crate::layout::locator::Locator;
 use crate::routing::multi_step::{MultiStepCommand, Next, Placement};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;
@@ -80,7 +81,8 @@ impl Cluster {
             &|slot: Slot| Some(Member { node: NodeId(slot.number().into()), ..Member::default() });
         let queue = queue_of(line);
         let (id, args) = queue.iter().next().expect("the line has a command");
-        let placement = Placement { seed: hash_seed(), primary_of };
+        let placement =
+            Placement { locator: Locator::of(&self.world.node, &self.client), primary_of };
         let (mut multi_step, mut next) =
             match MultiStepCommand::begin(id, args, &self.client, placement) {
                 Ok(begun) => begun,

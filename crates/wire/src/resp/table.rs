@@ -110,7 +110,10 @@ impl Command {
             has_many_keys
                 == matches!(
                     self.routing,
-                    Routing::PerSlot(_) | Routing::MultiStep(_) | Routing::Gather
+                    Routing::PerSlot(_)
+                        | Routing::MultiStep(_)
+                        | Routing::Gather
+                        | Routing::SameSlot
                 ),
             "exactly the commands with several keys are routed PerSlot, MultiStep or Gather"
         );

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use ringhold_store::hash::HashSeed;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
@@ -18,6 +17,7 @@ use super::{MultiStepCommand, Next, Request, StepError};
 use crate::args::Args;
 use crate::commands::{Pairs, SlotPairs};
 use crate::error::Failure;
+use crate::layout::locator::Locator;
 use crate::routing::merge::{WriteProgress, head, split_replies};
 use crate::session::resp::RespSession;
 
@@ -58,11 +58,11 @@ pub(super) fn begin_pairs(
     id: CommandId,
     args: Args<'_>,
     session: &RespSession,
-    seed: HashSeed,
+    locator: Locator<'_>,
 ) -> Result<(MultiStepCommand, Next), Failure> {
     let (pairs, namespace) = (Pairs::parse(id, args)?, session.namespace);
     let (mut parts, mut expected) = (Vec::new(), Vec::new());
-    for SlotPairs { slot, keys, command } in pairs.by_slot(args, seed) {
+    for SlotPairs { slot, keys, command } in pairs.by_slot(args, locator) {
         let is_first = parts.is_empty() && pairs.must_exist.is_some();
         if let Some(must_exist) = pairs.must_exist {
             let check = [&[&b"EXISTS"[..]], &keys[..]].concat();

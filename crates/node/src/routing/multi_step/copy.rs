@@ -1,4 +1,4 @@
-//! `COPY`, `RENAME` and `RENAMENX` with source and target on different members.
+//! `COPY`, `MOVE`, `RENAME` and `RENAMENX` with source and target on different members.
 //!
 //! ```text
 //!            entry read           write committed
@@ -12,7 +12,6 @@
 //! source could overwrite a newer one that another client has moved to the target. The source is
 //! deleted only if it has not changed since it was read.
 
-use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::reply::Item;
@@ -20,8 +19,9 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::{MultiStepCommand, Next, Request, StepError, error};
 use crate::args::Args;
-use crate::commands::{copy_options, header_for_rename};
+use crate::commands::{copy_options, header_for_rename, parse_database};
 use crate::error::Failure;
+use crate::layout::locator::Locator;
 use crate::routing::merge::{WriteProgress, elements, head};
 
 /// Maximum number of attempts to write the target. If the target changes every time, the client
@@ -59,20 +59,23 @@ pub(super) fn begin(
     id: CommandId,
     args: Args<'_>,
     namespace: NamespaceId,
-    seed: HashSeed,
+    locator: Locator<'_>,
 ) -> Result<(MultiStepCommand, Next), Failure> {
     let (database, may_replace) = if id == CommandId::Copy {
         copy_options(args, namespace)?
+    } else if id == CommandId::Move {
+        (parse_database(args.get(2))?, false)
     } else {
         (namespace, id == CommandId::Rename)
     };
     let endpoint = |key: &[u8], namespace| Endpoint {
-        slot: seed.key(key).slot,
+        slot: locator.node.layouts().slot_of(namespace, key),
         namespace,
         key: key.to_vec(),
         header: Vec::new(),
     };
-    let (source, target) = (endpoint(args.get(1), namespace), endpoint(args.get(2), database));
+    let target = args.get(if id == CommandId::Move { 1 } else { 2 });
+    let (source, target) = (endpoint(args.get(1), namespace), endpoint(target, database));
     let mut copying =
         Copying { id, source, target, may_replace, attempts: 0, state: State::Reading };
     let next = copying.read();
@@ -92,7 +95,9 @@ impl Copying {
         let reply = |bytes: &[u8]| Next::Reply(bytes.to_vec());
         let is_copy = self.id == CommandId::Copy;
         match (self.state, head(step_reply)) {
-            (State::Reading, Some(Item::Null)) if is_copy => reply(b":0\r\n"),
+            (State::Reading, Some(Item::Null)) if is_copy || self.id == CommandId::Move => {
+                reply(b":0\r\n")
+            }
             (State::Reading, Some(Item::Null)) => Next::Reply(error("ERR no such key")),
             (State::Reading, _) => {
                 self.write(step_reply).unwrap_or_else(|| StepError::of(step_reply).reply())

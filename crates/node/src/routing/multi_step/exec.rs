@@ -80,17 +80,17 @@ pub(super) fn begin(
     }
     let home = shares.first().map_or(Slot::MIN, |share| share.slot);
     let (mut commands, mut share_idxs) = (Vec::new(), Vec::new());
-    for (id, args) in queue.iter() {
-        for &slot in split::scope(id, args, placement.seed).slots() {
+    for (id, args, locator) in placement.locator.through(queue) {
+        for &slot in split::scope(id, args, locator).slots() {
             share_idx_of(slot, &mut shares, placement);
         }
     }
-    for (id, args) in queue.iter() {
+    for (id, args, locator) in placement.locator.through(queue) {
         let (parts, rule) = if ClientContext::is_changed_by(id) {
             let part = |share: &Share<'_>| (Route::Slot(share.slot), split::encode_command(args));
             (shares.iter().map(part).collect(), Merge::FirstNonNull)
         } else {
-            split(id, args, home, placement)?
+            split(id, args, home, Placement { locator, ..placement })?
         };
         commands.push((rule, parts.len()));
         for (route, bytes) in parts {
@@ -123,7 +123,7 @@ fn split(
     home: Slot,
     placement: Placement<'_>,
 ) -> Result<(Vec<RoutedCommand>, Merge), Failure> {
-    let slot = match split::scope(id, args, placement.seed) {
+    let slot = match split::scope(id, args, placement.locator) {
         Scope::Slot(slot) => Some(slot),
         Scope::Slots(slots) => placement.common_slot(&slots),
         Scope::Session => Some(home),
@@ -136,7 +136,7 @@ fn split(
     };
     match slot {
         Some(slot) => Ok((vec![(Route::Slot(slot), split::encode_command(args))], Merge::One)),
-        None => split::split(id, args, placement.seed, &[]),
+        None => split::split(id, args, placement.locator, &[]),
     }
 }
 

@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::Decode;
-use ringhold_store::hash::{HashSeed, KeyHash};
+use ringhold_store::hash::KeyHash;
 use ringhold_wire::resp::reply::Item;
 
 use super::{MultiStepCommand, Next, Request, StepError};
 use crate::args::Args;
 use crate::error::Failure;
+use crate::layout::locator::Locator;
 use crate::routing::merge::head;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard::watch::Token;
@@ -23,12 +24,12 @@ pub(crate) struct Watching {
 pub(super) fn begin(
     args: Args<'_>,
     session: &RespSession,
-    seed: HashSeed,
+    locator: Locator<'_>,
 ) -> Result<(MultiStepCommand, Next), Failure> {
     let namespace = session.namespace;
     let mut new = BTreeMap::new();
     for key in (1..args.len()).map(|idx| args.get(idx)) {
-        let at = seed.key(key);
+        let at = locator.key(key);
         if !session.watched.contains_key(&(namespace, at.hash)) {
             new.insert(at.hash, (at, Box::<[u8]>::from(key)));
         }

@@ -93,7 +93,11 @@ fn effects_round_trip() {
 /// Checks the functions that inspect an effect without fully decoding it.
 fn check_partial_decoders(bytes: &[u8], changes: &[Effect<'_>], seed: u64) {
     let hashes = HashSeed::new(seed);
-    let first = changes.first().and_then(Effect::key).map(|it| (NamespaceId(0), hashes.hash(it)));
+    let first = changes
+        .first()
+        .and_then(Effect::key)
+        .map(|(_, key)| key)
+        .map(|it| (NamespaceId(0), hashes.hash(it)));
     assert_eq!(first_key(bytes, hashes), first, "seed {seed}");
     let writes = |it: &&Effect<'_>| matches!(it, Effect::Put { .. } | Effect::Touch { .. });
     assert_eq!(write_count(bytes), changes.iter().filter(writes).count(), "seed {seed}");

@@ -165,7 +165,8 @@ impl SlotStore for ReplicaStore<'_, '_> {
             return Ok(());
         }
         let (clock, changes) = effect::read(effect).map_err(|_| ApplyError::Malformed)?;
-        let is_here = |key: &[u8]| Slot::of_key(key) == slot;
+        // This member may not know the primary's layout yet, so a home slot accepts every key.
+        let is_here = |(id, key)| Slot::of_key(key) == slot || Slot::home_of(id) == slot;
         if !changes.iter().all(|change| change.key().is_none_or(is_here)) {
             return Err(ApplyError::Malformed);
         }

@@ -60,6 +60,7 @@ families! {
     counter "misses" "Key lookups that did not find the key." |f| vec![("", f.total(Counter::Misses))];
     counter "hot_key_lease_reads" "Reads of other nodes' hot keys served locally under a lease." |f| vec![("", f.total(Counter::LeasedReads))];
     counter "borrowed_reads" "Deprecated alias of ringhold_hot_key_lease_reads." |f| vec![("", f.total(Counter::LeasedReads))];
+    counter "cross_slot_transactions" "Transactions in a cluster whose keys were in several slots." |f| vec![("", f.total(Counter::CrossSlotTransactions))];
     counter "removed_entries" "Entries removed by expiry or eviction." |f| vec![
         ("{cause=\"expired\"}", f.removed.expired), ("{cause=\"evicted\"}", f.removed.evicted)];
     counter "received_bytes" "Bytes received from clients." |f| vec![("", f.total(Counter::BytesIn))];

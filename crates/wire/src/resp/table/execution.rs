@@ -8,6 +8,10 @@ pub enum Routing {
     /// On the node of the client's connection, but any node gives the same result. Such a command
     /// may therefore be part of a transaction that runs on other nodes.
     AnyNode,
+    /// Atomically, on the primary of the one slot that holds all of its keys. A cluster refuses
+    /// keys of several slots. Without a key, in the home slot of a `single` database, and otherwise
+    /// on the node of the client's connection.
+    SameSlot,
     /// As one command per slot, each with the keys of that slot. Atomic only within a slot.
     PerSlot(Combine),
     /// As a sequence of dependent requests when its keys are on other nodes.

@@ -1,0 +1,122 @@
+//! The rules that a database's layout imposes on commands and transactions.
+
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::{CommandId, Routing};
+
+use super::{Call, CommandResult};
+use crate::args::Args;
+use crate::error::Failure;
+use crate::layout::locator::Locator;
+use crate::layout::{Gate, is_gated};
+use crate::session::queue::Queue;
+use crate::shard::Key;
+use crate::shard::access::ShardLocks;
+use crate::state::NodeState;
+
+impl<'a, C: ShardLocks> Call<'a, '_, C> {
+    /// Returns `bytes` as a key in the client's selected database.
+    #[inline]
+    pub(crate) fn key_of<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        self.key_in(self.session.namespace, bytes)
+    }
+
+    /// Returns `bytes` as a key in `namespace`.
+    #[inline]
+    pub(crate) fn key_in<'k>(&self, namespace: NamespaceId, bytes: &'k [u8]) -> Key<'k> {
+        Key { namespace, bytes, at: self.node.locate(namespace, bytes) }
+    }
+
+    /// Returns the slot of all keys of the selected database, or `None` if it is sharded.
+    pub(crate) fn home_slot(&self) -> Option<Slot> {
+        self.locator().home()
+    }
+
+    /// Returns the locator of the selected database.
+    pub(crate) fn locator(&self) -> Locator<'a> {
+        Locator::of(self.node, self.session)
+    }
+
+    /// Asks to use several slots of `namespace` in one atomic step. A standalone node allows it,
+    /// and converts the namespace to `single` before another node receives data. The caller must
+    /// lock the shards.
+    ///
+    /// # Errors
+    ///
+    /// `CROSSSLOT` with the remedies, in a cluster.
+    pub(crate) fn span_slots(&self, namespace: NamespaceId) -> CommandResult {
+        if !self.access.is_standalone() {
+            return Err(cross_slot(self.node, namespace));
+        }
+        self.node.layouts().note_needs_single(namespace);
+        Ok(())
+    }
+}
+
+/// Returns the error for an atomic request whose keys are in several slots of `namespace`.
+pub(crate) fn cross_slot(node: &NodeState, namespace: NamespaceId) -> Failure {
+    Failure::owned(format!(
+        "CROSSSLOT Keys in request don't hash to the same slot: give them one hash tag, as in \
+         {{user1}}:a and {{user1}}:b, or keep the database in one slot with `ringhold ns set {} \
+         --layout single`",
+        node.namespaces.name_of(namespace)
+    ))
+}
+
+/// Returns whether a cluster refuses a command. [`admit`] then produces the error.
+#[inline]
+pub(crate) fn is_refused_in_cluster(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    locator.node.layouts().is_gate(Gate::Closed) && is_gated(id.command())
+        || needs_single(id, args, locator)
+}
+
+#[inline]
+fn needs_single(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    matches!(id.command().routing, Routing::SameSlot) && locator.spans_slots(id, args)
+}
+
+/// Checks a command that is about to run or to be queued.
+#[inline]
+pub(super) fn admit<C: ShardLocks>(id: CommandId, call: &Call<'_, '_, C>) -> CommandResult {
+    let mut locator = call.locator();
+    if let Some(queue) = &call.session.queue {
+        // The transaction may be discarded, so nothing is recorded before `EXEC`.
+        locator.namespace = queue.selected.unwrap_or(locator.namespace);
+        if !is_refused_in_cluster(id, call.args, locator) || call.access.is_standalone() {
+            return Ok(());
+        }
+    }
+    check(id, call.args, locator, call)
+}
+
+/// Checks the commands of a transaction that is about to run. The cluster may have changed since
+/// they were queued.
+pub(super) fn admit_queue<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> CommandResult {
+    call.locator().through(queue).try_for_each(|(id, args, locator)| check(id, args, locator, call))
+}
+
+#[inline]
+fn check<C: ShardLocks>(
+    id: CommandId,
+    args: Args<'_>,
+    locator: Locator<'_>,
+    call: &Call<'_, '_, C>,
+) -> CommandResult {
+    let layouts = call.node.layouts();
+    if !layouts.is_gate(Gate::Open) && is_gated(id.command()) {
+        if layouts.is_gate(Gate::Closed) {
+            return Err(upgrade_needed(id));
+        }
+        layouts.want_gate();
+    }
+    if needs_single(id, args, locator) { call.span_slots(locator.namespace) } else { Ok(()) }
+}
+
+#[cold]
+fn upgrade_needed(id: CommandId) -> Failure {
+    Failure::owned(format!(
+        "ERR '{}' is unavailable while a node of the cluster runs an older release: upgrade or \
+         remove that node",
+        id.command().name
+    ))
+}

@@ -1,0 +1,209 @@
+//! The layouts of a node's namespaces, which determine the slot of each key.
+//!
+//! A `sharded` namespace spreads its keys over all slots. A `single` namespace keeps them in its
+//! [home slot](Slot::home_of). While a namespace changes its layout it is *frozen*, and its
+//! requests wait. See docs/design/layouts.md.
+//!
+//! Invariant: the [`Rules`] change only while no batch is executing, so a request sees the same
+//! rules from routing to its reply.
+
+pub(crate) mod locator;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU8};
+use std::sync::{Mutex, PoisonError};
+
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::Command;
+
+const SINGLE: u8 = 1;
+const FROZEN: u8 = 1 << 1;
+const REFUSES_CROSS_SLOT: u8 = 1 << 2;
+const NEEDS_SINGLE: u8 = 1 << 3;
+
+/// Whether the cluster accepts the commands that nodes of peer protocol 12 cannot replicate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Gate {
+    /// The commands run.
+    #[default]
+    Open,
+    /// Every member supports them. The first such command asks the cluster to open the gate.
+    Ready,
+    /// A member does not support them, so they are refused.
+    Closed,
+}
+
+/// How a node treats the requests to one namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NamespaceRules {
+    /// Whether all keys are in the home slot.
+    pub is_single: bool,
+    /// Whether requests wait for a change of the layout.
+    pub is_frozen: bool,
+    /// Whether a cluster refuses transactions that span slots.
+    pub refuses_cross_slot: bool,
+}
+
+/// The rules of all namespaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// A namespace that is not listed has the default rules.
+    pub namespaces: BTreeMap<NamespaceId, NamespaceRules>,
+    pub gate: Gate,
+}
+
+/// The current [`Rules`] in a form that requests read without a lock, and what requests report back.
+pub struct Layouts {
+    /// The flags of every possible namespace id.
+    flags: Box<[AtomicU8]>,
+    /// The union of the flags that the rules set.
+    any: AtomicU8,
+    gate: AtomicU8,
+    is_gate_wanted: AtomicBool,
+    rules: Mutex<Rules>,
+}
+
+impl std::fmt::Debug for Layouts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Layouts").field("rules", &self.rules).finish_non_exhaustive()
+    }
+}
+
+impl Default for Layouts {
+    fn default() -> Self {
+        Self {
+            flags: (0..=u16::MAX).map(|_| AtomicU8::new(0)).collect(),
+            any: AtomicU8::new(0),
+            gate: AtomicU8::new(Gate::Open as u8),
+            is_gate_wanted: AtomicBool::new(false),
+            rules: Mutex::default(),
+        }
+    }
+}
+
+impl Layouts {
+    /// Replaces the rules. No batch may be executing.
+    pub fn set(&self, rules: Rules) {
+        let mut current = self.rules.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut any = 0;
+        for &id in current.namespaces.keys().chain(rules.namespaces.keys()) {
+            let new = rules.namespaces.get(&id).copied().unwrap_or_default();
+            let flags = (u8::from(new.is_single) * SINGLE)
+                | (u8::from(new.is_frozen) * FROZEN)
+                | (u8::from(new.refuses_cross_slot) * REFUSES_CROSS_SLOT);
+            let kept = if new.is_single { 0 } else { self.flags(id).load(Relaxed) & NEEDS_SINGLE };
+            self.flags(id).store(flags | kept, Release);
+            any |= flags;
+        }
+        self.any.store(any, Release);
+        self.gate.store(rules.gate as u8, Release);
+        *current = rules;
+    }
+
+    /// Returns the slot of all keys of `namespace`, or `None` if it is sharded.
+    #[inline]
+    #[must_use]
+    pub fn home(&self, namespace: NamespaceId) -> Option<Slot> {
+        self.has(namespace, SINGLE).then(|| Slot::home_of(namespace))
+    }
+
+    /// Returns the slot of `key` in `namespace`.
+    #[inline]
+    #[must_use]
+    pub fn slot_of(&self, namespace: NamespaceId, key: &[u8]) -> Slot {
+        self.home(namespace).unwrap_or_else(|| Slot::of_key(key))
+    }
+
+    /// Returns whether `slot` is the home slot of a `single` namespace.
+    pub(crate) fn is_home(&self, slot: Slot) -> bool {
+        !self.is_all_plain() && {
+            let rules = self.rules.lock().unwrap_or_else(PoisonError::into_inner);
+            rules.namespaces.keys().any(|&id| self.home(id) == Some(slot))
+        }
+    }
+
+    /// Returns whether `namespace` is sharded and not frozen.
+    #[inline]
+    #[must_use]
+    pub fn is_plain(&self, namespace: NamespaceId) -> bool {
+        !self.has(namespace, SINGLE | FROZEN)
+    }
+
+    /// Returns whether every namespace is sharded and none is frozen.
+    #[inline]
+    #[must_use]
+    pub fn is_all_plain(&self) -> bool {
+        self.any.load(Acquire) & (SINGLE | FROZEN) == 0
+    }
+
+    /// Returns whether requests to `namespace` must wait for a change of its layout.
+    #[inline]
+    #[must_use]
+    pub fn is_frozen(&self, namespace: NamespaceId) -> bool {
+        self.has(namespace, FROZEN)
+    }
+
+    #[inline]
+    pub(crate) fn is_any_frozen(&self) -> bool {
+        self.any.load(Acquire) & FROZEN != 0
+    }
+
+    pub(crate) fn is_any_database_frozen(&self) -> bool {
+        (0..DATABASES).any(|id| self.is_frozen(NamespaceId(id)))
+    }
+
+    pub(crate) fn refuses_cross_slot(&self, namespace: NamespaceId) -> bool {
+        self.has(namespace, REFUSES_CROSS_SLOT)
+    }
+
+    /// Records that this standalone node ran a command in `namespace` that a cluster runs only in
+    /// the `single` layout.
+    pub(crate) fn note_needs_single(&self, namespace: NamespaceId) {
+        if !self.has(namespace, SINGLE | NEEDS_SINGLE) {
+            self.flags(namespace).fetch_or(NEEDS_SINGLE, Release);
+        }
+    }
+
+    /// Returns whether `namespace` must become `single` before another node receives data.
+    #[must_use]
+    pub fn needs_single(&self, namespace: NamespaceId) -> bool {
+        self.has(namespace, NEEDS_SINGLE)
+    }
+
+    /// Returns whether the gate is in the given state.
+    #[inline]
+    pub(crate) fn is_gate(&self, gate: Gate) -> bool {
+        self.gate.load(Acquire) == gate as u8
+    }
+
+    /// Records that a command needs the gate to be open.
+    pub(crate) fn want_gate(&self) {
+        self.is_gate_wanted.store(true, Release);
+    }
+
+    /// Returns whether a command has needed the gate to be open.
+    #[must_use]
+    pub fn is_gate_wanted(&self) -> bool {
+        self.is_gate_wanted.load(Acquire)
+    }
+
+    #[inline]
+    fn flags(&self, namespace: NamespaceId) -> &AtomicU8 {
+        &self.flags[usize::from(namespace.0)]
+    }
+
+    #[inline]
+    fn has(&self, namespace: NamespaceId, any_of: u8) -> bool {
+        self.flags(namespace).load(Acquire) & any_of != 0
+    }
+}
+
+/// Returns whether `command` is behind the [`Gate`].
+#[inline]
+pub(crate) fn is_gated(command: &Command) -> bool {
+    matches!(command.group.name(), "hash" | "set" | "sorted-set" | "list" | "scripting")
+        || matches!(command.name, "sort" | "sort_ro")
+}
