@@ -38,7 +38,7 @@ pub(crate) struct ClientArgs {
     password_file: Option<PathBuf>,
     /// Namespace to use
     #[arg(long, short, default_value = "default", value_name = "NAME")]
-    namespace: String,
+    pub(crate) namespace: String,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -76,6 +76,8 @@ pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Ex
 fn other_rows(config: &NodeConfig, log: LogArgs, file: &ConfigFile) -> Vec<SettingRow> {
     let log = log.or_file(file);
     let log_format = if log.is_json() { "json" } else { "text" };
+    // In a file, the default policy would turn on eviction in the `single` databases.
+    let has_policy = config.is_single_evicted || config.single_layout.is_empty();
     vec![
         ("announce-http", config.announce_http.clone().into(), file.announce_http.is_some()),
         ("announce-resp", config.announce_resp.clone().into(), file.announce_resp.is_some()),
@@ -98,9 +100,10 @@ fn other_rows(config: &NodeConfig, log: LogArgs, file: &ConfigFile) -> Vec<Setti
         ),
         (
             "maxmemory-policy",
-            config.maxmemory_policy.clone().into(),
+            has_policy.then(|| config.maxmemory_policy.clone()).into(),
             file.maxmemory_policy.is_some(),
         ),
+        ("single-layout", config.single_layout.clone().into(), file.single_layout.is_some()),
         ("log-level", log.level().as_str().to_lowercase().into(), file.log_level.is_some()),
         ("log-format", log_format.into(), file.log_format.is_some()),
     ]

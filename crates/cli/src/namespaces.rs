@@ -55,12 +55,20 @@ struct SetArgs {
     /// Reject writes when the namespace is full instead of evicting entries
     #[arg(long)]
     no_eviction: bool,
-    /// Evict entries when the namespace is full, as a new namespace does
+    /// Evict entries when the namespace is full, as a new sharded namespace does
     #[arg(long, conflicts_with = "no_eviction")]
     eviction: bool,
     /// Acknowledgment mode, which sets the consistency guarantee of writes and reads
     #[arg(long, value_name = "MODE", value_parser = ["strict", "relaxed", "confirm"])]
     ack: Option<String>,
+    /// sharded spreads the keys over all nodes. single keeps them in one slot, like one Redis, and
+    /// turns eviction off by default. Only an empty namespace can change its layout
+    #[arg(long, value_name = "LAYOUT", value_parser = ["sharded", "single"])]
+    layout: Option<String>,
+    /// Whether a cluster runs transactions whose keys are in several slots, which are atomic only
+    /// within each slot
+    #[arg(long, value_name = "RULE", value_parser = ["allow", "refuse"])]
+    cross_slot_transactions: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -78,7 +86,7 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
             let path = format!("/v1/ns/{}", encoded(&args.name));
             send_and_print(&args.client, Effect::Read, "GET", &path, &[], table)
         }
-        Action::Set(args) => put(args, &json!({ "ack": "strict", "eviction": true })),
+        Action::Set(args) => put(args, &json!({ "ack": "strict" })),
         Action::Update(args) => {
             let path = format!("/v1/ns/{}", encoded(&args.name));
             match Client::new(&args.client)?.send(Effect::Read, "GET", &path, &[], &[])? {
@@ -105,7 +113,19 @@ fn put(args: &SetArgs, current: &Value) -> anyhow::Result<Exit> {
     let merged = |(name, value): (&str, Option<Value>)| {
         (name.to_owned(), value.unwrap_or_else(|| current[name].clone()))
     };
-    let body = Value::Object(given.into_iter().map(merged).collect()).to_string();
+    let mut body = Value::Object(given.into_iter().map(merged).collect());
+    // These keep their values if omitted, and nodes of an older release reject them.
+    for (name, value) in
+        [("layout", &args.layout), ("cross_slot_transactions", &args.cross_slot_transactions)]
+    {
+        if let Some(value) = value {
+            body[name] = value.as_str().into();
+        }
+    }
+    if body["layout"] == "single" && current["layout"] != "single" {
+        body["eviction"] = args.eviction.into();
+    }
+    let body = body.to_string();
     let path = format!("/v1/ns/{}", encoded(&args.name));
     send_and_print(&args.client, Effect::Write, "PUT", &path, body.as_bytes(), table)
 }
@@ -131,8 +151,9 @@ fn line(row: &Value) -> String {
     } else {
         "rejects writes when full"
     };
+    let layout = if row["layout"] == "single" { ", single layout" } else { "" };
     format!(
-        "{:<24} quota {:<14} ttl {:<14} {:<8} {eviction}\n",
+        "{:<24} quota {:<14} ttl {:<14} {:<8} {eviction}{layout}\n",
         plain_text(&row["name"], ""),
         size(&row["quota"]),
         plain_text(&row["default_ttl"], "none"),
@@ -142,11 +163,25 @@ fn line(row: &Value) -> String {
 
 /// Formats a namespace with one field per line.
 fn table(row: &Value) -> String {
-    ["name", "quota", "default_ttl", "eviction", "ack", "entries", "used_bytes"]
-        .iter()
-        .map(|name| match *name {
-            "quota" | "used_bytes" => format!("{name:<14}{}\n", size(&row[*name])),
-            _ => format!("{name:<14}{}\n", plain_text(&row[*name], "none")),
-        })
-        .collect()
+    [
+        "name",
+        "quota",
+        "default_ttl",
+        "eviction",
+        "ack",
+        "layout",
+        "cross_slot",
+        "entries",
+        "used_bytes",
+    ]
+    .iter()
+    .map(|name| match *name {
+        "quota" | "used_bytes" => format!("{name:<14}{}\n", size(&row[*name])),
+        "layout" => format!("{name:<14}{}\n", plain_text(&row[*name], "sharded")),
+        "cross_slot" => {
+            format!("{name:<14}{}\n", plain_text(&row["cross_slot_transactions"], "allow"))
+        }
+        _ => format!("{name:<14}{}\n", plain_text(&row[*name], "none")),
+    })
+    .collect()
 }

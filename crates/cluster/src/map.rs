@@ -12,6 +12,7 @@
 pub mod balancing;
 pub mod command;
 pub mod health;
+pub mod layout;
 pub mod node;
 mod slot_owners;
 pub mod slot_set;
@@ -29,6 +30,7 @@ use ringhold_types::time::Now;
 
 use crate::codec::{Decode, Encode, Malformed, Reader, encode_list, encoded_enum, encoded_struct};
 use crate::map::balancing::Balancing;
+use crate::map::layout::LayoutRecord;
 use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
 use slot_owners::Table;
@@ -194,6 +196,8 @@ pub struct Map {
     pub(crate) node_next: NodeId,
     pub(crate) namespaces: Arc<BTreeMap<NamespaceId, NamespaceRecord>>,
     pub(crate) namespace_next: NamespaceId,
+    /// `None` until the cluster [is upgraded](Map::is_upgraded).
+    layouts: Option<Arc<BTreeMap<NamespaceId, LayoutRecord>>>,
     table: Table,
 }
 
@@ -247,6 +251,7 @@ impl Map {
             node_next: NodeId(FIRST_MEMBER.node.0 + 1),
             namespaces: Arc::default(),
             namespace_next: NamespaceId(DATABASES),
+            layouts: None,
             table: Table::with_first(params.slots, config),
         }
     }
@@ -269,6 +274,7 @@ impl Map {
             node_next: FIRST_MEMBER.node,
             namespaces: Arc::default(),
             namespace_next: NamespaceId(DATABASES),
+            layouts: None,
             table: Table::uniform(SlotConfig::default()),
         }
     }
@@ -489,6 +495,7 @@ impl Encode for Map {
             is_balancing,
             self.memory != 0,
             !self.unleased.is_empty(),
+            self.is_upgraded(),
         ];
         let optional_field_count = is_non_default
             .iter()
@@ -505,6 +512,9 @@ impl Encode for Map {
         }
         if optional_field_count > 3 {
             encode_table(&self.unleased, out);
+        }
+        if let Some(layouts) = &self.layouts {
+            encode_table(layouts, out);
         }
     }
 }
@@ -550,6 +560,10 @@ impl Decode for Map {
         if !reader.is_empty() {
             map.unleased = Arc::new(decode_table(reader, NODES_MAX)?);
             is_non_default = !map.unleased.is_empty();
+        }
+        if !reader.is_empty() {
+            map.layouts = Some(Arc::new(decode_table(reader, NAMESPACES_MAX)?));
+            is_non_default = true;
         }
         if is_non_default {
             Ok(map)

@@ -12,6 +12,7 @@ mod command;
 mod compare;
 mod config;
 mod connection;
+pub(crate) mod conversion;
 mod counters;
 mod deferral;
 mod entry;

@@ -7,6 +7,7 @@
 //! Invariant: the [`Rules`] change only while no batch is executing, so a request sees the same
 //! rules from routing to its reply.
 
+pub mod driver;
 pub(crate) mod locator;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ const FROZEN: u8 = 1 << 1;
 const REFUSES_CROSS_SLOT: u8 = 1 << 2;
 const NEEDS_SINGLE: u8 = 1 << 3;
 
-/// Whether the cluster accepts the commands that nodes of peer protocol 12 cannot replicate.
+/// Whether the cluster accepts the commands that nodes of an older release cannot replicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Gate {
     /// The commands run.
@@ -123,6 +124,13 @@ impl Layouts {
             let rules = self.rules.lock().unwrap_or_else(PoisonError::into_inner);
             rules.namespaces.keys().any(|&id| self.home(id) == Some(slot))
         }
+    }
+
+    /// Returns the namespaces that are `single` or frozen.
+    #[must_use]
+    pub fn not_plain(&self) -> Vec<NamespaceId> {
+        let rules = self.rules.lock().unwrap_or_else(PoisonError::into_inner);
+        rules.namespaces.keys().copied().filter(|&id| !self.is_plain(id)).collect()
     }
 
     /// Returns whether `namespace` is sharded and not frozen.

@@ -11,10 +11,11 @@ use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
 use ringhold_store::entry::{Eviction, UpdateError};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::database;
 
-use crate::layout::Layouts;
+use crate::layout::{Layouts, Rules};
 use crate::shard::access::{ShardLocks, with_eviction};
 
 /// Maximum length of a namespace name, in bytes.
@@ -47,6 +48,10 @@ pub struct Namespace {
     /// 1 to [`NAME_LEN_MAX`] lowercase letters, digits, `-`, `_` and `.`.
     pub name: String,
     pub policy: NamespacePolicy,
+    /// Whether all keys are in the namespace's home slot.
+    pub is_single: bool,
+    /// Whether a cluster refuses transactions that span slots.
+    pub refuses_cross_slot: bool,
     /// The Redis name of the policy that applies while eviction is enabled.
     pub(crate) eviction_name: &'static str,
 }
@@ -68,6 +73,15 @@ pub const EVICTION_POLICIES: [&str; 8] = [
 ];
 
 impl Namespace {
+    /// Returns the part of the quota that shard `idx` enforces.
+    pub(crate) fn quota_in(&self, idx: usize, shards: &impl ShardLocks) -> Option<u64> {
+        let quota = self.policy.quota?;
+        if self.is_single {
+            return (idx == shards.shard_of(Slot::home_of(self.id))).then_some(quota);
+        }
+        Some(quota / shards.count() as u64)
+    }
+
     /// Returns which of the namespace's entries may be evicted.
     pub(crate) fn eviction(&self) -> Eviction {
         match self.policy.is_evicted {
@@ -130,6 +144,8 @@ impl Default for Namespaces {
             id: NamespaceId(number),
             name: name(number),
             policy: NamespacePolicy::default(),
+            is_single: false,
+            refuses_cross_slot: false,
             eviction_name: EVICTION_NAME_DEFAULT,
         };
         let all = (0..DATABASES).map(namespace).collect();
@@ -243,6 +259,8 @@ impl Namespaces {
                     id,
                     name: record.name.to_string(),
                     policy,
+                    is_single: false,
+                    refuses_cross_slot: false,
                     eviction_name: EVICTION_NAME_DEFAULT,
                 }),
             }
@@ -261,6 +279,16 @@ impl Namespaces {
         *applied_records = map.namespaces().map(|(id, record)| (id, record.clone())).collect();
         (*next, *ack) = (map.namespace_next(), map.ack);
         self.has_deleted.store(all.len() < usize::from(next.0), Ordering::Relaxed);
+    }
+
+    /// Replaces the layout rules. No batch may be executing.
+    pub(crate) fn set_rules(&self, rules: Rules) {
+        for namespace in &mut self.table.write().unwrap_or_else(PoisonError::into_inner).all {
+            let own = rules.namespaces.get(&namespace.id).copied().unwrap_or_default();
+            namespace.is_single = own.is_single;
+            namespace.refuses_cross_slot = own.refuses_cross_slot;
+        }
+        self.layouts.set(rules);
     }
 
     /// Checks that a namespace called `name` exists or can be created.
@@ -326,13 +354,16 @@ pub fn configure<C: ShardLocks>(
     namespace: &Namespace,
     now: Now,
 ) -> Result<bool, UpdateError> {
-    let shard_count = u64::try_from(shards.count()).unwrap_or(u64::MAX);
-    let quota = namespace.policy.quota.map(|quota| quota / shard_count);
     let mut is_within = true;
     for idx in 0..shards.count() {
         let mut shard = shards.write(idx);
         is_within &= with_eviction(shards, &mut shard, now, |shard| {
-            shard.configure(namespace.id, quota, namespace.eviction(), now)
+            shard.configure(
+                namespace.id,
+                namespace.quota_in(idx, shards),
+                namespace.eviction(),
+                now,
+            )
         })?;
     }
     Ok(is_within)

@@ -173,9 +173,21 @@ struct Routes {
     table: RoutingTable,
     /// The endpoints, indexed like the nodes in `table`.
     endpoints: Vec<Arc<Endpoint>>,
+    /// The path prefix and the slot of each `single` namespace.
+    homes: Vec<(String, Slot)>,
 }
 
 impl Routes {
+    /// Returns the slot of all keys of the namespace with the prefix `path`, unless it is sharded.
+    fn home(&self, path: &str) -> Option<Slot> {
+        self.homes.iter().find(|(of, _)| of == path).map(|(_, slot)| *slot)
+    }
+
+    /// Returns the slot by which `request` is routed.
+    fn slot_of(&self, request: &Request<'_>) -> Slot {
+        self.home(request.path).or_else(|| request.slot()).unwrap_or_else(random_slot)
+    }
+
     /// Builds the error for a request that reached no node. Lists every node that is down, and
     /// every other node for which `otherwise` returns a reason.
     fn unreachable(
@@ -263,10 +275,10 @@ impl Client {
     pub fn locate(&self, key: impl AsRef<[u8]>) -> Vec<String> {
         let slot = Slot::of_key(key.as_ref());
         if let Some(local) = &self.inner.local {
-            return local::locate(local, slot);
+            return local::locate(local, &self.path, slot);
         }
         let routes = self.inner.routes();
-        let owners = routes.table.owners(slot);
+        let owners = routes.table.owners(routes.home(&self.path).unwrap_or(slot));
         owners.iter().map(|node| routes.endpoints[node.index()].authority.to_string()).collect()
     }
 }
@@ -303,7 +315,9 @@ impl Inner {
     fn call(&self, request: &Request<'_>) -> Call {
         let call = Call::new(request.effect, self.timeout_of(request));
         let key = request.key.filter(|_| matches!(request.op, Op::Value | Op::ValueAndHotFlag));
-        if !key.is_some_and(|key| self.hot_keys.contains(key, boot_time)) {
+        let is_hot = key.is_some_and(|key| self.hot_keys.contains(key, boot_time));
+        // Only its primary serves a `single` namespace, however hot a key is.
+        if !is_hot || self.routes().home(request.path).is_some() {
             return call;
         }
         call.via_any_node(usize::try_from(random_number()).unwrap_or(0))
@@ -325,7 +339,7 @@ impl Inner {
     /// to try.
     fn start(&self, call: &mut Call, request: &Request<'_>, left: Duration) -> Option<Attempt> {
         let routes = self.routes();
-        let slot = request.slot().unwrap_or_else(random_slot);
+        let slot = routes.slot_of(request);
         let node = call.target(&routes.table, slot, |node| {
             let endpoint = &routes.endpoints[node.index()];
             endpoint.is_up(request)
@@ -435,7 +449,7 @@ impl Inner {
         let Sent { reply, connection: _pipe } = sent;
         self.map_refresh.notify_one();
         let left = self.timeout_of(request).saturating_sub(start_time.elapsed());
-        let slot = request.slot().unwrap_or_else(random_slot);
+        let slot = routes.slot_of(request);
         let is_other = |it: NodeIdx| it != node && routes.endpoints[it.index()].is_up(request);
         let other = call.target(&routes.table, slot, is_other).filter(|it| *it != node);
         let second = other.filter(|_| request.effect == Effect::Read && !request.is_long_poll);

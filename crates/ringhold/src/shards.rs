@@ -72,6 +72,12 @@ impl Shards {
         }
     }
 
+    /// Runs `act` while no batch is in progress.
+    pub(crate) fn between_batches(&self, act: impl FnOnce()) {
+        let _routes = self.routes.write();
+        act();
+    }
+
     /// Returns whether requests are routed, which is the case once the node is no longer
     /// standalone.
     #[inline]

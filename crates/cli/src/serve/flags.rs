@@ -115,6 +115,10 @@ pub(crate) struct ServeArgs {
     /// volatile-* only keys with a TTL, and noeviction none [default: allkeys-lfu]
     #[arg(long, env = "RINGHOLD_MAXMEMORY_POLICY", value_name = "NAME")]
     maxmemory_policy: Option<String>,
+    /// Databases of a new cluster that keep all their keys in one slot, like one Redis: default,
+    /// db1 to db15. They evict only if --maxmemory-policy is given
+    #[arg(long, env = "RINGHOLD_SINGLE_LAYOUT", value_name = "NAMES", value_delimiter = ',')]
+    single_layout: Option<Vec<String>>,
     /// Maximum value size, such as 1MiB; at most 512MiB and 1/8 of --memory [default: 8MiB]
     #[arg(long, env = "RINGHOLD_MAX_VALUE", value_name = "AMOUNT")]
     max_value: Option<ByteCount>,
@@ -248,7 +252,11 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
         args.max_pipeline.or(file.max_pipeline).map_or(buffers.pipeline_len_max, len_of);
     if let Some(policy) = args.maxmemory_policy.or(file.maxmemory_policy) {
         config.maxmemory_policy = policy.trim().to_ascii_lowercase();
+        config.is_single_evicted = true;
     }
+    let single = args.single_layout.or(file.single_layout).into_iter().flatten();
+    config.single_layout =
+        single.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
     config.announce_http = args.announce_http.or(file.announce_http);
     config.announce_resp = args.announce_resp.or(file.announce_resp);
     config.announce_resp_cluster = args.announce_resp_cluster.or(file.announce_resp_cluster);

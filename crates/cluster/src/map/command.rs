@@ -19,6 +19,7 @@ use ringhold_types::slot::Slot;
 
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
+use crate::map::layout::LayoutChange;
 use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
 use crate::map::{
@@ -160,6 +161,10 @@ pub enum Command {
         /// The map index that the member has applied.
         as_of: MapIdx,
     },
+    /// Enables layouts, collections and scripts, if every member supports them.
+    Upgrade,
+    /// Changes a namespace's layout. Implies [`Command::Upgrade`].
+    Layout { namespace: NamespaceId, change: LayoutChange },
 }
 
 encoded_enum!(Command, "command" {
@@ -183,6 +188,8 @@ encoded_enum!(Command, "command" {
     18 => BalancerOutcome { number, outcome },
     19 => SetMemory { memory },
     20 => Leased { by, as_of },
+    21 => Upgrade,
+    22 => Layout { namespace, change },
 });
 
 impl Command {
@@ -196,7 +203,9 @@ impl Command {
             | Self::HandOver { by, .. }
             | Self::Resign { by, .. }
             | Self::Leased { by, .. } => Some(*by),
+            Self::Layout { change, .. } => change.by(),
             Self::Register { .. }
+            | Self::Upgrade
             | Self::DeclareDead { .. }
             | Self::SetTransferTargets { .. }
             | Self::Reset { .. }
@@ -388,8 +397,15 @@ impl Map {
             Command::DropNamespace { namespace } => {
                 if self.namespaces.contains_key(namespace) {
                     Arc::make_mut(&mut self.namespaces).remove(namespace);
+                    if let Some(layouts) =
+                        self.layouts.as_mut().filter(|_| namespace.0 >= DATABASES)
+                    {
+                        Arc::make_mut(layouts).remove(namespace);
+                    }
                 }
             }
+            Command::Upgrade => self.upgrade(),
+            Command::Layout { namespace, change } => self.change_layout(*namespace, *change),
             Command::SetAck { ack } => self.ack = *ack,
             Command::SetMemory { memory } => self.memory = *memory,
             Command::SetBalancer { tuning } => {
@@ -440,7 +456,8 @@ impl Map {
         let is_repeated =
             known.as_ref().is_some_and(|(_, record)| record.announced.nonce == announced.nonce);
         let is_next = last == after || without(Rule::RegisterAfter);
-        if is_repeated || !is_next || !announced.is_valid() {
+        let is_too_old = self.is_upgraded() && announced.is_outdated();
+        if is_repeated || !is_next || is_too_old || !announced.is_valid() {
             return;
         }
         if known.is_none() {

@@ -123,7 +123,7 @@ pub struct Announcement {
     pub zone: Arc<str>,
     /// Memory limit for entries, in bytes.
     pub memory: u64,
-    /// Supported versions of the peer protocol.
+    /// Supported feature versions. Unlike the peer protocol version, they may differ in a cluster.
     pub versions: Versions,
     /// Whether the node is a witness, which votes but holds no data.
     pub is_witness: bool,
@@ -148,7 +148,7 @@ encoded_struct!(Announcement {
     raft_id,
 });
 
-/// An inclusive range of peer protocol versions.
+/// An inclusive range of feature versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     pub min: u16,
@@ -171,7 +171,7 @@ impl Announcement {
             weight: Weight::ONE,
             zone: Arc::from(""),
             memory: 0,
-            versions: Versions { min: 1, max: 1 },
+            versions: Versions { min: 1, max: super::layout::VERSION },
             is_witness: false,
             is_standby: false,
             raft_id,

@@ -40,7 +40,8 @@ pub(crate) const VERSION: u16 = 32;
 /// Version 1 lacks [`crate::map::command::Command::SetZone`] and all later commands. Version 4
 /// added the balancer commands, version 8 [`crate::map::command::Command::SetMemory`], version 16
 /// [`crate::map::balancing::Outcome::Cancelled`], and version 32
-/// [`crate::map::command::Command::Leased`].
+/// [`crate::map::command::Command::Leased`]. Layouts did not raise the version, so that a node can
+/// return to the previous release until its cluster [is upgraded](Map::is_upgraded).
 pub(crate) const VERSION_MIN: u16 = 1;
 /// The bytes at the start of each frame.
 pub(crate) const MARK: &[u8; 4] = b"\xF5rm1";

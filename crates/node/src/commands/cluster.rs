@@ -13,7 +13,7 @@ use std::sync::Arc;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::node::{Addresses, NodeRecord};
 use ringhold_cluster::map::view::View;
-use ringhold_types::id::Member;
+use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::encode::Encoder;
@@ -171,8 +171,12 @@ fn endpoint_of(map: &Map, member: Member) -> (&str, u16) {
 /// Returns the ranges of consecutive slots that share a live primary, as `(first, last, primary)`.
 fn ranges(map: &Map) -> Vec<(u16, u16, Member)> {
     let mut ranges: Vec<(u16, u16, Member)> = Vec::new();
+    // Clients hash keys themselves, so the owner of a `single` database appears to own every slot.
+    let home = map.home(NamespaceId::DEFAULT);
     for slot in Slot::all() {
-        let Some(primary) = map.slot(slot).primary.filter(|member| map.is_alive(*member)) else {
+        let Some(primary) =
+            map.slot(home.unwrap_or(slot)).primary.filter(|member| map.is_alive(*member))
+        else {
             continue;
         };
         let number = slot.number();

@@ -147,8 +147,7 @@ fn configure_shards<C: ShardLocks>(
     // The first N slots map to the N shards, one each.
     for slot in (0..SLOTS).filter_map(Slot::new).take(call.access.shards().count()) {
         call.access.write(slot, |shard, locks| {
-            let shards = u64::try_from(locks.count()).unwrap_or(u64::MAX);
-            let quota = namespace.policy.quota.map(|quota| quota / shards);
+            let quota = namespace.quota_in(slot.index(), locks);
             let configure = |shard: &mut ShardState| {
                 shard.configure(namespace.id, quota, namespace.eviction(), now)
             };

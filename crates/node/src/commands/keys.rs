@@ -231,12 +231,22 @@ fn move_entry<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     may_replace: bool,
 ) -> Result<bool, Failure> {
-    let (source, target, now) = (call.key(1), call.key(2), call.now);
+    move_between(call, call.key(1), call.key(2), may_replace)
+}
+
+/// Like [`move_entry`], for any two keys. A change of the layout moves a key to another slot.
+pub(super) fn move_between<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    source: Key<'_>,
+    target: Key<'_>,
+    may_replace: bool,
+) -> Result<bool, Failure> {
+    let now = call.now;
     let content = content_of(call, source).ok_or(Failure::text("ERR no such key"))?;
     if !may_replace && is_present(call, target) {
         return Ok(false);
     }
-    if source.bytes == target.bytes {
+    if source.bytes == target.bytes && source.at == target.at {
         return Ok(true);
     }
     call.access.write(target.at.slot, |shard, shards| {

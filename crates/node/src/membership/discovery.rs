@@ -84,6 +84,12 @@ impl LoggedCluster {
         let map = Arc::clone(log.map());
         Some(Self { map, raft_id: log.raft_id(), is_sole_voter: log.is_leader() })
     }
+
+    /// Returns whether the log lists no other node, not even a dead one.
+    #[must_use]
+    pub fn is_single_node(&self) -> bool {
+        self.map.nodes().count() == 1
+    }
 }
 
 /// The inputs of [`Discovery`].

@@ -1,5 +1,7 @@
 //! Requests to `single` namespaces on a standalone node.
 
+mod changes;
+
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 

@@ -280,6 +280,7 @@ impl ClientBuilder {
     fn client_of_one(self, endpoint: Endpoint) -> Client {
         let seeds = vec![Arc::new(endpoint)];
         let routes = Routes {
+            homes: Vec::new(),
             cluster: String::new(),
             idx: 0,
             table: RoutingTable::unknown(1),

@@ -83,13 +83,14 @@ async fn poll_node(client: Weak<Inner>, endpoint: Arc<Endpoint>) {
         // Other tasks fetch the map and reconnect to nodes, so just wait.
         let can_poll =
             endpoint.is_up(&Request::read(PATH, "")) && !inner.routes().cluster.is_empty();
+        let query = query_of(since, &inner.routes().homes);
         drop(inner);
         if !can_poll {
             sleep(period.max(RETRY_DELAY)).await;
             continue;
         }
         let sent_at = boot_time();
-        let pause = match timeout(POLL_TIMEOUT, fetch_invalidations(&endpoint, since)).await {
+        let pause = match timeout(POLL_TIMEOUT, fetch_invalidations(&endpoint, &query)).await {
             Ok(Ok(invalidations)) => {
                 let Some(inner) = client.upgrade() else { return };
                 // Another cluster may now use this address. It has the same slots but different
@@ -112,14 +113,19 @@ fn is_known(inner: &Inner, endpoint: &Arc<Endpoint>) -> bool {
     inner.routes().endpoints.iter().any(|known| Arc::ptr_eq(known, endpoint))
 }
 
-/// Fetches the invalidations after position `since` from a node.
-async fn fetch_invalidations(
-    endpoint: &Endpoint,
-    since: Option<Position>,
-) -> Result<Invalidations, PollError> {
-    let since = since.map(|since| format!("?since={since}")).unwrap_or_default();
+/// Builds the query for the invalidations after position `since`.
+fn query_of(since: Option<Position>, homes: &[(String, Slot)]) -> String {
+    let slots: Vec<_> = homes.iter().map(|(_, slot)| slot.number().to_string()).collect();
+    // Nodes of an older release reject the parameter, but they have no `single` namespaces.
+    let homes = (!slots.is_empty()).then(|| format!("home_slots={}", slots.join(",")));
+    let parameters = since.map(|since| format!("since={since}")).into_iter().chain(homes);
+    ["?", "&"].into_iter().zip(parameters).flat_map(|(sign, it)| [sign.to_owned(), it]).collect()
+}
+
+/// Fetches the invalidations from a node.
+async fn fetch_invalidations(endpoint: &Endpoint, query: &str) -> Result<Invalidations, PollError> {
     // Use a dedicated connection, to keep the shared ones free for key requests.
-    let request = Request { is_long_poll: true, ..Request::read(PATH, &since) };
+    let request = Request { is_long_poll: true, ..Request::read(PATH, query) };
     let sent =
         endpoint.send(&request, Slot::MIN, Duration::MAX).map_err(|_| PollError::Unavailable)?;
     let Sent { reply, connection: pipe } = sent;

@@ -9,6 +9,7 @@ use ringhold_node::shard::Key;
 use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_node::stats::Counter;
 use ringhold_store::entry::{KIND_BYTES, Lookup, ValueRef};
+use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::ContentType;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::limits::KEY_LEN_MAX;
@@ -37,10 +38,17 @@ pub(super) fn read_now(node: &LocalNode, key: &[u8]) -> Option<Option<Bytes>> {
     if is_draining(local) || key.is_empty() || key.len() > KEY_LEN_MAX {
         return None;
     }
-    let at = node.hash_seed.key(key);
-    let key = Key { namespace: NamespaceId::DEFAULT, bytes: key, at };
+    let (layouts, namespace) = (node.layouts(), NamespaceId::DEFAULT);
+    let home = layouts.home(namespace);
+    let slot = home.unwrap_or_else(|| Slot::of_key(key));
+    let at = KeyHash { slot, hash: node.hash_seed.hash(key) };
+    let key = Key { namespace, bytes: key, at };
     let now = local.now();
     let shard = shards.read(shards.shard_of(at.slot));
+    // This read is not part of a batch, so the layout may have changed before it got the lock.
+    if layouts.is_frozen(namespace) || layouts.home(namespace) != home {
+        return None;
+    }
     let value = match shard.try_lookup(key, now)? {
         Lookup::Hit(entry)
             if entry.kind() == KIND_BYTES && entry.content_type() == ContentType::NONE =>
@@ -59,10 +67,13 @@ pub(super) fn read_now(node: &LocalNode, key: &[u8]) -> Option<Option<Bytes>> {
     Some(value)
 }
 
-/// Returns the HTTP addresses of a slot's owners, primary first.
-pub(super) fn locate(node: &LocalNode, slot: Slot) -> Vec<String> {
+/// Returns the HTTP addresses of a key's owners, primary first. `path` is the prefix of its
+/// namespace, and `slot` its slot if that is sharded.
+pub(super) fn locate(node: &LocalNode, path: &str, slot: Slot) -> Vec<String> {
     let Some(view) = node.dispatcher().shared.status.view() else { return Vec::new() };
-    let config = view.map.slot(slot);
+    let namespaces = node.dispatcher().shared.node.namespaces.all();
+    let single = namespaces.iter().find(|it| it.is_single && super::path_of(&it.name) == path);
+    let config = view.map.slot(single.map_or(slot, |it| Slot::home_of(it.id)));
     let backups = config.isr.iter().copied().filter(|member| Some(*member) != config.primary);
     let owners = config.primary.into_iter().chain(backups);
     let address = |member: Member| {

@@ -18,7 +18,7 @@ use super::endpoint::Endpoint;
 use super::invalidation::start_polling;
 use super::pool::Sent;
 use super::request::Request;
-use super::{ClientError, Inner, Routes, Tried, refused};
+use super::{ClientError, Inner, Routes, Tried, path_of, refused};
 use crate::loopback::loopback_of;
 
 /// Query parameters that make a node wait for a newer map (long polling).
@@ -141,7 +141,11 @@ fn routes_of(
         }
     };
     let cluster = map["id"].as_str().unwrap_or_default().to_owned();
-    Ok(Routes { cluster, idx, table, endpoints })
+    let home = |(name, slot): (&String, &Value)| {
+        Some((path_of(name), Slot::new(slot.as_u64()?.try_into().ok()?)?))
+    };
+    let homes = map["home_slots"].as_object().into_iter().flatten().filter_map(home).collect();
+    Ok(Routes { cluster, idx, table, endpoints, homes })
 }
 
 /// Keeps a client's routes up to date until the client is dropped, by long-polling the nodes in
@@ -181,7 +185,12 @@ pub(super) async fn follow_map(client: Weak<Inner>) {
             is_newer = (is_ours && found.idx > routes.idx) || foreign_maps > routes.endpoints.len();
             has_responded = true;
             if is_newer {
-                *inner.routes.write() = Arc::new(found);
+                let mut current = inner.routes.write();
+                if let Some(near) = inner.near.as_ref().filter(|_| found.homes != current.homes) {
+                    near.clear();
+                }
+                *current = Arc::new(found);
+                drop(current);
                 start_polling(&inner);
                 foreign_maps = 0;
             }

@@ -15,7 +15,7 @@ pub(super) fn read_now(node: &LocalNode, _: &[u8]) -> Option<Option<Bytes>> {
     match *node {}
 }
 
-pub(super) fn locate(node: &LocalNode, _: Slot) -> Vec<String> {
+pub(super) fn locate(node: &LocalNode, _: &str, _: Slot) -> Vec<String> {
     match *node {}
 }
 

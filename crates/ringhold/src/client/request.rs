@@ -134,7 +134,7 @@ impl<'a> Request<'a> {
         Self { effect: Effect::Write, path, key: None, op, is_long_poll: false, avoid: &[] }
     }
 
-    /// Returns the slot of the request's key.
+    /// Returns the slot of the request's key in a sharded namespace.
     pub(super) fn slot(&self) -> Option<Slot> {
         self.key.map(Slot::of_key)
     }

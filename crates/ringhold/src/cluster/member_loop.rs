@@ -207,7 +207,7 @@ impl MemberLoop {
     fn run_once(&mut self, events: &mut Events) -> Result<(), Exit> {
         self.await_workers();
         let due = self.next_tick.min(self.next_transfer);
-        let wait = match self.connections.has_more() {
+        let wait = match self.connections.has_more() || self.shards.is_converting() {
             true => Duration::ZERO,
             false => due.since(self.clock.now().instant),
         };
@@ -249,6 +249,8 @@ impl MemberLoop {
         }
         if now.instant >= self.next_tick {
             self.tick(now);
+        } else if self.shards.is_converting() {
+            self.step_layouts(now);
         }
         self.transfer(now);
         self.handle_outputs(now)?;
@@ -258,6 +260,12 @@ impl MemberLoop {
 
     fn step(&mut self, now: Now, input: Input<'_>) {
         self.machine.step(now, input, &mut self.shards, &mut self.outputs);
+    }
+
+    fn step_layouts(&mut self, now: Now) {
+        for command in self.shards.step_layouts(self.shared.node.clock.at(now.instant)) {
+            self.step(now, Input::Operate { command });
+        }
     }
 
     /// Reports opened, refused, accepted and closed connections to the machine.
@@ -281,7 +289,8 @@ impl MemberLoop {
     }
 
     fn tick(&mut self, now: Now) {
-        let is_standalone = self.shards.is_standalone() && self.connections.is_empty();
+        let is_standalone = self.shards.is_settled_alone(self.machine.controller().map())
+            && self.connections.is_empty();
         self.next_tick = now.instant.after(if is_standalone { TICK_STANDALONE } else { TICK });
         self.connections.tick(now.instant);
         for from in self.connections.heard() {
@@ -305,6 +314,7 @@ impl MemberLoop {
         let leases = &self.machine.controller().view().leases;
         self.shared.shards.outbox.measure_delays(now.instant, leases);
         self.step(now, Input::Tick);
+        self.step_layouts(now);
         self.clock_log.tick(&self.shared.node.clock, now);
         let is_due =
             now.instant >= self.next_report || self.machine.controller().is_load_requested();

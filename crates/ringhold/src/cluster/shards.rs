@@ -6,11 +6,13 @@
 
 use std::sync::Arc;
 
-use ringhold_cluster::map::Map;
+use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::{Leases, View};
+use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_cluster::replication::Replicas;
 use ringhold_cluster::replication::message::Message;
 use ringhold_node::dispatch::prefetch;
+use ringhold_node::layout::driver::{LayoutDriver, Preset, Report};
 use ringhold_node::membership::{self, ShardAccess};
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
@@ -29,8 +31,13 @@ const LOCK_WAIT: Duration = Duration::from_millis(5);
 /// Whether a node's shards replicate their operations.
 #[derive(Debug)]
 enum Mode {
+    /// The only node of a cluster has restarted from its log. It is standalone again once the map
+    /// has returned its slots, and serves nothing until then.
+    Restarting,
     /// The node is standalone. Holds the last view in which it was.
     Standalone(Option<Arc<View>>),
+    /// The shards keep the last standalone view until other members may receive data.
+    HeldBack,
     /// The shards replicate to and from other members.
     Replicated,
 }
@@ -40,6 +47,9 @@ enum Mode {
 pub(crate) struct MemberShards {
     shared: Arc<Shared>,
     mode: Mode,
+    layouts: LayoutDriver,
+    /// Emptied once it has been applied or compared with the map.
+    preset: Preset,
     /// The time of the last step that skipped a shard. That step waits for no further shard,
     /// because a transaction may hold all of them.
     skipped_at: Option<Instant>,
@@ -47,17 +57,118 @@ pub(crate) struct MemberShards {
 
 impl MemberShards {
     /// Wraps the shards of a node that bootstraps a cluster and so starts standalone.
-    pub(super) fn standalone(shared: Arc<Shared>) -> Self {
-        Self { shared, mode: Mode::Standalone(None), skipped_at: None }
+    pub(super) fn standalone(shared: Arc<Shared>, preset: &Preset) -> Self {
+        let mut layouts = LayoutDriver::default();
+        layouts.start_alone(preset);
+        Self::new(shared, Mode::Standalone(None), layouts, Preset::default())
+    }
+
+    /// Wraps the shards of a node whose log lists no other node.
+    pub(super) fn restarting(shared: Arc<Shared>, preset: Preset) -> Self {
+        // Requests can be put on hold only under a view.
+        shared.node.latest_view.set(non_member_view());
+        Self::new(shared, Mode::Restarting, LayoutDriver::suspended(), preset)
     }
 
     /// Wraps the shards of a joining node. They are empty and serve no slot until the map assigns
     /// one.
-    pub(super) fn joining(shared: Arc<Shared>) -> Self {
-        let view = non_member_view();
-        let replicas = |idx, count| Replicas::new(Arc::clone(&view), idx, count);
-        start_replicating(&shared, Arc::clone(&view), replicas);
-        Self { shared, mode: Mode::Replicated, skipped_at: None }
+    pub(super) fn joining(shared: Arc<Shared>, preset: Preset) -> Self {
+        replicate_without_slots(&shared);
+        Self::new(shared, Mode::Replicated, LayoutDriver::default(), preset)
+    }
+
+    fn new(shared: Arc<Shared>, mode: Mode, mut layouts: LayoutDriver, preset: Preset) -> Self {
+        layouts.apply(&Map::unknown(), &shared.node, &shared.shards, shared.node.started);
+        Self { shared, mode, layouts, preset, skipped_at: None }
+    }
+
+    /// Returns whether [`Self::step_layouts`] should run again at once.
+    pub(super) fn is_converting(&self) -> bool {
+        self.layouts.is_moving()
+    }
+
+    /// Returns whether the node is standalone and waits for no change of the map.
+    pub(super) fn is_settled_alone(&self, map: &Map) -> bool {
+        matches!(self.mode, Mode::Standalone(_)) && !self.layouts.holds_back(map)
+    }
+
+    /// Advances layout changes, and returns the commands to propose.
+    pub(super) fn step_layouts(&mut self, now: Now) -> Vec<Command> {
+        let Some(view) = self.shared.status.view() else { return Vec::new() };
+        let Shared { node, shards, .. } = &*self.shared;
+        let out = self.layouts.step(&view, node, shards, now);
+        out.reports.iter().for_each(|(id, report)| log(&node.namespaces.name_of(*id), report));
+        if !self.layouts.is_current(&view.map) {
+            self.apply_namespaces(now, &view.map);
+        }
+        if matches!(self.mode, Mode::HeldBack) && !self.layouts.holds_back(&view.map) {
+            self.mode = Mode::Replicated;
+            self.set_view(now, &view);
+        }
+        out.commands
+    }
+
+    /// Applies the map's namespaces and their layouts. A request never sees one without the other.
+    fn apply_namespaces(&mut self, now: Now, map: &Map) {
+        let Shared { node, shards, .. } = &*self.shared;
+        if self.layouts.is_current(map) {
+            return node.namespaces.apply_map(map);
+        }
+        shards.between_batches(|| {
+            node.namespaces.apply_map(map);
+            self.layouts.apply(map, node, shards, now);
+        });
+    }
+
+    /// Leaves [`Mode::Restarting`] if `view` shows how the node continues.
+    fn finish_restart(&mut self, view: &View) {
+        let map = &view.map;
+        if map.nodes().count() > 1 || map.settings.insync_min > 1 {
+            replicate_without_slots(&self.shared);
+            self.layouts.start_in_cluster(map, &self.shared.node);
+            self.mode = Mode::Replicated;
+        } else if map.configs().all(|(config, _)| config.primary == Some(view.me)) {
+            self.layouts.start_alone(&std::mem::take(&mut self.preset));
+            self.mode = Mode::Standalone(None);
+        }
+    }
+
+    /// Switches the shards to replicated mode under `last`, the last standalone view.
+    fn leave_standalone(&mut self, now: Now, last: &Arc<View>, map: &Map) {
+        let Shared { node, shards, .. } = &*self.shared;
+        shards.route_by(Arc::clone(last), || {
+            convert_shards(&self.shared, |idx, count| {
+                Replicas::standalone(Arc::clone(last), idx, count)
+            });
+            self.layouts.start_in_cluster(map, node);
+            self.layouts.apply(map, node, shards, now);
+        });
+        self.mode = if self.layouts.holds_back(map) { Mode::HeldBack } else { Mode::Replicated };
+    }
+
+    fn set_view(&mut self, now: Now, view: &Arc<View>) {
+        for idx in 0..self.shared.shards.count() {
+            self.step(now, idx, |shard| shard.set_view(now, Arc::clone(view)));
+        }
+        self.shared.shards.route_by(Arc::clone(view), || {});
+        self.shared.node.latest_view.set(Arc::clone(view));
+        self.shared.shards.outbox.retry_held();
+    }
+
+    /// Warns about the configured databases that are sharded in the cluster. The first node may
+    /// still be applying its own preset until another node holds data.
+    fn compare_preset(&mut self, view: &View) {
+        let is_mine = |(config, _): (&SlotConfig, u16)| config.isr.contains(&view.me);
+        if self.preset.databases.is_empty() || !view.map.configs().any(is_mine) {
+            return;
+        }
+        for id in self.preset.databases.drain(..).filter(|&id| view.map.home(id).is_none()) {
+            let name = self.shared.node.namespaces.name_of(id);
+            tracing::warn!(
+                "--single-layout lists {name}, but it is sharded in this cluster: empty it and run \
+                 `ringhold ns update {name} --layout single`"
+            );
+        }
     }
 
     /// Stops serving all slots if this node is standalone and holds no entries. Returns whether it
@@ -89,7 +200,7 @@ impl MemberShards {
 
     /// Returns whether this node is standalone.
     pub(super) fn is_standalone(&self) -> bool {
-        matches!(self.mode, Mode::Standalone(_))
+        matches!(self.mode, Mode::Standalone(_) | Mode::Restarting)
     }
 
     /// Applies the cluster's memory limit if it has changed since the previous map.
@@ -118,13 +229,29 @@ fn non_member_view() -> Arc<View> {
     Arc::new(View { map, me: Member::default(), leases })
 }
 
-/// Switches every shard to replicated mode and starts routing requests by `view`.
-fn start_replicating(
-    shared: &Shared,
-    view: Arc<View>,
-    replicas: impl Fn(usize, usize) -> Replicas,
-) {
-    shared.shards.route_by(view, || convert_shards(shared, replicas));
+fn log(name: &str, report: &Report) {
+    match report {
+        Report::WillConvert => tracing::info!(
+            "namespace {name} ran a script or a move across slots, so it will get the single \
+             layout when a second node joins: see docs/guide/namespaces.md"
+        ),
+        Report::Converted => tracing::warn!(
+            "namespace {name} now has the single layout, because it ran a script or a move across \
+             slots: it is replicated, but limited to the memory of one node"
+        ),
+        Report::NotConverted { reason } => tracing::error!(
+            "namespace {name} stays sharded, so its scripts and moves across slots will fail: \
+             empty it and run `ringhold ns update {name} --layout single` (moving an entry failed \
+             with: {reason})"
+        ),
+    }
+}
+
+/// Switches the empty shards to replicated mode, in which they serve no slot yet.
+fn replicate_without_slots(shared: &Shared) {
+    let view = non_member_view();
+    let replicas = |idx, count| Replicas::new(Arc::clone(&view), idx, count);
+    shared.shards.route_by(Arc::clone(&view), || convert_shards(shared, replicas));
 }
 
 /// Switches every shard to replicated mode. No worker may be in a batch.
@@ -185,25 +312,23 @@ impl ShardAccess for MemberShards {
 
 impl membership::Shards for MemberShards {
     fn publish(&mut self, now: Now, view: &Arc<View>) {
-        self.shared.node.namespaces.apply_map(&view.map);
+        if matches!(self.mode, Mode::Restarting) {
+            self.finish_restart(view);
+        }
+        self.apply_namespaces(now, &view.map);
         self.apply_memory_limit(now, &view.map);
         if let Mode::Standalone(last) = &mut self.mode {
-            if view.is_standalone() {
-                *last = Some(Arc::clone(view));
-                self.shared.node.latest_view.set(Arc::clone(view));
-                return self.shared.status.publish(view);
+            let last = last.replace(Arc::clone(view));
+            if !view.is_standalone() {
+                self.leave_standalone(now, last.as_ref().unwrap_or(view), &view.map);
             }
-            let last = last.take().unwrap_or_else(|| Arc::clone(view));
-            let replicas = |idx, count| Replicas::standalone(Arc::clone(&last), idx, count);
-            start_replicating(&self.shared, Arc::clone(view), replicas);
-            self.mode = Mode::Replicated;
         }
-        for idx in 0..self.shared.shards.count() {
-            self.step(now, idx, |shard| shard.set_view(now, Arc::clone(view)));
+        if matches!(self.mode, Mode::Replicated) {
+            self.set_view(now, view);
+            self.compare_preset(view);
+        } else {
+            self.shared.node.latest_view.set(Arc::clone(view));
         }
-        self.shared.shards.route_by(Arc::clone(view), || {});
-        self.shared.node.latest_view.set(Arc::clone(view));
-        self.shared.shards.outbox.retry_held();
         self.shared.status.publish(view);
     }
 }

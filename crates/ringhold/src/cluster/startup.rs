@@ -240,11 +240,16 @@ impl Startup {
 
     /// Creates the shard adapter for the cluster thread. Call this before serving clients: a
     /// joining node must not answer for slots that it has not been assigned.
-    pub(crate) fn shards(&self, shared: &Arc<Shared>) -> MemberShards {
+    pub(crate) fn shards(&self, shared: &Arc<Shared>, settings: &NodeConfig) -> MemberShards {
+        let (shared, preset) = (Arc::clone(shared), settings.layout_preset());
         if self.is_bootstrapping() {
-            return MemberShards::standalone(Arc::clone(shared));
+            return MemberShards::standalone(shared, &preset);
         }
-        MemberShards::joining(Arc::clone(shared))
+        let logged = self.recovered.as_ref().and_then(LoggedCluster::of);
+        if logged.is_some_and(|logged| logged.is_single_node()) {
+            return MemberShards::restarting(shared, preset);
+        }
+        MemberShards::joining(shared, preset)
     }
 
     /// Starts the cluster thread and waits until this node is a member.

@@ -10,6 +10,7 @@ pub(crate) mod fan_out;
 pub(crate) mod health;
 pub(crate) mod invalidations;
 pub(crate) mod keys;
+mod layouts;
 pub(crate) mod load;
 pub(crate) mod metrics;
 pub(crate) mod move_progress;

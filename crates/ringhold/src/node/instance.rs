@@ -125,7 +125,7 @@ impl Instance {
         let mut shared = shared(settings, state.map_err(StartError::System)?);
         shared.unix_listeners = bound.each_ref().map(|(_, bound)| unix_of(bound));
         let shared = Arc::new(shared);
-        let shards = entry.shards(&shared);
+        let shards = entry.shards(&shared, settings);
         let mut node = Self::run(bound, peer, &shared).map_err(StartError::System)?;
         let outcome = match entry.enter(settings, &node.addresses, &shared, shards, patience) {
             Ok(Entered::Member(cluster)) => {

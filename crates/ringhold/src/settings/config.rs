@@ -3,8 +3,10 @@
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
+use ringhold_node::layout::driver::Preset;
 use ringhold_node::membership::handshake::{Secret, TooShort};
 use ringhold_node::namespaces::EVICTION_POLICIES;
+use ringhold_wire::http::decode::database;
 
 use super::announced::{check_announced, name_of};
 use super::{Alone, Settings, SettingsError};
@@ -41,6 +43,12 @@ pub struct NodeConfig {
     /// The eviction policy of the Redis databases at startup, by its Redis name. Default:
     /// `allkeys-lfu`. Give all nodes the same one.
     pub maxmemory_policy: String,
+    /// The databases (`default`, `db1` to `db15`) that get the `single` layout when this node
+    /// bootstraps a cluster or restarts as its only node.
+    pub single_layout: Vec<String>,
+    /// Whether `maxmemory_policy` also applies to the databases in `single_layout`. By default they
+    /// do not evict.
+    pub is_single_evicted: bool,
     /// The cluster secret given to the builder, which replaces [`Settings::secret_file`].
     pub(crate) secret: Option<Result<Secret, TooShort>>,
 }
@@ -52,6 +60,8 @@ impl From<Settings> for NodeConfig {
             pipeline_len_max: quarter.clamp(16 << 20, 512 << 20),
             settings,
             maxmemory_policy: "allkeys-lfu".to_owned(),
+            single_layout: Vec::new(),
+            is_single_evicted: false,
             secret: None,
             announce_http: None,
             announce_resp: None,
@@ -105,6 +115,13 @@ impl NodeConfig {
             let reason = format!("must be one of {}", EVICTION_POLICIES.join(", "));
             return Err(SettingsError::new("maxmemory-policy", reason));
         }
+        if let Some(name) = self.single_layout.iter().find(|name| database(name).is_none()) {
+            let reason = format!(
+                "`{name}` is not a database: use default or db1 to db15, and `ringhold ns set` for \
+                 other namespaces"
+            );
+            return Err(SettingsError::new("single-layout", reason));
+        }
         self.check_bootstrap_expect()
     }
 
@@ -114,6 +131,11 @@ impl NodeConfig {
         let announced =
             self.announce_http.as_deref().and_then(name_of).map(str::to_ascii_lowercase);
         self.server_names.iter().cloned().chain(announced).collect()
+    }
+
+    pub(crate) fn layout_preset(&self) -> Preset {
+        let databases = self.single_layout.iter().filter_map(|name| database(name)).collect();
+        Preset { databases, is_evicted: self.is_single_evicted }
     }
 
     fn check_bootstrap_expect(&self) -> Result<(), SettingsError> {

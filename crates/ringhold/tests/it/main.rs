@@ -14,6 +14,7 @@ mod http_batch;
 mod http_input;
 mod large_replies;
 mod large_writes;
+mod layouts;
 mod library;
 mod lifecycle;
 mod load_stats;

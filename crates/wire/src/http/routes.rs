@@ -492,11 +492,18 @@ const OTHER_ROUTES: [Route; 12] = [
         &[(200, "the node's status", Body::Json("Node"))],
     ),
     Route {
-        parameters: &[query(
-            "since",
-            Kind::Text,
-            "the id of the previous response, as P-N: process and sequence number in hexadecimal",
-        )],
+        parameters: &[
+            query(
+                "since",
+                Kind::Text,
+                "the id of the previous response, as P-N: process and sequence number in hexadecimal",
+            ),
+            query(
+                "home_slots",
+                Kind::Text,
+                "the home slots of the single namespaces that the client knows, separated by commas",
+            ),
+        ],
         problems: &[503],
         ..read(
             "/v1/changes",

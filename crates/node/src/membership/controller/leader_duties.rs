@@ -443,6 +443,11 @@ impl Controller {
         let mut commands = std::mem::take(&mut self.commands);
         // Drop commands that would not change the map.
         commands.retain(|command| self.map.is_changed_by(term, command));
+        // An outdated process must be able to decode the entry that registers it.
+        let is_outdated = |it: &Command| matches!(it, Command::Register { announced, .. } if announced.is_outdated());
+        if commands.iter().any(is_outdated) {
+            commands.retain(|it| !matches!(it, Command::Upgrade | Command::Layout { .. }));
+        }
         if commands.is_empty() {
             return;
         }

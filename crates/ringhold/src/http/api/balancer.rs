@@ -274,7 +274,8 @@ impl State {
         let reported =
             self.query_all_nodes(&[b"CLUSTER", b"HOT-KEYS", b"256"]).await.unwrap_or_default();
         let mut rows = reported.chunks_exact(6);
-        let key = rows.find_map(|row| (Slot::of_key(&row[3]) == slot).then(|| &row[3]));
+        let slot_of = |row: &[Vec<u8>]| self.slot_of(&String::from_utf8_lossy(&row[2]), &row[3]);
+        let key = rows.find_map(|row| (slot_of(row) == slot).then(|| &row[3]));
         key.map_or_else(String::new, |key| {
             format!(" Its most requested key is {}.", key.escape_ascii())
         })

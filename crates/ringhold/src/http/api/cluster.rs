@@ -70,6 +70,7 @@ impl State {
                 if params.is_packed {
                     json["packed"] = packed(&view.map);
                 }
+                json["home_slots"] = self.home_slots(&view.map);
                 json_reply(&json)
             }
         };
@@ -77,6 +78,13 @@ impl State {
             reply.headers_mut().insert(ETAG, tag);
         }
         reply
+    }
+
+    /// Returns the slot of each `single` namespace, by name.
+    fn home_slots(&self, map: &Map) -> Value {
+        let home =
+            |(id, _)| Some((self.shared.node.namespaces.name_of(id), map.home(id)?.number()));
+        map.layouts().filter_map(home).collect()
     }
 
     /// Proposes `command` repeatedly until this node's map satisfies `is_done`. Returns false after
@@ -135,10 +143,13 @@ impl State {
     }
 
     /// Returns the slot and owners of `key`, which is percent-encoded.
-    pub(crate) fn locate(&self, key: &str) -> Reply {
+    pub(crate) fn locate(&self, key: &str, query: &Query) -> Reply {
+        let Some((namespace, _)) = self.resolve_namespace(query.text("ns")) else {
+            return self.no_such_namespace();
+        };
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let key: Vec<u8> = percent_encoding::percent_decode_str(key).collect();
-        let slot = Slot::of_key(&key);
+        let slot = self.shared.node.layouts().slot_of(namespace, &key);
         let config = view.map.slot(slot);
         let node = |member: Member| {
             let record = view.map.node(member.node).filter(|_| view.map.is_alive(member))?;

@@ -29,14 +29,18 @@ impl State {
         let from = ScanPosition::of_cursor(params.cursor)?;
         let found = self.scan(namespace, from, &params.prefix, params.limit).await?;
         let (mut keys, mut next) = found;
-        let seed = self.shared.node.hash_seed;
-        keys.sort_by_cached_key(|key| ScanPosition::of_key(key, seed));
+        let (seed, home) = (self.shared.node.hash_seed, self.shared.node.layouts().home(namespace));
+        let position_of = |key: &[u8]| {
+            let sharded = ScanPosition::of_key(key, seed);
+            ScanPosition { slot: home.unwrap_or(sharded.slot), ..sharded }
+        };
+        keys.sort_by_cached_key(|key| position_of(key));
         let limit = usize::try_from(params.limit).unwrap_or(usize::MAX);
         if let Some(key) = keys.get(limit) {
             // Keys at the same position must be on the same page, or the cursor would skip one of
             // them.
-            let place = ScanPosition::of_key(key, seed);
-            let end = keys.partition_point(|key| ScanPosition::of_key(key, seed) < place);
+            let place = position_of(key);
+            let end = keys.partition_point(|key| position_of(key) < place);
             if end > 0 {
                 keys.truncate(end);
                 next = Some(place);

@@ -2,6 +2,8 @@
 
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use ringhold_cluster::codec::Encode as _;
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_types::slot::Slot;
 
 use crate::http::query::Query;
 use crate::http::routes::{Reply, State};
@@ -16,8 +18,15 @@ impl State {
         };
         let Some(view) = self.shared.status.view() else { return self.not_joined() };
         let now = self.local.now();
-        let invalidations =
+        let mut invalidations =
             self.invalidation_polls.poll(&self.shared.shards, view.map.cluster, since, now);
+        // A client that takes a `single` namespace for sharded would wait for its changes in the
+        // wrong slots, so nothing is confirmed to it.
+        let known = query.text("home_slots").unwrap_or_default();
+        let is_known = |id| known.split(',').any(|it| it.parse() == Ok(Slot::home_of(id).number()));
+        if !self.shared.node.layouts().not_plain().into_iter().all(is_known) {
+            invalidations.served = SlotSet::default();
+        }
         let mut body = ResponseBody::default();
         body.push(invalidations.to_bytes());
         let mut reply = Reply::new(body);

@@ -94,7 +94,7 @@ impl State {
         let Some((namespace, _)) = self.resolve_namespace(namespace) else {
             return reply;
         };
-        let at = self.shared.node.hash_seed.key(&bytes);
+        let at = self.shared.node.locate(namespace, &bytes);
         let key = Key { namespace, bytes: &bytes, at };
         let shard = self.shared.shards.shard_of(at.slot);
         let lease_deadline =
@@ -286,7 +286,7 @@ fn delete_prefix_step(
         false
     });
     for bytes in &found {
-        let key = Key { namespace, bytes, at: shared.node.hash_seed.key(bytes) };
+        let key = Key { namespace, bytes, at: shared.node.locate(namespace, bytes) };
         let outcome = access.write(key.at.slot, |shard, _| {
             shard.update(key, now, |old| {
                 deleted += u64::from(old.is_some());

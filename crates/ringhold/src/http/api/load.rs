@@ -135,13 +135,21 @@ impl State {
         rows.map(|rows| rows.into_iter().map(named).collect())
     }
 
+    /// Returns the slot of `key` in the namespace called `name`.
+    pub(super) fn slot_of(&self, name: &str, key: &[u8]) -> Slot {
+        let node = &self.shared.node;
+        let home = node.namespaces.id_of(name).and_then(|id| node.layouts().home(id));
+        home.unwrap_or_else(|| Slot::of_key(key))
+    }
+
     fn key_json(
         &self,
         QualifiedKey { namespace, key }: &QualifiedKey,
         [rate, error]: [f64; 2],
     ) -> Value {
         let view = self.shared.status.view();
-        let primary = view.as_ref().and_then(|view| view.map.slot(Slot::of_key(key)).primary);
+        let slot = self.slot_of(namespace, key);
+        let primary = view.as_ref().and_then(|view| view.map.slot(slot).primary);
         let record = view.as_ref().and_then(|view| view.map.node(primary?.node));
         let mut json = bytes_json("key", key);
         json["namespace"] = namespace.as_str().into();

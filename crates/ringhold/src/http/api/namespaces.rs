@@ -18,6 +18,7 @@ use ringhold_wire::http::routes::decode_name;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::layouts::{CrossSlot, Layout, LayoutSettings};
 use crate::http::request_body::{JsonDuration, JsonSize, SETTINGS_LEN_MAX, parse_json};
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::body::ResponseBody;
@@ -35,6 +36,8 @@ struct SettingsBody {
     default_ttl: Option<JsonDuration>,
     eviction: Option<bool>,
     ack: Option<Ack>,
+    layout: Option<Layout>,
+    cross_slot_transactions: Option<CrossSlot>,
     name: Option<String>,
     #[serde(rename = "id")]
     _id: Option<u64>,
@@ -138,19 +141,44 @@ impl State {
                  to copy its settings, omit name";
             return self.problem(400, "bad-namespace", detail);
         }
-        let policy = match self.parse_policy(&settings) {
+        self.apply_settings(name, &settings).await
+    }
+
+    async fn apply_settings(&self, name: &str, settings: &SettingsBody) -> Reply {
+        let namespaces = &self.shared.node.namespaces;
+        // Omitted layout settings are kept, because older clients do not know them.
+        let current = namespaces.get(name).as_ref().map(LayoutSettings::of).unwrap_or_default();
+        let wanted = LayoutSettings {
+            layout: settings.layout.unwrap_or(current.layout),
+            cross_slot: settings.cross_slot_transactions.unwrap_or(current.cross_slot),
+        };
+        let policy = match self.parse_policy(settings, wanted.layout) {
             Ok(policy) => policy,
             Err(reply) => return *reply,
         };
-        let namespaces = &self.shared.node.namespaces;
         if let Err(error) = namespaces.check_create(name) {
             return self.namespace_problem(error);
+        }
+        if let Some(refusal) = self.check_layout(wanted, policy.quota) {
+            return refusal;
+        }
+        // The layout goes first, so that nothing else changes if it is refused.
+        if wanted != current
+            && let Err(refusal) = self.put_layout(name, wanted).await
+        {
+            return refusal;
         }
         let is_new = namespaces.get(name).is_none();
         let record = Self::record_of(name, policy);
         let is_committed = |map: &Map| map.namespaces().any(|(_, known)| *known == record);
         if !self.propose(&Command::PutNamespace { record: record.clone() }, is_committed).await {
             return self.commit_timed_out();
+        }
+        if is_new
+            && wanted != current
+            && let Err(refusal) = self.put_layout(name, wanted).await
+        {
+            return refusal;
         }
         // A concurrent request may already have deleted the namespace.
         let Some(namespace) = namespaces.get(name) else { return self.no_such_namespace() };
@@ -233,7 +261,11 @@ impl State {
         self.shared.node.namespaces.id_of(&name).map(|id| (id, name.into_owned()))
     }
 
-    fn parse_policy(&self, settings: &SettingsBody) -> Result<NamespacePolicy, Box<Reply>> {
+    fn parse_policy(
+        &self,
+        settings: &SettingsBody,
+        layout: Layout,
+    ) -> Result<NamespacePolicy, Box<Reply>> {
         let node = &self.shared.node;
         let quota = settings.quota.map(|JsonSize(size)| size.of(node.budget.limit()));
         let min = node.geometry.quota_min();
@@ -251,7 +283,8 @@ impl State {
         Ok(NamespacePolicy {
             quota,
             default_ttl,
-            is_evicted: settings.eviction.unwrap_or(true),
+            // A single namespace typically holds queues, and evicting one loses jobs.
+            is_evicted: settings.eviction.unwrap_or(layout == Layout::Sharded),
             ack: settings.ack.map_or(ack, AckMode::from),
         })
     }
@@ -295,6 +328,7 @@ impl State {
 
 fn settings_json(namespace: &Namespace) -> Value {
     let NamespacePolicy { quota, default_ttl, is_evicted, ack } = namespace.policy;
+    let LayoutSettings { layout, cross_slot } = LayoutSettings::of(namespace);
     json!({
         "name": namespace.name,
         "id": namespace.id.0,
@@ -302,5 +336,7 @@ fn settings_json(namespace: &Namespace) -> Value {
         "default_ttl": default_ttl.map(|ttl| format!("{}ms", ttl.as_millis())),
         "eviction": is_evicted,
         "ack": Ack::from(ack),
+        "layout": layout,
+        "cross_slot_transactions": cross_slot,
     })
 }

@@ -175,7 +175,9 @@ fn requests() -> Map<String, Value> {
             "properties": {
                 "quota": { "type": ["integer", "string", "null"], "examples": ["64MiB"] },
                 "default_ttl": duration,
-                "eviction": { "type": "boolean", "default": true },
+                "eviction": { "type": "boolean", "description": "by default, true if sharded and false if single" },
+                "layout": { "enum": ["sharded", "single"], "description": "unchanged if omitted" },
+                "cross_slot_transactions": { "enum": ["allow", "refuse"], "description": "unchanged if omitted" },
                 "ack": ack,
                 "name": { "type": "string", "description": "must equal the name in the path" },
                 "id": read_only, "entries": read_only, "entries_partial": read_only,
@@ -238,7 +240,7 @@ fn responses() -> Map<String, Value> {
             "required": ["name", "id", "quota", "default_ttl", "eviction", "ack"],
             "properties": {
                 "name": text, "id": count, "quota": { "type": ["integer", "null"] }, "default_ttl": duration,
-                "eviction": { "type": "boolean" }, "ack": text,
+                "eviction": { "type": "boolean" }, "ack": text, "layout": text, "cross_slot_transactions": text,
                 "entries": { "type": "integer", "description": "keys in the whole cluster" },
                 "entries_partial": { "type": "boolean", "description": "present if a node did not respond, so that entries counts only the keys of this node" },
                 "used_bytes": { "type": "integer", "description": "memory used on this node, including backups" },
@@ -313,6 +315,7 @@ fn cluster() -> Map<String, Value> {
             "properties": {
                 "index": count, "id": text, "settings": { "type": "object" },
                 "served": count, "replicated": count, "degraded": count, "moving": count,
+                "home_slots": { "type": "object", "additionalProperties": count, "description": "the slot of each single namespace, by name" },
                 "nodes": { "type": "array", "items": { "$ref": "#/components/schemas/ClusterNode" } },
                 "slots": { "type": "array", "items": { "$ref": "#/components/schemas/SlotRange" } },
                 "packed": {

@@ -102,7 +102,7 @@ impl State {
         let with_value = request.as_ref().filter(|request| request.method.has_value());
         let key = with_value.and_then(|request| {
             let namespace = namespace_of(request, &self.shared.node)?;
-            let at = self.shared.node.hash_seed.key(&request.key);
+            let at = self.shared.node.locate(namespace, &request.key);
             Some(Key { namespace, bytes: &request.key, at })
         });
         let shards = &self.shared.shards;

@@ -218,7 +218,7 @@ pub(super) const ROUTES: [Route; 19] = [
         )
     },
     Route {
-        parameters: &[KEY],
+        parameters: &[KEY, query("ns", Kind::Text, "the namespace of the key (default: default)")],
         ..read(
             "/v1/cluster/locate/{key}",
             "locateKey",

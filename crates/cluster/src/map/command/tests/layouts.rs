@@ -1,0 +1,99 @@
+//! Tests of layout changes and of the upgrade that enables them.
+
+use ringhold_types::id::NamespaceId;
+
+use super::*;
+use crate::map::layout::LayoutChange;
+use crate::map::node::Versions;
+
+const DB: NamespaceId = NamespaceId(3);
+
+impl Log {
+    fn change(&mut self, change: LayoutChange) -> bool {
+        self.apply(Command::Layout { namespace: DB, change })
+    }
+
+    /// Starts a vote and returns its round.
+    fn begin(&mut self) -> MapIdx {
+        assert!(self.change(LayoutChange::Begin { as_of: self.map.idx }));
+        self.map.idx
+    }
+
+    /// Casts the votes of `nodes` and returns whether the namespace is then `single`.
+    fn vote(&mut self, nodes: &[u32], round: MapIdx) -> bool {
+        for &node in nodes {
+            self.change(LayoutChange::Vote { by: member(node), round });
+        }
+        self.map.home(DB).is_some()
+    }
+
+    fn register_outdated(&mut self, text: &str) -> bool {
+        let versions = Versions { min: 1, max: 1 };
+        let announced = Box::new(Announcement { versions, ..announced(99) });
+        self.apply(Command::Register { name: name(text), after: Incarnation(0), announced })
+    }
+
+    fn start_transfer(&mut self) {
+        let batch = Batch { slots: Slot::all().take(1).collect(), as_of: self.map.idx };
+        let members = vec![member(2)];
+        assert!(self.apply(Command::SetTransferTargets { batch, members, term: TERM }));
+    }
+}
+
+#[test]
+fn layout_changes_with_the_last_vote_and_ignores_delayed_commands() {
+    let mut log = Log::of(3);
+    let (as_of, first) = (log.map.idx, log.begin());
+    assert!(!log.vote(&[1, 2, 2], first));
+    assert!(log.vote(&[3], first));
+    assert!(!log.change(LayoutChange::Begin { as_of }));
+    let second = log.begin();
+    assert!(log.vote(&[1, 2, 3], first));
+    assert!(!log.change(LayoutChange::Abort { as_of: first }));
+    assert!(!log.vote(&[1, 2, 3], second));
+    let third = log.begin();
+    assert!(log.change(LayoutChange::Abort { as_of: third }));
+    assert!(!log.vote(&[1, 2, 3], third));
+}
+
+#[test]
+fn vote_starts_over_when_a_slot_changes() {
+    let mut log = Log::of(2);
+    let round = log.begin();
+    log.vote(&[2], round);
+    log.start_transfer();
+    assert!(!log.vote(&[1], round));
+    let round = log.map.idx;
+    assert!(!log.vote(&[1], round));
+    assert!(log.vote(&[2], round));
+}
+
+#[test]
+fn vote_waits_for_a_dead_primary_but_for_no_other_dead_member() {
+    for (dead, alive, is_changed) in [(1, 2, false), (2, 1, true)] {
+        let mut log = Log::of(2);
+        let round = log.begin();
+        log.apply(Command::DeclareDead { member: member(dead), term: None });
+        assert_eq!(log.vote(&[alive], round), is_changed);
+    }
+}
+
+#[test]
+fn only_the_holder_of_all_data_converts() {
+    let mut log = Log::of(2);
+    log.start_transfer();
+    let as_of = log.map.idx;
+    assert!(!log.change(LayoutChange::Converted { by: member(2), as_of }));
+    assert!(log.change(LayoutChange::Converted { by: member(1), as_of }));
+}
+
+#[test]
+fn outdated_member_prevents_the_upgrade_and_cannot_join_after_it() {
+    let mut log = Log::of(1);
+    assert!(log.register_outdated("n2"));
+    assert!(!log.apply(Command::Upgrade));
+    assert!(!log.change(LayoutChange::Begin { as_of: log.map.idx }));
+    log.register("n2", 1, 2);
+    assert!(log.apply(Command::Upgrade));
+    assert!(!log.register_outdated("n3"));
+}

@@ -1,0 +1,49 @@
+//! Tests the `single` layout on whole nodes.
+
+use ringhold::Node;
+use ringhold::settings::NodeConfig;
+
+use crate::client::{connect, run};
+use crate::cluster::{await_all, named, poll_until, replicated, start};
+use crate::multi_step::check;
+use crate::routing::resp;
+use crate::{Client, DEADLINE, send};
+
+/// Changes a namespace, repeating while the cluster is busy, and checks the response.
+#[track_caller]
+fn put(node: &Node, name: &str, settings: &str, expected: &str) {
+    let http = &mut Client::connect(&node.http()[0]);
+    let mut attempts = (0..5).map(|_| send(http, &format!("PUT /v1/ns/{name}"), "", settings));
+    let (.., body) = attempts.find(|(status, ..)| *status != 503).expect("a final response");
+    assert!(body.contains(expected), "{body}");
+}
+
+#[test]
+fn layouts_hold_on_every_node_and_outlive_the_first() {
+    let mut config = NodeConfig::from(named("a", &[]));
+    config.single_layout = vec!["default".into()];
+    let first = Node::start_with(&config).expect("the node starts");
+    check(&mut resp(&first), "MSET a 1 b 2 c 3", "+OK");
+    let second = start("b", &[&first]);
+    await_all(&[&first, &second], "two replicas", |seen| replicated(seen, 2));
+
+    put(&second, "default", r#"{"layout":"sharded"}"#, "not-empty");
+    put(&second, "jobs", r#"{"layout":"single","quota":"1TiB"}"#, "bad-quota");
+    put(&second, "jobs", r#"{"layout":"single"}"#, r#""eviction":false"#);
+    put(&second, "jobs", "{}", r#""layout":"single""#);
+    put(&second, "db1", r#"{"cross_slot_transactions":"refuse"}"#, "refuse");
+    let (client, http) = (&mut resp(&second), &mut Client::connect(&second.http()[0]));
+    check(client, "MULTI; INCR a; DBSIZE; EXEC", "+OK; +QUEUED; +QUEUED; *2; :2; :3");
+    check(client, "MOVE a 1; MOVE b 1; SELECT 1; MOVE a 0; MOVE a 0", ":1; :1; +OK; :1; :0");
+    check(client, "MULTI; INCR a; INCR b; EXEC", "+OK; +QUEUED; +QUEUED");
+    assert!(client.line().contains("ringhold ns set db1 --layout single"));
+    poll_until(http, "GET /metrics", |text| text.contains("cross_slot_transactions_total 1"));
+    check(&mut Client::connect(&second.resp_cluster()[0]), "CLUSTER SLOTS", "*1; *3; :0; :16383");
+    let library = run(connect(std::slice::from_ref(&second))).namespace("jobs");
+    assert!((0..20).all(|key| library.locate([key]) == library.locate("a")));
+
+    assert!(first.hand_over(DEADLINE));
+    first.stop();
+    check(&mut resp(&second), "INCR a; INCR c; SELECT 1; INCR b", ":3; :4; +OK; :3");
+    second.stop();
+}
