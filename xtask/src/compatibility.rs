@@ -125,6 +125,7 @@ pub(crate) fn text() -> String {
         (Group::String, "Strings"),
         (Group::Generic, "Keys"),
         (Group::Transactions, "Transactions"),
+        (Group::Scripting, "Scripts"),
         (Group::Server, "Introspection"),
     ] {
         text.extend(["\n## ", title, "\n\n| Command | Since | Description |\n|---|---|---|\n"]);

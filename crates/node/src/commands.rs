@@ -33,6 +33,7 @@ mod options;
 mod pairs;
 mod ranges;
 mod rewrite_limit;
+mod scripts;
 mod server;
 mod strings;
 mod transactions;
@@ -62,6 +63,8 @@ use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
 pub(crate) use config::shared_config_set;
+#[cfg(feature = "scripts")]
+pub(crate) use connection::REDIS_VERSION;
 pub(crate) use connection::changes_protocol;
 pub(crate) use deferral::Deferred;
 pub(crate) use info::has_keyspace_section;

@@ -35,6 +35,7 @@ pub mod namespaces;
 pub mod number;
 pub mod output;
 mod routing;
+pub mod script;
 pub mod session;
 pub mod shard;
 pub mod state;

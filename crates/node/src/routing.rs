@@ -6,4 +6,5 @@ pub(crate) mod local_commands;
 pub(crate) mod merge;
 pub(crate) mod multi_step;
 pub(crate) mod scatter;
+pub(crate) mod scripts;
 pub(crate) mod split;

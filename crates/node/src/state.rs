@@ -18,6 +18,7 @@ use crate::client_registry::Clients;
 use crate::layout::Layouts;
 use crate::load::Load;
 use crate::namespaces::Namespaces;
+use crate::script::Scripts;
 use crate::shard::content_types::ContentTypes;
 use crate::stats::Stats;
 use crate::unknown_commands::UnknownCommands;
@@ -59,6 +60,8 @@ pub struct NodeState {
     pub content_types: Arc<ContentTypes>,
     /// Settings that may change while the node runs.
     pub tunables: Tunables,
+    /// The Lua scripts.
+    pub scripts: Scripts,
     /// The RESP clients.
     pub clients: Clients,
     /// Limit on the memory that connections use for buffering.

@@ -3,6 +3,8 @@
 mod commands;
 mod layouts;
 mod multi_step;
+#[cfg(feature = "scripts")]
+mod scripts;
 mod value_types;
 mod versions;
 mod wall_time;
@@ -136,6 +138,7 @@ impl World {
             content_types: Arc::default(),
             tunables: Tunables::new(0, 1),
             clients: Clients::default(),
+            scripts: Default::default(),
             buffer_budget: BufferBudget::default(),
             stats: Stats::new(1),
             load: Load::off(),

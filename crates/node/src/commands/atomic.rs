@@ -1,8 +1,10 @@
 //! Runs multi-key commands and transactions with all their shards locked.
 
+use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use super::Call;
+use crate::layout::locator::Locator;
 use crate::routing::split;
 use crate::session::queue::Queue;
 use crate::shard::access::{Access, ShardLocks};
@@ -14,6 +16,10 @@ pub(super) enum LockScope<'q> {
     Command(CommandId),
     /// The keys of all queued commands, and the watched keys.
     Transaction(&'q Queue),
+    /// The keys of one slot.
+    Slot(Slot),
+    /// All keys.
+    AllShards,
 }
 
 impl<'c, C: ShardLocks> Call<'_, 'c, C> {
@@ -50,10 +56,18 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
         let queue = match scope {
             LockScope::Command(id) => return locator.slots(id, self.args).map(shard_of).collect(),
             LockScope::Transaction(queue) => queue,
+            LockScope::Slot(slot) => return vec![shard_of(slot)],
+            LockScope::AllShards => return (0..shards.count()).collect(),
         };
         let watched = self.session.watched.values();
         let mut idxs: Vec<usize> = watched.map(|key| shards.shard_of(key.at.slot)).collect();
-        if queue.locks_all_shards() {
+        // A standalone node lets a script use any key.
+        let may_use_any_key = |(id, _, locator): (CommandId, _, Locator<'_>)| {
+            id.runs_script() && locator.home().is_none()
+        };
+        if queue.locks_all_shards()
+            || locator.through(queue).any(may_use_any_key) && self.access.is_standalone()
+        {
             return (0..shards.count()).collect();
         }
         for (id, args, locator) in locator.through(queue) {

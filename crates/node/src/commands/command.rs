@@ -291,7 +291,7 @@ fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> Co
         return Err(Failure::text("ERR Invalid number of arguments specified for command"));
     }
     let key_idxs: Vec<usize> = requested.key_idxs(command).collect();
-    if key_idxs.is_empty() {
+    if key_idxs.is_empty() && !command.id.runs_script() {
         return Err(Failure::text("ERR Invalid arguments specified for command"));
     }
     let access = |arg: usize| {

@@ -13,7 +13,7 @@ use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
 /// The Redis version that the node reports and whose behavior clients can rely on.
-pub(super) const REDIS_VERSION: &str = "7.2.5";
+pub(crate) const REDIS_VERSION: &str = "7.2.5";
 
 /// Maximum length of a connection name, in bytes.
 const NAME_LEN_MAX: usize = 256;

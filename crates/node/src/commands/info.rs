@@ -167,18 +167,19 @@ fn memory<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let mut client_bytes = 0;
     node.clients.each(|record| client_bytes += record.memory_len());
     lines.add("mem_clients_normal", client_bytes);
+    let (script_count, scripts_len) = node.scripts.cache.usage();
+    lines.add("used_memory_scripts", scripts_len);
+    lines.add("number_of_cached_scripts", script_count);
     // These fields describe Redis features that Ringhold does not have.
     for field in [
         "used_memory_startup",
         "used_memory_lua",
-        "used_memory_scripts",
         "mem_not_counted_for_evict",
         "mem_clients_slaves",
         "mem_replication_backlog",
         "mem_total_replication_buffers",
         "mem_cluster_links",
         "mem_aof_buffer",
-        "number_of_cached_scripts",
         "active_defrag_running",
         "lazyfree_pending_objects",
         "lazyfreed_objects",

@@ -17,6 +17,7 @@ use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::session::queue::{QUEUE_LEN_MAX, Queue};
 use crate::shard::access::ShardLocks;
+use crate::state::NodeState;
 use crate::{long_double, number};
 
 /// Maximum bytes that a transaction copies, counting every rewrite of a key. Copying more would
@@ -55,8 +56,7 @@ pub(super) fn check<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> Com
             args.keys(id.command()).for_each(|key| estimate.raise(key, longest));
         }
     }
-    let eighth = usize::try_from(call.node.budget.limit() / 8).unwrap_or(usize::MAX);
-    let replicated_len_max = eighth.min(QUEUE_LEN_MAX).max(2 * call.node.geometry.value_len_max);
+    let replicated_len_max = replicated_len_max(call.node);
     let limits =
         [(estimate.replicated_len, replicated_len_max), (estimate.copied_len, COPIED_LEN_MAX)];
     let Some((len, len_max)) = limits.into_iter().find(|(len, len_max)| len > len_max) else {
@@ -68,6 +68,12 @@ pub(super) fn check<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> Com
         ByteSize::from(len),
         ByteSize::from(len_max)
     )))
+}
+
+/// Returns the maximum bytes that a transaction or a script replicates.
+pub(super) fn replicated_len_max(node: &NodeState) -> usize {
+    let eighth = usize::try_from(node.budget.limit() / 8).unwrap_or(usize::MAX);
+    eighth.min(QUEUE_LEN_MAX).max(2 * node.geometry.value_len_max)
 }
 
 impl<'q> Estimate<'q> {

@@ -105,9 +105,11 @@ impl RequestBatch {
             self.split_request_parts(idx, read, session, scope, ctx)
         };
         match split_result {
-            Ok(split_request) => {
+            Ok(mut split_request) => {
                 session.end_hold();
-
+                let by_digest = self.command_of(idx).filter(|(id, _)| id.with_source().is_some());
+                split_request.script =
+                    by_digest.and_then(|(_, args)| ctx.node.scripts.cache.named(args.get(1)));
                 let first =
                     self.forward(read.connection, session, split_request, footprint, wants_lease);
                 if let Some(at) = self.requests[idx].key().filter(|_| wants_lease) {
@@ -224,7 +226,7 @@ impl RequestBatch {
         &mut self,
         connection: usize,
         session: &mut Session,
-        SplitRequest { parts, merge, kinds, contexts }: SplitRequest,
+        SplitRequest { parts, merge, kinds, contexts, script }: SplitRequest,
         Footprint { scope, is_write }: Footprint<'_>,
         wants_lease: bool,
     ) -> Ticket {
@@ -235,6 +237,7 @@ impl RequestBatch {
         };
         let mut parts = Box::new(Scatter::new(parts.into_iter().map(part).collect(), merge));
         parts.set_kinds(&kinds);
+        parts.script = script;
         parts.is_multi_slot = scope.slots().len() > 1;
         let first = self.take_tickets(parts.tickets());
         let first_ticket = ticket(self.worker, connection, first);

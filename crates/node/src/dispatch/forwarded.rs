@@ -13,7 +13,7 @@ use ringhold_types::time::Now;
 use crate::client_registry::ClientRecord;
 use crate::dispatch::{ConnectionOutput, RequestBatch};
 use crate::forward_frame::{ForwardedRequest, Frame, PEER_SESSION_FIRST};
-use crate::output::Output;
+use crate::output::{Insert, Output};
 use crate::session::Session;
 use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
@@ -100,9 +100,13 @@ impl PeerSessions {
 
 /// Appends one connection's output to `out`, copying its large values in place.
 pub fn copy_output(output: &Output, reply: ConnectionOutput<'_>, out: &mut Vec<u8>) {
-    let mut at = reply.from;
-    for insert in reply.inserts {
-        out.extend_from_slice(&output.bytes[at..insert.at]);
+    copy_inserts(&output.bytes[..reply.to], reply.from, reply.inserts, out);
+}
+
+/// Appends `bytes` from offset `at` to `out`, with the large values copied in place.
+pub(crate) fn copy_inserts(bytes: &[u8], mut at: usize, inserts: &[Insert], out: &mut Vec<u8>) {
+    for insert in inserts {
+        out.extend_from_slice(&bytes[at..insert.at]);
         let (mut from, end) = (insert.start, insert.start + insert.len);
         while from < end {
             let chunk = insert.value.chunk_at(from);
@@ -112,5 +116,5 @@ pub fn copy_output(output: &Output, reply: ConnectionOutput<'_>, out: &mut Vec<u
         }
         at = insert.at;
     }
-    out.extend_from_slice(&output.bytes[at..reply.to]);
+    out.extend_from_slice(&bytes[at..]);
 }

@@ -19,6 +19,7 @@ use crate::routing::broadcast::{self, BroadcastResult};
 use crate::routing::client_context::ClientContext;
 use crate::routing::local_commands::{LocalCommands, is_local};
 use crate::routing::merge::Merge;
+use crate::routing::scripts;
 use crate::session::reply_queue::{Dependency, Part, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{ProtocolState, Session};
@@ -39,10 +40,10 @@ impl Interception {
     }
 }
 
-/// Returns the state of a client that sees the cluster as one server.
-fn standalone_client(session: &mut Session) -> Option<&mut RespSession> {
+/// Returns the state of an authenticated RESP client of this node.
+fn resp_client(session: &mut Session) -> Option<&mut RespSession> {
     let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
-    (session.forwarded.is_none() && !resp.is_cluster_view && resp.is_authenticated).then_some(resp)
+    (session.forwarded.is_none() && resp.is_authenticated).then_some(resp)
 }
 
 impl RequestBatch {
@@ -57,20 +58,31 @@ impl RequestBatch {
         ctx: RouteContext<'_, C>,
     ) -> Option<RouteOutcome> {
         let RequestKind::Resp {
-            command: Some(CommandId::Info | CommandId::Client | CommandId::Config | CommandId::Exec),
+            command:
+                Some(
+                    CommandId::Info
+                    | CommandId::Client
+                    | CommandId::Config
+                    | CommandId::Exec
+                    | CommandId::Script
+                    | CommandId::EvalSha
+                    | CommandId::EvalShaRo,
+                ),
             ..
         } = self.requests[idx].kind
         else {
             return None;
         };
-        let resp = standalone_client(session)?;
+        let resp = resp_client(session)?;
         match resp.interception.take_if(|it| it.reply.is_some()).map(|it| *it) {
             Some(Interception { transaction: Some((local, mode)), reply }) => {
                 self.finish_transaction(&local, mode, &reply.unwrap_or_default(), resp, ctx);
                 Some(RouteOutcome::Done)
             }
             Some(Interception { transaction: None, reply }) => {
-                resp.broadcast = Some(Box::new(BroadcastResult::of(&reply.unwrap_or_default())));
+                let reply = reply.unwrap_or_default();
+                scripts::add_fetched(&reply, ctx.node);
+                resp.broadcast = Some(Box::new(BroadcastResult::of(&reply)));
                 None
             }
             None if resp.interception.is_some() => Some(RouteOutcome::Held),
@@ -91,10 +103,10 @@ impl RequestBatch {
         else {
             return None;
         };
-        let resp = standalone_client(session)?;
+        let resp = resp_client(session)?;
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
-        let requests = broadcast::requests(*id, args, resp.queue.as_deref(), ctx.view)?;
+        let requests = broadcast::requests(*id, args, resp, ctx.node, ctx.view)?;
         // Without a quorum some nodes are unreachable, and `INFO` must report that at once.
         if requests.is_empty()
             || matches!(id, CommandId::Info | CommandId::Exec)
@@ -129,9 +141,10 @@ impl RequestBatch {
         ctx: RouteContext<'_, C>,
     ) -> Option<RouteOutcome> {
         let has_pending = self.has_pending_replies(session);
-        let resp = standalone_client(session)?;
+        let resp = resp_client(session)?;
         let locator = Locator::of(ctx.node, resp);
-        let queue = resp.queue.as_deref_mut()?;
+        let queue = resp.queue.as_deref_mut().filter(|_| !resp.is_cluster_view)?;
+        scripts::add_sources(queue, locator);
         if !locator.through(queue).any(|(id, args, locator)| is_local(id, args, locator)) {
             return None;
         }

@@ -142,7 +142,7 @@ impl RequestBatch {
     }
 
     /// Returns whether request `idx` would now run a command that satisfies `predicate`.
-    fn runs_any(
+    pub(super) fn runs_any(
         &self,
         idx: usize,
         session: &Session,
@@ -165,7 +165,7 @@ impl RequestBatch {
         }
     }
 
-    fn command_of(&self, idx: usize) -> Option<(CommandId, Args<'_>)> {
+    pub(super) fn command_of(&self, idx: usize) -> Option<(CommandId, Args<'_>)> {
         let RequestKind::Resp { args, command, is_inline, .. } = &self.requests[idx].kind else {
             return None;
         };

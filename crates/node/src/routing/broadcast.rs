@@ -1,7 +1,7 @@
 //! Commands that run on the client's node but involve all others, because `--resp` presents the
 //! cluster as one server: `INFO keyspace` counts every node's keys, and `CLIENT PAUSE` and
 //! `CONFIG SET` apply to every node. The other nodes are asked first, and the command then runs as
-//! usual with their replies.
+//! usual with their replies. The [script cache](super::scripts) is shared in the same way.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,12 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::merge::{elements, head};
 use super::scatter::{Route, Subject};
+use super::scripts;
 use super::split::{RoutedCommand, encode_args, encode_command};
 use crate::args::Args;
 use crate::commands::{self, KeyCounts};
-use crate::session::queue::Queue;
+use crate::session::resp::RespSession;
+use crate::state::NodeState;
 
 /// How long the other nodes have to reply. Health checks rely on `INFO`, so it must not wait for a
 /// failover.
@@ -30,23 +32,29 @@ pub(crate) struct BroadcastResult {
     pub(crate) databases: BTreeMap<u16, KeyCounts>,
 }
 
-/// Returns the requests that must precede a command, or `None` if it needs none. `queue` is the
-/// open transaction.
+/// Returns the requests that must precede a command, or `None` if it needs none.
 pub(crate) fn requests(
     id: CommandId,
     args: Args<'_>,
-    queue: Option<&Queue>,
+    session: &RespSession,
+    node: &NodeState,
     view: &View,
 ) -> Option<Vec<RoutedCommand>> {
+    let queue = session.queue.as_deref();
     let counts_keys = |(id, args)| id == CommandId::Info && commands::has_keyspace_section(args);
     let is_pause = id == CommandId::Client && (args.is(1, "pause") || args.is(1, "unpause"));
     let is_config_set = id == CommandId::Config && args.is(1, "set");
     let needs_counts = match queue {
+        _ if session.is_cluster_view => false,
         Some(queue) => id == CommandId::Exec && queue.iter().any(counts_keys),
         None => counts_keys((id, args)),
     };
     let (bytes, subject) = if needs_counts {
         (encode_args(&[b"INFO", b"keyspace"]), Subject::Slots(b"$0\r\n\r\n"))
+    } else if let Some(bytes) = scripts::broadcast(id, args, queue, node) {
+        (bytes, Subject::Settings)
+    } else if session.is_cluster_view {
+        return None;
     } else if is_pause && queue.is_none() {
         (encode_command(args), Subject::Settings)
     } else if is_config_set && queue.is_none() {

@@ -20,6 +20,7 @@
 //! [`crate::session::reply_queue::reservation`] decides when it returns to `Unsent`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
@@ -33,7 +34,9 @@ use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::output::Output;
 use crate::routing::merge::{Merge, merge, write_in_doubt};
 use crate::routing::multi_step::MultiStepCommand;
+use crate::routing::scripts;
 use crate::routing::split::Kind;
+use crate::script::Script;
 use crate::session::reply_queue::reservation::{Claim, DEFERRAL_TIMEOUT};
 use crate::session::reply_queue::{ACK_TIMEOUT, HOLD_TIMEOUT, RETRY_INTERVAL, ReplyFormatter};
 
@@ -283,6 +286,8 @@ pub(crate) struct Scatter {
     memory_wait: Option<(Instant, Instant)>,
     /// When the parts without a reply fail, if that is sooner than usual.
     pub(crate) deadline: Option<Instant>,
+    /// For `EVALSHA`, the script to supply if the primary lacks it.
+    pub(crate) script: Option<Arc<Script>>,
 }
 
 impl Scatter {
@@ -301,6 +306,7 @@ impl Scatter {
             retry_period: HOLD_TIMEOUT,
             memory_wait: None,
             deadline: None,
+            script: None,
         }
     }
 
@@ -469,6 +475,13 @@ impl Scatter {
         let State::Sent(_, map_idx, at) = part.state else { return false };
         if map_idx != map {
             return false;
+        }
+        let is_missing =
+            |_: &mut _| matches!(outcome, Outcome::Done(it) if scripts::is_missing(it));
+        if let Some(script) = self.script.take_if(is_missing) {
+            *part = Part::new(scripts::with_load(&part.frame, &script), part.to, part.is_write);
+            self.has_progressed = true;
+            return true;
         }
         let is_transaction = matches!(self.merge, Merge::PerCommand(_));
         match (outcome, part.to) {

@@ -4,6 +4,7 @@
 //! [`crate::routing::merge`] combines the replies. A split command is atomic only within each slot.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
@@ -16,6 +17,7 @@ use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
+use crate::script::Script;
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{Route, Subject};
 
@@ -139,12 +141,14 @@ pub(crate) struct SplitRequest {
     pub(crate) kinds: Vec<Kind>,
     /// For a transaction, the connection's options for each part.
     pub(crate) contexts: Vec<ClientContext>,
+    /// For `EVALSHA`, its script.
+    pub(crate) script: Option<Arc<Script>>,
 }
 
 impl SplitRequest {
     /// Creates the request for the parts of one command.
     pub(crate) fn of((parts, merge): (Vec<RoutedCommand>, Merge)) -> Self {
-        Self { parts, merge, kinds: Vec::new(), contexts: Vec::new() }
+        Self { parts, merge, kinds: Vec::new(), contexts: Vec::new(), script: None }
     }
 }
 
@@ -280,7 +284,7 @@ pub(crate) fn split_queue(
         contexts.resize(parts.len(), client);
         client = client.after(id, args);
     }
-    Ok(SplitRequest { parts, merge: Merge::PerCommand(commands), kinds, contexts })
+    Ok(SplitRequest { parts, merge: Merge::PerCommand(commands), kinds, contexts, script: None })
 }
 
 /// Returns whether a queued keyless command has the same effect on every member.

@@ -53,6 +53,20 @@ impl Queue {
         self.commands.push((id, first..self.args.len()));
     }
 
+    /// Makes command `idx` an `id` whose first argument is `arg`.
+    pub(crate) fn replace_head(&mut self, idx: usize, id: CommandId, arg: &[u8]) {
+        self.commands[idx].0 = id;
+        for (at, bytes) in self.commands[idx].1.clone().zip([id.command().name.as_bytes(), arg]) {
+            self.args[at] = self.bytes.len()..self.bytes.len() + bytes.len();
+            self.bytes.extend_from_slice(bytes);
+        }
+    }
+
+    /// Returns how many more bytes the transaction may use.
+    pub(crate) fn capacity(&self) -> usize {
+        QUEUE_LEN_MAX.saturating_sub(self.buffered_len())
+    }
+
     /// Returns whether any command may touch shards other than those of its keys.
     pub(crate) fn locks_all_shards(&self) -> bool {
         self.commands.iter().any(|(id, _)| id.command().traits.has(Traits::LOCKS_ALL_SHARDS))

@@ -176,6 +176,16 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         !self.held.is_empty()
     }
 
+    /// Returns whether the shard of `slot` is held.
+    pub(crate) fn holds(&self, slot: Slot) -> bool {
+        self.held.binary_search_by_key(&self.shards.shard_of(slot), |(held, _)| *held).is_ok()
+    }
+
+    /// Returns whether every shard is held.
+    pub(crate) fn holds_all(&self) -> bool {
+        self.held.len() == self.shards.count()
+    }
+
     /// Returns whether this node serves every slot and replicates nothing.
     pub(crate) fn is_standalone(&self) -> bool {
         match self.held.first() {
@@ -204,6 +214,10 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         for idx in 0..self.shards.count() {
             match self.held.iter().find(|(held, _)| *held == idx) {
                 Some((_, shard)) => read(shard),
+                // Waiting could deadlock, so `INFO` in a script omits a busy shard.
+                None if self.is_holding() => {
+                    self.shards.try_write(idx).iter().for_each(|shard| read(shard));
+                }
                 None => read(&self.shards.read(idx)),
             }
             pause();

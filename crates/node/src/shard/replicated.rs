@@ -351,6 +351,12 @@ impl ShardState {
         }
     }
 
+    /// Returns the encoded length of the changes in the open step of `slot`, in bytes.
+    pub(crate) fn step_len(&self, slot: Slot) -> usize {
+        let step = self.replication().and_then(|it| it.steps.iter().find(|it| it.slot == slot));
+        step.and_then(|step| step.writer.as_ref()).map_or(0, |writer| writer.len())
+    }
+
     /// Ends all steps and appends their changes to the replication logs.
     pub(crate) fn end_steps(&mut self) {
         let Some(replication) = self.replication_mut() else { return };

@@ -13,7 +13,7 @@ use crate::shard::access::Access;
 const DB1: NamespaceId = NamespaceId(1);
 
 impl World {
-    fn with_single_db1(self) -> Self {
+    pub(super) fn with_single_db1(self) -> Self {
         let rules = NamespaceRules { is_single: true, ..NamespaceRules::default() };
         self.node.layouts().set(Rules { namespaces: [(DB1, rules)].into(), ..Rules::default() });
         self

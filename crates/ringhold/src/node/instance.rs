@@ -13,6 +13,7 @@ use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::Clients;
 use ringhold_node::load::Load;
 use ringhold_node::membership::Rejoin;
+use ringhold_node::script::Scripts;
 use ringhold_node::shard::ShardState;
 use ringhold_node::state::{
     DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
@@ -295,6 +296,7 @@ pub(super) fn state(
         content_types: Arc::default(),
         tunables: Tunables::new(idle_ms, settings.connections_max),
         clients: Clients::default(),
+        scripts: Scripts::new(super::scripts::HOOKS),
         buffer_budget: BufferBudget::new(settings.in_flight_len_max),
         stats: Stats::new(settings.threads),
         load: Load::new(started.instant, thread_cpu_nanos),

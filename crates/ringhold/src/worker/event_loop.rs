@@ -348,6 +348,8 @@ impl Worker {
             if left > 0 && self.shared.shards.is_routed() {
                 // Other members and workers are waiting for this batch's output.
                 self.shared.shards.outbox.deliver();
+                // A worker that completes batches is not hung, even if each has a long script.
+                self.shared.watchdog.begin(self.idx, now.instant);
             }
         }
     }

@@ -30,6 +30,8 @@ mod peer_versions;
 mod request_bodies;
 mod resp;
 mod routing;
+#[cfg(feature = "scripts")]
+mod scripts;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

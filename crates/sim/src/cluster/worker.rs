@@ -128,6 +128,7 @@ impl Worker {
             content_types,
             tunables: Tunables::new(0, usize::MAX),
             clients: Clients::default(),
+            scripts: Default::default(),
             buffer_budget: BufferBudget::default(),
             stats: Stats::new(1),
             // Load accounting counts requests but assigns them no CPU time.

@@ -95,6 +95,13 @@ impl Shard {
         found.map_or(Eviction::All, |(_, eviction)| *eviction)
     }
 
+    /// Returns whether memory suffices for `len` more bytes in `ns`, after eviction if it is on.
+    #[must_use]
+    pub fn can_take(&self, ns: NamespaceId, len: usize) -> bool {
+        let budget = &self.normal.budget;
+        self.eviction(ns) != Eviction::Off || budget.can_commit(len as u64, budget.headroom())
+    }
+
     /// Reports this shard's protected entries to the budget after a write. The report of a tick
     /// would come too late, because large values can fill memory between two ticks.
     #[inline]

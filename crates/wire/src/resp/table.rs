@@ -20,7 +20,7 @@ pub use lookup::find;
     expect(clippy::wildcard_imports, reason = "the module exists to be imported whole")
 )]
 use shorthand::*;
-use subcommands::{CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, MEMORY, OBJECT};
+use subcommands::{CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, MEMORY, OBJECT, SCRIPT};
 
 /// The positions of a command's keys among its arguments, and how the keys are accessed.
 #[derive(Clone, Copy, Debug)]
@@ -150,7 +150,7 @@ impl Command {
     /// Returns whether the command may modify data.
     #[must_use]
     pub const fn is_write(&self) -> bool {
-        self.flags.has(Flags::WRITE)
+        self.flags.has(Flags::WRITE) || self.flags.has(Flags::MAY_WRITE)
     }
 
     /// Returns the indices of the keys, in order, for a call with `count` arguments. `number_at`
@@ -184,7 +184,7 @@ impl Command {
         let is_grouped = self.subcommands.is_empty();
         [
             has(Flags::WRITE, "@write"),
-            has(Flags::READONLY, "@read"),
+            has(Flags::READONLY, "@read").filter(|_| self.group != Group::Scripting),
             self.group.category().filter(|_| is_grouped),
             has(Flags::ADMIN, "@admin"),
             has(Flags::ADMIN_CATEGORY, "@admin"),
@@ -240,7 +240,7 @@ const _: () = {
     while let [command, others @ ..] = rest {
         command.check();
         if let [first_key, ..] = command.keys {
-            assert!(first_key.first == 1, "the first key, or the key count, follows the name");
+            assert!(first_key.first == 1 || first_key.is_counted, "the first key follows the name");
         }
         rest = others;
     }
@@ -252,6 +252,19 @@ impl CommandId {
     #[must_use]
     pub fn is_keyed(self) -> bool {
         matches!(self.command().keys, [KeySpec { is_counted: false, .. }, ..])
+    }
+
+    /// Returns whether the command runs a script.
+    #[must_use]
+    pub const fn runs_script(self) -> bool {
+        matches!(self, Self::Eval | Self::EvalRo | Self::EvalSha | Self::EvalShaRo)
+    }
+
+    /// For a command that takes the digest of a script, returns the one that takes its source.
+    #[must_use]
+    pub fn with_source(self) -> Option<Self> {
+        let id = if self == Self::EvalSha { Self::Eval } else { Self::EvalRo };
+        matches!(self, Self::EvalSha | Self::EvalShaRo).then_some(id)
     }
 
     /// Returns the command's row.

@@ -69,6 +69,7 @@ impl World {
             content_types: Arc::default(),
             tunables: Tunables::new(0, 1),
             clients: Clients::default(),
+            scripts: Default::default(),
             buffer_budget: BufferBudget::default(),
             stats: Stats::new(workers),
             load: Load::off(),

@@ -7,7 +7,7 @@ use core::fmt;
 pub struct Flags(u32);
 
 /// The Redis name of each flag, in the order in which `COMMAND` lists them.
-const FLAG_NAMES: [(Flags, &str); 19] = [
+const FLAG_NAMES: [(Flags, &str); 20] = [
     (Flags::WRITE, "write"),
     (Flags::READONLY, "readonly"),
     (Flags::DENYOOM, "denyoom"),
@@ -21,6 +21,7 @@ const FLAG_NAMES: [(Flags, &str); 19] = [
     (Flags::SKIP_SLOWLOG, "skip_slowlog"),
     (Flags::FAST, "fast"),
     (Flags::NO_AUTH, "no_auth"),
+    (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),
     (Flags::MOVABLE_KEYS, "movablekeys"),
     (Flags::NO_MULTI, "no_multi"),
     (Flags::ALLOW_BUSY, "allow_busy"),
@@ -37,13 +38,13 @@ impl Flags {
     /// The command only reads data.
     pub(crate) const READONLY: Self = Self(1 << 1);
     /// The command may increase memory use.
-    pub(crate) const DENYOOM: Self = Self(1 << 2);
+    pub const DENYOOM: Self = Self(1 << 2);
     /// The command is administrative.
     pub(crate) const ADMIN: Self = Self(1 << 3);
     /// The command is part of publish/subscribe.
     pub(crate) const PUBSUB: Self = Self(1 << 4);
     /// The command is not allowed in scripts.
-    pub(crate) const NOSCRIPT: Self = Self(1 << 5);
+    pub const NOSCRIPT: Self = Self(1 << 5);
     /// The command may block the client.
     pub(crate) const BLOCKING: Self = Self(1 << 6);
     /// The command is allowed while data is loading.
@@ -72,6 +73,10 @@ impl Flags {
     /// The command is in the ACL category `@connection`, regardless of its group. Not listed as a
     /// flag.
     pub(crate) const CONNECTION_CATEGORY: Self = Self(1 << 18);
+    /// The command may be called without keys.
+    pub(crate) const NO_MANDATORY_KEYS: Self = Self(1 << 19);
+    /// The command is routed as a write, although Redis does not list it as one.
+    pub(crate) const MAY_WRITE: Self = Self(1 << 20);
 
     /// Returns the union of both sets.
     #[must_use]
@@ -111,6 +116,8 @@ pub enum Group {
     Generic,
     /// `MULTI`, `EXEC` and related commands.
     Transactions,
+    /// Lua scripts.
+    Scripting,
     /// Server information and configuration.
     Server,
     /// Redis Cluster commands.
@@ -126,6 +133,7 @@ impl Group {
             Self::String => "string",
             Self::Generic => "generic",
             Self::Transactions => "transactions",
+            Self::Scripting => "scripting",
             Self::Server => "server",
             Self::Cluster => "cluster",
         }
@@ -138,6 +146,7 @@ impl Group {
             Self::String => Some("@string"),
             Self::Generic => Some("@keyspace"),
             Self::Transactions => Some("@transaction"),
+            Self::Scripting => Some("@scripting"),
             Self::Server | Self::Cluster => None,
         }
     }

@@ -398,6 +398,42 @@ macro_rules! command_rows { ($consumer:ident) => { $consumer! {
         traits: Traits::IGNORES_PAUSE,
         summary: "Subcommands that manage client connections.",
     }
+    Eval => scripts::eval {
+        name: "eval", arity: -3, group: Group::Scripting, since: "2.6.0",
+        flags: EVAL.and(Flags::MAY_WRITE), keys: SCRIPT_CHANGE,
+        routing: Routing::SameSlot, returns_value: ReturnsValue::Always,
+        traits: Traits::CROSS_DATABASE,
+        syntax: "script numkeys [key [key ...]] [arg [arg ...]]", complexity: O_SCRIPT,
+        summary: "Runs a Lua script atomically.",
+    }
+    EvalSha => scripts::evalsha {
+        name: "evalsha", arity: -3, group: Group::Scripting, since: "2.6.0",
+        flags: EVAL.and(Flags::MAY_WRITE), keys: SCRIPT_CHANGE,
+        routing: Routing::SameSlot, returns_value: ReturnsValue::Always,
+        traits: Traits::CROSS_DATABASE,
+        syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]", complexity: O_SCRIPT,
+        summary: "Runs a cached Lua script atomically.",
+    }
+    EvalRo => scripts::eval_ro {
+        name: "eval_ro", arity: -3, group: Group::Scripting, since: "7.0.0",
+        flags: EVAL.and(R), keys: SCRIPT_READ,
+        routing: Routing::SameSlot,
+        traits: Traits::CROSS_DATABASE,
+        syntax: "script numkeys [key [key ...]] [arg [arg ...]]", complexity: O_SCRIPT,
+        summary: "Runs a Lua script that only reads.",
+    }
+    EvalShaRo => scripts::evalsha_ro {
+        name: "evalsha_ro", arity: -3, group: Group::Scripting, since: "7.0.0",
+        flags: EVAL.and(R), keys: SCRIPT_READ,
+        routing: Routing::SameSlot,
+        traits: Traits::CROSS_DATABASE,
+        syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]", complexity: O_SCRIPT,
+        summary: "Runs a cached Lua script that only reads.",
+    }
+    Script => scripts::script {
+        name: "script", arity: -2, group: Group::Scripting, since: "2.6.0", subcommands: SCRIPT,
+        summary: "Subcommands that manage the script cache.",
+    }
     Info => info::info {
         name: "info", arity: -1, group: Group::Server, since: "1.0.0", flags: LS.and(DANGER),
         tips: INFO_TIPS,
@@ -427,6 +463,7 @@ macro_rules! command_rows { ($consumer:ident) => { $consumer! {
     }
     Cluster => cluster::cluster {
         name: "cluster", arity: -2, group: Group::Cluster, since: "3.0.0", subcommands: CLUSTER,
+        traits: Traits::LOCKS_ALL_SHARDS,
         summary: "Subcommands of the Redis Cluster protocol.",
     }
     Asking => cluster::accept {

@@ -33,6 +33,10 @@ pub(super) const REPLACE_PAIRS: &[KeySpec] = &[spec(1, -1, 2, &["OW", "update"])
 pub(super) const CREATE_PAIRS: &[KeySpec] = &[spec(1, -1, 2, &["OW", "insert"])];
 pub(super) const COUNTED_PAIRS: &[KeySpec] =
     &[KeySpec { is_counted: true, ..spec(1, -1, 2, &["OW", "update"]) }];
+pub(super) const SCRIPT_READ: &[KeySpec] =
+    &[KeySpec { is_counted: true, ..spec(2, -1, 1, &["RO", "access"]) }];
+pub(super) const SCRIPT_CHANGE: &[KeySpec] =
+    &[KeySpec { is_counted: true, ..spec(2, -1, 1, &["RW", "access", "update"]) }];
 pub(super) const READ_TWO: &[KeySpec] = &[spec(1, 1, 1, &["RO", "access"])];
 pub(super) const DELETE_IF: &[KeySpec] = &[spec(1, 0, 1, &["RW", "delete"])];
 pub(super) const MOVE: &[KeySpec] =
@@ -56,6 +60,9 @@ pub(super) const ALWAYS: Flags = LSF.and(Flags::NOSCRIPT).and(Flags::ALLOW_BUSY)
 pub(super) const HANDSHAKE: Flags = ALWAYS.and(Flags::NO_AUTH);
 pub(super) const SERVER: Flags = LS.and(Flags::NOSCRIPT);
 pub(super) const ADMIN: Flags = SERVER.and(Flags::ADMIN).and(Flags::DANGEROUS);
+pub(super) const SCRIPTING: Flags = Flags::NOSCRIPT.and(Flags::STALE);
+pub(super) const EVAL: Flags =
+    SCRIPTING.and(Flags::SKIP_MONITOR).and(Flags::NO_MANDATORY_KEYS).and(Flags::MOVABLE_KEYS);
 pub(super) const DANGER: Flags = Flags::DANGEROUS;
 
 pub(super) const VOLATILE: &[&str] = &["nondeterministic_output"];
@@ -85,6 +92,7 @@ pub(super) const CONFIG_TIPS: &[&str] =
 pub(super) const O_KEYS: &str = "O(N) where N is the number of keys";
 pub(super) const O_VALUE: &str = "O(N) where N is the length of the value";
 pub(super) const O_DATABASE: &str = "O(N) where N is the number of keys in the database";
+pub(super) const O_SCRIPT: &str = "That of the script";
 pub(super) const O_CLIENTS: &str = "O(N) where N is the number of connections";
 pub(super) const O_COMMANDS: &str = "O(N) where N is the number of commands";
 pub(super) const O_NODES: &str = "O(N) where N is the number of nodes";

@@ -5,7 +5,7 @@
     expect(clippy::wildcard_imports, reason = "the module exists to be imported whole")
 )]
 use super::shorthand::*;
-use super::{Combine, Command, CommandId, Group, Routing, Traits};
+use super::{Combine, Command, CommandId, Flags, Group, Routing, Traits};
 
 macro_rules! subcommands {
     ($id:ident in $group:ident: $({ $($field:ident: $value:expr,)* })*) => {
@@ -333,5 +333,49 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     {
         name: "cluster|slots", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
         complexity: O_SLOTS, summary: "Lists the slot ranges and their primaries.",
+    }
+};
+
+pub(super) const SCRIPT: &[Command] = subcommands! {
+    Script in Scripting:
+    {
+        name: "script|debug", arity: 3, since: "3.2.0", flags: Flags::NOSCRIPT,
+        syntax: "<YES | SYNC | NO>", summary: "Accepts only NO, because there is no debugger.",
+    }
+    {
+        name: "script|exists", arity: -3, since: "2.6.0", flags: SCRIPTING,
+        tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
+        syntax: "sha1 [sha1 ...]", complexity: "O(N) where N is the number of digests",
+        summary: "Reports for each digest whether any node has its script.",
+    }
+    {
+        name: "script|fetch", arity: -3, since: "8.2.0", flags: ADMIN,
+        traits: Traits::INTERNAL,
+        syntax: "sha1 [sha1 ...]", complexity: "O(N) where N is the number of digests",
+        summary: "Internal: returns the sources that this node has.",
+    }
+    {
+        name: "script|flush", arity: -2, since: "2.6.0", flags: SCRIPTING, tips: CONFIG_TIPS,
+        syntax: "[ASYNC|SYNC]", complexity: "O(N) where N is the number of scripts",
+        summary: "Empties the script cache of every node.",
+    }
+    {
+        name: "script|help", arity: 2, since: "5.0.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "script|kill", arity: 2, since: "2.6.0",
+        flags: Flags::NOSCRIPT.and(Flags::ALLOW_BUSY),
+        tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
+        summary: "Replies NOTBUSY, because the work budget stops a long script.",
+    }
+    {
+        name: "script|load", arity: 3, since: "2.6.0", flags: SCRIPTING, tips: CONFIG_TIPS,
+        syntax: "script", complexity: "O(N) where N is the length of the script",
+        summary: "Caches a script on every node and returns its digest.",
+    }
+    {
+        name: "script|show", arity: 3, since: "8.0.0", flags: SCRIPTING,
+        syntax: "sha1", summary: "Returns the source of a cached script.",
     }
 };

@@ -1,0 +1,228 @@
+//! `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
+
+mod host;
+
+use std::sync::Arc;
+
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
+
+use self::host::ScriptHost;
+use super::atomic::LockScope;
+use super::{Call, CommandResult};
+use crate::error::Failure;
+use crate::script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script, WORK_MAX};
+use crate::shard::access::ShardLocks;
+
+/// Work budget of all scripts of a transaction, which holds its locks throughout.
+const TRANSACTION_WORK_MAX: u64 = 2 * WORK_MAX;
+/// Bounds on the heap of a script, in bytes. Between them it is an eighth of the node's memory.
+const HEAP_LEN_MIN: usize = 32 << 20;
+const HEAP_LEN_MAX: usize = 128 << 20;
+/// Maximum bytes of sources in one reply to `SCRIPT FETCH`.
+const FETCHED_LEN_MAX: usize = 4 << 20;
+
+/// `EVAL script numkeys [key …] [arg …]`
+pub(super) fn eval<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    evaluate(CommandId::Eval, call)
+}
+
+/// `EVAL_RO script numkeys [key …] [arg …]`
+pub(super) fn eval_ro<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    evaluate(CommandId::EvalRo, call)
+}
+
+/// `EVALSHA sha1 numkeys [key …] [arg …]`
+pub(super) fn evalsha<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    evaluate(CommandId::EvalSha, call)
+}
+
+/// `EVALSHA_RO sha1 numkeys [key …] [arg …]`
+pub(super) fn evalsha_ro<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    evaluate(CommandId::EvalShaRo, call)
+}
+
+fn evaluate<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
+    let key_count = usize::try_from(call.integer(2)?)
+        .map_err(|_| Failure::text("ERR Number of keys can't be negative"))?;
+    if key_count > call.args.len() - 3 {
+        return Err(Failure::text("ERR Number of keys can't be greater than number of args"));
+    }
+    // The reply may be long, and a script cannot be repeated to get it later.
+    if !call.may_exceed_budget && call.node.buffer_budget.is_exhausted() {
+        return Err(Failure::OVER_BUDGET);
+    }
+    call.node.scripts.with_engine(|engine| {
+        let idx = prepare(id, engine, call)?;
+        let script = engine.script(idx);
+        check_shebang(id, script, call)?;
+        let home = call.home_slot();
+        let slot = home.or_else(|| (key_count > 0).then(|| Slot::of_key(call.args.get(3))));
+        // In a cluster the router has already locked the script's slot, if it has one.
+        let scope = match slot {
+            Some(slot) if home.is_some() || script.keeps_to_keys && key_count == 1 => {
+                LockScope::Slot(slot)
+            }
+            _ if !script.keeps_to_keys && call.access.is_standalone() => LockScope::AllShards,
+            _ => LockScope::Command(id),
+        };
+        let invocation = Invocation {
+            args: call.args.from(3),
+            key_count,
+            protocol: call.session.protocol,
+            seed: call.now.unix_micros,
+            limits: limits(call)?,
+        };
+        let shebang = script.shebang;
+        let result = call.atomically(scope, |call| {
+            let (namespace, mut out) =
+                (call.session.namespace, std::mem::take(&mut call.out.bytes));
+            let (start, mut host) = (out.len(), ScriptHost::new(id, shebang, slot, call));
+            let result = engine.run(idx, &invocation, &mut host, &mut out);
+            (call.session.namespace, call.session.protocol) = (namespace, invocation.protocol);
+            call.out.bytes = out;
+            result.and_then(|()| returned_error(&call.out.bytes[start..]))
+        });
+        call.access.add_work(engine.work());
+        result.map_err(make_final)
+    })
+}
+
+/// Turns an error that a script returned into a failure, so that it is counted.
+fn returned_error(reply: &[u8]) -> CommandResult {
+    let [b'-', text @ .., _, _] = reply else { return Ok(()) };
+    Err(Failure::owned(String::from_utf8_lossy(text).into_owned()))
+}
+
+/// Changes a script's own error if a node would take it as a reason to run the script again.
+fn make_final(failure: Failure) -> Failure {
+    let is_repeated = failure.is_deferred() || failure.0 == NO_SCRIPT;
+    if is_repeated { Failure::owned(format!("ERR {}", failure.0)) } else { failure }
+}
+
+/// Returns the engine's index of the script in argument 1, which is compiled if necessary.
+fn prepare<C: ShardLocks>(
+    id: CommandId,
+    engine: &mut Engine,
+    call: &mut Call<'_, '_, C>,
+) -> Result<usize, Failure> {
+    let (arg, cache) = (call.args.get(1), &call.node.scripts.cache);
+    if id.with_source().is_some() {
+        return match Digest::parse(arg).and_then(|digest| engine.find(digest)) {
+            Some(idx) => Ok(idx),
+            None => compile(&cache.named(arg).ok_or(Failure::text(NO_SCRIPT))?, engine, call),
+        };
+    }
+    let (idx, is_new) = prepare_source(arg, engine, call)?;
+    if is_new {
+        cache.add_evaluated(engine.script(idx));
+    }
+    Ok(idx)
+}
+
+/// Returns the engine's index of `source`, and whether it had to be compiled.
+fn prepare_source<C: ShardLocks>(
+    source: &[u8],
+    engine: &mut Engine,
+    call: &mut Call<'_, '_, C>,
+) -> Result<(usize, bool), Failure> {
+    let digest = Digest::of(source);
+    if let Some(idx) = engine.find(digest) {
+        return Ok((idx, false));
+    }
+    let cached = call.node.scripts.cache.get(digest);
+    let script = cached.map_or_else(|| Script::new(source).map(Arc::new), Ok)?;
+    Ok((compile(&script, engine, call)?, true))
+}
+
+fn compile<C: ShardLocks>(
+    script: &Arc<Script>,
+    engine: &mut Engine,
+    call: &mut Call<'_, '_, C>,
+) -> Result<usize, Failure> {
+    let compiled = engine.compile(script, limits(call)?);
+    call.access.add_work(engine.work());
+    compiled
+}
+
+/// Returns the limits that remain after the earlier work of the request.
+fn limits<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Result<Limits, Failure> {
+    let work = call.access.take_work();
+    call.access.add_work(work);
+    if work >= TRANSACTION_WORK_MAX {
+        return Err(Failure::text(
+            "ERR the script did not run, because its transaction has used up its work budget: \
+             split it into smaller transactions",
+        ));
+    }
+    let eighth = usize::try_from(call.node.geometry.limit / 8).unwrap_or(usize::MAX);
+    Ok(Limits {
+        work_max: WORK_MAX.min(TRANSACTION_WORK_MAX - work),
+        heap_len_max: eighth.clamp(HEAP_LEN_MIN, HEAP_LEN_MAX),
+    })
+}
+
+fn check_shebang<C: ShardLocks>(
+    id: CommandId,
+    script: &Script,
+    call: &Call<'_, '_, C>,
+) -> CommandResult {
+    let Some(shebang) = script.shebang else { return Ok(()) };
+    if !shebang.is_no_writes && !id.command().is_write() {
+        return Err(Failure::text(
+            "ERR Can not execute a script with write flag using *_ro command.",
+        ));
+    }
+    let namespace = call.session.namespace;
+    if shebang.is_no_cluster && call.home_slot().is_none() && call.span_slots(namespace).is_err() {
+        return Err(Failure::owned(format!(
+            "ERR the script has the 'no-cluster' flag, but the database is sharded: run `ringhold \
+             ns set {} --layout single`",
+            call.node.namespaces.name_of(namespace)
+        )));
+    }
+    Ok(())
+}
+
+/// `SCRIPT DEBUG | EXISTS | FETCH | FLUSH | HELP | KILL | LOAD | SHOW`
+pub(super) fn script<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let (args, cache) = (call.args, &call.node.scripts.cache);
+    let named = (2..args.len()).map(|idx| cache.named(args.get(idx)));
+    match args.get(1).to_ascii_lowercase().as_slice() {
+        b"load" => call.node.scripts.with_engine(|engine| {
+            let (idx, _) = prepare_source(args.get(2), engine, call)?;
+            cache.add_loaded(engine.script(idx));
+            call.reply().bulk(&engine.script(idx).digest.0);
+            Ok(())
+        })?,
+        b"exists" => {
+            call.reply().array(named.len());
+            named.for_each(|script| call.reply().integer(script.is_some().into()));
+        }
+        b"show" => {
+            call.reply().bulk(&cache.named(args.get(2)).ok_or(Failure::text(NO_SCRIPT))?.source);
+        }
+        b"fetch" => {
+            let mut len = 0;
+            let fits = |script: &Arc<Script>| {
+                len += script.source.len();
+                len <= FETCHED_LEN_MAX
+            };
+            let scripts: Vec<_> = named.flatten().take_while(fits).collect();
+            call.reply().array(scripts.len());
+            scripts.iter().for_each(|script| call.reply().bulk(&script.source));
+        }
+        b"flush" => {
+            if args.len() > 2 + usize::from(args.is(2, "sync") || args.is(2, "async")) {
+                return Err(Failure::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+            }
+            cache.flush();
+            call.reply().ok();
+        }
+        b"kill" => return Err(Failure::text("NOTBUSY No scripts in execution right now.")),
+        b"debug" if args.is(2, "no") => call.reply().ok(),
+        b"debug" => return Err(Failure::text("ERR there is no script debugger: use redis.log")),
+        _ => super::command::help(call, CommandId::Script),
+    }
+    Ok(())
+}

@@ -1,0 +1,219 @@
+//! Checks and executes the commands of a running script.
+
+use ringhold_types::size::ByteSize;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
+
+use crate::args::Args;
+use crate::commands::{Call, CommandResult, admit, rewrite_limit, run};
+use crate::dispatch::forwarded::copy_inserts;
+use crate::error::Failure;
+use crate::limits::REPLY_LEN_MAX;
+use crate::output::Output;
+use crate::routing::split::{self, Scope};
+use crate::script::{Host, Shebang};
+use crate::shard::access::ShardLocks;
+use crate::stats::{CallId, Counter};
+
+/// Bytes that must be available when a script starts to write, in addition to twice its arguments.
+const RESERVE_LEN: usize = 1 << 20;
+
+/// Gives a script access to the shards that its command has locked.
+pub(super) struct ScriptHost<'h, 'a, 'c, C: ShardLocks> {
+    call: &'h mut Call<'a, 'c, C>,
+    rules: Rules,
+}
+
+/// The limits on the commands of a script.
+struct Rules {
+    /// The home slot of the database, or else the slot of the first declared key.
+    slot: Option<Slot>,
+    may_write: bool,
+    has_written: bool,
+    /// Bytes that must be available for the first write. `None` with the flag `allow-oom`.
+    reserve_len: Option<usize>,
+}
+
+impl<'h, 'a, 'c, C: ShardLocks> ScriptHost<'h, 'a, 'c, C> {
+    pub(super) fn new(
+        id: CommandId,
+        shebang: Option<Shebang>,
+        slot: Option<Slot>,
+        call: &'h mut Call<'a, 'c, C>,
+    ) -> Self {
+        let shebang = shebang.unwrap_or_default();
+        let args_len: usize = call.args.from(3).ranges.iter().map(ExactSizeIterator::len).sum();
+        let rules = Rules {
+            slot,
+            may_write: id.command().is_write() && !shebang.is_no_writes,
+            has_written: false,
+            reserve_len: (!shebang.allows_oom).then_some(RESERVE_LEN + 2 * args_len),
+        };
+        Self { call, rules }
+    }
+}
+
+impl<C: ShardLocks> Host for ScriptHost<'_, '_, '_, C> {
+    fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Output) -> u64 {
+        let outer = &mut *self.call;
+        let earlier_work = outer.access.take_work();
+        outer.session.protocol = protocol;
+        let mut call = Call {
+            node: outer.node,
+            session: &mut *outer.session,
+            access: &mut *outer.access,
+            now: outer.now,
+            args,
+            large: &mut [],
+            may_exceed_budget: true,
+            counts: &mut *outer.counts,
+            out: reply,
+        };
+        if let Err(failure) = self.rules.execute(&mut call) {
+            // `TRYAGAIN` would tell the client that nothing has happened.
+            let is_partial = self.rules.has_written && failure == Failure::TRY_AGAIN;
+            let Failure(text) = if is_partial { Failure::OUT_OF_MEMORY } else { failure };
+            call.access.record_copy(call.out.bytes.len());
+            call.out.truncate(0, 0);
+            call.reply().error(&text);
+        }
+        let work = outer.access.take_work();
+        outer.access.add_work(earlier_work);
+        work
+    }
+}
+
+impl Rules {
+    fn execute<C: ShardLocks>(&mut self, call: &mut Call<'_, '_, C>) -> CommandResult {
+        let command = self.command_of(call)?;
+        let id = admit(Some(command.id), call)?;
+        let scope = split::scope(id, call.args, call.locator());
+        self.check_scope(id, &scope, call)?;
+        let counted = CallId::of(id, call.args.get(1));
+        call.counts.add(Counter::Commands, 1);
+        call.counts.call(counted, 1);
+        let result = match scope.slots().first() {
+            Some(&slot) if command.is_write() => self.write(command, slot, call),
+            _ if id == CommandId::Wait => {
+                let backups = call.node.latest_view.backups();
+                call.reply().integer(backups);
+                Ok(())
+            }
+            _ => run(id, call),
+        };
+        result.inspect_err(|_| call.counts.failed(counted))?;
+        self.has_written |= command.is_write();
+        if call.out.inserts.is_empty() { Ok(()) } else { flatten(call.out) }
+    }
+
+    /// Returns the row of the command, if this script may use it.
+    fn command_of<C: ShardLocks>(
+        &self,
+        call: &Call<'_, '_, C>,
+    ) -> Result<&'static Command, Failure> {
+        let id = find(call.args.get(0)).filter(|id| !call.node.disabled_commands.has(*id));
+        let id = id.ok_or(Failure::text("ERR Unknown command called from script"))?;
+        let command = id.resolve(call.args.get(1));
+        if !command.accepts_arity(call.args.len()) {
+            return Err(Failure::text("ERR Wrong number of args calling command from script"));
+        }
+        // A forwarded script runs in a peer's session, which would accept internal commands.
+        if command.flags.has(Flags::NOSCRIPT) && id != CommandId::Wait
+            || command.traits.has(Traits::INTERNAL)
+            || command.group == Group::Cluster && command.name != "cluster|keyslot"
+        {
+            return Err(Failure::text("ERR This Redis command is not allowed from script"));
+        }
+        if command.is_write() && !self.may_write {
+            return Err(Failure::text(
+                "ERR Write commands are not allowed from read-only scripts.",
+            ));
+        }
+        Ok(command)
+    }
+
+    fn check_scope<C: ShardLocks>(
+        &self,
+        id: CommandId,
+        scope: &Scope,
+        call: &Call<'_, '_, C>,
+    ) -> CommandResult {
+        let (layouts, namespace) = (call.node.layouts(), call.session.namespace);
+        // The router has only checked the database in which the script started.
+        if layouts.is_any_frozen() && *scope != Scope::Session {
+            let foreign = call.locator().foreign_key(id, call.args);
+            if layouts.is_frozen(namespace)
+                || foreign.is_some_and(|(other, _)| layouts.is_frozen(other))
+                || id == CommandId::FlushAll && layouts.is_any_database_frozen()
+            {
+                return Err(Failure::text(
+                    "ERR the script uses a database whose layout is changing: wait until that is done",
+                ));
+            }
+        }
+        let is_locked = match scope {
+            Scope::Session => return Ok(()),
+            Scope::Slot(slot) if self.slot == Some(*slot) => return Ok(()),
+            Scope::Slot(_) | Scope::Slots(_) => {
+                scope.slots().iter().all(|&it| call.access.holds(it))
+            }
+            Scope::AllSlots => call.access.holds_all(),
+        };
+        if is_locked && call.span_slots(namespace).is_ok() {
+            return Ok(());
+        }
+        Err(Failure::owned(format!(
+            "CROSSSLOT the script called '{}' on keys outside its slot: declare its keys and give \
+             them one hash tag, as in {{user1}}:a and {{user1}}:b, or keep them in one database \
+             and run `ringhold ns set {} --layout single`",
+            id.command().name,
+            call.node.namespaces.name_of(namespace)
+        )))
+    }
+
+    /// Runs a write to `slot`, unless memory is short or the replicated operation is full.
+    fn write<C: ShardLocks>(
+        &self,
+        command: &Command,
+        slot: Slot,
+        call: &mut Call<'_, '_, C>,
+    ) -> CommandResult {
+        // There is no rollback, so it is better to fail before the first write than after it.
+        if let Some(len) = self.reserve_len.filter(|_| !self.has_written)
+            && command.flags.has(Flags::DENYOOM)
+            && !call.access.read(slot, |shard| shard.store().can_take(call.session.namespace, len))
+        {
+            return Err(Failure::OUT_OF_MEMORY);
+        }
+        if !call.access.is_replicated() {
+            return run(command.id, call);
+        }
+        let len = call.access.read(slot, |shard| shard.step_len(slot));
+        let len_max = rewrite_limit::replicated_len_max(call.node);
+        if len > len_max {
+            return Err(Failure::owned(format!(
+                "ERR the script has written more than {}, the limit of one replicated operation: \
+                 write less data per call.",
+                ByteSize::from(len_max)
+            )));
+        }
+        run(command.id, call)?;
+        let new_len = call.access.read(slot, |shard| shard.step_len(slot));
+        call.access.record_copy(new_len.abs_diff(len) / 2);
+        Ok(())
+    }
+}
+
+/// Copies the large values of a reply into its bytes.
+#[cold]
+fn flatten(reply: &mut Output) -> CommandResult {
+    let len = reply.bytes.len() + reply.inserts.iter().map(|insert| insert.len).sum::<usize>();
+    if len > REPLY_LEN_MAX {
+        return Err(Failure::text("ERR the reply would exceed 64 MiB, request fewer keys"));
+    }
+    let mut bytes = Vec::with_capacity(len);
+    copy_inserts(&reply.bytes, 0, &std::mem::take(&mut reply.inserts), &mut bytes);
+    reply.bytes = bytes;
+    Ok(())
+}

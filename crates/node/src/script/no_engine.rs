@@ -1,0 +1,45 @@
+//! Replaces the engine in a build without the `scripts` feature.
+
+use std::sync::Arc;
+
+use super::{Digest, Hooks, Host, Invocation, Limits, Script};
+use crate::error::Failure;
+
+/// An engine that cannot be created.
+pub(crate) enum Engine {}
+
+impl Engine {
+    pub(super) fn new(_: Hooks) -> Result<Self, Failure> {
+        Err(Failure::text("ERR this node cannot run scripts: build it with the `scripts` feature"))
+    }
+
+    pub(crate) fn find(&self, _: Digest) -> Option<usize> {
+        match *self {}
+    }
+
+    pub(crate) fn script(&self, _: usize) -> &Arc<Script> {
+        match *self {}
+    }
+
+    pub(crate) fn compile(&mut self, _: &Arc<Script>, _: Limits) -> Result<usize, Failure> {
+        match *self {}
+    }
+
+    pub(crate) fn run(
+        &mut self,
+        _: usize,
+        _: &Invocation<'_>,
+        _: &mut dyn Host,
+        _: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        match *self {}
+    }
+
+    pub(crate) fn work(&self) -> u64 {
+        match *self {}
+    }
+
+    pub(super) fn trim(&mut self) -> bool {
+        match *self {}
+    }
+}

@@ -1,0 +1,53 @@
+//! Tests Lua scripts in a cluster: forwarding, the shared script cache and the slot rules.
+
+use ringhold::Node;
+
+use crate::Client;
+use crate::cluster::{await_all, replicated, start};
+use crate::multi_step::{check, keys_of};
+use crate::routing::resp;
+
+/// Returns a script that adds `step` to its key, and the script's digest.
+fn adder(client: &mut Client, step: u32) -> (String, String) {
+    let code = format!("\"return redis.call('incrby', KEYS[1], {step})\"");
+    client.send(format!("EVAL \"return redis.sha1hex(ARGV[1])\" 0 {code}\r\n"));
+    (code, client.bulk())
+}
+
+#[track_caller]
+fn check_error(client: &mut Client, command: &str, part: &str) {
+    client.send(format!("{command}\r\n"));
+    let reply = client.line();
+    assert!(reply.starts_with('-') && reply.contains(part), "{command}: {reply}");
+}
+
+#[test]
+fn scripts_run_on_a_node_that_joins_later() {
+    let first = start("a", &[]);
+    let old = &mut resp(&first);
+    let [forwarded, queued, fetched] = [1, 10, 100].map(|step| {
+        let (code, digest) = adder(old, step);
+        check(old, &format!("SCRIPT LOAD {code}"), &format!("$40; {digest}"));
+        digest
+    });
+    let second = start("b", &[&first]);
+    await_all(&[&first, &second], "two replicas", |cluster| replicated(cluster, 2));
+    let ([here], [there], new) = (keys_of(&first), keys_of(&second), &mut resp(&second));
+
+    check(old, &format!("EVALSHA {forwarded} 1 {there}; INCR {there}"), ":1; :2");
+    let call = format!("EVALSHA {queued} 1 {there}");
+    check(old, &format!("MULTI; {call}; {call}; EXEC"), "+OK; +QUEUED; +QUEUED; *2; :12; :22");
+    check(new, &format!("EVALSHA {fetched} 1 {there}"), ":122");
+    let (code, digest) = adder(old, 1000);
+    let commands = format!("MULTI; SCRIPT LOAD {code}; EVALSHA {digest} 1 {there}; EXEC");
+    check(old, &commands, &format!("+OK; +QUEUED; +QUEUED; *2; $40; {digest}; :1122"));
+
+    check(new, "SCRIPT FLUSH", "+OK");
+    check_error(old, &call, "NOSCRIPT");
+
+    for rest in [format!("2 {here} {there} x"), format!("1 {there} {here}"), format!("0 {here}")] {
+        check_error(old, &format!("EVAL \"redis.call('get', ARGV[1])\" {rest}"), "--layout single");
+    }
+    check_error(old, &format!("EVAL \"redis.call('keys', '*')\" 1 {here}"), "CROSSSLOT");
+    [first, second].into_iter().for_each(Node::stop);
+}
