@@ -15,6 +15,7 @@
 //! A write is retried only if it was definitely not executed. Every node serves every key, so a
 //! client needs to reach only one node. The table just saves the forwarding hop.
 
+pub mod command;
 mod freshness;
 mod hot_keys;
 pub mod problem;

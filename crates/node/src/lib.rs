@@ -25,6 +25,7 @@ pub mod forward_frame;
 #[cfg(feature = "membership")]
 pub mod fuzzing;
 mod glob;
+pub mod json;
 pub mod layout;
 pub mod limits;
 pub mod load;

@@ -220,6 +220,12 @@ impl DisabledCommands {
         })
     }
 
+    /// Returns whether neither `MULTI` nor `EXEC` is in the set.
+    #[must_use]
+    pub fn allow_transactions(&self) -> bool {
+        !self.has(CommandId::Multi) && !self.has(CommandId::Exec)
+    }
+
     /// Returns whether the command is in the set.
     #[inline]
     #[must_use]

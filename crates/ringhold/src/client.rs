@@ -9,6 +9,7 @@
 mod builder;
 mod cluster;
 mod codec;
+mod command;
 mod connection;
 mod dial;
 mod endpoint;
@@ -54,6 +55,7 @@ use tokio::time::{sleep, timeout};
 pub use builder::{ClientBuilder, Transport};
 pub use cluster::{ClusterStatus, NodeStatus, Operation, Progress, Removal};
 pub use codec::{Codec, Coded, Json};
+pub use command::Reply;
 pub use error::{ClientError, FailedAttempt, Problem, Tried};
 pub use events::{ClusterEvent, Events};
 pub use get_or_load::{GetOrLoad, LoadError};

@@ -336,6 +336,7 @@ const fn error_priority(error: &ClientError) -> u8 {
         | ClientError::Unreachable { .. }
         | ClientError::Unknown { .. }
         | ClientError::TimedOut { .. }
+        | ClientError::Script { .. }
         | ClientError::Value { .. } => 0,
     }
 }

@@ -9,7 +9,7 @@ use ringhold_types::slot::Slot;
 use super::connection::{Connection, WireProtocol};
 use super::local::LocalNode;
 use super::pool::{Pool, Sent};
-use super::request::Request;
+use super::request::{Op, Request};
 use super::{local, resp};
 
 /// The error text for a node that has no RESP address.
@@ -25,6 +25,9 @@ pub(super) struct Endpoint {
     /// Whether a task is polling this node for invalidations.
     pub(super) is_polled: AtomicBool,
     http: Pool,
+    /// HTTP connections for commands. A command moves its connection to the node's control plane,
+    /// where key requests are slower.
+    commands: Pool,
     /// The RESP pool. Set from the map if the transport is RESP. It holds `None` if the node has no
     /// RESP address.
     resp: OnceLock<Option<Pool>>,
@@ -36,12 +39,14 @@ impl Endpoint {
         if let Some(password) = password {
             fields.extend(["authorization: Bearer ", password, "\r\n"]);
         }
+        let commands = Pool::new(authority, WireProtocol::Http { fields: fields.clone().into() });
         let http = Pool::new(authority, WireProtocol::Http { fields: fields.into_bytes() });
         Self {
             authority: Arc::clone(&http.authority),
             local: None,
             is_polled: AtomicBool::new(false),
             http,
+            commands,
             resp: OnceLock::new(),
         }
     }
@@ -65,6 +70,7 @@ impl Endpoint {
     fn pool(&self, request: &Request<'_>) -> Option<&Pool> {
         match self.resp.get() {
             Some(resp) if resp::supports(request) => resp.as_ref(),
+            _ if matches!(request.op, Op::Command { .. }) => Some(&self.commands),
             _ => Some(&self.http),
         }
     }
@@ -105,7 +111,8 @@ impl Endpoint {
         slot: Slot,
         late_after: Duration,
     ) -> Result<Sent, Arc<str>> {
-        let Some(local) = self.local.as_ref().filter(|_| request.key.is_some()) else {
+        let is_direct = request.key.is_some() || matches!(request.op, Op::Command { .. });
+        let Some(local) = self.local.as_ref().filter(|_| is_direct) else {
             return self.pool(request).ok_or(NO_RESP)?.send(request, slot, late_after);
         };
         if let Some(why) = local::why_down(local) {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 /// An error from a [`Client`](super::Client) request.
 ///
-/// A failed write was definitely not applied, unless the error is [`ClientError::Unknown`].
+/// A failed write was definitely not applied, unless the error is [`ClientError::Unknown`] or
+/// [`ClientError::Script`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -44,6 +45,11 @@ pub enum ClientError {
         node: String,
         /// The problem with the response.
         why: String,
+    },
+    /// A script ended with an error. The writes that it made before remain.
+    Script {
+        /// The error reply, starting with its code.
+        message: String,
     },
 }
 
@@ -106,6 +112,7 @@ impl fmt::Display for ClientError {
                 )
             }
             Self::TimedOut { after } => write!(f, "timed out after {after:?}"),
+            Self::Script { message } => write!(f, "the script failed: {message}"),
             Self::Value { why } => write!(f, "invalid value: {why}"),
             Self::Incompatible { node, why } => {
                 write!(f, "incompatible response from {node}, which may run another version: {why}")

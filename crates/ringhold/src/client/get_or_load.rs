@@ -528,6 +528,7 @@ fn is_outage(error: &ClientError) -> bool {
         ClientError::Unreachable { .. } | ClientError::TimedOut { .. } => true,
         ClientError::Refused(problem) => matches!(problem.status, 429 | 503),
         ClientError::Unknown { .. }
+        | ClientError::Script { .. }
         | ClientError::Value { .. }
         | ClientError::Incompatible { .. } => false,
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use ringhold_node::json::write_bytes;
 use ringhold_node::limits::HOT_KEY_MARKER;
 use ringhold_node::shard::content_types::ABSENT;
 use ringhold_types::entry::Version;
@@ -29,6 +30,7 @@ pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
         Op::Delete | Op::DeleteVersion(_) => ("DELETE", None),
         Op::Add { .. } | Op::Touch(_) => ("POST", None),
         Op::Append(more) => ("POST", Some(more)),
+        Op::Command { args, .. } => return encode_command(request.path, args, fields, out),
         Op::Other(RawHttp { method, body, .. }) => (method, body),
     };
     out.extend_from_slice(method.as_bytes());
@@ -55,6 +57,7 @@ pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
         | Op::Delete
         | Op::Add { .. }
         | Op::Touch(_)
+        | Op::Command { .. }
         | Op::Append(_) => Condition::Always,
     };
     match condition {
@@ -71,6 +74,18 @@ pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
     }
     head.end();
     out.extend_from_slice(body.unwrap_or_default());
+}
+
+/// Appends the request for a command in the namespace whose keys are at `keys_path`.
+fn encode_command(keys_path: &str, args: &[&[u8]], fields: &[u8], out: &mut Vec<u8>) {
+    let mut body = "{\"command\":[".to_owned();
+    for (idx, arg) in args.iter().enumerate() {
+        body.push_str(if idx > 0 { "," } else { "" });
+        write_bytes(arg, &mut body);
+    }
+    body.push_str("]}");
+    let raw = RawHttp { rest: "commands", body: Some(body.as_bytes()), ..RawHttp::of("POST") };
+    encode(&Request::write(keys_path.strip_suffix("keys/").unwrap_or(keys_path), raw), fields, out);
 }
 
 /// Appends a key as a percent-encoded path segment.
@@ -99,6 +114,7 @@ fn rest(op: Op<'_>, out: &mut Vec<u8>) {
         Op::Value
         | Op::ValueAndHotFlag
         | Op::Entry
+        | Op::Command { .. }
         | Op::DeleteVersion(_)
         | Op::Put(Put { ttl: None, stale_for: None, .. }) => {}
         Op::Put(Put { ttl, stale_for, .. }) => {
@@ -240,6 +256,7 @@ pub(super) fn response_of(head: &Head<'_>, kind: Kind) -> Response {
         | Kind::DeleteVersion
         | Kind::Add
         | Kind::Touch
+        | Kind::Command { .. }
         | Kind::Append => {}
     }
     let is_absence = head.framing == Framing::Length(0)

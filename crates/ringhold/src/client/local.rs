@@ -15,12 +15,15 @@ use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::Slot;
 use ringhold_wire::http::response::{Decoder, RequestMethod};
+use ringhold_wire::http::routes::decode_name;
+use ringhold_wire::resp::command::command;
 use tokio::time::timeout;
 
-use super::connection::TransportError;
+use super::connection::{BODY_LEN_MAX, TransportError};
 use super::http::{encode, response_of};
 use super::oneshot::{ResponseReceiver, response_channel};
-use super::request::{Kind, Request};
+use super::request::{Kind, Op, Request};
+use super::resp::RespDecoder;
 use super::response::Response;
 use crate::http::{LocalDispatcher, RequestOutput};
 pub(super) use crate::node::LocalNode;
@@ -71,9 +74,8 @@ pub(super) fn read_now(node: &LocalNode, key: &[u8]) -> Option<Option<Bytes>> {
 /// namespace, and `slot` its slot if that is sharded.
 pub(super) fn locate(node: &LocalNode, path: &str, slot: Slot) -> Vec<String> {
     let Some(view) = node.dispatcher().shared.status.view() else { return Vec::new() };
-    let namespaces = node.dispatcher().shared.node.namespaces.all();
-    let single = namespaces.iter().find(|it| it.is_single && super::path_of(&it.name) == path);
-    let config = view.map.slot(single.map_or(slot, |it| Slot::home_of(it.id)));
+    let home = namespace_at(path, &node.dispatcher()).and_then(|id| view.map.home(id));
+    let config = view.map.slot(home.unwrap_or(slot));
     let backups = config.isr.iter().copied().filter(|member| Some(*member) != config.primary);
     let owners = config.primary.into_iter().chain(backups);
     let address = |member: Member| {
@@ -81,6 +83,12 @@ pub(super) fn locate(node: &LocalNode, path: &str, slot: Slot) -> Vec<String> {
         addresses.find(|address| !address.starts_with("unix:")).map(ToString::to_string)
     };
     owners.filter_map(address).collect()
+}
+
+/// Returns the namespace whose keys have the prefix `path`, if it exists.
+fn namespace_at(path: &str, local: &LocalDispatcher) -> Option<NamespaceId> {
+    let name = path.strip_prefix("/v1/ns/").and_then(|rest| rest.strip_suffix("/keys/"));
+    local.shared.node.namespaces.id_of(&decode_name(name.unwrap_or("default")))
 }
 
 fn is_draining(local: &LocalDispatcher) -> bool {
@@ -100,7 +108,7 @@ pub(super) fn why_down(node: &LocalNode) -> Option<&'static str> {
     })
 }
 
-/// Executes a key request on the node. The caller is notified if it takes longer than `late_after`.
+/// Executes a key request or a command. The caller is notified if it takes longer than `late_after`.
 pub(super) fn send(
     node: &LocalNode,
     request: &Request<'_>,
@@ -113,9 +121,19 @@ pub(super) fn send(
     }
     let (mut sender, reply) = response_channel();
     let mut bytes = Vec::new();
-    encode(request, fields, &mut bytes);
     let kind = request.kind();
-    let served = local.serve(Session::http_internal(), [&bytes, &[]]);
+    let served = if let Op::Command { args, .. } = request.op {
+        let Some(namespace) = namespace_at(request.path, &local) else {
+            let detail = Bytes::from_static(b"namespace not found: create it with PUT /v1/ns/NAME");
+            sender.complete(Ok(Response::refusal(404, "no-such-namespace", detail)));
+            return Ok(reply);
+        };
+        command(&mut bytes, args);
+        local.serve_commands(namespace, &bytes)
+    } else {
+        encode(request, fields, &mut bytes);
+        local.serve(Session::http_internal(), [&bytes, &[]])
+    };
     if served.is_complete() {
         sender.complete(parse_response(served.take(), kind));
         return Ok(reply);
@@ -135,33 +153,18 @@ pub(super) fn send(
     Ok(reply)
 }
 
-/// Parses the node's HTTP output into a response, copying in any large values.
-fn parse_response(
-    RequestOutput { bytes, large }: RequestOutput,
-    kind: Kind,
-) -> Result<Response, TransportError> {
+/// Parses the node's output into a response, copying in any large values.
+fn parse_response(output: RequestOutput, kind: Kind) -> Result<Response, TransportError> {
     let broken = |why: &str| TransportError::NoResponse(why.into());
+    let bytes = output.into_bytes(BODY_LEN_MAX).ok_or_else(|| broken("the reply is too large"))?;
+    if let Kind::Command { .. } = kind {
+        let decoded = RespDecoder::new(false).decode(&bytes, Some(kind));
+        let decoded = decoded.ok().and_then(|(_, decoded)| decoded);
+        return decoded.map(|it| it.response).ok_or_else(|| broken("the reply cannot be decoded"));
+    }
     let head = Decoder::new().decode(&bytes, RequestMethod::Other);
     let head = head.map_err(|error| broken(&error.to_string()))?;
     let head = head.ok_or_else(|| broken("the node produced no response"))?;
-    let (mut response, mut at) = (response_of(&head, kind), head.bytes.len());
-    if large.is_empty() {
-        response.body = Bytes::from(bytes).slice(at..);
-        return Ok(response);
-    }
-    let mut body = Vec::with_capacity(large.iter().map(|(_, insert)| insert.len).sum());
-    for (place, insert) in &large {
-        body.extend_from_slice(&bytes[at..*place]);
-        at = *place;
-        let (mut start, end) = (insert.start, insert.start + insert.len);
-        while start < end {
-            let chunk = insert.value.chunk_at(start);
-            let len = chunk.len().min(end - start);
-            body.extend_from_slice(&chunk[..len]);
-            start += len;
-        }
-    }
-    body.extend_from_slice(&bytes[at..]);
-    response.body = body.into();
-    Ok(response)
+    let (response, head_len) = (response_of(&head, kind), head.bytes.len());
+    Ok(Response { body: Bytes::from(bytes).slice(head_len..), ..response })
 }

@@ -54,6 +54,11 @@ pub(super) enum Op<'a> {
     },
     Touch(Duration),
     Append(&'a [u8]),
+    /// A Redis command, starting with its name. The request's key only selects the node.
+    Command {
+        args: &'a [&'a [u8]],
+        is_script: bool,
+    },
     /// An HTTP-only request, with or without a key.
     Other(RawHttp<'a>),
 }
@@ -89,6 +94,7 @@ pub(super) enum Kind {
     Add,
     Touch,
     Append,
+    Command { is_script: bool },
     Other { is_head_kept: bool },
 }
 
@@ -117,6 +123,7 @@ impl<'a> Request<'a> {
             | Op::Add { .. }
             | Op::Touch(_)
             | Op::Append(_)
+            | Op::Command { .. }
             | Op::Other(_) => Effect::Write,
         };
         Self { effect, path, key: Some(key), op, is_long_poll: false, avoid: &[] }
@@ -150,6 +157,7 @@ impl<'a> Request<'a> {
             Op::Add { .. } => Kind::Add,
             Op::Touch(_) => Kind::Touch,
             Op::Append(_) => Kind::Append,
+            Op::Command { is_script, .. } => Kind::Command { is_script },
             Op::Other(RawHttp { is_head_kept, .. }) => Kind::Other { is_head_kept },
         }
     }

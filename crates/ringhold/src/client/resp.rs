@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
+use ringhold_node::client_policy::command::{classify_command, classify_script};
 use ringhold_node::client_policy::problem::{classify, detail};
 use ringhold_types::entry::Version;
 use ringhold_wire::http::decode::TTL_MAX;
@@ -24,8 +25,10 @@ use super::response::{Absence, Response};
 
 /// The arguments of a command. A write with every option has eleven.
 type Args<'a> = ArrayVec<Arg<'a>, 12>;
-/// Maximum number of elements in a reply: value, version and time to live.
-const ELEMENTS_MAX: usize = 3;
+/// Limits on the reply to a key request. It has at most a value, a version and a time to live.
+const KEY_LIMITS: Limits = Limits { bulk_len_max: BODY_LEN_MAX, elements_max: 3 };
+/// Limits on the reply to any other command.
+pub(super) const COMMAND_LIMITS: Limits = Limits { elements_max: BODY_LEN_MAX, ..KEY_LIMITS };
 
 /// Encodes the first command of a connection: `AUTH` if there is a password, otherwise nothing.
 pub(super) fn greeting(password: Option<&str>) -> Vec<u8> {
@@ -49,7 +52,12 @@ pub(super) fn supports(request: &Request<'_>) -> bool {
             }
             Op::Add { by, initial, ttl } => is_time(ttl) && initial.checked_add(by).is_some(),
             Op::Touch(ttl) => is_time(Some(ttl)),
-            Op::Value | Op::Entry | Op::Delete | Op::DeleteVersion(_) | Op::Append(_) => true,
+            Op::Value
+            | Op::Entry
+            | Op::Delete
+            | Op::DeleteVersion(_)
+            | Op::Append(_)
+            | Op::Command { .. } => true,
         }
 }
 
@@ -61,6 +69,7 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
         Op::Entry => return command(out, &[b"EXGET", key, b"WITHTTL"]),
         Op::Delete => return command(out, &[b"DEL", key]),
         Op::Append(more) => return command(out, &[b"APPEND", key, more]),
+        Op::Command { args, .. } => return command(out, args),
         Op::Put(put) => put_name(&put),
         Op::DeleteVersion(_) => b"EXCAD",
         Op::Add { initial: 0, ttl: None, .. } => b"INCRBY",
@@ -82,8 +91,13 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
                 args.push(Arg::Bytes(b"KEEPTTL"));
             }
         }
-        Op::Value | Op::ValueAndHotFlag | Op::Entry | Op::Delete | Op::Append(_) | Op::Other(_) => {
-        }
+        Op::Value
+        | Op::ValueAndHotFlag
+        | Op::Entry
+        | Op::Delete
+        | Op::Append(_)
+        | Op::Command { .. }
+        | Op::Other(_) => {}
     }
     command_with_numbers(out, &args);
 }
@@ -131,14 +145,18 @@ fn number(Version(version): Version) -> Arg<'static> {
 #[derive(Debug)]
 pub(super) struct RespDecoder {
     replies: Decoder,
+    command_replies: Decoder,
     /// Whether the reply to the greeting is still pending.
     is_greeting: bool,
 }
 
 impl RespDecoder {
     pub(super) const fn new(is_greeting: bool) -> Self {
-        let limits = Limits { bulk_len_max: BODY_LEN_MAX, elements_max: ELEMENTS_MAX };
-        Self { replies: Decoder::new(limits), is_greeting }
+        Self {
+            replies: Decoder::new(KEY_LIMITS),
+            command_replies: Decoder::new(COMMAND_LIMITS),
+            is_greeting,
+        }
     }
 
     /// Decodes the next reply if it is complete. Returns the number of bytes consumed and the
@@ -152,9 +170,18 @@ impl RespDecoder {
         bytes: &[u8],
         kind: Option<Kind>,
     ) -> Result<(usize, Option<DecodedResponse>), CloseReason> {
-        let reply = self.replies.decode(bytes);
+        let is_command = matches!(kind, Some(Kind::Command { .. })) && !self.is_greeting;
+        let reply =
+            if is_command { &mut self.command_replies } else { &mut self.replies }.decode(bytes);
         let reply = reply.map_err(|error| CloseReason::Failed(error.to_string().into()))?;
-        let Some(reply) = reply else { return Ok((0, None)) };
+        let Some(reply) = reply else {
+            let too_large = || CloseReason::Failed("the reply is too large".into());
+            return if is_command && bytes.len() > BODY_LEN_MAX {
+                Err(too_large())
+            } else {
+                Ok((0, None))
+            };
+        };
         let len = reply.bytes.len();
         if std::mem::take(&mut self.is_greeting) {
             // Ignore a failed `AUTH`. With a wrong password each request fails by itself, and a
@@ -174,10 +201,17 @@ impl RespDecoder {
 fn to_response(reply: &Reply<'_>, kind: Kind) -> Option<DecodedResponse> {
     let response = match (reply.head, kind) {
         (Item::Error(error), _) => {
-            let refused = classify(error);
-            let body = Bytes::copy_from_slice(detail(error));
+            let (refused, text) = if let Kind::Command { is_script } = kind {
+                (if is_script { classify_script(error) } else { classify_command(error) }, error)
+            } else {
+                (classify(error), detail(error))
+            };
+            let body = Bytes::copy_from_slice(text);
             let response = Response::refusal(refused.status, refused.code, body);
             return Some(DecodedResponse { response, is_last: refused.closes_connection });
+        }
+        (_, Kind::Command { .. }) => {
+            Response { body: Bytes::copy_from_slice(reply.bytes), ..Response::of(200) }
         }
         (Item::Bulk(value), Kind::Value) => {
             let absence = if value.is_empty() { Absence::Unclear } else { Absence::No };

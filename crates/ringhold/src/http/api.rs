@@ -5,6 +5,7 @@ pub(crate) mod batch;
 pub(crate) mod cluster;
 pub(crate) mod cluster_change;
 pub(crate) mod cluster_keys;
+mod commands;
 pub(crate) mod events;
 pub(crate) mod fan_out;
 pub(crate) mod health;

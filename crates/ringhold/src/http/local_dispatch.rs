@@ -6,6 +6,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -87,6 +88,30 @@ pub(crate) struct RequestOutput {
     pub(crate) bytes: Vec<u8>,
     /// Large values in the output, each with its offset in `bytes`.
     pub(crate) large: Vec<(usize, Insert)>,
+}
+
+impl RequestOutput {
+    /// Returns the output with its large values copied in, or `None` if it exceeds `len_max` bytes.
+    pub(crate) fn into_bytes(self, len_max: usize) -> Option<Vec<u8>> {
+        let len = self.bytes.len() + self.large.iter().map(|(_, it)| it.len).sum::<usize>();
+        if len > len_max || self.large.is_empty() {
+            return (len <= len_max).then_some(self.bytes);
+        }
+        let (mut all, mut at) = (Vec::with_capacity(len), 0);
+        for (place, insert) in &self.large {
+            all.extend_from_slice(&self.bytes[at..*place]);
+            at = *place;
+            let (mut start, end) = (insert.start, insert.start + insert.len);
+            while start < end {
+                let chunk = insert.value.chunk_at(start);
+                let len = chunk.len().min(end - start);
+                all.extend_from_slice(&chunk[..len]);
+                start += len;
+            }
+        }
+        all.extend_from_slice(&self.bytes[at..]);
+        Some(all)
+    }
 }
 
 impl Sessions for RequestTable {
@@ -263,6 +288,19 @@ impl LocalDispatcher {
         while self.in_flight() > 0 {
             tokio::time::sleep(IDLE_POLL_INTERVAL).await;
         }
+    }
+
+    /// Starts the RESP `commands` of an authorized client. Unlike the node's own commands, they are
+    /// subject to `--disable-command` and cannot be internal ones.
+    pub(crate) fn serve_commands(
+        self: &Arc<Self>,
+        namespace: NamespaceId,
+        commands: &[u8],
+    ) -> RequestHandle {
+        let id = self.shared.client_id_next.fetch_add(1, Relaxed);
+        let record =
+            ClientRecord::new(id, "control:0".into(), "control:0".into(), self.now().unix());
+        self.serve(Session::internal(Arc::new(record), namespace), [commands, &[]])
     }
 
     /// Feeds one request, given in two parts, to `session`, and executes it as far as possible

@@ -198,6 +198,7 @@ impl State {
             Resource::Load { is_by_key } if is_read => self.load(is_by_key, query).await,
             Resource::Locate(key) if is_read => self.locate(key, query),
             Resource::Batch if is_post => self.batch(parts, body).await,
+            Resource::Commands { namespace } => self.run_command(namespace, parts, body).await,
             Resource::Operations if is_read => self.all_operations().await,
             Resource::Operation(id) if is_read || parts.method == Method::DELETE => {
                 self.operation(id, parts).await

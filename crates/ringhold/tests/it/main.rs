@@ -2,6 +2,7 @@
 //! tests of the I/O-free core cannot reach.
 #![cfg(not(shuttle))]
 
+mod any_command;
 mod client;
 mod cluster;
 mod commands;

@@ -23,6 +23,11 @@ pub enum Resource<'p> {
         /// The namespace name, or `None` for `default`.
         namespace: Option<&'p str>,
     },
+    /// The Redis commands of a namespace.
+    Commands {
+        /// The namespace name, or `None` for `default`.
+        namespace: Option<&'p str>,
+    },
     /// A batch of operations.
     Batch,
     /// All namespaces.
@@ -83,6 +88,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
         return match rest.split_once('/') {
             None => (!rest.is_empty()).then_some(Resource::Namespace(rest)),
             Some((name, "keys")) => Some(Resource::Keys { namespace: Some(name) }),
+            Some((name, "commands")) => Some(Resource::Commands { namespace: Some(name) }),
             Some((name, rest)) => {
                 let key = rest.strip_prefix("keys/")?;
                 Some(Resource::Key { namespace: Some(name), key })
@@ -100,6 +106,7 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
     }
     match path {
         "/v1/keys" => Some(Resource::Keys { namespace: None }),
+        "/v1/commands" => Some(Resource::Commands { namespace: None }),
         "/v1/batch" => Some(Resource::Batch),
         "/v1/ns" => Some(Resource::Namespaces),
         "/v1/cluster" => Some(Resource::Cluster),
@@ -435,7 +442,25 @@ const fn read(
     }
 }
 
-const OTHER_ROUTES: [Route; 12] = [
+const COMMANDS: Route = Route {
+    path: "/v1/commands",
+    method: "post",
+    id: "runCommand",
+    description: "Executes a Redis command, or a transaction of several.",
+    parameters: &[],
+    request_body: Body::Json("CommandRequest"),
+    responses: &[(200, "the reply", Body::Json("CommandResult"))],
+    problems: &[404, 409, 412, 413, 415, 500, 503, 504, 507],
+};
+
+const OTHER_ROUTES: [Route; 14] = [
+    COMMANDS,
+    Route {
+        path: "/v1/ns/{ns}/commands",
+        id: "runCommandOf",
+        parameters: &[NAMESPACE],
+        ..COMMANDS
+    },
     Route {
         path: "/v1/batch",
         method: "post",

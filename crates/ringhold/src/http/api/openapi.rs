@@ -17,6 +17,7 @@ pub(crate) fn text() -> String {
         .chain(cluster())
         .chain(load())
         .chain(balancer())
+        .chain(commands())
         .chain(requests());
     let description = json!({
         "openapi": "3.1.0",
@@ -197,6 +198,32 @@ fn requests() -> Map<String, Value> {
                 "if_match": version, "if_none_match": version,
             },
         },
+    });
+    schemas.as_object().cloned().unwrap_or_default()
+}
+
+/// Schemas of Redis commands and their replies.
+fn commands() -> Map<String, Value> {
+    let of = |name: &str| json!({ "$ref": format!("#/components/schemas/{name}") });
+    let only = |name: &str, schema: Value| json!({ "type": "object", "required": [name], "additionalProperties": false, "properties": { name: schema } });
+    let base64 = json!({ "type": "string", "contentEncoding": "base64" });
+    let schemas = json!({
+        "ByteString": { "anyOf": [{ "type": "string" }, only("b64", base64)] },
+        "Command": {
+            "type": "array", "minItems": 1, "examples": [["HSET", "user:1", "visits", 1]],
+            "items": { "anyOf": [of("ByteString"), { "type": "number" }] },
+        },
+        "CommandRequest": { "oneOf": [
+            only("command", of("Command")),
+            only("transaction", json!({ "type": "array", "maxItems": 1000, "items": of("Command") })),
+        ] },
+        "CommandResult": only("result", of("CommandReply")),
+        "CommandReply": { "anyOf": [
+            of("ByteString"),
+            { "type": ["integer", "null"] },
+            { "type": "array", "items": of("CommandReply") },
+            only("error", json!({ "type": "string" })),
+        ] },
     });
     schemas.as_object().cloned().unwrap_or_default()
 }

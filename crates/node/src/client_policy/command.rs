@@ -1,0 +1,114 @@
+//! The rules for a command that is sent on its own, over HTTP or by the Rust client.
+
+use ringhold_wire::resp::table::{Command, CommandId, Group, find};
+
+use super::Effect;
+use super::problem::{ErrorClass, classify};
+use crate::number::parse_i64;
+
+/// The problem code of a script that failed, and whose earlier writes remain.
+pub const SCRIPT_ERROR: &str = "script-error";
+/// The problem code of a command that [needs a connection](CommandRules::needs_connection).
+pub const NEEDS_CONNECTION: &str = "needs-connection";
+/// The explanation of [`NEEDS_CONNECTION`].
+pub const NEEDS_CONNECTION_DETAIL: &str = "this command changes the state of a RESP connection: \
+     name a namespace instead of SELECT, and send a script or a whole transaction instead of MULTI \
+     and WATCH";
+
+/// The starts of the errors that come from routing a script, and not from running it.
+const ROUTING_ERRORS: [&str; 9] = [
+    "TRYAGAIN the key's slot is",
+    "TRYAGAIN too many bytes",
+    "CLUSTERDOWN The cluster",
+    "NOREPLICAS Not enough",
+    "INDOUBT ",
+    "NOAUTH ",
+    "ERR max number of clients",
+    "ERR the command comes too slowly",
+    "ERR Protocol error: ",
+];
+
+/// What the command table says about a command. An unknown one counts as a write without keys.
+#[derive(Clone, Copy, Debug)]
+pub struct CommandRules {
+    row: Option<&'static Command>,
+    /// Whether the command sets state for later commands of its connection.
+    pub needs_connection: bool,
+    /// Whether the command runs a script.
+    pub is_script: bool,
+}
+
+impl CommandRules {
+    /// Looks up the command with this name and first argument.
+    #[must_use]
+    pub fn of(name: &[u8], first: &[u8]) -> Self {
+        use CommandId::{Auth, Client, Hello, Quit, Reset, Select};
+        let id = find(name);
+        let row = id.map(|id| id.resolve(first));
+        let needs_connection = matches!(id, Some(Auth | Hello | Quit | Reset | Select))
+            || id == Some(Client) && first.eq_ignore_ascii_case(b"reply")
+            || row.is_some_and(|row| row.group == Group::Transactions);
+        let is_script = row.is_some_and(|row| row.name.starts_with("eval"));
+        Self { row, needs_connection, is_script }
+    }
+
+    /// Returns whether the command may change stored data.
+    #[must_use]
+    pub fn is_write(self) -> bool {
+        self.row.is_none_or(Command::is_write)
+    }
+
+    /// Returns whether the command may be repeated. One without keys may change the server.
+    #[must_use]
+    pub fn effect(self) -> Effect {
+        let is_read = self.row.is_some_and(|row| !row.is_write() && !row.keys.is_empty());
+        if is_read { Effect::Read } else { Effect::Write }
+    }
+
+    /// Returns the keys among `args`, which start with the command's name.
+    pub fn keys<'a>(self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+        let number_at = move |idx: usize| usize::try_from(parse_i64(args.get(idx)?)?).ok();
+        let idxs = self.row.into_iter().flat_map(move |row| row.key_idxs(args.len(), number_at));
+        idxs.filter_map(|idx| args.get(idx).copied())
+    }
+}
+
+/// Classifies the error reply to a command other than a script.
+#[must_use]
+pub fn classify_command(error: &[u8]) -> ErrorClass {
+    match classify(error) {
+        class if error.starts_with(b"CROSSSLOT ") => ErrorClass { code: "cross-slot", ..class },
+        // The caller chose the command, so this is not a defect of the server.
+        class @ ErrorClass { status: 501, .. } => ErrorClass { status: 400, ..class },
+        class => class,
+    }
+}
+
+/// Classifies the error reply to a script. An error of a command inside it must not cause a retry.
+#[must_use]
+pub fn classify_script(error: &[u8]) -> ErrorClass {
+    if ROUTING_ERRORS.iter().any(|start| error.starts_with(start.as_bytes())) {
+        return classify(error);
+    }
+    let is_missing = error.starts_with(b"NOSCRIPT ");
+    let (status, code) = if is_missing { (404, "no-such-script") } else { (409, SCRIPT_ERROR) };
+    ErrorClass { status, code, closes_connection: false }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::write_fault;
+    use crate::error::Fault;
+    use crate::output::Output;
+
+    #[test]
+    fn script_is_retried_only_for_faults_of_the_cluster() {
+        for fault in [Fault::InDoubt, Fault::NotServed, Fault::Down, Fault::TooFewReplicas] {
+            let mut out = Output::default();
+            write_fault(fault, &mut out);
+            assert_eq!(classify_script(&out.bytes[1..]), classify(&out.bytes[1..]));
+        }
+        assert_eq!(classify_script(b"TRYAGAIN there is no room").code, SCRIPT_ERROR);
+    }
+}

@@ -1,0 +1,65 @@
+//! Writes byte strings and RESP2 replies as JSON (RFC 8259).
+//!
+//! A byte string is a JSON string if it is text, and `{"b64":"…"}` otherwise. Control characters
+//! other than tabs and line breaks count as binary, because their escapes are six bytes long.
+
+use ringhold_wire::resp::reply::Item;
+
+/// Appends a byte string.
+pub fn write_bytes(bytes: &[u8], out: &mut String) {
+    let is_binary = bytes.iter().any(|byte| *byte < b' ' && !b"\t\n\r".contains(byte));
+    match str::from_utf8(bytes) {
+        Ok(text) if !is_binary => write_text(text, out),
+        Ok(_) | Err(_) => {
+            out.push_str("{\"b64\":\"");
+            write_base64(bytes, out);
+            out.push_str("\"}");
+        }
+    }
+}
+
+/// Appends the next value of a decoded reply, with its elements. An error is `{"error":"…"}`. The
+/// decoder bounds the depth of the recursion.
+pub fn write_reply<'a>(items: &mut impl Iterator<Item = Item<'a>>, out: &mut String) {
+    match items.next() {
+        Some(Item::Simple(bytes) | Item::Bulk(bytes)) => write_bytes(bytes, out),
+        Some(Item::Integer(number)) => out.push_str(itoa::Buffer::new().format(number)),
+        Some(Item::Error(text)) => {
+            out.push_str("{\"error\":");
+            write_text(&String::from_utf8_lossy(text), out);
+            out.push('}');
+        }
+        Some(Item::Array(count)) => {
+            out.push('[');
+            for idx in 0..count {
+                out.push_str(if idx > 0 { "," } else { "" });
+                write_reply(items, out);
+            }
+            out.push(']');
+        }
+        _ => out.push_str("null"),
+    }
+}
+
+fn write_text(text: &str, out: &mut String) {
+    out.push('"');
+    for char in text.chars() {
+        match char {
+            '"' | '\\' | '\t' | '\n' | '\r' => out.extend(char.escape_default()),
+            ..' ' => out.push(char::REPLACEMENT_CHARACTER),
+            _ => out.push(char),
+        }
+    }
+    out.push('"');
+}
+
+/// Appends padded base64 (RFC 4648, section 4).
+fn write_base64(bytes: &[u8], out: &mut String) {
+    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    for chunk in bytes.chunks(3) {
+        let byte = |idx| chunk.get(idx).copied().map_or(0, usize::from);
+        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
+        let digit = |idx: usize| char::from(DIGITS[bits >> (18 - 6 * idx) & 63]);
+        out.extend((0..4).map(|idx| if idx <= chunk.len() { digit(idx) } else { '=' }));
+    }
+}

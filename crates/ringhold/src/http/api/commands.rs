@@ -1,0 +1,255 @@
+//! `POST /v1/commands`: a Redis command or a transaction, as JSON.
+//!
+//! The body is translated to RESP while it is parsed, and runs in a session of its own.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::http::request::Parts;
+use ringhold_node::client_policy::command::{
+    CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL, SCRIPT_ERROR, classify_command,
+    classify_script,
+};
+use ringhold_node::json::write_reply;
+use ringhold_types::size::ByteSize;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::reply::{Decoder, Item, Limits};
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use crate::http::request_body::parse_json;
+use crate::http::routes::{Reply, State, text_reply};
+use crate::http::server::upload::Upload;
+
+/// Size limit in bytes for the body and for the reply, unless two values of `--max-value` are more.
+const LEN_MAX: usize = 16 * 1024 * 1024;
+/// Maximum number of commands in a transaction.
+const COMMANDS_MAX: usize = 1000;
+/// Decoder limits for replies, whose total length is already bounded.
+const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
+const EXAMPLE: &str =
+    r#"a valid body is {"command":["SET","a",1]} or {"transaction":[["INCR","a"],["GET","a"]]}"#;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Body {
+    command: Option<Command>,
+    transaction: Option<Transaction>,
+}
+
+/// Commands in RESP, of which the last gives the result.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
+struct Encoded {
+    bytes: Vec<u8>,
+    needs_connection: bool,
+    is_write: bool,
+    is_transaction: bool,
+    /// Whether the result is that of a script.
+    is_script: bool,
+}
+
+struct Command(Encoded);
+struct Transaction(Encoded);
+struct Argument(Vec<u8>);
+
+impl State {
+    /// Executes the command or transaction in the request's body.
+    pub(crate) async fn run_command(
+        &self,
+        namespace: Option<&str>,
+        parts: &Parts,
+        body: Upload,
+    ) -> Reply {
+        let len_max = LEN_MAX.max(2 * self.shared.node.geometry.value_len_max);
+        let body = match self.json_body(parts, body, len_max).await {
+            Ok(body) => body,
+            Err(reply) => return reply,
+        };
+        let Some((namespace, _)) = self.resolve_namespace(namespace) else {
+            return self.no_such_namespace();
+        };
+        let request = match parse(&body.bytes) {
+            Ok(request) => request,
+            Err(why) => return self.problem(400, "bad-body", &format!("{why}; {EXAMPLE}")),
+        };
+        if request.needs_connection {
+            return self.problem(400, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL);
+        }
+        if request.is_transaction && !self.shared.node.disabled_commands.allow_transactions() {
+            // Without `MULTI`, the commands would run one by one.
+            return self.problem(400, "unknown-command", "MULTI or EXEC is disabled on this node");
+        }
+        let output = self.local.serve_commands(namespace, &request.bytes).response().await;
+        let Some(replies) = output.into_bytes(len_max) else {
+            let limit = ByteSize::from(len_max);
+            let detail = format!("executed, but the reply exceeds {limit}: request less at a time");
+            return self.unreported(&request, &detail);
+        };
+        self.result_of(&request, &replies)
+    }
+
+    /// Builds the response from the last of the `replies`, or from the first that is an error.
+    fn result_of(&self, request: &Encoded, mut replies: &[u8]) -> Reply {
+        while let Ok(Some(reply)) = Decoder::new(LIMITS).decode(replies) {
+            replies = &replies[reply.bytes.len()..];
+            if let Item::Error(error) = reply.head {
+                let class = if request.is_script {
+                    classify_script(error)
+                } else {
+                    classify_command(error)
+                };
+                let detail = String::from_utf8_lossy(error);
+                return match class.code {
+                    SCRIPT_ERROR => self.problem_after_writes(class.status, class.code, &detail),
+                    code => self.problem(class.status, code, &detail),
+                };
+            }
+            if replies.is_empty() {
+                let mut json = "{\"result\":".to_owned();
+                write_reply(&mut reply.items(), &mut json);
+                return text_reply("application/json", json + "}\n");
+            }
+        }
+        self.unreported(
+            request,
+            "executed, but the reply is nested too deeply or has too long a line",
+        )
+    }
+
+    /// Builds the error for a request whose reply cannot be delivered.
+    fn unreported(&self, request: &Encoded, detail: &str) -> Reply {
+        match request.is_write {
+            true => self.problem_after_writes(500, "reply-too-large", detail),
+            false => self.problem(413, "reply-too-large", detail),
+        }
+    }
+
+    fn problem_after_writes(&self, status: u16, code: &str, detail: &str) -> Reply {
+        let text = self.problem_text(status, code, detail);
+        let mut json: Value = serde_json::from_str(&text).unwrap_or_default();
+        json["outcome"] = "unknown".into();
+        self.problem(status, code, "").map(|_| json.to_string().into())
+    }
+}
+
+fn parse(body: &[u8]) -> Result<Encoded, String> {
+    match parse_json(body)? {
+        Body { command: Some(Command(encoded)), transaction: None }
+        | Body { command: None, transaction: Some(Transaction(encoded)) } => Ok(encoded),
+        Body { .. } => Err("give either command or transaction".to_owned()),
+    }
+}
+
+impl<'de> Deserialize<'de> for Transaction {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_seq(TransactionVisitor).map(Self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Command {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_seq(CommandVisitor).map(Self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Argument {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(ArgumentVisitor).map(Self)
+    }
+}
+
+struct TransactionVisitor;
+
+impl<'de> Visitor<'de> for TransactionVisitor {
+    type Value = Encoded;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a list of commands")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Encoded, A::Error> {
+        let mut all =
+            Encoded { bytes: b"MULTI\r\n".to_vec(), is_transaction: true, ..Encoded::default() };
+        for _ in 0..=COMMANDS_MAX {
+            let Some(Command(one)) = list.next_element()? else {
+                all.bytes.extend_from_slice(b"EXEC\r\n");
+                return Ok(all);
+            };
+            all.bytes.extend(one.bytes);
+            all.needs_connection |= one.needs_connection;
+            all.is_write |= one.is_write;
+        }
+        Err(Error::custom(format!("a transaction may have at most {COMMANDS_MAX} commands")))
+    }
+}
+
+struct CommandVisitor;
+
+impl<'de> Visitor<'de> for CommandVisitor {
+    type Value = Encoded;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a list with a command's name and its arguments")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Encoded, A::Error> {
+        let Argument(name) = list.next_element()?.ok_or_else(|| Error::invalid_length(0, &self))?;
+        let mut next: Option<Argument> = list.next_element()?;
+        let rules = CommandRules::of(&name, next.as_ref().map_or(&[], |first| &first.0));
+        let (mut bytes, mut count) = (Vec::new(), 1);
+        Encoder::new(&mut bytes, Protocol::Two).bulk(&name);
+        while let Some(Argument(argument)) = next {
+            Encoder::new(&mut bytes, Protocol::Two).bulk(&argument);
+            (next, count) = (list.next_element()?, count + 1);
+        }
+        bytes.splice(..0, format!("*{count}\r\n").into_bytes());
+        let CommandRules { needs_connection, is_script, .. } = rules;
+        Ok(Encoded {
+            bytes,
+            needs_connection,
+            is_write: rules.is_write(),
+            is_transaction: false,
+            is_script,
+        })
+    }
+}
+
+struct ArgumentVisitor;
+
+impl<'de> Visitor<'de> for ArgumentVisitor {
+    type Value = Vec<u8>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(r#"a string, a number or {"b64":"…"}"#)
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Vec<u8>, E> {
+        Ok(text.into())
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<Vec<u8>, E> {
+        Ok(number.to_string().into())
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Vec<u8>, E> {
+        Ok(number.to_string().into())
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<Vec<u8>, E> {
+        // Unlike `Display`, this keeps 1e300 short.
+        Ok(format!("{number:?}").into())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Vec<u8>, A::Error> {
+        match map.next_entry::<String, String>()? {
+            Some((name, text)) if name == "b64" && map.next_key::<String>()?.is_none() => STANDARD
+                .decode(text)
+                .map_err(|error| Error::custom(format!("invalid base64: {error}"))),
+            _ => Err(Error::custom("an object must have only the field b64")),
+        }
+    }
+}

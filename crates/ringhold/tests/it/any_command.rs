@@ -1,0 +1,71 @@
+//! Tests Redis commands over HTTP and through the client library.
+
+use ringhold::client::Reply;
+use ringhold::{Client, ClientError};
+
+use crate::client::{TRANSPORTS, connect_over, run};
+use crate::{send, start};
+
+#[test]
+fn commands_over_http_get_results_or_problems() {
+    let node = start();
+    let http = &mut crate::Client::connect(&node.http()[0]);
+    for (body, status, expected) in [
+        (r#"{"command":["MSET","a",1,"b",{"b64":"/wA="}]}"#, 200, r#"{"result":"OK"}"#),
+        (r#"{"command":["MGET","a","b","c"]}"#, 200, r#"["1",{"b64":"/wA="},null]"#),
+        (r#"{"transaction":[["INCR","a"],["INCR","b"]]}"#, 200, r#"[2,{"error":"ERR value"#),
+        (r#"{"transaction":[["INCR","a"],["GET"]]}"#, 400, "wrong number of arguments"),
+        (r#"{"transaction":[["INCR","a"],["EXEC"]]}"#, 400, "needs-connection"),
+        (r#"{"command":["INCRBYFLOAT","a",0.5]}"#, 200, r#""2.5""#),
+        (r#"{"command":["CLUSTER","KEY-EXPORT","a"]}"#, 400, "bad-command"),
+        (r#"{"command":["SETRANGE","c",6000000,"v"]}"#, 200, "6000001"),
+        (r#"{"command":["MGET","c","c","c"]}"#, 413, "reply-too-large"),
+        (r#"{"command":["GET",{"b64":"?"}]}"#, 400, "invalid base64"),
+        (r#"{"command":["GET",null]}"#, 400, "command[1]"),
+        (r#"{"command":[]}"#, 400, "bad-body"),
+        ("{}", 400, "either command or transaction"),
+    ] {
+        let (found, _, text) = send(http, "POST /v1/ns/db2/commands", "", body);
+        assert!(found == status && text.contains(expected), "{body}: {found} {text}");
+    }
+    node.stop();
+}
+
+#[test]
+fn commands_have_the_same_results_on_every_transport() {
+    let node = start();
+    run(async {
+        let mut clients = vec![node.client()];
+        for transport in TRANSPORTS {
+            clients.push(connect_over(transport, std::slice::from_ref(&node)).await);
+        }
+        for client in clients {
+            let checked = tokio::spawn(async move { check_commands(&client).await }).await;
+            checked.expect("the checks hold").expect("no request fails");
+        }
+    });
+    node.stop();
+}
+
+async fn check_commands(client: &Client) -> Result<(), ClientError> {
+    let binary: Vec<u8> = (0..=255).cycle().take(100_000).collect();
+    for value in [&binary, &binary[..2], &binary[..3], b"", "\"é\\\r\n".as_bytes()] {
+        assert_eq!(client.command([b"SET", &b"k"[..], value]).await?.as_str(), Some("OK"));
+        let expected = Reply::Array(vec![Reply::Bytes(value.to_vec().into()); 4]);
+        assert_eq!(client.command(["MGET", "k", "k", "k", "k"]).await?, expected);
+    }
+    assert_eq!(client.namespace("db1").command(["GET", "k"]).await?, Reply::Null);
+    assert_eq!(client.command(["DBSIZE"]).await?.as_integer(), Some(1));
+    assert_eq!(code_of(client.command(["INCR", "k"]).await), "not-an-integer");
+    assert_eq!(code_of(client.command(["NONSENSE"]).await), "unknown-command");
+    assert_eq!(code_of(client.command(["WATCH", "k"]).await), "needs-connection");
+    assert_eq!(code_of(client.command([""; 0]).await), "bad-command");
+    assert_eq!(code_of(client.namespace("none").command(["PING"]).await), "no-such-namespace");
+    client.command(["FLUSHDB"]).await.map(drop)
+}
+
+#[track_caller]
+fn code_of<T: std::fmt::Debug>(result: Result<T, ClientError>) -> String {
+    let Err(ClientError::Refused(problem)) = result else { panic!("{result:?}") };
+    problem.code
+}
