@@ -61,6 +61,11 @@ async fn check_commands(client: &Client) -> Result<(), ClientError> {
     assert_eq!(code_of(client.command(["WATCH", "k"]).await), "needs-connection");
     assert_eq!(code_of(client.command([""; 0]).await), "bad-command");
     assert_eq!(code_of(client.namespace("none").command(["PING"]).await), "no-such-namespace");
+    let script = "redis.call('INCR', KEYS[1]) return redis.error_reply('TRYAGAIN later')";
+    let failed = client.command(["EVAL", script, "1", "runs"]).await;
+    assert!(matches!(failed, Err(ClientError::Script { .. })), "{failed:?}");
+    assert_eq!(client.command(["GET", "runs"]).await?.as_str(), Some("1"));
+    assert_eq!(code_of(client.command(["EVALSHA", &"0".repeat(40), "0"]).await), "no-such-script");
     client.command(["FLUSHDB"]).await.map(drop)
 }
 

@@ -10,6 +10,7 @@ use ringhold::{ClusterSnapshot, Node, Notice};
 use ringhold_types::slot::SLOTS;
 use serde_json::Value;
 
+use crate::layouts::SUM;
 use crate::{Client, DEADLINE, send, settings, tcp};
 
 const SLOT_COUNT: usize = SLOTS as usize;
@@ -97,6 +98,8 @@ fn restarted_node_recovers_its_cluster_from_the_data_dir() {
         await_all(&[&node], "the node has every slot", |cluster| {
             cluster.nodes.len() == 1 && cluster.nodes[0].copies == SLOT_COUNT
         });
+        // The node is standalone again, so a script may span slots.
+        Client::connect(&node.resp()[0]).check(&format!("{SUM}\r\n"), ":2\r\n");
         node.abandon();
     }
     std::fs::remove_dir_all(folder).expect("the directory is removed");

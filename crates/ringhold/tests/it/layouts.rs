@@ -9,6 +9,10 @@ use crate::multi_step::check;
 use crate::routing::resp;
 use crate::{Client, DEADLINE, send};
 
+/// A script whose keys are in different slots of a sharded database.
+pub(crate) const SUM: &str =
+    "EVAL \"return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])\" 2 a b";
+
 /// Changes a namespace, repeating while the cluster is busy, and checks the response.
 #[track_caller]
 fn put(node: &Node, name: &str, settings: &str, expected: &str) {
@@ -24,6 +28,7 @@ fn layouts_hold_on_every_node_and_outlive_the_first() {
     config.single_layout = vec!["default".into()];
     let first = Node::start_with(&config).expect("the node starts");
     check(&mut resp(&first), "MSET a 1 b 2 c 3", "+OK");
+    check(&mut resp(&first), &format!("SELECT 2; {SUM}"), "+OK; :2");
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas", |seen| replicated(seen, 2));
 
@@ -37,6 +42,8 @@ fn layouts_hold_on_every_node_and_outlive_the_first() {
     check(client, "MOVE a 1; MOVE b 1; SELECT 1; MOVE a 0; MOVE a 0", ":1; :1; +OK; :1; :0");
     check(client, "MULTI; INCR a; INCR b; EXEC", "+OK; +QUEUED; +QUEUED");
     assert!(client.line().contains("ringhold ns set db1 --layout single"));
+    client.send(format!("{SUM}\r\n"));
+    assert!(client.line().starts_with("-CROSSSLOT"));
     poll_until(http, "GET /metrics", |text| text.contains("cross_slot_transactions_total 1"));
     check(&mut Client::connect(&second.resp_cluster()[0]), "CLUSTER SLOTS", "*1; *3; :0; :16383");
     let library = run(connect(std::slice::from_ref(&second))).namespace("jobs");
@@ -45,5 +52,6 @@ fn layouts_hold_on_every_node_and_outlive_the_first() {
     assert!(first.hand_over(DEADLINE));
     first.stop();
     check(&mut resp(&second), "INCR a; INCR c; SELECT 1; INCR b", ":3; :4; +OK; :3");
+    check(&mut resp(&second), &format!("SELECT 2; {SUM}"), "+OK; :4");
     second.stop();
 }

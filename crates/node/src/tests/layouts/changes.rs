@@ -177,3 +177,21 @@ fn preset_database_does_not_evict_and_gets_its_whole_quota() {
     member.settle();
     assert!((3000..4200).contains(&member.world.entries_at_home()));
 }
+
+#[cfg(feature = "scripts")]
+#[test]
+fn scripts_are_refused_until_every_member_is_new() {
+    let mut member = Member::new();
+    member.join(1);
+    for commands in ["EVAL return 0\r\n", "MULTI\r\nSET a 1\r\nEVAL return 0\r\nEXEC\r\n"] {
+        member.world.run_batch(commands.as_bytes());
+        let replies = String::from_utf8_lossy(&member.world.batch.output().bytes);
+        assert!(replies.contains("older release"), "{replies}");
+    }
+    member.join(2);
+    member.settle();
+    assert!(!member.map.is_upgraded(), "nothing has needed the upgrade");
+    member.world.check_pipeline("EXISTS a; EVAL return 0", ":0 $-1");
+    member.settle();
+    assert!(member.map.is_upgraded());
+}
