@@ -35,6 +35,7 @@ impl Log for Model {
             Change::Put { key, value, deadlines, client_flags, content_type, .. } => {
                 let value = match value {
                     ChangeValue::Bytes(bytes) => bytes.to_vec(),
+                    ChangeValue::Collection(_) => unreachable!("only strings are stored"),
                     ChangeValue::Large(large) => large.chunks().flatten().copied().collect(),
                 };
                 let content = (value, deadlines, client_flags, format!("{content_type:?}"));
@@ -47,6 +48,7 @@ impl Log for Model {
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
                 assert!(self.entries.remove(&(ns, key.to_vec())).is_some());
             }
+            Change::Edit { .. } => unreachable!("only strings are stored"),
             Change::Clear => {
                 self.entries.retain(|(of, key), _| *of != ns || Slot::of_key(key) != slot);
             }

@@ -33,6 +33,8 @@ A client that sends a request too slowly gets an error, and its connection is th
 
 ## Differences in data commands
 
+- Hashes, sets, sorted sets and lists follow Valkey 9.1, with
+  [limits and a few differences](guide/collections.md#limits).
 - `INCRBYFLOAT` uses 80-bit floats on every platform, as Redis does on x86.
 - `LCS` fails if the product of the two lengths exceeds about 160 million.
 - `MSET` becomes visible to other clients atomically. `MGET`, `DEL` and `EXISTS` process one key at
@@ -53,7 +55,7 @@ A client that sends a request too slowly gets an error, and its connection is th
 
 `EXGET`, `EXSET`, `EXCAD` and `EXINCRBY` come from the
 [TairString](https://github.com/tair-opensource/TairString) module. In Ringhold they work on every
-value.
+string.
 
 An entry's version is the same as its HTTP `ETag`. It increases with every write, but not in steps
 of one. Clients cannot choose a version, and `VER 0` is compared like any other version. The options
@@ -123,6 +125,10 @@ pub(crate) fn text() -> String {
     for (group, title) in [
         (Group::Connection, "Connection"),
         (Group::String, "Strings"),
+        (Group::Hash, "Hashes"),
+        (Group::Set, "Sets"),
+        (Group::SortedSet, "Sorted sets"),
+        (Group::List, "Lists"),
         (Group::Generic, "Keys"),
         (Group::Transactions, "Transactions"),
         (Group::Scripting, "Scripts"),

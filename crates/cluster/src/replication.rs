@@ -97,6 +97,16 @@ pub trait SlotStore {
     /// [`ApplyError`] if memory is insufficient or the effect is malformed. Nothing was applied.
     fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError>;
 
+    /// Like [`SlotStore::apply`], during a transfer. The effect may edit an entry that the scan has
+    /// not sent yet.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`SlotStore::apply`].
+    fn apply_part(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
+        self.apply(slot, effect)
+    }
+
     /// Removes all data of a slot.
     fn clear(&mut self, slot: Slot);
 

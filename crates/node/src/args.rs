@@ -4,8 +4,10 @@ use std::ops::Range;
 
 use ringhold_store::entry::UpdateError;
 use ringhold_store::large::LargeWriter;
-use ringhold_wire::resp::table::Command;
+use ringhold_wire::resp::table::{Command, CommandId};
 
+use crate::commands::gather::sort_store_idx;
+use crate::error::Failure;
 use crate::number::parse_i64;
 
 /// The arguments of one command. Argument 0 is the command name.
@@ -44,11 +46,19 @@ impl<'a> Args<'a> {
         self.ranges.get(idx).and_then(|range| self.input.get(range.clone())).unwrap_or_default()
     }
 
+    /// Parses argument `idx` as a signed 64-bit integer.
+    pub(crate) fn integer(&self, idx: usize) -> Result<i64, Failure> {
+        parse_i64(self.get(idx)).ok_or(Failure::NOT_INTEGER)
+    }
+
     /// Returns the indices of the arguments that are keys of `command`, in order.
     ///
     /// All key extraction in this crate goes through this method.
     pub(crate) fn key_idxs(self, command: &Command) -> impl Iterator<Item = usize> {
-        command.key_idxs(self.len(), move |idx| usize::try_from(parse_i64(self.get(idx))?).ok())
+        let stored = if command.id == CommandId::Sort { sort_store_idx(self) } else { None };
+        command
+            .key_idxs(self.len(), move |idx| usize::try_from(parse_i64(self.get(idx))?).ok())
+            .chain(stored)
     }
 
     /// Returns the arguments that are keys of `command`, in order.

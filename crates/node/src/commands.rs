@@ -8,6 +8,7 @@
 mod atomic;
 mod client;
 pub(crate) mod cluster;
+pub(crate) mod collection;
 mod command;
 mod compare;
 mod config;
@@ -15,8 +16,12 @@ mod connection;
 pub(crate) mod conversion;
 mod counters;
 mod deferral;
+mod elements;
 mod entry;
 mod expire;
+mod field_ttls;
+pub(crate) mod gather;
+mod hashes;
 mod hotkeys;
 pub mod http;
 mod info;
@@ -26,6 +31,7 @@ mod keys;
 pub mod keyspace;
 pub(crate) mod layout;
 mod lcs;
+mod lists;
 mod load;
 mod object;
 mod ops;
@@ -35,6 +41,9 @@ mod ranges;
 mod rewrite_limit;
 mod scripts;
 mod server;
+mod sets;
+mod sorted_ranges;
+mod sorted_sets;
 mod strings;
 mod transactions;
 mod versions;
@@ -68,12 +77,13 @@ pub(crate) use connection::REDIS_VERSION;
 pub(crate) use connection::changes_protocol;
 pub(crate) use deferral::Deferred;
 pub(crate) use info::has_keyspace_section;
-pub(crate) use internal::header_for_rename;
+pub(crate) use internal::{ANY_HEADER, header_for_rename, header_for_result, kind_of_header};
 pub(crate) use key_counts::KeyCounts;
 pub(crate) use keys::copy_options;
 pub(crate) use lcs::LcsOptions;
 pub use load::{load_report, load_text};
 pub(crate) use pairs::{Pairs, SlotPairs};
+pub(crate) use rewrite_limit::replicated_len_max;
 pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
 pub use transactions::unwatch_all;
 pub(crate) use transactions::{detach_watched, finish_forwarded};
@@ -417,7 +427,7 @@ impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
     ///
     /// [`Failure::NOT_INTEGER`] if the argument is not a 64-bit integer.
     pub(crate) fn integer(&self, idx: usize) -> Result<i64, Failure> {
-        number::parse_i64(self.args.get(idx)).ok_or(Failure::NOT_INTEGER)
+        self.args.integer(idx)
     }
 }
 

@@ -75,6 +75,8 @@ const CONNECTION_OUTPUT_LEN_MAX: usize = 256 * 1024;
 /// limit, each connection executes one more expensive request and its remaining requests wait for
 /// the next batch, so that other connections are served in between.
 const WORK_MAX: u64 = 1 << 20;
+/// Work per request that does not count toward that limit: enough to change ten elements.
+const ORDINARY_WORK: u64 = 40 * 1024;
 
 /// Access to the sessions of a worker's connections.
 pub trait Sessions {

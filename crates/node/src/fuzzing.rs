@@ -69,6 +69,7 @@ pub fn effects(bytes: &[u8]) -> bool {
     for effect in &effects {
         let own_type: OwnedContentType;
         match *effect {
+            Effect::Collection(effect) => writer.collection(&effect),
             Effect::Reserve { namespace, entries } => writer.reserve(namespace, entries),
             Effect::Put {
                 namespace,

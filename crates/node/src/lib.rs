@@ -36,6 +36,7 @@ pub mod namespaces;
 pub mod number;
 pub mod output;
 mod routing;
+mod score;
 pub mod script;
 pub mod session;
 pub mod shard;

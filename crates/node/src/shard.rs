@@ -9,6 +9,7 @@
 
 pub mod access;
 mod change_marks;
+pub(crate) mod collections;
 pub mod content_types;
 pub(crate) mod effect;
 pub(crate) mod fill_leases;
@@ -79,6 +80,8 @@ struct ShardLog {
     leases: Leases,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
     marks: Option<Box<ChangeMarks>>,
+    /// The id of the latest transfer of a collection in chunks.
+    last_transfer_id: u32,
     mode: OrderingMode,
 }
 
@@ -148,7 +151,11 @@ impl Log for ShardLog {
         match &change {
             Change::Expire { .. } => self.removed.expired += 1,
             Change::Evict { .. } => self.removed.evicted += 1,
-            Change::Put { .. } | Change::Touch { .. } | Change::Delete { .. } | Change::Clear => {}
+            Change::Put { .. }
+            | Change::Edit { .. }
+            | Change::Touch { .. }
+            | Change::Delete { .. }
+            | Change::Clear => {}
         }
         if self.marks.is_some() | !self.watches.is_empty() | !self.leases.is_empty() {
             self.notify_observers(namespace, slot, &change);
@@ -212,7 +219,7 @@ impl ShardLog {
     #[cold]
     fn notify_watches(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         match change {
-            Change::Put { key, .. } | Change::Touch { key, .. } => {
+            Change::Put { key, .. } | Change::Edit { key, .. } | Change::Touch { key, .. } => {
                 self.watches.note_change(namespace, self.seed.hash(key), true);
             }
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
@@ -226,7 +233,7 @@ impl ShardLog {
     #[cold]
     fn end_leases(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         match change {
-            Change::Put { key, .. } | Change::Delete { key } => {
+            Change::Put { key, .. } | Change::Edit { key, .. } | Change::Delete { key } => {
                 self.leases.end(namespace, self.seed.hash(key));
             }
             Change::Touch { .. } | Change::Expire { .. } | Change::Evict { .. } => {}
@@ -253,6 +260,7 @@ impl ShardState {
                 watches: Watches::default(),
                 leases: Leases::new(Arc::clone(budget)),
                 marks: None,
+                last_transfer_id: 0,
                 mode: OrderingMode::Standalone,
             },
         }
@@ -646,7 +654,12 @@ impl ShardState {
         self.log.leases.tick(now);
         self.log.watches.tick(now.instant);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
-        self.store.tick(now.unix(), &mut self.log, items_max)
+        let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);
+        let field_count = self.sweep_fields(now, items_max);
+        tick.handled += field_count;
+        tick.is_urgent |= field_count > 0;
+        tick.has_more |= tick.is_urgent;
+        tick
     }
 
     /// Checks the shard's invariants.

@@ -199,6 +199,8 @@ pub struct Process {
     pub is_draining: AtomicBool,
     /// The unknown commands that clients have sent, for the log.
     pub unknown_commands: UnknownCommands,
+    /// Number of commands that have picked random elements. It seeds the next one.
+    pub random_count: AtomicU64,
 }
 
 /// A set of disabled commands.

@@ -1,5 +1,7 @@
 //! Tests of request batches, without sockets or locks.
 
+mod collection_limits;
+mod collections;
 mod commands;
 mod layouts;
 mod multi_step;

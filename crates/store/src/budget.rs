@@ -228,6 +228,9 @@ pub struct Budget {
     shard_bytes: Box<[AtomicU64]>,
     /// The part of each shard's bytes that neither eviction nor compaction can free.
     shard_protected: Box<[AtomicU64]>,
+    /// Bytes of the collections that eviction [spares](crate::spare), per shard and in total.
+    shard_spared: Box<[AtomicU64]>,
+    spared: AtomicU64,
     /// Bytes that the entries that may not be evicted would take without dead space, if each had a
     /// TTL.
     committed: AtomicU64,
@@ -254,6 +257,8 @@ impl Budget {
             directories: AtomicU64::new(0),
             shard_bytes: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
             shard_protected: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
+            shard_spared: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
+            spared: AtomicU64::new(0),
             committed: AtomicU64::new(0),
             limits: (min, Geometry::limit_max(shards, seg_len)),
             #[cfg(test)]
@@ -338,6 +343,34 @@ impl Budget {
         self.release(bytes);
     }
 
+    /// Replaces `charged` bytes of `shard` with the `actual` bytes that are already allocated.
+    #[inline]
+    pub(crate) fn correct_shard(&self, shard: usize, charged: u64, actual: u64) {
+        if actual < charged {
+            self.release_shard(shard, charged - actual);
+        } else if actual > charged {
+            self.shard_bytes[shard].fetch_add(actual - charged, Relaxed);
+            self.charge_unchecked(actual - charged);
+        }
+    }
+
+    /// Returns the bytes of all spared collections.
+    pub(crate) fn spared(&self) -> u64 {
+        self.spared.load(Relaxed)
+    }
+
+    /// Replaces `before` spared bytes of `shard` with `now`.
+    pub(crate) fn report_spared(&self, shard: usize, before: u64, now: u64) {
+        for bytes in [&self.spared, &self.shard_spared[shard]] {
+            bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+        }
+    }
+
+    fn shard_bytes_unspared(&self, shard: usize) -> u64 {
+        let spared = self.shard_spared.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
+        self.shard_bytes(shard).saturating_sub(spared)
+    }
+
     /// Returns the total usage, in bytes, up to which allocations of the given class succeed.
     pub(crate) fn ceiling(&self, budget_class: BudgetClass) -> u64 {
         let limit = self.limit();
@@ -352,7 +385,7 @@ impl Budget {
     /// Returns the bytes of `shard` that eviction or compaction may be able to free.
     pub(crate) fn shard_bytes_freeable(&self, shard: usize) -> u64 {
         let protected = self.shard_protected.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
-        self.shard_bytes(shard).saturating_sub(protected)
+        self.shard_bytes_unspared(shard).saturating_sub(protected)
     }
 
     /// Records the `protected` bytes of `shard`, and that its committed bytes changed from `before`
@@ -379,11 +412,11 @@ impl Budget {
 
     /// Returns whether `shard` holds at least its fair share less `slack` bytes.
     ///
-    /// The fair share is the limit minus the in-flight bytes, divided by the number of shards.
+    /// The fair share is the limit minus in-flight and spared bytes, divided among the shards.
     pub(crate) fn has_fair_share(&self, shard: usize, slack: u64) -> bool {
         let shards = u64::try_from(self.shard_bytes.len()).unwrap_or(u64::MAX).max(1);
-        let shared = self.limit().saturating_sub(self.in_flight());
-        self.shard_bytes(shard).saturating_add(slack) >= shared / shards
+        let shared = self.limit().saturating_sub(self.in_flight() + self.spared());
+        self.shard_bytes_unspared(shard).saturating_add(slack) >= shared / shards
     }
 
     /// Returns whether `bytes` more could currently be charged for entries of primary slots.

@@ -1,5 +1,6 @@
 //! The types in a shard's interface: entries, decisions, changes and errors.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;
 
@@ -9,10 +10,12 @@ use ringhold_types::size::ByteSize;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
+use crate::collection::{Collection, Delta, Kind, View};
+use crate::handles::LargeValue;
 use crate::item::Item;
 use crate::large::{Large, LargeWriter};
 
-/// The kind of a plain byte string. Kinds 1 to 4 are reserved for collections and 15 for padding.
+/// The kind of a plain byte string. Kinds 1 to 4 are [collections](Kind), and 15 is padding.
 pub const KIND_BYTES: u8 = 0;
 /// Highest value kind that a caller may store.
 pub const KIND_MAX: u8 = 14;
@@ -72,14 +75,46 @@ impl<'a> EntryRef<'a> {
         self.large_entry.map_or_else(|| self.item.key(), |large_entry| &large_entry.key)
     }
 
-    /// Returns the entry's value.
+    /// Returns the entry's value. It is empty for a collection that has [trees](Self::trees).
     #[inline]
     #[must_use]
     pub fn value(&self) -> ValueRef<'a> {
-        match self.large_entry {
+        match self.large_entry.map(|large_entry| &large_entry.value) {
             None => ValueRef::Bytes(self.item.value()),
-            Some(large_entry) => ValueRef::Large(&large_entry.value),
+            Some(LargeValue::Pages(large)) => ValueRef::Large(large),
+            Some(LargeValue::Collection(_)) => ValueRef::Bytes(&[]),
         }
+    }
+
+    /// Returns the entry's collection as it is at `now`, or `None` for a string.
+    #[inline]
+    #[must_use]
+    pub fn collection(&self, now: UnixTime) -> Option<View<'a>> {
+        let kind = Kind::of(self.kind())?;
+        Some(match self.large_entry.map(|large_entry| &large_entry.value) {
+            None => View::of_packed(kind, self.item.value()),
+            // A long key moves a packed value out of the log too.
+            Some(LargeValue::Pages(large)) => View::of_packed(kind, large.chunk_at(0)),
+            Some(LargeValue::Collection(collection)) => collection.view(now),
+        })
+    }
+
+    /// Returns the entry's collection if it is not packed.
+    #[inline]
+    #[must_use]
+    pub fn trees(&self) -> Option<&'a Collection> {
+        match &self.large_entry?.value {
+            LargeValue::Collection(collection) => Some(collection),
+            LargeValue::Pages(_) => None,
+        }
+    }
+
+    /// Returns the length of the value, or the memory of a collection that is not packed.
+    #[inline]
+    #[must_use]
+    pub fn stored_len(&self) -> usize {
+        let len_of = |it: &Collection| usize::try_from(it.charge()).unwrap_or(usize::MAX);
+        self.trees().map_or_else(|| self.item.value_len(), len_of)
     }
 
     /// Returns the version assigned by the entry's last write.
@@ -126,7 +161,7 @@ impl<'a> EntryRef<'a> {
     /// overhead.
     #[must_use]
     pub fn charge(&self) -> u64 {
-        let large = self.large_entry.map(|large_entry| &*large_entry.value);
+        let large = self.large_entry.map(|large_entry| &large_entry.value);
         let key = self
             .large_entry
             .map_or(0, |large_entry| crate::handles::LargeEntry::key_charge(large_entry.key.len()));
@@ -148,6 +183,8 @@ pub enum Value<'v> {
     Bytes(&'v [u8]),
     /// A completely received large value. The writer is taken only if the put succeeds.
     Large(&'v mut Option<LargeWriter>),
+    /// A collection of the put's kind. It is taken only if the put succeeds.
+    Collection(&'v mut Option<Box<Collection>>),
 }
 
 /// The new value and metadata of an entry.
@@ -314,6 +351,15 @@ pub enum Change<'a> {
         /// The value's content type.
         content_type: ContentType<'a>,
     },
+    /// A collection that is not packed was edited.
+    Edit {
+        /// The entry's key.
+        key: &'a [u8],
+        /// The version that the delta applies to.
+        previous: Version,
+        /// The edits.
+        delta: Delta<'a>,
+    },
     /// An entry's deadlines changed.
     Touch {
         /// The entry's key.
@@ -347,6 +393,8 @@ pub enum ChangeValue<'a> {
     Bytes(&'a [u8]),
     /// A value stored in pages. The log may keep a clone of the `Arc` until it has sent the change.
     Large(&'a Arc<Large>),
+    /// A collection that is not packed.
+    Collection(&'a Collection),
 }
 
 /// A caller-supplied sink that receives every change in order. Evictions are reported before the

@@ -112,7 +112,7 @@ impl NamespaceStore {
     /// Returns an entry's size for the eviction policy, including any large value and overhead.
     fn size(&self, item: Item<'_>) -> u64 {
         let large_entry = if item.is_large() { self.handles.get(item.handle()) } else { None };
-        let len = item::weight(item.len(), large_entry.map(|large_entry| &*large_entry.value));
+        let len = item::weight(item.len(), large_entry.map(|large_entry| &large_entry.value));
         len.saturating_add(ENTRY_OVERHEAD)
     }
 
@@ -186,12 +186,13 @@ impl NamespaceStore {
     /// Returns the bytes of Small and Main that eviction applies to, counting whole segments and
     /// large values.
     fn evictable_bytes(&self, context: &ShardContext) -> [u64; 2] {
+        let spared = self.spared_bytes_by_queue();
         [Queue::Small, Queue::Main].map(|queue| {
             let usage = match self.eviction {
                 Eviction::Volatile => self.usage.queue_with_ttl(queue),
                 Eviction::All | Eviction::Off => self.usage.queue(queue),
             };
-            usage.bytes(context.seg_bytes())
+            usage.bytes(context.seg_bytes()).saturating_sub(spared[queue.idx()])
         })
     }
 
@@ -452,6 +453,14 @@ impl NamespaceStore {
             }
         };
         let located = LocatedEntry { key_hash, table_idx, idx, table_entry };
+        if item.is_large()
+            && is_removable
+            && !item.is_expired(now)
+            && self.spare(context, table_entry, now)
+        {
+            let survivor = Survivor { queue: Queue::Main, freq: 0, credit: 0 };
+            return self.copy_item(context, now, located, survivor);
+        }
         match self.verdict(table_entry, queue, context.role(key_hash.slot), now, mode, is_removable)
         {
             Verdict::Copy(survivor) => self.copy_item(context, now, located, survivor),

@@ -145,7 +145,7 @@ impl NamespaceStore {
             let large_entry = if item.is_large() { self.handles.get(item.handle()) } else { None };
             // A dead item's handle may have been reused by another item.
             let large_entry = large_entry.filter(|large_entry| large_entry.location == location);
-            item::weight(item.len(), large_entry.map(|large_entry| &*large_entry.value))
+            item::weight(item.len(), large_entry.map(|large_entry| &large_entry.value))
         }))
     }
 
@@ -310,11 +310,10 @@ impl NamespaceStore {
     }
 
     /// Releases all of the namespace's memory to the budget.
-    pub(crate) fn release_all(self, context: &ShardContext) {
+    pub(crate) fn release_all(self, context: &mut ShardContext) {
         let values: u64 = self.handles.iter().map(|large_entry| large_entry.value.charge()).sum();
-        for large_entry in self.handles.iter() {
-            large_entry.value.orphan();
-        }
+        context.budget.report_spared(context.idx, self.spared_bytes(), 0);
+        self.handles.into_values().for_each(|value| context.discard(value));
         context.budget.drop_directory(Self::fixed_charge(&context.geometry));
         context.release(self.charged_bytes - values);
     }

@@ -7,23 +7,41 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::collection::Collection;
 use crate::large::Large;
 use crate::table::Location;
 
 /// Number of handles per allocated block.
 const BLOCK_LEN: usize = 64;
 
+/// A value that is stored outside the log.
+#[derive(Debug)]
+pub(crate) enum LargeValue {
+    Pages(Arc<Large>),
+    Collection(Box<Collection>),
+}
+
+impl LargeValue {
+    /// Returns the bytes charged for the value.
+    pub(crate) fn charge(&self) -> u64 {
+        match self {
+            Self::Pages(large) => large.charge(),
+            Self::Collection(collection) => collection.charge(),
+        }
+    }
+}
+
 /// The key and value of a large item, and the item's location in the log.
 #[derive(Debug)]
 pub(crate) struct LargeEntry {
     pub(crate) key: Box<[u8]>,
-    pub(crate) value: Arc<Large>,
+    pub(crate) value: LargeValue,
     pub(crate) location: Location,
 }
 
 const _: () = assert!(
-    size_of::<Option<LargeEntry>>() == 32,
-    "a handle takes 32 bytes, whether free or allocated"
+    size_of::<Option<LargeEntry>>() == 40,
+    "a handle takes 40 bytes, whether free or allocated"
 );
 
 impl LargeEntry {
@@ -76,6 +94,10 @@ impl Handles {
         self.blocks.get(at / BLOCK_LEN)?.get(at % BLOCK_LEN)?.as_ref()
     }
 
+    pub(crate) fn get_mut(&mut self, handle: u32) -> Option<&mut LargeEntry> {
+        self.cell(handle)?.as_mut()
+    }
+
     /// Records the new location of the item that owns `handle`.
     pub(crate) fn relocate(&mut self, handle: u32, location: Location) {
         if let Some(Some(large_entry)) = self.cell(handle) {
@@ -94,6 +116,10 @@ impl Handles {
     /// Iterates over all stored large entries.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &LargeEntry> {
         self.blocks.iter().flat_map(|block| block.iter().flatten())
+    }
+
+    pub(crate) fn into_values(self) -> impl Iterator<Item = LargeValue> {
+        self.blocks.into_iter().flatten().flatten().map(|large_entry| large_entry.value)
     }
 
     fn cell(&mut self, handle: u32) -> Option<&mut Option<LargeEntry>> {

@@ -8,7 +8,7 @@ use rapidhash::v3::{RapidSecrets, rapidhash_v3_inline};
 use ringhold_types::slot::Slot;
 
 /// Width of a fragment, in bits. Changing it changes the peer protocol version.
-pub(crate) const FRAGMENT_BITS: u32 = 26;
+pub const FRAGMENT_BITS: u32 = 26;
 
 /// The secret hash seed that all nodes of a cluster share. It prevents clients from crafting keys
 /// that collide in a table.

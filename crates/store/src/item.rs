@@ -22,7 +22,7 @@ use ringhold_types::entry::{ContentType, ContentTypeId, Deadlines, Version};
 use ringhold_types::time::UnixTime;
 
 use crate::entry::KIND_BYTES;
-use crate::large::Large;
+use crate::handles::LargeValue;
 
 /// `vlen` takes four bytes instead of two.
 const WIDE: u16 = 1 << 0;
@@ -349,6 +349,12 @@ pub(crate) fn set_plain_version(bytes: &mut [u8], version: Version) {
     bytes[5..HEADER_LEN_PLAIN].copy_from_slice(&version.0.to_le_bytes()[..7]);
 }
 
+/// Sets the version of the item at the start of `bytes`.
+pub(crate) fn set_version(bytes: &mut [u8], version: Version) {
+    let at = Item::new(bytes).version_offset();
+    bytes[at..at + 7].copy_from_slice(&version.0.to_le_bytes()[..7]);
+}
+
 /// The data that follows an item's header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Payload<'a> {
@@ -531,6 +537,6 @@ impl ItemDraft<'_> {
 }
 
 /// Returns an item's size for eviction purposes: its length plus the charge of any large value.
-pub(crate) fn weight(item_len: usize, large: Option<&Large>) -> u64 {
-    u64::try_from(item_len).unwrap_or(u64::MAX).saturating_add(large.map_or(0, Large::charge))
+pub(crate) fn weight(item_len: usize, large: Option<&LargeValue>) -> u64 {
+    u64::try_from(item_len).unwrap_or(u64::MAX).saturating_add(large.map_or(0, LargeValue::charge))
 }

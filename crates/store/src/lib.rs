@@ -11,6 +11,7 @@ extern crate alloc;
 mod adapt;
 mod atomic;
 pub mod budget;
+pub mod collection;
 pub mod entry;
 mod evict;
 mod expiry;
@@ -26,6 +27,7 @@ pub mod large;
 mod namespace;
 mod segment;
 pub mod shard;
+mod spare;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 //! `evict` and `expiry`.
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
@@ -17,13 +17,15 @@ use ringhold_types::time::UnixTime;
 
 use crate::adapt::SmallShare;
 use crate::budget::{Budget, BudgetClass, Geometry};
+use crate::collection::Garbage;
 use crate::entry::{EntryRef, Eviction, Role};
 use crate::ghost::Ghosts;
-use crate::handles::{Handles, LargeEntry};
+use crate::handles::{Handles, LargeEntry, LargeValue};
 use crate::hash::{HashSeed, KeyHash};
 use crate::item::Item;
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
 use crate::shard::{EVACUATIONS_MAX, Stats};
+use crate::spare::Spared;
 use crate::table::{Location, Table, TableEntry};
 use crate::ttl_stats::TtlStats;
 use crate::usage::UsageTable;
@@ -57,6 +59,8 @@ pub(crate) struct ShardContext {
     pub(crate) budget: Arc<Budget>,
     /// Empty segment buffers, which remain charged to the budget.
     pub(crate) pool: Vec<Box<[u8]>>,
+    /// The remains of removed collections, which remain charged to the shard until they are freed.
+    pub(crate) garbage: Garbage,
     pub(crate) roles: Box<[Role]>,
     /// Counter that gives segment creations and slot clears a total order.
     pub(crate) creation_seq: u64,
@@ -191,6 +195,25 @@ impl ShardContext {
         self.budget.release_shard(self.idx, bytes);
     }
 
+    /// Gives up a value that has left the store.
+    pub(crate) fn discard(&mut self, value: LargeValue) {
+        match value {
+            LargeValue::Pages(large) => large.orphan(),
+            LargeValue::Collection(collection) => {
+                let charged = collection.charge() + self.garbage.charge();
+                collection.discard(&mut self.garbage);
+                self.release(charged - self.garbage.charge());
+            }
+        }
+    }
+
+    /// Frees about `bytes` of removed collections, and returns the exact amount.
+    pub(crate) fn free_garbage(&mut self, bytes: u64) -> u64 {
+        let freed = self.garbage.free(bytes);
+        self.budget.correct_shard(self.idx, freed, 0);
+        freed
+    }
+
     /// Returns an empty segment buffer. Takes it from the pool if that holds more than `keep`
     /// buffers, and otherwise charges and allocates a new one.
     pub(crate) fn take_buffer(
@@ -234,6 +257,11 @@ pub(crate) struct NamespaceStore {
     pub(crate) ghosts: Ghosts,
     pub(crate) small_share: SmallShare,
     pub(crate) handles: Handles,
+    /// The earliest field deadline and the handle of each hash that has field deadlines.
+    pub(crate) field_deadlines: BTreeSet<(UnixTime, u32)>,
+    /// The element of `field_deadlines` after which the search for expired fields resumes.
+    pub(crate) field_sweep_cursor: Option<(UnixTime, u32)>,
+    pub(crate) spared: Vec<Spared>,
     pub(crate) detached: VecDeque<DetachedTable>,
     /// Number of entries in the detached tables that have not been marked dead yet.
     pub(crate) cleared_entries: u64,
@@ -289,6 +317,9 @@ impl NamespaceStore {
             ghosts: Ghosts::default(),
             small_share: SmallShare::default(),
             handles: Handles::default(),
+            field_deadlines: BTreeSet::new(),
+            field_sweep_cursor: None,
+            spared: Vec::new(),
             detached: VecDeque::new(),
             cleared_entries: 0,
             size_mean: 0,
@@ -490,7 +521,12 @@ impl NamespaceStore {
     }
 
     /// Releases a large value, if the item at `location` still owns its handle.
-    pub(crate) fn free_handle(&mut self, context: &ShardContext, handle: u32, location: Location) {
+    pub(crate) fn free_handle(
+        &mut self,
+        context: &mut ShardContext,
+        handle: u32,
+        location: Location,
+    ) {
         let Some(large_entry) = self.handles.take(handle, location) else { return };
         let key_charge = LargeEntry::key_charge(large_entry.key.len());
         let value_charge = large_entry.value.charge();
@@ -502,7 +538,38 @@ impl NamespaceStore {
         self.usage.of(seg.kind()).large_bytes -= key_charge + value_charge;
         self.charged_bytes -= key_charge + value_charge;
         context.release(key_charge);
-        large_entry.value.orphan();
+        if let LargeValue::Collection(collection) = &large_entry.value {
+            self.move_field_deadline(handle, collection.next_deadline(), None);
+            self.stop_sparing(context, handle);
+        }
+        context.discard(large_entry.value);
+    }
+
+    /// Records that the earliest field deadline of a hash changed from `before` to `after`.
+    #[inline]
+    pub(crate) fn move_field_deadline(
+        &mut self,
+        handle: u32,
+        before: Option<UnixTime>,
+        after: Option<UnixTime>,
+    ) {
+        if before != after {
+            before.map(|deadline| self.field_deadlines.remove(&(deadline, handle)));
+            self.field_deadlines.extend(after.map(|deadline| (deadline, handle)));
+        }
+    }
+
+    fn check_large_values(&self) {
+        let (mut bytes, mut deadline_count) = (0, 0);
+        for LargeEntry { key, value, .. } in self.handles.iter() {
+            bytes += LargeEntry::key_charge(key.len()) + value.charge();
+            if let LargeValue::Collection(collection) = value {
+                collection.check_invariants();
+                deadline_count += usize::from(collection.next_deadline().is_some());
+            }
+        }
+        assert_eq!(bytes, self.usage.total().large_bytes, "large values are charged exactly");
+        assert_eq!(deadline_count, self.field_deadlines.len(), "expiring hashes are indexed");
     }
 
     /// Removes the table entry at `idx` and updates the counters. The caller must still mark the
@@ -535,6 +602,7 @@ impl NamespaceStore {
 
     /// Asserts the invariants of the namespace's tables, segments and memory accounting.
     pub(crate) fn check_invariants(&self) {
+        self.check_large_values();
         let mut live = alloc::vec![0u64; self.segs.len()];
         let (mut entries, mut expiring) = (0, TtlStats::default());
         for table in &self.tables {

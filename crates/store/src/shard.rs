@@ -5,6 +5,7 @@
 //! fills.
 
 mod backup_memory;
+mod collections;
 mod headroom;
 mod ops;
 mod probe;
@@ -21,6 +22,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::{Budget, BudgetClass, Geometry};
+use crate::collection::Garbage;
 use crate::entry::{EntryRef, Eviction, Log, Lookup, Role, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::expiry::TickBudget;
@@ -31,6 +33,7 @@ use crate::segment::SegmentKind;
 use crate::table::Table;
 use crate::ttl_stats::TtlStats;
 pub use backup_memory::UsageByRole;
+pub use collections::DueHash;
 pub use ops::Target;
 use probe::prefetch_item;
 pub use probe::{Probe, Search};
@@ -44,6 +47,8 @@ const SCAN_PREFETCH_DISTANCE: usize = 16;
 const COARSE_TTL_SEGMENTS: u64 = 512;
 /// Number of final evacuations of a small write that drop every evictable entry.
 const FORCED_EVACUATIONS: u64 = 1;
+/// Freeing this many bytes of a removed collection counts as one item of a tick.
+const GARBAGE_PER_ITEM: u64 = 1024;
 
 /// One shard of a node's storage engine.
 #[derive(Debug)]
@@ -127,6 +132,7 @@ impl Shard {
             seed,
             budget,
             pool: Vec::new(),
+            garbage: Garbage::default(),
             roles,
             creation_seq: 0,
             work: WorkCounters::default(),
@@ -233,7 +239,7 @@ impl Shard {
                 }
                 last = Some(table_entry.fragment());
                 let entry = store.entry(table_entry);
-                bytes = bytes.saturating_add(entry.key().len() + entry.value().len());
+                bytes = bytes.saturating_add(entry.key().len() + entry.stored_len());
                 if !entry.item.is_expired(now) {
                     visit(entry);
                 }
@@ -286,8 +292,11 @@ impl Shard {
         let reclaimed = if is_over { EVACUATIONS_MAX / 2 } else { EVACUATIONS_MAX };
         let work = TickBudget::new(&self.normal, max_items, reclaimed);
         let (mut walked, mut counted, mut tick) = (0, 0, TickOutcome::default());
+        walked +=
+            self.normal.free_garbage(max_items.saturating_mul(GARBAGE_PER_ITEM)) / GARBAGE_PER_ITEM;
         for step in 0..count {
             let store = &mut self.stores[(self.first_store + step) % count];
+            store.end_spare_periods(&self.normal, now);
             let left = max_items.saturating_sub(walked + work.items(&self.normal));
             let is_needed = store.is_nearly_full(&self.normal);
             let cleared = store.reclaim_detached(&mut self.normal, left);
@@ -326,6 +335,7 @@ impl Shard {
             }
         }
         self.report_protected();
+        tick.is_urgent |= self.normal.garbage.charge() > 0;
         TickOutcome {
             handled: walked + work.items(&self.normal),
             has_more: tick.has_more || tick.is_urgent,
@@ -495,7 +505,7 @@ impl Shard {
         self.protected.retain(|(other, _)| *other != ns);
         let Some(at) = self.stores.iter().position(|store| store.ns == ns) else { return false };
         let store = self.stores.swap_remove(at);
-        store.release_all(&self.normal);
+        store.release_all(&mut self.normal);
         self.report_protected();
         true
     }
@@ -561,7 +571,8 @@ impl Shard {
         let reserve = u64::try_from(self.normal.pool.len()).unwrap_or(0) * self.normal.seg_bytes();
         let held: u64 = self.stores.iter().map(|store| store.charged_bytes).sum();
         assert!(
-            held + reserve <= self.normal.budget.shard_bytes(self.normal.idx),
+            held + reserve + self.normal.garbage.charge()
+                <= self.normal.budget.shard_bytes(self.normal.idx),
             "all of the shard's memory is charged"
         );
     }
@@ -688,12 +699,18 @@ impl Shard {
         if let Some(idx) = only {
             return self.stores[idx].evict_segment(&mut self.normal, log, now, mode);
         }
+        if self.normal.free_garbage(self.normal.seg_bytes()) > 0 {
+            self.normal.work.evacuations += 1;
+            return true;
+        }
         let mut tried = 0u64;
         loop {
             let candidates = self.stores.iter().enumerate();
             // Namespaces with eviction disabled are included, because they can still be compacted.
             let candidates = candidates.filter(|(idx, _)| tried >> idx & 1 == 0);
-            let Some((idx, _)) = candidates.max_by_key(|(_, store)| store.charged_bytes) else {
+            let Some((idx, _)) =
+                candidates.max_by_key(|(_, it)| it.charged_bytes.saturating_sub(it.spared_bytes()))
+            else {
                 return false;
             };
             if self.stores[idx].evict_segment(&mut self.normal, log, now, mode) {
@@ -730,11 +747,11 @@ impl Shard {
 impl Drop for Shard {
     fn drop(&mut self) {
         for store in core::mem::take(&mut self.stores) {
-            store.release_all(&self.normal);
+            store.release_all(&mut self.normal);
         }
         self.report_protected();
         let pool = u64::try_from(self.normal.pool.len()).unwrap_or(0);
-        self.normal.release(pool * self.normal.seg_bytes());
+        self.normal.release(pool * self.normal.seg_bytes() + self.normal.garbage.charge());
         for _ in self.normal.roles.iter().filter(|&&role| role == Role::Backup) {
             self.normal.budget.drop_backup();
         }

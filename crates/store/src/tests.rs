@@ -53,6 +53,9 @@ impl Log for Model {
             Change::Put { key, value, deadlines, .. } => {
                 let value = match value {
                     crate::entry::ChangeValue::Bytes(bytes) => bytes.to_vec(),
+                    crate::entry::ChangeValue::Collection(_) => {
+                        unreachable!("only strings are stored")
+                    }
                     crate::entry::ChangeValue::Large(large) => {
                         large.chunks().flatten().copied().collect()
                     }
@@ -65,6 +68,7 @@ impl Log for Model {
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
                 assert!(self.entries.remove(key).is_some(), "a removed entry existed");
             }
+            Change::Edit { .. } => unreachable!("only strings are stored"),
             Change::Clear => self.entries.retain(|key, _| Slot::of_key(key) != slot),
         }
         version

@@ -297,7 +297,7 @@ impl Replicas {
         out: &mut Outbox,
     ) {
         let PartHeader { slot, from, sid, .. } = header;
-        if self.is_next_part(header, store) && store.apply(slot, effect).is_err() {
+        if self.is_next_part(header, store) && store.apply_part(slot, effect).is_err() {
             // Abandon the transfer when memory runs out. The primary restarts it later.
             mark("memory.transfer-refused");
             let body = Body::GaveUp { sid };

@@ -54,6 +54,10 @@ rules! {
     TransferTail,
     /// A gap in a transfer invalidates it.
     TransferHole,
+    /// A delta applies only to the version of the collection that it was computed from.
+    DeltaVersion,
+    /// A syncing replica applies the deltas for a collection of which it holds a part.
+    DeltaInTransfer,
     /// An acknowledgment is valid only in its own session.
     SessionIds,
     /// A transfer completes only under the transfer id that it started with.

@@ -115,7 +115,7 @@ fn describe(command: &Command, reply: &mut Encoder<'_>) {
 /// specifications.
 fn key_positions(keys: &[KeySpec]) -> [i64; 3] {
     let signed = |position: usize| i64::try_from(position).unwrap_or(0);
-    match (keys.first(), keys.last()) {
+    match (keys.first(), keys.iter().rfind(|spec| !spec.is_counted)) {
         (Some(first), Some(last)) if !first.is_counted => {
             let end = if last.last < 0 {
                 i64::from(last.last)

@@ -11,8 +11,8 @@ use crate::long_double::{LongDouble, TEXT_LEN_MAX};
 use crate::shard::access::ShardLocks;
 use crate::shard::content_types::OwnedContentType;
 
-const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
-const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
+pub(super) const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
+pub(super) const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
 
 /// `INCR key`
 pub(super) fn incr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {

@@ -1,5 +1,7 @@
 //! Commands that read or change a key's TTL. Changing the TTL does not change the entry's version.
 
+use std::ops::Range;
+
 use ringhold_store::entry::{Decision, Outcome};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::UnixTime;
@@ -7,6 +9,7 @@ use ringhold_types::time::UnixTime;
 use super::entry::{self, Usage, ValueType};
 use super::options::{Base, DEADLINE_MAX_MILLIS, Unit};
 use super::{Call, CommandResult};
+use crate::args::Args;
 use crate::error::Failure;
 use crate::shard::access::ShardLocks;
 
@@ -61,7 +64,7 @@ pub(super) fn persist<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
 /// The `NX`, `XX`, `GT` and `LT` options, which decide whether a new deadline is applied.
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent command options")]
-struct Condition {
+pub(super) struct Condition {
     if_none: bool,
     if_some: bool,
     if_later: bool,
@@ -69,16 +72,16 @@ struct Condition {
 }
 
 impl Condition {
-    fn parse<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Self, Failure> {
+    pub(super) fn parse(args: Args<'_>, idxs: Range<usize>) -> Result<Self, Failure> {
         let mut condition = Self::default();
-        for idx in 3..call.args.len() {
-            let flag = match call.args.get(idx).to_ascii_lowercase().as_slice() {
+        for idx in idxs {
+            let flag = match args.get(idx).to_ascii_lowercase().as_slice() {
                 b"nx" => &mut condition.if_none,
                 b"xx" => &mut condition.if_some,
                 b"gt" => &mut condition.if_later,
                 b"lt" => &mut condition.if_earlier,
                 _ => {
-                    let arg = String::from_utf8_lossy(call.args.get(idx)).into_owned();
+                    let arg = String::from_utf8_lossy(args.get(idx)).into_owned();
                     return Err(Failure::owned(format!("ERR Unsupported option {arg}")));
                 }
             };
@@ -97,7 +100,7 @@ impl Condition {
 
     /// Returns whether the deadline `next` may replace `present`. A missing deadline counts as
     /// infinite.
-    fn allows(self, present: Option<UnixTime>, next: i64) -> bool {
+    pub(super) fn allows(self, present: Option<UnixTime>, next: i64) -> bool {
         let present = present.map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
         !(self.if_none && present.is_some()
             || self.if_some && present.is_none()
@@ -133,7 +136,7 @@ fn set_deadline<C: ShardLocks>(
     base: Base,
 ) -> CommandResult {
     let invalid = || Failure::invalid_expire(command);
-    let condition = Condition::parse(call)?;
+    let condition = Condition::parse(call.args, 3..call.args.len())?;
     let number = call.integer(2)?;
     let number = unit.millis(number).ok_or_else(invalid)?;
     let wall = call.wall_time();
@@ -157,7 +160,7 @@ fn set_deadline<C: ShardLocks>(
 }
 
 /// Converts a time to Unix milliseconds.
-fn millis(time: UnixTime) -> i64 {
+pub(super) fn millis(time: UnixTime) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 

@@ -4,12 +4,14 @@
 //! The formats are in docs/protocol/peer.md.
 
 use ringhold_cluster::codec::{Decode, Encode, encoded_struct};
+use ringhold_store::collection::{Delta, Kind};
 use ringhold_store::entry::{Decision, EntryRef, KIND_MAX, Lookup, Put, Value};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
+use super::atomic::LockScope;
 use super::entry::{self, ValueType};
 use super::keys::Source;
 use super::options::DEADLINE_MAX_MILLIS;
@@ -25,6 +27,7 @@ use crate::state::NodeState;
 
 /// The metadata of an entry. Two headers are equal only if the value and the TTL are both
 /// unchanged.
+#[derive(Default)]
 struct Header {
     version: Version,
     kind: u8,
@@ -61,6 +64,20 @@ impl Header {
 
 /// The version in the header of an import whose source is deleted next. No entry has it.
 const MOVED: Version = Version(0);
+/// The version in the header of a computed collection, which gets its namespace's default TTL.
+const COMPUTED: Version = Version(1);
+/// The expected header of an unconditional import. It is too short to be a real one.
+pub(crate) const ANY_HEADER: &[u8] = b"*";
+
+/// Returns the header with which to import a computed collection.
+pub(crate) fn header_for_result(kind: Kind) -> Vec<u8> {
+    Header { version: COMPUTED, kind: kind as u8, ..Header::default() }.to_bytes()
+}
+
+/// Returns the type of the collection that an exported header describes, if it is one.
+pub(crate) fn kind_of_header(exported: &[u8]) -> Option<Kind> {
+    Kind::of(Header::from_bytes(exported).ok()?.kind)
+}
 
 /// Returns an exported header, marked for the import of a rename.
 pub(crate) fn header_for_rename(exported: &[u8]) -> Option<Vec<u8>> {
@@ -76,8 +93,8 @@ pub(super) fn is_step(id: CommandId, args: Args<'_>) -> bool {
 /// Executes a `CLUSTER KEY-…` subcommand.
 pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     match call.args.get(1).to_ascii_lowercase().as_slice() {
-        b"key-export" => export(call),
-        b"key-import" => import(call)?,
+        b"key-export" => call.atomically(LockScope::Slot(call.key(2).at.slot), export)?,
+        b"key-import" => call.atomically(LockScope::Slot(call.key(2).at.slot), import)?,
         b"key-delete" => delete(call)?,
         b"key-watch" => watch(call),
         // `guards_hold` checked the guard before the transaction's first command ran.
@@ -88,16 +105,21 @@ pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLUSTER KEY-EXPORT key`
-fn export<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+fn export<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (key, now, protocol) = (call.key(2), call.now, call.session.protocol);
+    let contents = call.contents_of(key)?;
     call.access.write(key.at.slot, |shard, _| {
         shard.remove_if_expired(key, now);
         let mut reply = Encoder::new(&mut call.out.bytes, protocol);
         let Lookup::Hit(entry) = shard.peek(key, now) else { return reply.null() };
         reply.array(2);
         reply.bulk(&Header::bytes_of(Some(entry), call.node));
-        bulk_of(&entry, call.out, protocol);
+        match contents {
+            Some(contents) => reply.bulk(contents.delta().bytes()),
+            None => bulk_of(&entry, call.out, protocol),
+        }
     });
+    Ok(())
 }
 
 /// `CLUSTER KEY-IMPORT key expected header value`
@@ -107,13 +129,16 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
     let Header { kind, client_flags, soft_ms, hard_ms, content_type, version } =
         header.ok_or(Failure::SYNTAX)?;
+    let contents =
+        Kind::of(kind).map(|it| Delta::parse(it, value).ok_or(Failure::SYNTAX)).transpose()?;
     let source = if version == MOVED { Source::Removed } else { Source::Kept };
     let deadlines = Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) };
     let content_type = node.content_types.intern_text(&content_type);
-    let mut found = Vec::new();
+    let mut unexpected = None;
     entry::edit(call.access, target, |old, clock| {
-        found = Header::bytes_of(old, node);
-        if found != expected {
+        unexpected =
+            Some(Header::bytes_of(old, node)).filter(|it| it != expected && expected != ANY_HEADER);
+        if unexpected.is_some() || contents.is_some() {
             return Decision::Keep;
         }
         if deadlines.is_expired(clock) {
@@ -122,11 +147,18 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         let (value, content_type) = (Value::Bytes(value), content_type.borrow());
         source.decision(Put { value, kind, deadlines, client_flags, content_type })
     })?;
-    if found == expected {
-        call.reply().integer(1);
-    } else {
+    if let Some(found) = unexpected {
         call.reply().bulk(&found);
+        return Ok(());
     }
+    if let Some(contents) = contents {
+        call.with_editor(target.key, |editor| {
+            let deadlines =
+                if version == COMPUTED { editor.default_deadlines() } else { deadlines };
+            editor.replace(contents, deadlines, source)
+        })?;
+    }
+    call.reply().integer(1);
     Ok(())
 }
 

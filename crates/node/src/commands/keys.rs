@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use ringhold_store::collection::{Collection, Kind};
 use ringhold_store::entry::{Decision, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Arrival, Large, LargeWriter};
 use ringhold_types::entry::Deadlines;
@@ -16,6 +17,7 @@ use super::{Call, CommandResult, ops};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::collections::TreesMove;
 use crate::shard::content_types::OwnedContentType;
 use crate::shard::{Key, ShardState};
 
@@ -151,16 +153,39 @@ fn copy_entry<C: ShardLocks>(
     may_replace: bool,
     fate: Source,
 ) -> Result<bool, Failure> {
-    let (source, now) = (call.key(1), call.now);
-    let Some(content) = content_of(call, source) else { return Ok(false) };
+    let Some(content) = content_of(call, call.key(1)) else { return Ok(false) };
     if !may_replace && is_present(call, target) {
         return Ok(false);
     }
-    call.access.write(target.at.slot, |shard, shards| {
-        with_eviction(shards, shard, now, |shard| write_content(shard, target, &content, fate, now))
-    })?;
-    call.access.record_copy(content.value.len());
+    write_copy(call, call.key(1), target, &content, fate)?;
     Ok(true)
+}
+
+/// Writes the entry at `source`, of which `content` is a snapshot, to `target`.
+fn write_copy<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    source: Key<'_>,
+    target: Key<'_>,
+    content: &OwnedEntry,
+    fate: Source,
+) -> CommandResult {
+    let (now, deadlines) = (call.now, content.deadlines);
+    let Some(kind) = content.trees else {
+        call.access.write(target.at.slot, |shard, shards| {
+            with_eviction(shards, shard, now, |shard| {
+                write_content(shard, target, content, fate, now)
+            })
+        })?;
+        call.access.record_copy(content.value.len());
+        return Ok(());
+    };
+    let is_rename = matches!(fate, Source::Removed) && source.namespace == target.namespace;
+    if is_rename && call.access.is_standalone() {
+        let trees = TreesMove { source, target, kind, deadlines };
+        return Ok(trees.run(call.access, &call.node.hash_seed, now)?);
+    }
+    let contents = call.contents_of(source)?.expect("the source is locked");
+    call.with_editor(target, |editor| editor.replace(contents.delta(), deadlines, fate))
 }
 
 /// What happens to the source after an entry is written to another key.
@@ -183,6 +208,8 @@ impl Source {
 /// An owned snapshot of an entry's value and metadata.
 struct OwnedEntry {
     value: OwnedValue,
+    /// The type of a collection that is not packed. Its elements are not part of the snapshot.
+    trees: Option<Kind>,
     kind: u8,
     deadlines: Deadlines,
     client_flags: u32,
@@ -212,6 +239,7 @@ fn content_of<C: ShardLocks>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<
                 ValueRef::Bytes(bytes) => OwnedValue::Bytes(bytes.to_vec()),
                 ValueRef::Large(large) => OwnedValue::Large(Arc::clone(large)),
             },
+            trees: entry.trees().map(Collection::kind),
             kind: entry.kind(),
             deadlines: entry.deadlines(),
             client_flags: entry.client_flags(),
@@ -249,12 +277,7 @@ pub(super) fn move_between<C: ShardLocks>(
     if source.bytes == target.bytes && source.at == target.at {
         return Ok(true);
     }
-    call.access.write(target.at.slot, |shard, shards| {
-        with_eviction(shards, shard, now, |shard| {
-            write_content(shard, target, &content, Source::Removed, now)
-        })
-    })?;
-    call.access.record_copy(content.value.len());
+    write_copy(call, source, target, &content, Source::Removed)?;
     call.access
         .write(source.at.slot, |shard, _| shard.update(source, now, |_| Decision::Delete))?;
     Ok(true)

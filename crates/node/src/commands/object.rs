@@ -1,6 +1,8 @@
 //! `OBJECT` and `MEMORY`: report how an entry is stored.
 
+use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
+use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult};
@@ -42,7 +44,7 @@ pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
         return Ok(());
     }
     for idx in (3..call.args.len()).step_by(2) {
-        // A value has no elements to sample, so `SAMPLES` is only validated.
+        // The figure is exact, so `SAMPLES` is only validated.
         let is_count = call.args.is(idx, "samples") && idx + 1 < call.args.len();
         if !is_count || call.integer(idx + 1)? < 0 {
             return Err(Failure::SYNTAX);
@@ -71,11 +73,25 @@ fn integer<C: ShardLocks>(call: &mut Call<'_, '_, C>, of: impl FnOnce(&EntryRef<
     }
 }
 
-/// Returns the encoding that Redis would use for this string.
+/// Returns the encoding that Redis would use for this value.
 fn encoding(entry: &EntryRef<'_>) -> &'static str {
+    if let Some(view) = entry.collection(UnixTime(0)) {
+        return collection_encoding(view);
+    }
     match entry.value() {
         ValueRef::Bytes(bytes) if number::parse_i64(bytes).is_some() => "int",
         ValueRef::Bytes(bytes) if bytes.len() <= EMBEDDED_LEN_MAX => "embstr",
         ValueRef::Bytes(_) | ValueRef::Large(_) => "raw",
+    }
+}
+
+/// Returns Redis's name for its compact or its general encoding of the collection's type.
+fn collection_encoding(view: View<'_>) -> &'static str {
+    match (view.kind(), view.is_packed()) {
+        (Kind::Set, true) if view.iter().all(|it| number::parse_i64(it.name).is_some()) => "intset",
+        (_, true) => "listpack",
+        (Kind::Hash | Kind::Set, false) => "hashtable",
+        (Kind::SortedSet, false) => "skiplist",
+        (Kind::List, false) => "quicklist",
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn check<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> Com
 }
 
 /// Returns the maximum bytes that a transaction or a script replicates.
-pub(super) fn replicated_len_max(node: &NodeState) -> usize {
+pub(crate) fn replicated_len_max(node: &NodeState) -> usize {
     let eighth = usize::try_from(node.budget.limit() / 8).unwrap_or(usize::MAX);
     eighth.min(QUEUE_LEN_MAX).max(2 * node.geometry.value_len_max)
 }

@@ -30,6 +30,11 @@ impl WallTime {
         deadline_ms.saturating_add(self.offset_of(clock))
     }
 
+    /// Returns the current Unix time in milliseconds.
+    pub(super) fn unix_ms(self) -> i64 {
+        self.offset_ms.saturating_add_unsigned(self.now.as_millis())
+    }
+
     fn offset_of(self, clock: UnixTime) -> i64 {
         let ahead_ms = clock.as_millis().saturating_sub(self.now.as_millis());
         self.offset_ms.saturating_sub_unsigned(if ahead_ms > SKEW_MAX_MS { ahead_ms } else { 0 })

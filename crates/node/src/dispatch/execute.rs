@@ -12,8 +12,8 @@ use ringhold_wire::resp::table::{CommandId, Traits};
 use super::backpressure::charge;
 use super::route::{ExecutedWrite, RouteContext, RouteOutcome, is_admitted};
 use super::{
-    CONNECTION_OUTPUT_LEN_MAX, ConnectionInput, OutputRange, RequestBatch, RequestKind,
-    SHARED_LEFTOVER_MAX, Sessions, WORK_MAX,
+    CONNECTION_OUTPUT_LEN_MAX, ConnectionInput, ORDINARY_WORK, OutputRange, RequestBatch,
+    RequestKind, SHARED_LEFTOVER_MAX, Sessions, WORK_MAX,
 };
 use crate::args::Args;
 use crate::buffer_budget::FREE_LEN_MAX;
@@ -581,7 +581,7 @@ impl RequestBatch {
                 unreachable!("a session only has requests of its own protocol")
             }
         }
-        self.work += access.take_work();
+        self.work += access.take_work().saturating_sub(ORDINARY_WORK);
     }
 }
 

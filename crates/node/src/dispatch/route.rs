@@ -478,7 +478,8 @@ impl RequestBatch {
                 ProtocolState::Resp(resp),
             ) if Args { input: &self.input, ranges: &self.ranges[args.clone()] }
                 .key_idxs(id.command())
-                .eq([1]) =>
+                .eq([1])
+                && !id.command().traits.has(Traits::LOCKS_ALL_SHARDS) =>
             {
                 let bytes = self.input.get(self.ranges.get(args.start + 1)?.clone())?;
                 Some(Key {

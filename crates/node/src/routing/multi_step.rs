@@ -12,6 +12,7 @@
 mod conditional;
 mod copy;
 mod exec;
+mod gather;
 mod watch;
 
 use ringhold_types::id::{Member, NamespaceId};
@@ -88,6 +89,8 @@ pub(crate) enum MultiStepCommand {
     Copy(copy::Copying),
     /// `MSETNX`, `MSETEX`, or `EXEC` with watched keys.
     Conditional(conditional::Conditional),
+    /// A command that combines collections.
+    Gather(Box<gather::Gathering>),
     /// `WATCH`.
     Watch(watch::Watching),
 }
@@ -98,7 +101,9 @@ impl MultiStepCommand {
     pub(crate) fn is_needed(id: CommandId, slots: &[Slot], session: &RespSession) -> bool {
         match id.command().routing {
             Routing::MultiStep(Steps::Watch) => true,
-            Routing::MultiStep(Steps::Transfer | Steps::ConditionalSet) => slots.len() > 1,
+            Routing::MultiStep(Steps::Transfer | Steps::ConditionalSet | Steps::Gather) => {
+                slots.len() > 1
+            }
             // A key has different slots in databases of different layouts.
             Routing::Single if id == CommandId::Move => slots.len() > 1,
             Routing::Single
@@ -131,12 +136,19 @@ impl MultiStepCommand {
             return watch::begin(args, session, locator);
         }
         if let Some(slot) = placement.common_slot(split::scope(id, args, locator).slots()) {
-            let request =
-                Request { slot, namespace, bytes: split::encode_command(args), is_write: true };
+            let request = Request {
+                slot,
+                namespace,
+                bytes: split::encode_command(args),
+                is_write: id.command().is_write(),
+            };
             return Ok((Self::SingleNode, Next::Step(vec![request])));
         }
         if routing == Routing::MultiStep(Steps::ConditionalSet) {
             return conditional::begin_pairs(id, args, session, locator);
+        }
+        if routing == Routing::MultiStep(Steps::Gather) {
+            return Ok(gather::begin(id, args, session, locator));
         }
         copy::begin(id, args, namespace, locator)
     }
@@ -147,6 +159,7 @@ impl MultiStepCommand {
         match self {
             Self::SingleNode => Next::Reply(replies.pop().unwrap_or_default()),
             Self::Copy(copying) => copying.advance(&replies.pop().unwrap_or_default()),
+            Self::Gather(gathering) => gathering.advance(&replies.pop().unwrap_or_default()),
             Self::Conditional(conditional) => conditional.advance(&replies),
             Self::Watch(watching) => watching.advance(&replies, session),
         }
@@ -156,12 +169,14 @@ impl MultiStepCommand {
     /// has been written at that point.
     pub(crate) fn awaits_value(&self) -> bool {
         matches!(self, Self::Copy(copying) if copying.is_reading())
+            || matches!(self, Self::Gather(gathering) if gathering.is_reading())
     }
 
     /// Returns the number of bytes retained for later steps.
     pub(crate) fn buffered_len(&self) -> usize {
         match self {
             Self::SingleNode => 0,
+            Self::Gather(gathering) => gathering.buffered_len(),
             Self::Copy(copying) => copying.buffered_len(),
             Self::Conditional(conditional) => conditional.buffered_len(),
             Self::Watch(watching) => watching.buffered_len(),

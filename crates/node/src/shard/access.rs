@@ -92,7 +92,7 @@ pub struct Access<'c, C: ShardLocks> {
 }
 
 /// Work charged for each slot or entry that a scan visits, in bytes.
-const VISIT_WORK: u64 = 128;
+pub(crate) const VISIT_WORK: u64 = 128;
 
 impl<C: ShardLocks> std::fmt::Debug for Access<'_, C> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -153,6 +153,17 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         self.work += work;
     }
 
+    /// Returns the work recorded so far, in bytes.
+    pub(crate) fn work(&self) -> u64 {
+        self.work
+    }
+
+    /// Returns the shard of `slot` if it is held.
+    pub(crate) fn held(&self, slot: Slot) -> Option<&ShardState> {
+        let idx = self.held.binary_search_by_key(&self.shards.shard_of(slot), |(held, _)| *held);
+        Some(&self.held[idx.ok()?].1)
+    }
+
     /// Returns the work recorded since the last call, in bytes.
     pub(crate) fn take_work(&mut self) -> u64 {
         std::mem::take(&mut self.work)
@@ -178,7 +189,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
 
     /// Returns whether the shard of `slot` is held.
     pub(crate) fn holds(&self, slot: Slot) -> bool {
-        self.held.binary_search_by_key(&self.shards.shard_of(slot), |(held, _)| *held).is_ok()
+        self.held(slot).is_some()
     }
 
     /// Returns whether every shard is held.

@@ -17,11 +17,16 @@
 //!                                               as 1, with kind 0, no flags, deadlines or type
 //!         | 8 namespace entries                 size hint: the following entries, in hash order,
 //!                                               are part of this many
+//!         | 9 namespace key version soft hard kind delta
+//!                                               write a collection that is not packed
+//!         | 10 namespace key version previous kind delta
+//!                                               edit one that has version `previous`
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
 //! key length (2), value length (4) and version (8).
 
+mod collection;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +35,7 @@ use std::ops::Range;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
 use ringhold_cluster::replication::effect_buffer::{EffectBuffer, EffectBytes};
+use ringhold_store::collection::Collection;
 use ringhold_store::entry::{Change, ChangeValue, EntryRef, KIND_MAX, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
@@ -40,6 +46,7 @@ use smallvec::SmallVec;
 
 use crate::shard::content_types::{self, ContentTypes};
 use crate::shard::fill_leases::Grant;
+pub(crate) use collection::{Base, CollectionEffect};
 
 /// Highest version accepted from another member, so that a faulty peer cannot exhaust the version
 /// space.
@@ -53,6 +60,8 @@ const LEASE: u8 = 5;
 const REMOVE: u8 = 6;
 const PUT_PLAIN: u8 = 7;
 const RESERVE: u8 = 8;
+const CREATE: u8 = 9;
+const EDIT: u8 = 10;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than one.
 const PART_CHANGES_TYPICAL: usize = 63;
@@ -104,7 +113,7 @@ impl Writer {
         self.buffer.bytes.len() == self.start
     }
 
-    /// Appends a change. `version` is used only for puts.
+    /// Appends a change. `version` is used only for puts and edits.
     pub(crate) fn change(
         &mut self,
         namespace: NamespaceId,
@@ -125,8 +134,15 @@ impl Writer {
                 let chunks = match value {
                     ChangeValue::Bytes(bytes) => Chunks::One(bytes),
                     ChangeValue::Large(large) => Chunks::Many(large),
+                    ChangeValue::Collection(trees) => {
+                        return self.put_trees(namespace, &put, trees);
+                    }
                 };
                 self.put(namespace, &put, chunks);
+            }
+            &Change::Edit { key, previous, delta } => {
+                let base = Base::Version(previous);
+                self.collection(&CollectionEffect { namespace, key, version, base, delta });
             }
             Change::Touch { key, deadlines } => {
                 self.begin(TOUCH, namespace);
@@ -177,6 +193,9 @@ impl Writer {
             deadlines: entry.deadlines(),
             content_type: &content_types.text(entry.content_type()),
         };
+        if let Some(trees) = entry.trees() {
+            return self.put_trees(namespace, &put, trees);
+        }
         let chunks = match entry.value() {
             ValueRef::Bytes(bytes) => Chunks::One(bytes),
             ValueRef::Large(large) => Chunks::Many(large),
@@ -245,6 +264,19 @@ impl Writer {
         }
     }
 
+    #[cold]
+    fn put_trees(&mut self, namespace: NamespaceId, put: &Put<'_>, trees: &Collection) {
+        let (key, version, base) = (put.key, put.version, Base::Empty(put.deadlines));
+        let contents = trees.view(UnixTime(0)).contents();
+        self.collection(&CollectionEffect {
+            namespace,
+            key,
+            version,
+            base,
+            delta: contents.delta(),
+        });
+    }
+
     fn deadlines(&mut self, deadlines: Deadlines) {
         for deadline in [deadlines.soft, deadlines.hard] {
             deadline.map(UnixTime::as_millis).encode(&mut self.buffer.bytes);
@@ -286,6 +318,8 @@ pub(crate) enum Effect<'a> {
         content_type: &'a [u8],
         value: &'a [u8],
     },
+    /// Creates or edits a collection that is not packed.
+    Collection(CollectionEffect<'a>),
     /// Sets an entry's deadlines.
     Touch { namespace: NamespaceId, key: &'a [u8], deadlines: Deadlines },
     /// A client deleted the key, whether or not it had an entry.
@@ -316,6 +350,7 @@ impl Effect<'_> {
     pub(crate) fn key(&self) -> Option<(NamespaceId, &[u8])> {
         match self {
             Self::Put { namespace, key, .. }
+            | Self::Collection(CollectionEffect { namespace, key, .. })
             | Self::Touch { namespace, key, .. }
             | Self::Delete { namespace, key }
             | Self::Remove { namespace, key } => Some((*namespace, key)),
@@ -363,7 +398,11 @@ pub(crate) fn write_count(bytes: &[u8]) -> usize {
         return 0;
     }
     let changes = iter::from_fn(|| (!reader.is_empty()).then(|| effect(&mut reader).ok())?);
-    changes.filter(|it| matches!(it, Effect::Put { .. } | Effect::Touch { .. })).count()
+    changes
+        .filter(|it| {
+            matches!(it, Effect::Put { .. } | Effect::Collection(_) | Effect::Touch { .. })
+        })
+        .count()
 }
 
 /// Returns the namespace and key hash of an effect's first change, or `None` if that change has no
@@ -378,7 +417,7 @@ pub(crate) fn first_key(bytes: &[u8], seed: HashSeed) -> Option<(NamespaceId, u6
         return Some((namespace, seed.hash(key)));
     }
     let namespace = NamespaceId::decode(&mut reader).ok()?;
-    let has_key = matches!(tag, PUT | TOUCH | DELETE | REMOVE);
+    let has_key = matches!(tag, PUT | TOUCH | DELETE | REMOVE | CREATE | EDIT);
     let key = has_key.then(|| reader.bytes().ok())??;
     Some((namespace, seed.hash(key)))
 }
@@ -440,6 +479,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
             content_type: content_type(reader)?,
             value: bytes(reader, "value", VALUE_LEN_CEILING)?,
         },
+        CREATE | EDIT => Effect::Collection(collection::decode(tag, namespace, reader)?),
         TOUCH => Effect::Touch {
             namespace,
             key: bytes(reader, "key", KEY_LEN_MAX)?,

@@ -232,6 +232,7 @@ impl ChangeMarks {
         }
         match change {
             Change::Put { key, .. }
+            | Change::Edit { key, .. }
             | Change::Touch { key, .. }
             | Change::Delete { key }
             | Change::Expire { key }

@@ -8,6 +8,7 @@
 mod admission;
 mod clocks;
 mod memory;
+mod scan;
 mod slot_store;
 mod step;
 #[cfg(test)]
@@ -23,7 +24,7 @@ use ringhold_cluster::replication::{
     Additions, Executed, LogExcess, MigrationStep, Outbox, Proposals, Replicas, Role as ReplicaRole,
 };
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_store::entry::Change;
+use ringhold_store::entry::{Change, ChangeValue};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_store::shard::Probe;
 use ringhold_types::entry::Version;
@@ -174,6 +175,7 @@ impl Replication {
         }
         let key = match change {
             Change::Put { key, .. }
+            | Change::Edit { key, .. }
             | Change::Touch { key, .. }
             | Change::Delete { key }
             | Change::Expire { key }
@@ -186,7 +188,10 @@ impl Replication {
         let stepped = self.record(slot, key, stamp, |writer, content_types| {
             writer.change(namespace, change, Version(stamp.version), content_types);
         });
-        if let (Some((step, start)), Change::Put { key, .. }) = (stepped, change) {
+        // Later deltas need the put of a collection, so it is never dropped as superseded.
+        if let (Some((step, start)), Change::Put { key, value, .. }) = (stepped, change)
+            && !matches!(value, ChangeValue::Collection(_))
+        {
             step.note_put(namespace, key, start);
         }
     }

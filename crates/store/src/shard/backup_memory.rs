@@ -8,6 +8,7 @@
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::UnixTime;
 
 use super::Shard;
 use crate::budget::BudgetClass;
@@ -186,11 +187,12 @@ impl Shard {
             offset += item.len();
             let Some(key_hash) = store.key_hash_of(context, location) else { continue };
             let table = &store.tables[context.table_idx(key_hash.slot)];
-            let is_live = table
-                .find(key_hash.fragment(), |table_entry| table_entry.location() == location)
-                .is_some();
-            if is_live && context.role(key_hash.slot) == Role::Backup {
-                let large_len = if item.is_large() { item.value_len() } else { 0 };
+            let live = table.find(key_hash.fragment(), |it| it.location() == location);
+            if let Some((_, table_entry)) = live
+                && context.role(key_hash.slot) == Role::Backup
+            {
+                let large_len =
+                    if item.is_large() { store.entry(table_entry).stored_len() } else { 0 };
                 offered_len += u64::try_from(item.len() + large_len).unwrap_or(u64::MAX);
                 offer(store.ns, key_hash, item.version());
             }
@@ -208,6 +210,7 @@ impl Shard {
         ns: NamespaceId,
         key_hash: KeyHash,
         version: Version,
+        now: UnixTime,
         log: &mut impl Log,
     ) -> bool {
         let table_idx = self.normal.table_idx(key_hash.slot);
@@ -222,10 +225,10 @@ impl Shard {
         let Some((idx, table_entry)) = found.filter(|_| log.may_evict(key_hash.slot)) else {
             return false;
         };
-        if table_entry.freq() >= PROTECTED_FREQ_MIN {
+        if store.spare(&self.normal, table_entry, now) || table_entry.freq() >= PROTECTED_FREQ_MIN {
             let colder = TableEntry::new(
                 key_hash.fragment(),
-                table_entry.freq() - 1,
+                table_entry.freq().saturating_sub(1),
                 table_entry.location(),
             );
             store.tables[table_idx].set(idx, colder);

@@ -10,12 +10,13 @@ use ringhold_types::time::UnixTime;
 
 use super::{EVACUATIONS_MAX, EvictionLimits, Probe, Shard, Shortage};
 use crate::budget::BudgetClass;
+use crate::collection::Collection;
 use crate::entry::{
     Change, ChangeValue, Decision, EntryRef, KIND_BYTES, Log, Outcome, Put, Role, UpdateError,
     Value,
 };
 use crate::evict::LocatedEntry;
-use crate::handles::{Handles, LargeEntry};
+use crate::handles::{Handles, LargeEntry, LargeValue};
 use crate::hash::KeyHash;
 use crate::item::{self, Item, ItemDraft, Payload};
 use crate::large::{self, Arrival, IncomingValue, LargeWriter};
@@ -24,7 +25,7 @@ use crate::segment::{Queue, SegmentKind, ttl_class};
 use crate::table::TableEntry;
 
 /// Number of a call's evacuations that page allocation leaves for placing the item itself.
-const ITEM_EVACUATIONS: u64 = EVACUATIONS_MAX / 2;
+pub(super) const ITEM_EVACUATIONS: u64 = EVACUATIONS_MAX / 2;
 
 /// The key that a call operates on, and the time of the call.
 #[derive(Clone, Copy, Debug)]
@@ -41,12 +42,12 @@ pub struct Target<'k> {
 
 /// The table entry of an existing key.
 #[derive(Clone, Copy)]
-struct Found {
+pub(super) struct Found {
     /// Index of the namespace's store.
-    store_idx: usize,
+    pub(super) store_idx: usize,
     /// Position within the slot's table.
-    idx: usize,
-    table_entry: TableEntry,
+    pub(super) idx: usize,
+    pub(super) table_entry: TableEntry,
 }
 
 /// The capacity that one item needs before it can be written.
@@ -257,7 +258,7 @@ impl Shard {
         taken
     }
 
-    fn find(&self, target: Target<'_>) -> Option<Found> {
+    pub(super) fn find(&self, target: Target<'_>) -> Option<Found> {
         let store_idx = self.stores.iter().position(|store| store.ns == target.ns)?;
         let table_idx = self.normal.table_idx(target.key_hash.slot);
         let (idx, table_entry) =
@@ -380,7 +381,7 @@ impl Shard {
         }
         let old = found.map(|found| self.stores[found.store_idx].entry(found.table_entry));
         let growth = match old.filter(|old| !eviction.applies_to(old.item.hard())) {
-            Some(old) => len.saturating_sub(old.value().len()),
+            Some(old) => len.saturating_sub(old.stored_len()),
             None => (target.key.len() + len).max(1),
         };
         let budget = &context.budget;
@@ -444,8 +445,30 @@ impl Shard {
                 self.admit(target, found, put.deadlines, len)?;
                 writer
             }
+            Value::Collection(collection) => {
+                return self.put_collection(target, found, draft, collection, log);
+            }
         };
-        self.put_large(target, draft, writer, log)
+        let charge = large::charge_of(writer.as_ref().map_or(0, LargeWriter::len));
+        let take = &mut || LargeValue::Pages(writer.take().expect("a put has a value").finish());
+        self.put_large(target, draft, charge, take, log)
+    }
+
+    #[cold]
+    fn put_collection(
+        &mut self,
+        target: Target<'_>,
+        found: Option<Found>,
+        draft: ItemDraft<'_>,
+        collection: &mut Option<Box<Collection>>,
+        log: &mut dyn Log,
+    ) -> Result<Version, UpdateError> {
+        let charge = collection.as_deref().map_or(0, Collection::charge);
+        self.admit(target, found, draft.deadlines, usize::try_from(charge).unwrap_or(usize::MAX))?;
+        self.reserve_for_collection(target, charge, log)?;
+        let take = &mut || LargeValue::Collection(collection.take().expect("a put has a value"));
+        self.put_large(target, draft, charge, take, log)
+            .inspect_err(|_| self.normal.release(charge))
     }
 
     /// Fast path for the most common write: overwrites the plain value that `probe` found in place,
@@ -597,16 +620,18 @@ impl Shard {
         Ok(version)
     }
 
+    /// Stores a value outside the log. Its `value_charge` bytes are already charged to the budget,
+    /// and `take_value` is called once the put cannot fail.
     fn put_large(
         &mut self,
         target: Target<'_>,
         mut draft: ItemDraft<'_>,
-        writer: &mut Option<LargeWriter>,
+        value_charge: u64,
+        take_value: &mut dyn FnMut() -> LargeValue,
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
-        let value_len = writer.as_ref().map_or(0, LargeWriter::len);
-        let charge = large::charge_of(value_len) + LargeEntry::key_charge(target.key.len());
-        draft.payload = Payload::Handle { handle: 0, value_len };
+        let charge = value_charge + LargeEntry::key_charge(target.key.len());
+        draft.payload = Payload::Handle { handle: 0, value_len: 0 };
         let class = ttl_class_in(&self.normal, target.now, draft.deadlines);
         let found = self.find(target).map(|found| found.table_entry);
         let (queue, credit, is_new) = self.choose_queue(target, found, charge);
@@ -618,8 +643,12 @@ impl Shard {
         if is_new && queue != Queue::Backup {
             self.record_insert(store_idx, target, charge);
         }
-        let value = writer.take().expect("a large put has a writer").finish();
-        let change = put_change(target.key, ChangeValue::Large(&value), &draft);
+        let value = take_value();
+        let (logged, value_len, field_deadline) = match &value {
+            LargeValue::Pages(large) => (ChangeValue::Large(large), large.len(), None),
+            LargeValue::Collection(it) => (ChangeValue::Collection(it), 0, it.next_deadline()),
+        };
+        let change = put_change(target.key, logged, &draft);
         let version = log.append(target.ns, target.key_hash.slot, change);
         let old = self.find(target).map(|found| (found.idx, found.table_entry));
         let store = &mut self.stores[store_idx];
@@ -627,6 +656,7 @@ impl Shard {
         let location = crate::table::Location::new(1, 0);
         let handle = store.handles.add(LargeEntry { key, value, location });
         draft.payload = Payload::Handle { handle, value_len };
+        store.move_field_deadline(handle, None, field_deadline);
         store.charged_bytes += charge;
         store.usage.of(kind).large_bytes += charge;
         store.write_item(&mut self.normal, target.key_hash, kind, &draft, version, old);

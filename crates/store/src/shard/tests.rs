@@ -45,7 +45,7 @@ impl Shard {
                         if item.is_large() { store.handles.get(item.handle()) } else { None };
                     let large_entry =
                         large_entry.filter(|large_entry| large_entry.location == location);
-                    let value = large_entry.map(|large_entry| &*large_entry.value);
+                    let value = large_entry.map(|large_entry| &large_entry.value);
                     let bytes = [None, value].map(|value| crate::item::weight(item.len(), value));
                     let is_live = is_indexed(&self.normal, store, item, large_entry, location);
                     for (measure, bytes) in bytes.into_iter().enumerate() {
@@ -158,11 +158,9 @@ fn check_items(context: &ShardContext, store: &NamespaceStore) {
                 large_count += 1;
                 large_bytes[seg.queue.idx()] +=
                     large_entry.value.charge() + LargeEntry::key_charge(large_entry.key.len());
-                assert_eq!(
-                    large_entry.value.len(),
-                    item.value_len(),
-                    "the header has the large value's length"
-                );
+                if let crate::handles::LargeValue::Pages(large) = &large_entry.value {
+                    assert_eq!(large.len(), item.value_len(), "the header has the value's length");
+                }
             }
             if !is_indexed(context, store, item, large_entry, location) {
                 continue;

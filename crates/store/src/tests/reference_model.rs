@@ -137,6 +137,7 @@ impl Log for Model {
             Change::Put { key, value, kind, deadlines, client_flags, content_type } => {
                 let value = match value {
                     ChangeValue::Bytes(bytes) => bytes.to_vec(),
+                    ChangeValue::Collection(_) => unreachable!("only strings are stored"),
                     ChangeValue::Large(large) => large.chunks().flatten().copied().collect(),
                 };
                 let content = Content {
@@ -170,6 +171,7 @@ impl Log for Model {
                 self.remove(ns, slot, key);
                 self.removals.evicted += 1;
             }
+            Change::Edit { .. } => unreachable!("only strings are stored"),
             Change::Clear => {
                 let cleared = self.tables.remove(&(ns, slot)).unwrap_or_default();
                 self.removals.cleared += u64::try_from(cleared.len()).expect("count is in range");

@@ -48,8 +48,8 @@ impl Kind {
             "seconds" | "milliseconds" | "increment" | "decrement" | "start" | "end" | "offset"
             | "destination-db" | "cursor" | "count" | "numreplicas" | "timeout" | "index"
             | "protover" | "client-id" | "maxage" | "slot" | "version" | "first" | "numkeys"
-            | "db" | "min-match-len" => Self::Integer,
-            "number" => Self::Double,
+            | "db" | "min-match-len" | "numfields" | "rank" | "len" => Self::Integer,
+            "number" | "score" | "weight" => Self::Double,
             "pattern" => Self::Pattern,
             "unix-time-seconds" | "unix-time-milliseconds" => Self::UnixTime,
             _ => Self::String,

@@ -4,6 +4,7 @@
 //! and `COMMAND` replies from the same row. Flags, key specifications and tips match Redis 7.2
 //! (`commands.def`), because clients route by them. The rows are in `rows` and `subcommands`.
 
+mod collection_rows;
 mod execution;
 mod flags;
 mod lookup;
@@ -105,7 +106,9 @@ impl Command {
             !self.name.is_empty() && self.arity != 0 && !self.summary.is_empty(),
             "a row sets name, arity and summary"
         );
-        let has_many_keys = !matches!(self.keys, [] | [KeySpec { last: 0, .. }]);
+        // The position of the key that `SORT` stores to depends on its other options.
+        let has_many_keys = !matches!(self.keys, [] | [KeySpec { last: 0, .. }])
+            || matches!(self.id, CommandId::Sort);
         assert!(
             has_many_keys
                 == matches!(

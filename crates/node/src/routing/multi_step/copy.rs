@@ -26,7 +26,9 @@ use crate::routing::merge::{WriteProgress, elements, head};
 
 /// Maximum number of attempts to write the target. If the target changes every time, the client
 /// gets `TRYAGAIN`.
-const ATTEMPTS_MAX: u32 = 8;
+pub(super) const ATTEMPTS_MAX: u32 = 8;
+pub(super) const KEEPS_CHANGING: &str =
+    "TRYAGAIN the destination key keeps changing and nothing was written";
 
 /// The state of a copy or rename in progress.
 #[derive(Debug)]
@@ -122,8 +124,7 @@ impl Copying {
 
     fn read(&mut self) -> Next {
         if self.attempts == ATTEMPTS_MAX {
-            let text = "TRYAGAIN the destination key keeps changing and nothing was written";
-            return Next::Reply(error(text));
+            return Next::Reply(error(KEEPS_CHANGING));
         }
         self.attempts += 1;
         self.state = State::Reading;

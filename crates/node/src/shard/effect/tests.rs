@@ -124,7 +124,7 @@ fn malformed_effects_are_rejected() {
     assert_eq!(read(&put(b"", KIND_MAX + 1, 1)).err(), out_of_range("kind"));
     assert_eq!(read(&put(b"", 0, VERSION_MAX.0 + 1)).err(), out_of_range("version"));
     assert_eq!(
-        read(&[0, 0, 0, 0, 0, 0, 0, 0, 9, 0]),
+        read(&[0, 0, 0, 0, 0, 0, 0, 0, 99, 0]),
         Err(Malformed::Unknown { field: "change", tag: 9 })
     );
     // The key length exceeds the input.

@@ -192,7 +192,7 @@ impl ShardState {
         self.begin_step(slot);
         for &EntryVersion { namespace, hash, version } in nominated {
             let at = KeyHash { slot, hash };
-            if self.store.evict_offered(namespace, at, version, &mut self.log) {
+            if self.store.evict_offered(namespace, at, version, now.unix(), &mut self.log) {
                 mark("memory.evicted-for-backup");
             }
         }

@@ -4,7 +4,10 @@
 use ringhold_cluster::replication::effect_buffer::EffectBytes;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::replication::{ApplyError, SlotStore, StoreRole};
-use ringhold_store::entry::{Decision, Put, Role, Value};
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_store::collection::{Built, Collection, DeltaWriter, Kind, is_valid_packed};
+use ringhold_store::entry::{Decision, Lookup, Put, Role, Value};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::shard::{Probe, Shard, Target};
 use ringhold_types::entry::Version;
@@ -14,15 +17,18 @@ use ringhold_types::time::UnixTime;
 use smallvec::SmallVec;
 
 use super::Clocks;
+use crate::shard::collections::NewCollection;
 use crate::shard::content_types::ContentTypes;
-use crate::shard::effect::{self, Effect, PlainPut, VERSION_MAX, Writer};
+use crate::shard::effect::{self, Base, CollectionEffect, Effect, PlainPut, VERSION_MAX};
 use crate::shard::{OrderingMode, ShardLog};
 
-/// Bytes of entries that one step of a slot scan emits. Entries with the same hash fragment are
-/// never split across steps.
-pub(super) const SCAN_STEP_LEN: usize = 16 * 1024;
-/// Target size in bytes of a transfer part. The last entry may exceed it.
-pub(super) const PART_LEN: usize = 4 * 1024;
+/// How much of its slot a replica holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holding {
+    Everything,
+    /// Only what a transfer has sent so far.
+    Part,
+}
 
 /// The [`SlotStore`] through which replication reads and modifies a shard's data.
 pub(super) struct ReplicaStore<'a, 'm> {
@@ -45,9 +51,21 @@ impl ReplicaStore<'_, '_> {
             return self.shard.backup_bytes_needed(slot, 1, len).saturating_add(namespace_len);
         }
         let mut namespaces = SmallVec::<[NamespaceId; 4]>::new();
-        let mut written = 0;
+        let (mut written, mut growth) = (0, 0);
         for change in changes {
-            if let Effect::Put { namespace, .. } | Effect::Touch { namespace, .. } = change {
+            if let Effect::Collection(CollectionEffect { base, delta, .. }) = change {
+                growth += delta.growth(if let Base::Empty(_) = base {
+                    0
+                } else {
+                    self.shard.limit() / 8
+                });
+            }
+            if let Effect::Put { namespace, .. }
+            | Effect::Touch { namespace, .. }
+            | Effect::Collection(CollectionEffect {
+                namespace, base: Base::Empty(_), ..
+            }) = change
+            {
                 written += 1;
                 if !namespaces.contains(namespace) {
                     namespaces.push(*namespace);
@@ -55,11 +73,46 @@ impl ReplicaStore<'_, '_> {
             }
         }
         if written == 0 {
-            return 0;
+            return growth;
         }
         let namespace_lens =
             namespaces.into_iter().map(|namespace| self.shard.namespace_bytes_needed(namespace));
-        namespace_lens.fold(self.shard.backup_bytes_needed(slot, written, len), u64::saturating_add)
+        namespace_lens
+            .fold(growth + self.shard.backup_bytes_needed(slot, written, len), u64::saturating_add)
+    }
+
+    fn apply_changes(
+        &mut self,
+        slot: Slot,
+        effect: &[u8],
+        holding: Holding,
+    ) -> Result<(), ApplyError> {
+        let (clock, changes) = effect::read(effect).map_err(|_| ApplyError::Malformed)?;
+        // This member may not know the primary's layout yet, so a home slot accepts every key.
+        let is_here = |(id, key)| Slot::of_key(key) == slot || Slot::home_of(id) == slot;
+        if !changes.iter().all(|change| change.key().is_none_or(is_here) && has_valid_value(change))
+        {
+            return Err(ApplyError::Malformed);
+        }
+        let need = self.memory_needed(slot, &changes, effect.len());
+        if need > 0 && !self.shard.can_fit_replicated(slot, need) {
+            // `u64::MAX` means that there are too many namespaces, which freeing memory cannot fix.
+            *self.needed_len = if need < u64::MAX { need } else { 0 };
+            return Err(ApplyError::OutOfMemory);
+        }
+        for (number, change) in changes.iter().enumerate() {
+            if let Err(error) = self.change(slot, clock, change, holding) {
+                // Memory was checked for all changes, so only the first should fail. A partly
+                // applied operation invalidates the replica.
+                return Err(if number == 0 { error } else { ApplyError::Malformed });
+            }
+        }
+        // Grow the table for the following parts only now, because the memory check for this part
+        // did not include it.
+        if let [Effect::Reserve { namespace, entries }, .., Effect::Put { key, .. }] = changes[..] {
+            self.shard.reserve(namespace, KeyHash { slot, hash: self.log.seed.hash(key) }, entries);
+        }
+        Ok(())
     }
 
     /// Sets the version of the next entry to be written.
@@ -73,19 +126,61 @@ impl ReplicaStore<'_, '_> {
         &mut self.log.versions[slot.index() >> self.log.shards_log2]
     }
 
-    /// Emits the fill leases of `slot` as one operation.
-    fn emit_leases(&self, slot: Slot, clock: UnixTime, emit: &mut dyn FnMut(EffectBytes)) {
-        let mut writer = Writer::new(clock);
-        for (namespace, hash, grant) in self.log.leases.of_slot(slot) {
-            writer.lease(namespace, hash, grant);
+    /// Creates or edits a collection.
+    #[inline(never)]
+    fn change_collection(
+        &mut self,
+        slot: Slot,
+        now: UnixTime,
+        effect: &CollectionEffect<'_>,
+        holding: Holding,
+    ) -> Result<(), ApplyError> {
+        let CollectionEffect { namespace: ns, key, version, base, delta } = *effect;
+        let key_hash = KeyHash { slot, hash: self.log.seed.hash(key) };
+        self.apply_as(version);
+        *self.version(slot) = version.max(*self.version(slot));
+        self.log.leases.end(ns, key_hash.hash);
+        let previous = match base {
+            Base::Version(previous) => previous,
+            Base::Empty(deadlines) => {
+                let mut new = NewCollection::new(
+                    delta.kind(),
+                    Built::Trees(Collection::of(delta, &self.log.seed)),
+                );
+                let put = Decision::Put(new.put(deadlines));
+                let stored = self.shard.update(ns, key, key_hash, now, self.log, |_| put);
+                return stored.map(drop).map_err(|_| ApplyError::OutOfMemory);
+            }
+        };
+        // The primary decides what has expired, so look at a time when nothing has.
+        match self.shard.peek(ns, key, key_hash, UnixTime(0)) {
+            Lookup::Hit(entry) if entry.version() == previous || without(Rule::DeltaVersion) => {}
+            // The scan has yet to reach the key.
+            Lookup::Miss if holding == Holding::Part => return Ok(()),
+            Lookup::Hit(_) | Lookup::Miss | Lookup::Expired => return Err(ApplyError::Malformed),
         }
-        if !writer.is_empty() {
-            emit(writer.finish());
+        let (nothing, mut delta) = (DeltaWriter::new(delta.kind()), delta);
+        if holding == Holding::Part && version != previous {
+            mark("collection.edited-in-transfer");
+            if without(Rule::DeltaInTransfer) {
+                delta = nothing.delta();
+            }
+        }
+        match self.shard.edit_collection(Target { ns, key, key_hash, now }, delta, self.log) {
+            Ok(Some(_)) => Ok(()),
+            Ok(None) => Err(ApplyError::Malformed),
+            Err(_) => Err(ApplyError::OutOfMemory),
         }
     }
 
-    /// Applies one change. Returns false if there is not enough memory.
-    fn change(&mut self, slot: Slot, clock: UnixTime, change: &Effect<'_>) -> bool {
+    /// Applies one change.
+    fn change(
+        &mut self,
+        slot: Slot,
+        clock: UnixTime,
+        change: &Effect<'_>,
+        holding: Holding,
+    ) -> Result<(), ApplyError> {
         let (namespace, key) = match *change {
             Effect::Put { namespace, key, version, .. } => {
                 self.apply_as(version);
@@ -99,14 +194,17 @@ impl ReplicaStore<'_, '_> {
             Effect::Clear { namespace } => {
                 self.shard.clear(namespace, slot, self.log);
                 self.log.leases.end_slot(namespace, slot);
-                return true;
+                return Ok(());
             }
-            Effect::Reserve { .. } => return true,
+            Effect::Collection(ref effect) => {
+                return self.change_collection(slot, clock, effect, holding);
+            }
+            Effect::Reserve { .. } => return Ok(()),
             Effect::Lease { namespace, hash, grant } => {
                 // If there is no capacity, the lease counts as ended after a failover to this
                 // member, and its holder requests a new one.
                 self.log.leases.insert(namespace, KeyHash { slot, hash }, grant);
-                return true;
+                return Ok(());
             }
         };
         // The caller has verified that the key belongs to this slot.
@@ -125,7 +223,7 @@ impl ReplicaStore<'_, '_> {
                 let put = Put { value, kind, deadlines, client_flags, content_type };
                 let target = Target { ns: namespace, key, key_hash: at, now: clock };
                 if self.shard.insert_backup_entry(target, &put, self.log).is_some() {
-                    return true;
+                    return Ok(());
                 }
                 Decision::Put(put)
             }
@@ -134,9 +232,13 @@ impl ReplicaStore<'_, '_> {
             | Effect::Remove { .. }
             | Effect::Clear { .. }
             | Effect::Lease { .. }
+            | Effect::Collection(_)
             | Effect::Reserve { .. } => Decision::Delete,
         };
-        self.shard.update(namespace, key, at, clock, self.log, |_| decision).is_ok()
+        self.shard
+            .update(namespace, key, at, clock, self.log, |_| decision)
+            .map(drop)
+            .map_err(|_| ApplyError::OutOfMemory)
     }
 
     /// Fast path for a plain put that overwrites a value of the same length. Returns false, without
@@ -162,37 +264,14 @@ impl ReplicaStore<'_, '_> {
 impl SlotStore for ReplicaStore<'_, '_> {
     fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
         if self.replace(slot, effect) {
-            return Ok(());
+            Ok(())
+        } else {
+            self.apply_changes(slot, effect, Holding::Everything)
         }
-        let (clock, changes) = effect::read(effect).map_err(|_| ApplyError::Malformed)?;
-        // This member may not know the primary's layout yet, so a home slot accepts every key.
-        let is_here = |(id, key)| Slot::of_key(key) == slot || Slot::home_of(id) == slot;
-        if !changes.iter().all(|change| change.key().is_none_or(is_here)) {
-            return Err(ApplyError::Malformed);
-        }
-        let need = self.memory_needed(slot, &changes, effect.len());
-        if need > 0 && !self.shard.can_fit_replicated(slot, need) {
-            // `u64::MAX` means that there are too many namespaces, which freeing memory cannot fix.
-            *self.needed_len = if need < u64::MAX { need } else { 0 };
-            return Err(ApplyError::OutOfMemory);
-        }
-        for (number, change) in changes.iter().enumerate() {
-            if !self.change(slot, clock, change) {
-                // Memory was checked for all changes, so only the first should fail. A partly
-                // applied operation invalidates the replica.
-                return Err(if number == 0 {
-                    ApplyError::OutOfMemory
-                } else {
-                    ApplyError::Malformed
-                });
-            }
-        }
-        // Grow the table for the following parts only now, because the memory check for this part
-        // did not include it.
-        if let [Effect::Reserve { namespace, entries }, .., Effect::Put { key, .. }] = changes[..] {
-            self.shard.reserve(namespace, KeyHash { slot, hash: self.log.seed.hash(key) }, entries);
-        }
-        Ok(())
+    }
+
+    fn apply_part(&mut self, slot: Slot, effect: &[u8]) -> Result<(), ApplyError> {
+        self.apply_changes(slot, effect, Holding::Part)
     }
 
     fn clear(&mut self, slot: Slot) {
@@ -224,43 +303,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         cursor: Option<u64>,
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
-        let (first, from) = split_cursor(cursor.unwrap_or(0));
-        let mut namespaces: SmallVec<[NamespaceId; 8]> =
-            self.shard.namespaces().filter(|namespace| *namespace >= first).collect();
-        namespaces.sort_unstable();
-        let clock = UnixTime(self.clocks.of(slot, self.log.now) / 1000);
-        let mut namespaces = namespaces.into_iter().peekable();
-        let Some(namespace) = namespaces.next() else {
-            self.emit_leases(slot, clock, emit);
-            return None;
-        };
-        let from = if namespace == first { from } else { 0 };
-        // Batch the entries because there can be millions, but keep the parts small because the
-        // receiver needs memory for a whole part at once.
-        let entries = self.shard.slot_stats(namespace, slot).entries;
-        let mut part = None;
-        let next = self.shard.scan(namespace, slot, from, SCAN_STEP_LEN, clock, |entry| {
-            let writer = part.get_or_insert_with(|| {
-                Writer::for_transfer_part(clock, namespace, entries, 2 * PART_LEN)
-            });
-            writer.entry(namespace, &entry, self.content_types);
-            if let Some(writer) = part.take_if(|writer| writer.len() >= PART_LEN) {
-                emit(writer.finish());
-            }
-        });
-        if let Some(writer) = part {
-            emit(writer.finish());
-        }
-        match next {
-            Some(fragment) => Some(cursor_of(namespace, fragment)),
-            None => match namespaces.peek() {
-                Some(&namespace) => Some(cursor_of(namespace, 0)),
-                None => {
-                    self.emit_leases(slot, clock, emit);
-                    None
-                }
-            },
-        }
+        self.scan_step(slot, cursor.unwrap_or(0), emit)
     }
 
     fn stamp(&self, slot: Slot) -> Stamp {
@@ -275,12 +318,8 @@ impl SlotStore for ReplicaStore<'_, '_> {
     }
 }
 
-/// Packs a namespace and a hash fragment into a scan cursor.
-fn cursor_of(namespace: NamespaceId, fragment: u32) -> u64 {
-    u64::from(namespace.0) << 32 | u64::from(fragment)
-}
-
-fn split_cursor(cursor: u64) -> (NamespaceId, u32) {
-    let namespace = u16::try_from(cursor >> 32).unwrap_or(u16::MAX);
-    (NamespaceId(namespace), u32::try_from(cursor & 0xFFFF_FFFF).unwrap_or(u32::MAX))
+/// Returns false for a put of a packed collection that is invalid.
+fn has_valid_value(change: &Effect<'_>) -> bool {
+    let Effect::Put { kind, value, .. } = change else { return true };
+    Kind::of(*kind).is_none_or(|kind| is_valid_packed(kind, value))
 }

@@ -1,5 +1,7 @@
 //! Tests of shard replication.
 
+mod collections;
+
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::slot_set::SlotSet;
@@ -20,7 +22,7 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
 
 use super::super::Key;
-use super::slot_store::{PART_LEN, SCAN_STEP_LEN};
+use super::scan::{PART_LEN, SCAN_STEP_LEN};
 use super::*;
 use crate::shard::content_types::OwnedContentType;
 use crate::shard::effect::{self, Effect};
@@ -173,7 +175,7 @@ fn operation_is_applied_atomically() {
             let name = format!("{{s}}{number}");
             let change = Change::Put {
                 key: name.as_bytes(),
-                value: ringhold_store::entry::ChangeValue::Bytes(&value),
+                value: ChangeValue::Bytes(&value),
                 kind: 0,
                 deadlines: Deadlines::NEVER,
                 client_flags: 0,
@@ -216,7 +218,7 @@ fn backup_ignores_local_quota_and_size_limit() {
     for (name, value) in [(&b"{s}1"[..], &small), (b"{s}2", &large)] {
         let change = Change::Put {
             key: name,
-            value: ringhold_store::entry::ChangeValue::Bytes(value),
+            value: ChangeValue::Bytes(value),
             kind: 0,
             deadlines: Deadlines::NEVER,
             client_flags: 0,
@@ -268,7 +270,7 @@ fn oldest_backup_entries_are_nominated_and_used_ones_survive() {
     write(&mut shard, 5);
     let mut evict = |idx: usize| {
         let ((namespace, key_hash), version) = all[idx];
-        shard.store.evict_offered(namespace, key_hash, version, &mut shard.log)
+        shard.store.evict_offered(namespace, key_hash, version, START.unix(), &mut shard.log)
     };
     assert!(evict(0) && !evict(0), "an entry is evicted only once");
     assert!(!evict(3) && evict(3), "an entry in use gets a second chance");
@@ -388,7 +390,7 @@ fn replicated_write_invalidates_a_watch() {
     let mut writer = Writer::new(START.unix());
     let change = Change::Put {
         key: b"{s}a",
-        value: ringhold_store::entry::ChangeValue::Bytes(b"1"),
+        value: ChangeValue::Bytes(b"1"),
         kind: 0,
         deadlines: Deadlines::NEVER,
         client_flags: 0,

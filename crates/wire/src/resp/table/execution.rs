@@ -53,6 +53,8 @@ pub enum Steps {
     Transfer,
     /// Writes key-value pairs only if none of the keys exists, or only if all do.
     ConditionalSet,
+    /// Reads several collections, and may store a result.
+    Gather,
     /// Registers a watch with the primary of each key.
     Watch,
 }

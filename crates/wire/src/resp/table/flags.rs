@@ -112,6 +112,14 @@ pub enum Group {
     Connection,
     /// Commands on string values.
     String,
+    /// Commands on hashes.
+    Hash,
+    /// Commands on sets.
+    Set,
+    /// Commands on sorted sets.
+    SortedSet,
+    /// Commands on lists.
+    List,
     /// Commands on keys of any type.
     Generic,
     /// `MULTI`, `EXEC` and related commands.
@@ -131,6 +139,10 @@ impl Group {
         match self {
             Self::Connection => "connection",
             Self::String => "string",
+            Self::Hash => "hash",
+            Self::Set => "set",
+            Self::SortedSet => "sorted-set",
+            Self::List => "list",
             Self::Generic => "generic",
             Self::Transactions => "transactions",
             Self::Scripting => "scripting",
@@ -144,6 +156,10 @@ impl Group {
         match self {
             Self::Connection => Some("@connection"),
             Self::String => Some("@string"),
+            Self::Hash => Some("@hash"),
+            Self::Set => Some("@set"),
+            Self::SortedSet => Some("@sortedset"),
+            Self::List => Some("@list"),
             Self::Generic => Some("@keyspace"),
             Self::Transactions => Some("@transaction"),
             Self::Scripting => Some("@scripting"),

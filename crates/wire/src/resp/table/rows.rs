@@ -11,7 +11,7 @@
 /// rows, so a command cannot exist without a handler.
 #[rustfmt::skip]
 #[macro_export]
-macro_rules! command_rows { ($consumer:ident) => { $consumer! {
+macro_rules! command_rows { ($consumer:ident) => { $crate::with_collection_rows! { $consumer
     Get => strings::get {
         name: "get", arity: 2, group: Group::String, since: "1.0.0", flags: RF, keys: READ,
         syntax: "key", summary: "Reads the string stored under a key.",

@@ -1,9 +1,13 @@
 //! Short names for the key specifications, flags, tips and texts that many rows share.
 
-use super::{Flags, KeySpec};
+use super::{Flags, KeySpec, Routing, Steps};
 
 const fn spec(first: usize, last: i8, step: usize, access: &'static [&'static str]) -> KeySpec {
     KeySpec { first, last, step, is_counted: false, access, notes: None }
+}
+
+const fn counted(first: usize, access: &'static [&'static str]) -> KeySpec {
+    KeySpec { is_counted: true, ..spec(first, -1, 1, access) }
 }
 
 pub(super) const READ: &[KeySpec] = &[spec(1, 0, 1, &["RO", "access"])];
@@ -37,6 +41,14 @@ pub(super) const SCRIPT_READ: &[KeySpec] =
     &[KeySpec { is_counted: true, ..spec(2, -1, 1, &["RO", "access"]) }];
 pub(super) const SCRIPT_CHANGE: &[KeySpec] =
     &[KeySpec { is_counted: true, ..spec(2, -1, 1, &["RW", "access", "update"]) }];
+pub(super) const READ_COUNTED: &[KeySpec] = &[counted(1, &["RO", "access"])];
+pub(super) const TAKE_COUNTED: &[KeySpec] = &[counted(1, &["RW", "access", "delete"])];
+pub(super) const MOVE_ELEMENT: &[KeySpec] =
+    &[spec(1, 0, 1, &["RW", "access", "delete"]), spec(2, 0, 1, &["RW", "insert"])];
+const DESTINATION: KeySpec = spec(1, 0, 1, &["OW", "update"]);
+pub(super) const STORE_ONE: &[KeySpec] = &[DESTINATION, spec(2, 0, 1, &["RO", "access"])];
+pub(super) const STORE_ALL: &[KeySpec] = &[DESTINATION, spec(2, -1, 1, &["RO", "access"])];
+pub(super) const STORE_COUNTED: &[KeySpec] = &[DESTINATION, counted(2, &["RO", "access"])];
 pub(super) const READ_TWO: &[KeySpec] = &[spec(1, 1, 1, &["RO", "access"])];
 pub(super) const DELETE_IF: &[KeySpec] = &[spec(1, 0, 1, &["RW", "delete"])];
 pub(super) const MOVE: &[KeySpec] =
@@ -57,6 +69,7 @@ pub(super) const LSF: Flags = LS.and(Flags::FAST);
 pub(super) const LSC: Flags = LS.and(Flags::CONNECTION_CATEGORY);
 /// Flags of the handshake and transaction commands, which are allowed in every server state.
 pub(super) const ALWAYS: Flags = LSF.and(Flags::NOSCRIPT).and(Flags::ALLOW_BUSY);
+pub(super) const MOVABLE: Flags = Flags::MOVABLE_KEYS;
 pub(super) const HANDSHAKE: Flags = ALWAYS.and(Flags::NO_AUTH);
 pub(super) const SERVER: Flags = LS.and(Flags::NOSCRIPT);
 pub(super) const ADMIN: Flags = SERVER.and(Flags::ADMIN).and(Flags::DANGEROUS);
@@ -64,6 +77,8 @@ pub(super) const SCRIPTING: Flags = Flags::NOSCRIPT.and(Flags::STALE);
 pub(super) const EVAL: Flags =
     SCRIPTING.and(Flags::SKIP_MONITOR).and(Flags::NO_MANDATORY_KEYS).and(Flags::MOVABLE_KEYS);
 pub(super) const DANGER: Flags = Flags::DANGEROUS;
+
+pub(super) const GATHER: Routing = Routing::MultiStep(Steps::Gather);
 
 pub(super) const VOLATILE: &[&str] = &["nondeterministic_output"];
 pub(super) const UNORDERED: &[&str] = &["nondeterministic_output_order"];
@@ -91,6 +106,11 @@ pub(super) const CONFIG_TIPS: &[&str] =
 
 pub(super) const O_KEYS: &str = "O(N) where N is the number of keys";
 pub(super) const O_VALUE: &str = "O(N) where N is the length of the value";
+pub(super) const O_LOG: &str = "O(log N) where N is the number of elements";
+pub(super) const O_EACH: &str = "O(M log N) for M of N elements";
+pub(super) const O_RANGE: &str = "O(M + log N) for M of N elements";
+pub(super) const O_ALL: &str = "O(N) where N is the number of elements";
+pub(super) const O_SORT: &str = "O(N log N) where N is the number of elements in all sources";
 pub(super) const O_DATABASE: &str = "O(N) where N is the number of keys in the database";
 pub(super) const O_SCRIPT: &str = "That of the script";
 pub(super) const O_CLIENTS: &str = "O(N) where N is the number of connections";

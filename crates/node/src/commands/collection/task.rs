@@ -1,0 +1,324 @@
+//! The reply and the edits of one command on collections, and the limits on both.
+//!
+//! A command holds its shard's lock until it is done, so it is refused if it would take more than a
+//! fraction of a second. The commands of a transaction share the limits.
+
+use std::ops::Range;
+
+use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, View};
+use ringhold_types::size::ByteSize;
+use ringhold_types::time::UnixTime;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::encode::Encoder;
+
+use crate::commands::CommandResult;
+use crate::error::Failure;
+use crate::limits::REPLY_LEN_MAX;
+use crate::score;
+use crate::shard::access::VISIT_WORK;
+
+/// Maximum number of elements that a request reads in sequence.
+const VISITED_MAX: u64 = 5_000_000;
+/// Maximum number of elements that a request changes.
+pub(crate) const CHANGED_MAX: usize = 250_000;
+/// The work of changing an element, and of looking one up or sorting it.
+const CHANGE_WORK: u64 = VISITED_MAX / CHANGED_MAX as u64 * VISIT_WORK;
+const SEARCH_WORK: u64 = CHANGE_WORK / 2;
+/// The limit on the work of a request. It allows for reading and searching each changed element.
+const WORK_MAX: u64 = 2 * VISITED_MAX * VISIT_WORK;
+
+const TOO_MUCH_WORK: Failure = Failure::text(
+    "ERR too many elements for one command or transaction (it can read 5000000, search 500000 or \
+     change 250000): use smaller ranges, or HSCAN, SSCAN or ZSCAN",
+);
+const REPLY_TOO_LONG: Failure = Failure::text(
+    "ERR the reply would exceed 64 MiB: use smaller ranges, or HSCAN, SSCAN or ZSCAN",
+);
+
+/// The limits of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// The work of the transaction's earlier commands.
+    pub(crate) work_before: u64,
+    /// Maximum bytes that a request replicates for one slot.
+    pub(crate) operation_len_max: usize,
+}
+
+/// Collects the reply and the edits of a command.
+#[derive(Debug)]
+pub(crate) struct Task<'o> {
+    /// The time on the clock of the key's slot.
+    pub(crate) clock: UnixTime,
+    /// Bytes that the transaction's earlier commands have written to the key's slot.
+    pub(crate) operation_len: usize,
+    out: &'o mut Vec<u8>,
+    /// The offset of the reply in `out`.
+    start: usize,
+    protocol: Protocol,
+    edits: DeltaWriter,
+    is_cleared: bool,
+    limits: Limits,
+    work: u64,
+}
+
+impl<'o> Task<'o> {
+    /// Starts a task that appends its reply to `out` and edits a collection of type `kind`.
+    #[inline]
+    pub(crate) fn new(
+        kind: Kind,
+        out: &'o mut Vec<u8>,
+        protocol: Protocol,
+        limits: Limits,
+    ) -> Self {
+        let (start, edits, clock) = (out.len(), DeltaWriter::new(kind), UnixTime(0));
+        Self {
+            clock,
+            operation_len: 0,
+            out,
+            start,
+            protocol,
+            edits,
+            is_cleared: false,
+            limits,
+            work: 0,
+        }
+    }
+
+    /// Discards the reply and the edits.
+    pub(super) fn restart(&mut self) {
+        self.out.truncate(self.start);
+        (self.edits, self.work) = (DeltaWriter::new(self.delta().kind()), 0);
+    }
+
+    /// Lets the second half of a move proceed, because the first half has been applied.
+    pub(crate) fn lift_limits(&mut self) {
+        self.limits = Limits { work_before: 0, operation_len_max: usize::MAX };
+    }
+
+    #[inline]
+    pub(crate) fn delta(&self) -> Delta<'_> {
+        self.edits.delta()
+    }
+
+    pub(crate) fn into_edits(self) -> DeltaWriter {
+        self.edits
+    }
+
+    pub(super) fn is_cleared(&self) -> bool {
+        self.is_cleared
+    }
+
+    /// Returns the work so far, in the unit of [`crate::shard::access::Access::add_work`].
+    pub(crate) fn work(&self) -> u64 {
+        self.work
+    }
+
+    /// Accounts for reading `count` elements in sequence.
+    #[inline]
+    pub(crate) fn visit(&mut self, count: usize) -> CommandResult {
+        self.spend_on(count, VISIT_WORK)
+    }
+
+    /// Accounts for looking up or sorting `count` elements.
+    #[inline]
+    pub(crate) fn search(&mut self, count: usize) -> CommandResult {
+        self.spend_on(count, SEARCH_WORK)
+    }
+
+    /// Accounts for hashing, comparing or copying `len` bytes.
+    #[inline]
+    pub(crate) fn touch(&mut self, len: usize) -> CommandResult {
+        self.spend_on(len, 1)
+    }
+
+    /// Looks up an element and accounts for it.
+    #[inline]
+    pub(crate) fn get<'v>(
+        &mut self,
+        view: View<'v>,
+        name: &[u8],
+    ) -> Result<Option<Element<'v>>, Failure> {
+        self.spend_on(1, SEARCH_WORK + name.len() as u64)?;
+        Ok(view.get(name))
+    }
+
+    #[inline]
+    fn spend_on(&mut self, count: usize, each: u64) -> CommandResult {
+        let work = (count as u64).saturating_mul(each);
+        if work > WORK_MAX / 2 || self.limits.work_before + self.work + work > WORK_MAX {
+            return Err(TOO_MUCH_WORK);
+        }
+        self.work += work;
+        Ok(())
+    }
+
+    /// Adds or replaces an element. See [`DeltaWriter::put`].
+    #[inline]
+    pub(crate) fn put(&mut self, element: Element<'_>) -> CommandResult {
+        self.admit_edit(element.name.len() + element.value.len())?;
+        self.edits.put(element);
+        Ok(())
+    }
+
+    /// Adds all elements of `view`.
+    pub(crate) fn put_all(&mut self, view: View<'_>) -> CommandResult {
+        if view.stored_len() > CHANGED_MAX {
+            return Err(Failure::owned(format!(
+                "ERR the collection has {} elements, and one command can copy {CHANGED_MAX}: copy \
+                 it in ranges, or give the keys of a set operation one hash tag",
+                view.stored_len()
+            )));
+        }
+        view.iter().try_for_each(|element| self.put(element))
+    }
+
+    pub(crate) fn remove(&mut self, name: &[u8]) -> CommandResult {
+        self.admit_edit(name.len())?;
+        self.edits.remove(name);
+        Ok(())
+    }
+
+    pub(crate) fn insert(&mut self, idx: usize, name: &[u8]) -> CommandResult {
+        self.admit_edit(name.len())?;
+        self.edits.insert(idx, name);
+        Ok(())
+    }
+
+    /// Removes the elements at `ranks` of `view`. This takes constant work for a list, and for all
+    /// elements.
+    pub(crate) fn remove_ranks(&mut self, view: View<'_>, ranks: Range<usize>) -> CommandResult {
+        if ranks.len() == view.stored_len() && self.delta().edit_count() == 0 {
+            self.is_cleared |= !ranks.is_empty();
+        } else if view.kind() == Kind::List {
+            self.admit_edit(0)?;
+            self.edits.remove_range(ranks);
+        } else {
+            view.range(ranks).try_for_each(|element| self.remove(element.name))?;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn admit_edit(&mut self, len: usize) -> CommandResult {
+        if self.operation_len + self.delta().bytes().len() + len > self.limits.operation_len_max {
+            return Err(self.operation_too_long());
+        }
+        if self.delta().edit_count() == CHANGED_MAX {
+            return Err(TOO_MUCH_WORK);
+        }
+        self.spend_on(1, CHANGE_WORK + len as u64)
+    }
+
+    #[cold]
+    fn operation_too_long(&self) -> Failure {
+        Failure::owned(format!(
+            "ERR the command or transaction would write more than {}: split it into smaller ones",
+            ByteSize::from(self.limits.operation_len_max)
+        ))
+    }
+
+    #[inline]
+    pub(crate) fn reply(&mut self) -> Encoder<'_> {
+        Encoder::new(self.out, self.protocol)
+    }
+
+    /// Replies with a count or a rank.
+    #[expect(clippy::unnecessary_wraps, reason = "it ends a handler, like the other replies")]
+    pub(crate) fn count(&mut self, count: usize) -> CommandResult {
+        self.reply().integer(i64::try_from(count).unwrap_or(i64::MAX));
+        Ok(())
+    }
+
+    /// Replies with a string.
+    #[inline]
+    pub(crate) fn bulk(&mut self, bytes: &[u8]) -> CommandResult {
+        if self.out.len() - self.start + bytes.len() > REPLY_LEN_MAX && bytes.len() < REPLY_LEN_MAX
+            || self.out.len() - self.start > REPLY_LEN_MAX
+        {
+            return Err(REPLY_TOO_LONG);
+        }
+        self.work += bytes.len() as u64;
+        self.reply().bulk(bytes);
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn bulk_or_null(&mut self, bytes: Option<&[u8]>) -> CommandResult {
+        match bytes {
+            Some(bytes) => self.bulk(bytes)?,
+            None => self.reply().null(),
+        }
+        Ok(())
+    }
+
+    /// Replies with a score, or null.
+    pub(crate) fn score(&mut self, score: Option<f64>) -> CommandResult {
+        // Printing a fraction takes about as long as a lookup.
+        self.search(usize::from(score.is_some_and(|score| score.fract() != 0.0)))?;
+        match (score.map(score::format), self.protocol) {
+            (Some(text), Protocol::Three) => {
+                self.out.extend([b",", text.as_bytes(), b"\r\n"].into_iter().flatten());
+            }
+            (text, _) => self.bulk_or_null(text.as_ref().map(|text| text.as_bytes()))?,
+        }
+        Ok(())
+    }
+
+    /// Replies with a field and its value, or a member and its score.
+    pub(crate) fn pair(&mut self, element: Element<'_>) -> CommandResult {
+        self.bulk(element.name)?;
+        if self.delta().kind() == Kind::Hash {
+            self.bulk(element.value)
+        } else {
+            self.score(Some(element.score))
+        }
+    }
+
+    /// Replies with the `count` elements of `elements`.
+    pub(crate) fn elements(
+        &mut self,
+        shape: Shape,
+        count: usize,
+        elements: &mut dyn Iterator<Item = Element<'_>>,
+    ) -> CommandResult {
+        self.visit(count)?;
+        let shape = match (shape, self.protocol) {
+            (Shape::Pairs, Protocol::Two) => Shape::FlatPairs,
+            (Shape::Pairs, Protocol::Three) => Shape::NestedPairs,
+            _ => shape,
+        };
+        match shape {
+            Shape::Set => self.reply().set(count),
+            Shape::Map => self.reply().map(count),
+            Shape::FlatPairs => self.reply().array(2 * count),
+            Shape::Names | Shape::Values | Shape::Pairs | Shape::NestedPairs => {
+                self.reply().array(count);
+            }
+        }
+        for element in elements {
+            match shape {
+                Shape::Names | Shape::Set => self.bulk(element.name)?,
+                Shape::Values => self.bulk(element.value)?,
+                Shape::Map | Shape::FlatPairs => self.pair(element)?,
+                Shape::Pairs | Shape::NestedPairs => {
+                    self.reply().array(2);
+                    self.pair(element)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The form of a reply with several elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    Names,
+    Values,
+    Set,
+    Map,
+    /// Flat in RESP2 and nested in RESP3.
+    Pairs,
+    FlatPairs,
+    NestedPairs,
+}

@@ -1,0 +1,82 @@
+//! Commands on the members of a set. [`super::gather`] has those that combine sets.
+
+use ringhold_store::collection::{Element, Kind};
+use ringhold_wire::resp::table::CommandId;
+
+use super::collection::{CollectionCall, Shape};
+use super::{CommandResult, elements};
+use crate::args::Args;
+use crate::error::Failure;
+
+/// `SADD key member [member …]`
+pub(super) fn sadd(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    let names = call.args().from(2);
+    let added = add(call, 1, names)?;
+    call.reply_count(added)
+}
+
+/// Adds members to the set at argument `idx`, and returns the number of new ones.
+fn add(call: &mut dyn CollectionCall<'_>, idx: usize, names: Args<'_>) -> Result<usize, Failure> {
+    let lengths = call.edit(idx, Kind::Set, &mut |set, task| {
+        task.search(names.len())?;
+        let mut new = names.values().filter(|name| set.get(name).is_none());
+        new.try_for_each(|name| task.put(Element::named(name)))
+    })?;
+    Ok(lengths.after - lengths.before)
+}
+
+/// `SMEMBERS key`
+pub(super) fn smembers(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    elements::all(call, Kind::Set, Shape::Set)
+}
+
+/// `SMISMEMBER key member [member …]`
+pub(super) fn smismember(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    let names = call.args().from(2);
+    call.view(1, Kind::Set, &mut |set, task| {
+        task.search(names.len())?;
+        task.reply().array(names.len());
+        names.values().try_for_each(|name| task.count(set.get(name).is_some().into()))
+    })
+}
+
+/// `SPOP key [count]`
+pub(super) fn spop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    let (count, mut prng) = (call.args().pop_count()?, call.prng());
+    call.edit(1, Kind::Set, &mut |set, task| {
+        let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
+        let picked = elements::pick(set, wanted, &mut prng, task)?;
+        picked.iter().try_for_each(|member| task.remove(member.name))?;
+        match count {
+            Some(_) => task.elements(Shape::Set, picked.len(), &mut picked.into_iter()),
+            None => task.bulk_or_null(picked.first().map(|member| member.name)),
+        }
+    })?;
+    Ok(())
+}
+
+/// `SMOVE source destination member`
+pub(super) fn smove(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    let args = call.args();
+    let remove = |call: &mut dyn CollectionCall<'_>, idx| {
+        call.edit(idx, Kind::Set, &mut |_, task| {
+            task.lift_limits();
+            task.remove(args.get(3))
+        })
+    };
+    call.with_keys_locked(CommandId::SMove, &mut |call| {
+        let mut is_member = false;
+        let source = call.edit(1, Kind::Set, &mut |set, _| {
+            is_member = set.get(args.get(3)).is_some();
+            Ok(())
+        })?;
+        if source.before > 0 && args.get(1) != args.get(2) {
+            // Adding nothing still checks the type. Adding comes first because it can fail.
+            let added = add(call, 2, args.from(if is_member { 3 } else { 4 }))?;
+            if is_member && let Err(failure) = remove(call, 1) {
+                return if added > 0 { remove(call, 2).and(Err(failure)) } else { Err(failure) };
+            }
+        }
+        call.reply_count(is_member.into())
+    })
+}

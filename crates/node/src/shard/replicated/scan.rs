@@ -1,0 +1,183 @@
+//! Reads a slot for a transfer, in steps of bounded size.
+//!
+//! Entries are sent in hash order. A large collection is sent empty, and the scan then stays at its
+//! hash fragment until the elements have followed in chunks.
+
+use ringhold_cluster::replication::effect_buffer::EffectBytes;
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_store::collection::{Chunk, DeltaWriter, Kind};
+use ringhold_store::entry::EntryRef;
+use ringhold_store::hash::{FRAGMENT_BITS, KeyHash};
+use ringhold_store::shard::Target;
+use ringhold_types::entry::{Deadlines, Version};
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::UnixTime;
+
+use super::ReplicaStore;
+use crate::shard::effect::{Base, CollectionEffect, Writer};
+
+/// Bytes of entries that one step of a slot scan emits. Entries with the same hash fragment are
+/// never split across steps.
+pub(super) const SCAN_STEP_LEN: usize = 16 * 1024;
+/// Target size in bytes of a transfer part. The last entry may exceed it.
+pub(super) const PART_LEN: usize = 4 * 1024;
+
+/// The low bits of a cursor hold a position: a namespace and a fragment, with a bit to carry into.
+/// The others hold the id of a collection transfer in progress, or 0.
+const POSITION_BITS: u32 = 1 + u16::BITS + FRAGMENT_BITS;
+const TRANSFER_ID_MAX: u32 = (1 << (u64::BITS - POSITION_BITS)) - 1;
+
+/// The place and time of one step.
+#[derive(Clone, Copy)]
+struct ScanStep {
+    slot: Slot,
+    namespace: NamespaceId,
+    fragment: u32,
+    clock: UnixTime,
+}
+
+/// A collection that is sent in chunks.
+struct Chunked {
+    key: Vec<u8>,
+    kind: Kind,
+    version: Version,
+    deadlines: Deadlines,
+}
+
+impl Chunked {
+    fn of(entry: &EntryRef<'_>) -> Option<Self> {
+        let (kind, version, deadlines) =
+            (entry.trees()?.kind(), entry.version(), entry.deadlines());
+        Some(Self { key: entry.key().to_vec(), kind, version, deadlines })
+    }
+}
+
+fn position_of(namespace: NamespaceId, fragment: u32) -> u64 {
+    (u64::from(namespace.0) << FRAGMENT_BITS) + u64::from(fragment)
+}
+
+impl ReplicaStore<'_, '_> {
+    /// Emits the next step of a scan and returns the next cursor, or `None` at the end.
+    pub(super) fn scan_step(
+        &mut self,
+        slot: Slot,
+        cursor: u64,
+        emit: &mut dyn FnMut(EffectBytes),
+    ) -> Option<u64> {
+        let clock = UnixTime(self.clocks.of(slot, self.log.now) / 1000);
+        let (id, position) = ((cursor >> POSITION_BITS) as u32, cursor % (1 << POSITION_BITS));
+        let next = self.step_at(slot, position, clock).map(|step| {
+            if id == 0 {
+                self.emit_entries(step, emit)
+            } else if self.emit_chunks(step, id, emit) {
+                cursor
+            } else {
+                position + 1
+            }
+        });
+        let next = next.filter(|it| self.step_at(slot, it % (1 << POSITION_BITS), clock).is_some());
+        if next.is_none() {
+            self.emit_leases(slot, clock, emit);
+        }
+        next
+    }
+
+    /// Returns the first step at or after `position`.
+    fn step_at(&self, slot: Slot, position: u64, clock: UnixTime) -> Option<ScanStep> {
+        let is_left = |it: &NamespaceId| u64::from(it.0) >= position >> FRAGMENT_BITS;
+        let namespace = self.shard.namespaces().filter(is_left).min()?;
+        let fragment = u32::try_from(position.saturating_sub(position_of(namespace, 0))).ok()?;
+        Some(ScanStep { slot, namespace, fragment, clock })
+    }
+
+    /// Emits the entries of a step and returns the next cursor.
+    fn emit_entries(&mut self, step: ScanStep, emit: &mut dyn FnMut(EffectBytes)) -> u64 {
+        let ScanStep { slot, namespace, fragment, clock } = step;
+        // Batch the entries because there can be millions, but keep the parts small because the
+        // receiver needs memory for a whole part at once.
+        let entries = self.shard.slot_stats(namespace, slot).entries;
+        let (mut part, mut chunked, mut last) = (None, Vec::new(), 0);
+        let next = self.shard.scan(namespace, slot, fragment, SCAN_STEP_LEN, clock, |entry| {
+            // Such an entry ends the step, so all of them have the same fragment.
+            if entry.trees().is_some() && entry.stored_len() >= SCAN_STEP_LEN {
+                last = entry.fragment();
+                return chunked.extend(Chunked::of(&entry));
+            }
+            let writer = part.get_or_insert_with(|| {
+                Writer::for_transfer_part(clock, namespace, entries, 2 * PART_LEN)
+            });
+            writer.entry(namespace, &entry, self.content_types);
+            if let Some(writer) = part.take_if(|writer| writer.len() >= PART_LEN) {
+                emit(writer.finish());
+            }
+        });
+        if let Some(writer) = part {
+            emit(writer.finish());
+        }
+        if chunked.is_empty() {
+            return position_of(namespace, next.unwrap_or(1 << FRAGMENT_BITS));
+        }
+        let id = self.log.last_transfer_id % TRANSFER_ID_MAX + 1;
+        self.log.last_transfer_id = id;
+        chunked.iter().for_each(|collection| emit(self.begin_chunks(step, collection, id)));
+        u64::from(id) << POSITION_BITS | position_of(namespace, last)
+    }
+
+    /// Emits a chunk of each unfinished collection at the step's fragment. Returns false if there
+    /// is none.
+    fn emit_chunks(&mut self, step: ScanStep, id: u32, emit: &mut dyn FnMut(EffectBytes)) -> bool {
+        let (mut chunked, mut has_emitted) = (Vec::new(), false);
+        self.shard.scan(step.namespace, step.slot, step.fragment, 0, step.clock, |entry| {
+            chunked.extend(Chunked::of(&entry).filter(|_| entry.fragment() == step.fragment));
+        });
+        for collection in &chunked {
+            let target = self.target_of(step, collection);
+            emit(match self.shard.next_collection_chunk(target, id, PART_LEN) {
+                Chunk::Done => continue,
+                Chunk::Lost => self.begin_chunks(step, collection, id),
+                Chunk::Elements(it) => {
+                    part_of(step, collection, Base::Version(collection.version), &it)
+                }
+            });
+            has_emitted = true;
+        }
+        has_emitted
+    }
+
+    /// Starts the transfer of a collection, and returns the part that creates it without elements.
+    fn begin_chunks(&mut self, step: ScanStep, collection: &Chunked, id: u32) -> EffectBytes {
+        mark("collection.chunked");
+        self.shard.begin_collection_transfer(self.target_of(step, collection), id);
+        let nothing = DeltaWriter::new(collection.kind);
+        part_of(step, collection, Base::Empty(collection.deadlines), &nothing)
+    }
+
+    fn target_of<'k>(&self, step: ScanStep, Chunked { key, .. }: &'k Chunked) -> Target<'k> {
+        let key_hash = KeyHash { slot: step.slot, hash: self.log.seed.hash(key) };
+        Target { ns: step.namespace, key, key_hash, now: step.clock }
+    }
+
+    /// Emits the fill leases of `slot` as one operation.
+    fn emit_leases(&self, slot: Slot, clock: UnixTime, emit: &mut dyn FnMut(EffectBytes)) {
+        let mut writer = Writer::new(clock);
+        for (namespace, hash, grant) in self.log.leases.of_slot(slot) {
+            writer.lease(namespace, hash, grant);
+        }
+        if !writer.is_empty() {
+            emit(writer.finish());
+        }
+    }
+}
+
+fn part_of(
+    step: ScanStep,
+    collection: &Chunked,
+    base: Base,
+    elements: &DeltaWriter,
+) -> EffectBytes {
+    let (namespace, key, version) = (step.namespace, &collection.key, collection.version);
+    let mut writer = Writer::new(step.clock);
+    writer.collection(&CollectionEffect { namespace, key, version, base, delta: elements.delta() });
+    writer.finish()
+}

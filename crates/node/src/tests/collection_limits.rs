@@ -1,0 +1,124 @@
+//! Tests that collections stay within memory, quotas and the work limit.
+
+use ringhold_store::entry::Eviction;
+use ringhold_types::id::NamespaceId;
+
+use super::World;
+use super::commands::{OK, check_in};
+use crate::commands::collection::CHANGED_MAX;
+use crate::shard::access::ShardLocks as _;
+
+const LIMIT: u64 = 16 << 20;
+
+fn small_node(quota: Option<u64>, eviction: Eviction) -> World {
+    let world = World::resp();
+    world.node.budget.set_limit(LIMIT).unwrap();
+    for idx in 0..world.shards.count() {
+        world
+            .shards
+            .write(idx)
+            .configure(NamespaceId::DEFAULT, quota, eviction, world.now)
+            .unwrap();
+    }
+    world
+}
+
+fn check_memory(world: &World) {
+    assert!(world.node.budget.used() <= LIMIT);
+    (0..world.shards.count()).for_each(|idx| world.shards.read(idx).check_invariants());
+}
+
+fn kilobyte() -> String {
+    format!("#{}", "x".repeat(990))
+}
+
+#[test]
+fn charge_matches_the_allocations() {
+    for (command, pattern) in [("HSET k", "f# v"), ("ZADD k", "# m#"), ("LPUSH k", "element#")] {
+        let world = &mut World::resp();
+        world.fill(command, pattern, 20_000..22_000);
+        let before = world.node.budget.used();
+        let made = allocation_counter::measure(|| world.fill(command, pattern, 0..20_000));
+        let allocated = u64::try_from(made.bytes_current + 16 * made.count_current).unwrap();
+        assert!(
+            (world.node.budget.used() - before).abs_diff(allocated) < allocated / 100,
+            "{command}"
+        );
+    }
+}
+
+#[test]
+fn removed_collection_is_freed_over_several_ticks() {
+    for command in ["DEL k", "SET k v", "LTRIM k 0 0", "PEXPIRE k 1", "FLUSHDB"] {
+        let world = &mut small_node(None, Eviction::All);
+        let before = world.node.budget.used();
+        world.fill("RPUSH k", &kilobyte(), 0..5000);
+        world.lines(command);
+        world.now.unix_micros += 60_000_000;
+        world.tick_once();
+        assert!(world.node.budget.used() > before + (2 << 20), "{command}");
+        while world.tick_once() {}
+        assert!(world.node.budget.used() < before + (100 << 10), "{command}");
+        check_memory(world);
+    }
+}
+
+#[test]
+fn busy_queue_survives_a_flood_of_strings_and_an_idle_one_is_evicted_whole() {
+    let world = &mut small_node(None, Eviction::All);
+    world.fill("RPUSH queue", &kilobyte(), 0..7000);
+    for number in 0..40_000 {
+        world.now.unix_micros += 5000;
+        assert_eq!(world.lines(&format!("SET k{number} {}", kilobyte())), [OK]);
+        if number % 500 == 0 {
+            world.tick_once();
+            if number <= 20_000 {
+                check_in(world, &[("LLEN queue", ":7000")]);
+            }
+        }
+    }
+    check_in(world, &[("EXISTS queue", ":0")]);
+    check_memory(world);
+}
+
+#[test]
+fn collection_that_outgrows_memory_or_its_quota_is_evicted() {
+    for quota in [None, Some(1 << 20)] {
+        let world = &mut small_node(quota, Eviction::All);
+        world.fill("SADD k", &kilobyte(), 0..20_000);
+        assert!(
+            world.lines("MEMORY USAGE k")[0][1..].parse::<u64>().unwrap() < quota.unwrap_or(LIMIT)
+        );
+        check_memory(world);
+    }
+}
+
+#[test]
+fn full_memory_without_eviction_refuses_growth_and_allows_removal() {
+    for quota in [None, Some(1 << 20)] {
+        let world = &mut small_node(quota, Eviction::Off);
+        world.fill("RPUSH {k}small", "element#", 0..100);
+        let push = format!("RPUSH k {0} {0}", kilobyte());
+        let pushes = (0..20_000).position(|_| world.lines(&push)[0].starts_with("-OOM")).unwrap();
+        assert!(2000 * pushes as u64 > quota.unwrap_or(LIMIT) / 3 * 2, "{pushes}");
+        check_in(world, &[("LLEN k", &format!(":{}", 2 * pushes))]);
+        assert!(
+            (0..100).all(|number| world.lines("LPOP {k}small") == [format!("element{number}")])
+        );
+        check_in(world, &[("LTRIM k 0 9", OK), (&push, ":12")]);
+        check_memory(world);
+    }
+}
+
+#[test]
+fn command_past_the_work_limit_is_refused_and_changes_nothing() {
+    let (world, len) = (&mut World::resp(), CHANGED_MAX + 2);
+    world.fill("ZADD z", "# #", 0..len);
+    let refused =
+        ["ZREMRANGEBYRANK z 1 -1", "COPY z y", "ZUNIONSTORE y 2 z z", "ZRANDMEMBER z -9999999999"];
+    for command in refused {
+        assert!(world.lines(command)[0].contains("250000"), "{command}");
+    }
+    let len = &format!(":{len}");
+    check_in(world, &[("RENAMENX z y", ":1"), ("ZREMRANGEBYRANK y 0 -1", len), ("DBSIZE", ":0")]);
+}

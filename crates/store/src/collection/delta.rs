@@ -1,0 +1,217 @@
+//! Deltas: the changes that one command makes to one collection.
+//!
+//! A delta states results, such as the members that `SPOP` chose, so the primary and its backups
+//! apply the same bytes with the same code.
+//!
+//! ```text
+//! delta = edit…
+//! edit  = 1 length element          add or replace by name; on a list, append
+//!       | 2 length name             remove by name
+//!       | 3 index length element    insert into a list
+//!       | 4 index count             remove a range of a list
+//! ```
+
+use alloc::vec::Vec;
+use core::iter;
+use core::ops::Range;
+
+use super::element::{Element, Kind, put_varint, take_varint};
+use super::leaf::GROWTH_STEP;
+
+const PUT: u8 = 1;
+const REMOVE: u8 = 2;
+const INSERT: u8 = 3;
+const REMOVE_RANGE: u8 = 4;
+
+/// Bytes that a tree stores per element besides its encoding: the hash and the start.
+const RECORD_OVERHEAD: u64 = 6;
+/// Bytes allowed per delta for new branches.
+const BRANCH_GROWTH: u64 = 1024;
+/// The capacity with which a writer starts, which covers most commands.
+const CAPACITY_MIN: usize = 128;
+
+/// One change. Elements are in their encoded form.
+#[derive(Clone, Debug)]
+pub(super) enum Edit<'a> {
+    Put(&'a [u8]),
+    Remove(&'a [u8]),
+    Insert(usize, &'a [u8]),
+    RemoveRange(Range<usize>),
+}
+
+/// Totals over the edits of a delta.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Totals {
+    edit_count: usize,
+    added_count: usize,
+    has_deadline: bool,
+}
+
+/// A valid, encoded delta.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Delta<'a> {
+    kind: Kind,
+    bytes: &'a [u8],
+    totals: Totals,
+}
+
+impl<'a> Delta<'a> {
+    /// Validates a delta from another node.
+    #[must_use]
+    pub fn parse(kind: Kind, bytes: &'a [u8]) -> Option<Self> {
+        let (mut rest, mut totals) = (bytes, Totals::default());
+        while !rest.is_empty() {
+            match (take_edit(&mut rest)?, kind == Kind::List) {
+                (Edit::Put(element), _) | (Edit::Insert(_, element), true) => {
+                    totals.has_deadline |= Element::decode(kind, element)?.deadline.is_some();
+                    totals.added_count += 1;
+                }
+                (Edit::Remove(_), false) | (Edit::RemoveRange(_), true) => {}
+                _ => return None,
+            }
+            totals.edit_count += 1;
+        }
+        Some(Self { kind, bytes, totals })
+    }
+
+    /// Returns the type of collection that the delta applies to.
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// Returns the encoding.
+    #[must_use]
+    pub fn bytes(&self) -> &'a [u8] {
+        self.bytes
+    }
+
+    /// Returns the number of edits.
+    #[must_use]
+    pub fn edit_count(&self) -> usize {
+        self.totals.edit_count
+    }
+
+    /// Returns whether the delta adds or replaces elements, and so may need memory.
+    #[must_use]
+    pub fn adds(&self) -> bool {
+        self.totals.added_count > 0
+    }
+
+    /// Returns the bytes to reserve before applying the delta to a collection of `charge` bytes.
+    #[must_use]
+    pub fn growth(&self, charge: u64) -> u64 {
+        if !self.adds() {
+            return 0;
+        }
+        let trees = 1 + u64::from(self.kind == Kind::SortedSet || self.totals.has_deadline);
+        let count = self.totals.added_count as u64;
+        let records = self.bytes.len() as u64 + count * RECORD_OVERHEAD;
+        // Each element may make a leaf grow or split, but only as many leaves as there are.
+        let slack =
+            (trees * count * 2 * GROWTH_STEP as u64).min((charge + 2 * trees * records) / 4);
+        trees * (records + BRANCH_GROWTH) + slack
+    }
+
+    pub(super) fn has_deadline(&self) -> bool {
+        self.totals.has_deadline
+    }
+
+    #[inline]
+    pub(super) fn edits(&self) -> impl Iterator<Item = Edit<'a>> + use<'a> {
+        let mut rest = self.bytes;
+        iter::from_fn(move || take_edit(&mut rest))
+    }
+}
+
+#[inline]
+fn take_edit<'a>(rest: &mut &'a [u8]) -> Option<Edit<'a>> {
+    let tag = *rest.split_off_first()?;
+    let number = take_varint(rest)?;
+    match tag {
+        PUT => rest.split_off(..number).map(Edit::Put),
+        REMOVE => rest.split_off(..number).map(Edit::Remove),
+        INSERT => {
+            let len = take_varint(rest)?;
+            Some(Edit::Insert(number, rest.split_off(..len)?))
+        }
+        REMOVE_RANGE => Some(Edit::RemoveRange(number..number.checked_add(take_varint(rest)?)?)),
+        _ => None,
+    }
+}
+
+/// Builds a delta. List indices refer to the state after the earlier edits.
+#[derive(Clone, Debug)]
+pub struct DeltaWriter {
+    kind: Kind,
+    bytes: Vec<u8>,
+    totals: Totals,
+}
+
+impl DeltaWriter {
+    /// Starts an empty delta, without allocating.
+    #[inline]
+    #[must_use]
+    pub fn new(kind: Kind) -> Self {
+        Self { kind, bytes: Vec::new(), totals: Totals::default() }
+    }
+
+    /// Returns the delta so far.
+    #[inline]
+    #[must_use]
+    pub fn delta(&self) -> Delta<'_> {
+        Delta { kind: self.kind, bytes: &self.bytes, totals: self.totals }
+    }
+
+    /// Adds an element or replaces the one of the same name.
+    ///
+    /// On a list this appends to whatever part a replica has, so it is only for building a list.
+    /// Commands that edit one use [`DeltaWriter::insert`].
+    #[inline]
+    pub fn put(&mut self, element: Element<'_>) {
+        self.begin(PUT);
+        self.add(element);
+    }
+
+    /// Removes the element with this name, if any. Not for lists.
+    pub fn remove(&mut self, name: &[u8]) {
+        assert!(self.kind != Kind::List, "list elements are removed by index");
+        self.begin(REMOVE);
+        put_varint(name.len(), &mut self.bytes);
+        self.bytes.extend_from_slice(name);
+    }
+
+    /// Inserts an element into a list.
+    pub fn insert(&mut self, idx: usize, name: &[u8]) {
+        assert!(self.kind == Kind::List, "only lists are edited by index");
+        self.begin(INSERT);
+        put_varint(idx, &mut self.bytes);
+        self.add(Element::named(name));
+    }
+
+    /// Removes a range of a list.
+    pub fn remove_range(&mut self, range: Range<usize>) {
+        assert!(self.kind == Kind::List, "only lists are edited by index");
+        if !range.is_empty() {
+            self.begin(REMOVE_RANGE);
+            put_varint(range.start, &mut self.bytes);
+            put_varint(range.len(), &mut self.bytes);
+        }
+    }
+
+    #[inline]
+    fn begin(&mut self, tag: u8) {
+        if self.bytes.is_empty() {
+            self.bytes = Vec::with_capacity(CAPACITY_MIN);
+        }
+        self.bytes.push(tag);
+        self.totals.edit_count += 1;
+    }
+
+    #[inline]
+    fn add(&mut self, element: Element<'_>) {
+        element.encode(self.kind, &mut self.bytes);
+        self.totals.added_count += 1;
+        self.totals.has_deadline |= self.kind == Kind::Hash && element.deadline.is_some();
+    }
+}

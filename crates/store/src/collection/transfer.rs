@@ -1,0 +1,80 @@
+//! Sends a collection to a new replica in chunks while commands keep editing it.
+//!
+//! Chunks and deltas travel on one stream. Edits by name are idempotent, so the later message wins.
+//! For a list, the receiver holds a prefix and applies only the edits that fall within it, and the
+//! sender moves its cursor by the same rule.
+
+use ringhold_types::time::UnixTime;
+
+use super::delta::Edit;
+use super::{Collection, DeltaWriter, Kind};
+
+/// Number of cursors that a collection keeps. Nothing reports an abandoned transfer, so a new
+/// cursor replaces the oldest one.
+const CURSORS_MAX: usize = 8;
+
+/// The progress of one transfer through one collection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TransferCursor {
+    id: u32,
+    /// The next hash, or for a list the length of the receiver's prefix. `None` at the end.
+    next: Option<usize>,
+}
+
+/// The next step of a transfer.
+#[derive(Debug)]
+pub enum Chunk {
+    /// Elements for the receiver to add.
+    Elements(DeltaWriter),
+    /// The receiver has every element.
+    Done,
+    /// The cursor may have been replaced, so the transfer must begin again.
+    Lost,
+}
+
+impl TransferCursor {
+    /// Applies a list edit to the length of the receiver's prefix.
+    pub(super) fn follow(&mut self, edit: &Edit<'_>) {
+        let Some(len) = &mut self.next else { return };
+        match edit {
+            Edit::Insert(idx, _) => *len += usize::from(*idx <= *len),
+            Edit::RemoveRange(range) => *len -= range.end.min(*len).saturating_sub(range.start),
+            Edit::Put(_) | Edit::Remove(_) => {}
+        }
+    }
+}
+
+impl Collection {
+    /// Starts transfer `id` to a receiver that has just been sent an empty collection.
+    pub(crate) fn begin_transfer(&mut self, id: u32) {
+        self.cursors.retain(|cursor| cursor.id != id);
+        if self.cursors.len() == CURSORS_MAX {
+            self.cursors.remove(0);
+        }
+        self.cursors.push(TransferCursor { id, next: Some(0) });
+    }
+
+    /// Returns about `len` more bytes for transfer `id`.
+    ///
+    /// A collection that never had this cursor was created during the transfer, so the receiver got
+    /// it whole.
+    pub(crate) fn next_chunk(&mut self, id: u32, len: usize) -> Chunk {
+        let Some(idx) = self.cursors.iter().position(|cursor| cursor.id == id) else {
+            return if self.cursors.len() == CURSORS_MAX { Chunk::Lost } else { Chunk::Done };
+        };
+        let Some(from) = self.cursors[idx].next else { return Chunk::Done };
+        let (view, mut chunk) = (self.view(UnixTime(0)), DeltaWriter::new(self.kind));
+        let mut add = |element| {
+            chunk.put(element);
+            chunk.delta().bytes().len() < len
+        };
+        let next = if self.kind == Kind::List {
+            view.range(from..usize::MAX).position(|it| !add(it)).map(|last| from + last + 1)
+        } else {
+            let next = view.scan(from as u64, |element| element.is_none_or(&mut add));
+            next.map(|hash| usize::try_from(hash).expect("a hash has 32 bits"))
+        };
+        self.cursors[idx].next = next;
+        Chunk::Elements(chunk)
+    }
+}

@@ -1,0 +1,441 @@
+//! A counted B+ tree of byte records.
+//!
+//! Records are addressed by rank. If the caller keeps them sorted by their first `KEY_LEN` bytes,
+//! they can also be searched. Every operation takes O(log n), including the removal of a range,
+//! which hands whole subtrees to the [`Garbage`].
+//!
+//! Invariants: only the root can be empty; all leaves have the same depth; a branch knows the first
+//! key, the record count and the allocated bytes of its children.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::mem;
+use core::ops::Range;
+
+use super::leaf::{ALLOCATION_OVERHEAD, Leaf, Records, START_LEN};
+
+/// A leaf splits instead of growing past this many bytes. An insert moves half of them on average.
+const LEAF_LEN_MAX: usize = 1024;
+/// Maximum number of children of a branch. Tests use few, to get deep trees.
+const CHILDREN_MAX: usize = if cfg!(test) { 8 } else { 64 };
+/// A branch's capacity is a multiple of this many children.
+const CHILDREN_STEP: usize = 4;
+/// A subtree of at most this many bytes is freed at once.
+const FREED_AT_ONCE_MAX: u64 = 16 * 1024;
+
+/// A sequence of records whose first `KEY_LEN` bytes, at most 8, are their key.
+#[derive(Debug, Default)]
+pub(super) struct Tree<const KEY_LEN: usize> {
+    root: Node,
+}
+
+/// A subtree.
+#[derive(Debug)]
+pub(super) enum Node {
+    Leaf(Leaf),
+    Branch(Box<Branch>),
+}
+
+/// An inner node. Its vectors have one element per child.
+#[derive(Debug, Default)]
+pub(super) struct Branch {
+    /// The key of each child's first record.
+    keys: Vec<u64>,
+    /// The number of records up to and including each child.
+    ends: Vec<u32>,
+    children: Vec<Node>,
+    /// The allocated bytes of the whole subtree.
+    charge: u64,
+}
+
+/// Removed subtrees that are still allocated.
+#[derive(Debug, Default)]
+pub(crate) struct Garbage {
+    nodes: Vec<Node>,
+    charge: u64,
+}
+
+impl Garbage {
+    /// Returns the allocated bytes.
+    pub(crate) fn charge(&self) -> u64 {
+        self.charge
+    }
+
+    /// Frees about `bytes`, and returns the exact amount.
+    pub(crate) fn free(&mut self, bytes: u64) -> u64 {
+        let before = self.charge;
+        while before - self.charge < bytes
+            && let Some(node) = self.nodes.pop()
+        {
+            self.charge -= node.charge();
+            if let Node::Branch(branch) = node {
+                branch.children.into_iter().for_each(|child| self.add(child));
+            }
+        }
+        before - self.charge
+    }
+
+    fn add(&mut self, node: Node) {
+        if node.charge() > FREED_AT_ONCE_MAX {
+            self.charge += node.charge();
+            self.nodes.push(node);
+        }
+    }
+}
+
+/// Returns the first index in `range` for which `is_before` is false.
+#[inline]
+pub(super) fn bisect(mut range: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
+    while !range.is_empty() {
+        let middle = range.start.midpoint(range.end);
+        range = if is_before(middle) { middle + 1..range.end } else { range.start..middle };
+    }
+    range.start
+}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self::Leaf(Leaf::default())
+    }
+}
+
+impl Node {
+    #[inline]
+    pub(super) fn count(&self) -> usize {
+        match self {
+            Self::Leaf(leaf) => leaf.count(),
+            Self::Branch(branch) => branch.start(branch.ends.len()),
+        }
+    }
+
+    #[inline]
+    pub(super) fn charge(&self) -> u64 {
+        match self {
+            Self::Leaf(leaf) => leaf.charge(),
+            Self::Branch(branch) => branch.charge,
+        }
+    }
+
+    /// Returns the leaf that holds `rank`, and the rank of that leaf's first record.
+    pub(super) fn leaf_at(&self, rank: usize) -> (Records<'_>, usize) {
+        let (mut node, mut first) = (self, 0);
+        loop {
+            match node {
+                Self::Leaf(leaf) => return (leaf.records(), first),
+                Self::Branch(branch) => {
+                    let idx = branch.child_at(rank - first);
+                    (node, first) = (&branch.children[idx], first + branch.start(idx));
+                }
+            }
+        }
+    }
+
+    fn first(&self) -> &[u8] {
+        match self {
+            Self::Leaf(leaf) => leaf.records().get(0),
+            Self::Branch(branch) => branch.children[0].first(),
+        }
+    }
+
+    fn get_mut(&mut self, rank: usize) -> &mut [u8] {
+        match self {
+            Self::Leaf(leaf) => leaf.get_mut(rank),
+            Self::Branch(branch) => {
+                let idx = branch.child_at(rank);
+                let start = branch.start(idx);
+                branch.children[idx].get_mut(rank - start)
+            }
+        }
+    }
+
+    /// Returns whether two neighbors together would be at most three quarters full.
+    fn can_merge(&self, next: &Self) -> bool {
+        match (self, next) {
+            (Self::Leaf(one), Self::Leaf(next)) => one.len() + next.len() <= LEAF_LEN_MAX / 4 * 3,
+            (Self::Branch(one), Self::Branch(next)) => {
+                one.children.len() + next.children.len() <= CHILDREN_MAX / 4 * 3
+            }
+            _ => unreachable!("all leaves have the same depth"),
+        }
+    }
+}
+
+impl Branch {
+    /// Returns the child that holds `rank`, or the last one if `rank` is past the end.
+    #[inline]
+    fn child_at(&self, rank: usize) -> usize {
+        self.ends[..self.ends.len() - 1].partition_point(|end| *end as usize <= rank)
+    }
+
+    /// Returns the rank of the first record of child `idx`.
+    #[inline]
+    fn start(&self, idx: usize) -> usize {
+        idx.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
+    }
+
+    /// Returns the first child of a pair that includes child `idx` and can be merged.
+    fn mergeable_near(&self, idx: usize) -> Option<usize> {
+        let mut pairs = idx.saturating_sub(1)..(idx + 1).min(self.children.len().saturating_sub(1));
+        pairs.find(|&left| self.children[left].can_merge(&self.children[left + 1]))
+    }
+
+    /// Merges child `idx` with its neighbors while they are small. Leaves the counts stale.
+    fn merge_near(&mut self, mut idx: usize) {
+        while let Some(left) = self.mergeable_near(idx) {
+            self.keys.remove(left + 1);
+            match (self.children.remove(left + 1), &mut self.children[left]) {
+                (Node::Leaf(next), Node::Leaf(leaf)) => {
+                    leaf.append(next.records(), 0..next.count());
+                }
+                (Node::Branch(mut next), Node::Branch(branch)) => {
+                    branch.keys.append(&mut next.keys);
+                    branch.children.append(&mut next.children);
+                    branch.recount();
+                }
+                _ => unreachable!("all leaves have the same depth"),
+            }
+            idx = left;
+        }
+    }
+
+    /// Recomputes the counts and the charge after children were added or removed.
+    fn recount(&mut self) {
+        fn fit<T>(vector: &mut Vec<T>, capacity: usize) -> u64 {
+            vector.shrink_to(capacity);
+            vector.reserve_exact(capacity - vector.len());
+            (vector.capacity() * size_of::<T>()) as u64 + ALLOCATION_OVERHEAD
+        }
+        let capacity = self.children.len().next_multiple_of(CHILDREN_STEP);
+        self.ends.clear();
+        self.charge = size_of::<Self>() as u64 + ALLOCATION_OVERHEAD;
+        self.charge += fit(&mut self.keys, capacity) + fit(&mut self.ends, capacity);
+        self.charge += fit(&mut self.children, capacity);
+        let mut end = 0;
+        for child in &self.children {
+            end += child.count();
+            self.ends.push(u32::try_from(end).expect("a tree has fewer than 2^32 records"));
+            self.charge += child.charge();
+        }
+    }
+
+    fn node_of(keys: Vec<u64>, children: Vec<Node>) -> Node {
+        let mut branch = Box::new(Self { keys, children, ..Self::default() });
+        branch.recount();
+        Node::Branch(branch)
+    }
+}
+
+impl<const KEY_LEN: usize> Tree<KEY_LEN> {
+    pub(super) fn root(&self) -> &Node {
+        &self.root
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.root.count()
+    }
+
+    /// Returns the key of `record`.
+    #[inline]
+    pub(super) fn key_of(record: &[u8]) -> u64 {
+        let mut key = [0; 8];
+        key[8 - KEY_LEN..].copy_from_slice(&record[..KEY_LEN]);
+        u64::from_be_bytes(key)
+    }
+
+    /// Returns the smallest key. O(1).
+    pub(super) fn first_key(&self) -> Option<u64> {
+        (self.count() > 0).then(|| Self::first_key_of(&self.root))
+    }
+
+    /// Returns the number of leading records that have a smaller key, or have this key and satisfy
+    /// `is_counted`. Also returns the last of them, if it has this key.
+    #[inline]
+    pub(super) fn search(
+        &self,
+        key: u64,
+        is_counted: impl Fn(&[u8]) -> bool,
+    ) -> (usize, Option<&[u8]>) {
+        let (mut node, mut rank) = (&self.root, 0);
+        let records = loop {
+            let branch = match node {
+                Node::Leaf(leaf) => break leaf.records(),
+                Node::Branch(branch) => branch,
+            };
+            let end = branch.keys.partition_point(|first| *first <= key);
+            let is_before =
+                |idx: usize| branch.keys[idx] < key || is_counted(branch.children[idx].first());
+            let idx = bisect_from_end(end, is_before).saturating_sub(1);
+            (node, rank) = (&branch.children[idx], rank + branch.start(idx));
+        };
+        let end = records.count_by_prefix(|record| Self::key_of(record) <= key);
+        let count = bisect_from_end(end, |idx| {
+            let record = records.get(idx);
+            Self::key_of(record) < key || is_counted(record)
+        });
+        let last = count.checked_sub(1).map(|idx| records.get(idx));
+        (rank + count, last.filter(|record| Self::key_of(record) == key))
+    }
+
+    /// Returns the bytes after the key of the record at `rank`.
+    pub(super) fn tail_mut(&mut self, rank: usize) -> &mut [u8] {
+        &mut self.root.get_mut(rank)[KEY_LEN..]
+    }
+
+    /// Inserts a record, given in two parts, so that it has `rank`.
+    pub(super) fn insert(&mut self, rank: usize, record: [&[u8]; 2]) {
+        let is_at_edge = rank == 0 || rank == self.count();
+        let mut siblings = Vec::new();
+        Self::insert_below(&mut self.root, rank, &Insertion { record, is_at_edge }, &mut siblings);
+        if !siblings.is_empty() {
+            siblings.insert(0, mem::take(&mut self.root));
+            self.root =
+                Branch::node_of(siblings.iter().map(Self::first_key_of).collect(), siblings);
+        }
+    }
+
+    /// Removes the records in `range`, which must exist.
+    pub(super) fn remove(&mut self, range: Range<usize>, garbage: &mut Garbage) {
+        if range.len() == self.count() {
+            return garbage.add(mem::take(&mut self.root));
+        }
+        if !range.is_empty() {
+            Self::remove_below(&mut self.root, range, garbage);
+        }
+        while let Node::Branch(branch) = &mut self.root
+            && let [child] = &mut branch.children[..]
+        {
+            self.root = mem::take(child);
+        }
+    }
+
+    /// Asserts the invariants of this module. O(nodes).
+    pub(super) fn check_invariants(&self) {
+        Self::checked_depth(&self.root);
+    }
+
+    fn checked_depth(node: &Node) -> usize {
+        let Node::Branch(branch) = node else { return 0 };
+        let mut depths = Vec::new();
+        for (idx, child) in branch.children.iter().enumerate() {
+            assert!(child.count() > 0, "only the root can be empty");
+            assert_eq!(branch.keys[idx], Self::key_of(child.first()), "first keys are exact");
+            assert_eq!(branch.start(idx) + child.count(), branch.start(idx + 1), "counts add up");
+            depths.push(Self::checked_depth(child));
+        }
+        assert!(depths.iter().all(|depth| *depth == depths[0]), "all leaves have the same depth");
+        let own = size_of::<Branch>() + branch.keys.capacity() * (size_of::<Node>() + 8 + 4);
+        let below: u64 = branch.children.iter().map(Node::charge).sum();
+        assert_eq!(branch.charge, own as u64 + 4 * ALLOCATION_OVERHEAD + below, "charges add up");
+        depths[0] + 1
+    }
+
+    #[inline]
+    fn first_key_of(node: &Node) -> u64 {
+        match node {
+            Node::Leaf(leaf) => Self::key_of(leaf.records().get(0)),
+            Node::Branch(branch) => branch.keys[0],
+        }
+    }
+
+    /// Inserts into `node`. If it splits, the nodes that follow it are put in `siblings`.
+    fn insert_below(node: &mut Node, rank: usize, new: &Insertion<'_>, siblings: &mut Vec<Node>) {
+        let branch = match node {
+            Node::Leaf(leaf) => return new.apply(leaf, rank, siblings),
+            Node::Branch(branch) => branch,
+        };
+        // Between two children, extend the one that a search has just read.
+        let idx = branch.child_at(rank.saturating_sub(1));
+        let start = branch.start(idx);
+        let child = &mut branch.children[idx];
+        let before = child.charge();
+        Self::insert_below(child, rank - start, new, siblings);
+        if rank == 0 {
+            branch.keys[0] = Self::first_key_of(child);
+        }
+        if siblings.is_empty() {
+            branch.charge = branch.charge - before + child.charge();
+            return branch.ends[idx..].iter_mut().for_each(|end| *end = end.wrapping_add(1));
+        }
+        let last = idx + siblings.len();
+        branch.keys.splice(idx + 1..idx + 1, siblings.iter().map(Self::first_key_of));
+        branch.children.splice(idx + 1..idx + 1, siblings.drain(..));
+        branch.merge_near(last);
+        if branch.children.len() > CHILDREN_MAX {
+            let half = branch.children.len() / 2;
+            let (keys, children) = (branch.keys.split_off(half), branch.children.split_off(half));
+            siblings.push(Branch::node_of(keys, children));
+        }
+        branch.recount();
+    }
+
+    /// Removes some records of `node`, but not all.
+    fn remove_below(node: &mut Node, range: Range<usize>, garbage: &mut Garbage) {
+        let branch = match node {
+            Node::Leaf(leaf) => {
+                leaf.remove(range);
+                return leaf.shrink();
+            }
+            Node::Branch(branch) => branch,
+        };
+        let first = branch.child_at(range.start);
+        let is_in_one = range.end <= branch.start(first + 1);
+        let last = if is_in_one { first } else { branch.child_at(range.end - 1) };
+        for idx in (first..=last).rev() {
+            let (start, end) = (branch.start(idx), branch.start(idx + 1));
+            let part = range.start.max(start) - start..range.end.min(end) - start;
+            if part.len() == end - start {
+                branch.keys.remove(idx);
+                garbage.add(branch.children.remove(idx));
+                continue;
+            }
+            let child = &mut branch.children[idx];
+            let before = child.charge();
+            Self::remove_below(child, part, garbage);
+            branch.keys[idx] = Self::first_key_of(child);
+            branch.charge = branch.charge - before + child.charge();
+        }
+        let has_same_children = branch.children.len() == branch.ends.len();
+        if is_in_one && has_same_children && branch.mergeable_near(first).is_none() {
+            let count = u32::try_from(range.len()).expect("a tree has fewer than 2^32 records");
+            return branch.ends[first..].iter_mut().for_each(|end| *end = end.wrapping_sub(count));
+        }
+        branch.merge_near(first);
+        branch.recount();
+    }
+}
+
+/// Like [`bisect`] on `0..end`, where the result is usually `end`.
+#[inline]
+fn bisect_from_end(end: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    if end == 0 || is_before(end - 1) { end } else { bisect(0..end - 1, is_before) }
+}
+
+/// A record on its way to a leaf.
+struct Insertion<'a> {
+    record: [&'a [u8]; 2],
+    /// Whether it becomes the first or last record of the tree. It then starts a new leaf instead
+    /// of halving a full one, so that a sequence of pushes leaves full leaves behind.
+    is_at_edge: bool,
+}
+
+impl Insertion<'_> {
+    fn apply(&self, leaf: &mut Leaf, idx: usize, siblings: &mut Vec<Node>) {
+        let len = self.record[0].len() + self.record[1].len() + START_LEN;
+        if leaf.count() == 0 || leaf.len() + len <= LEAF_LEN_MAX {
+            return leaf.insert(idx, self.record);
+        }
+        if self.is_at_edge || leaf.count() == 1 || len > LEAF_LEN_MAX / 2 {
+            let (mut own, right) = (Leaf::default(), leaf.split_off(idx));
+            if idx == 0 { leaf } else { &mut own }.insert(0, self.record);
+            return siblings
+                .extend([own, right].into_iter().filter(|it| it.count() > 0).map(Node::Leaf));
+        }
+        let middle = leaf.records().middle();
+        let mut right = leaf.split_off(middle);
+        match idx.checked_sub(middle) {
+            Some(idx) => right.insert(idx, self.record),
+            None => leaf.insert(idx, self.record),
+        }
+        siblings.push(Node::Leaf(right));
+    }
+}

@@ -1,0 +1,198 @@
+//! Edits the collections that are stored outside the log, and keeps their memory accounted.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use ringhold_types::id::NamespaceId;
+use ringhold_types::time::UnixTime;
+
+use super::ops::{Found, ITEM_EVACUATIONS};
+use super::{EvictionLimits, Shard, Shortage, Target};
+use crate::collection::{Chunk, Collection, Delta, Garbage};
+use crate::entry::{Change, Log, Role, UpdateError};
+use crate::handles::LargeValue;
+use crate::hash::KeyHash;
+use crate::item;
+
+/// Maximum number of hashes per namespace that one search for expired fields examines.
+const DUE_HASHES_MAX: usize = 64;
+
+/// A hash that has expired fields.
+#[derive(Debug)]
+pub struct DueHash {
+    /// The namespace of the key.
+    pub ns: NamespaceId,
+    /// The bytes of the key.
+    pub key: Box<[u8]>,
+    /// The slot and hash of the key.
+    pub key_hash: KeyHash,
+}
+
+impl Shard {
+    /// Applies `delta` to the [`Collection`] at `target`, whether or not it has expired, and
+    /// returns the collection. An empty one is left for the caller to delete.
+    ///
+    /// Returns `None` if there is no such collection, which includes that it was evicted to free
+    /// memory for this edit.
+    ///
+    /// # Errors
+    ///
+    /// [`UpdateError`] if memory is exhausted. The collection is unchanged. A delta that only
+    /// removes elements cannot fail.
+    pub fn edit_collection(
+        &mut self,
+        target: Target<'_>,
+        delta: Delta<'_>,
+        log: &mut dyn Log,
+    ) -> Result<Option<&Collection>, UpdateError> {
+        self.normal.begin_call();
+        let Some(mut found) = self.find(target) else { return Ok(None) };
+        let entry = self.stores[found.store_idx].entry(found.table_entry);
+        let Some(collection) = entry.trees().filter(|it| it.kind() == delta.kind()) else {
+            return Ok(None);
+        };
+        let (reserved, previous) = (delta.growth(collection.charge()), entry.version());
+        let deadline = entry.item.hard();
+        let table_idx = self.normal.table_idx(target.key_hash.slot);
+        // Count the use first, so that eviction sees it.
+        self.stores[found.store_idx].tables[table_idx].set(found.idx, found.table_entry.with_hit());
+        if reserved > 0 {
+            self.admit_growth(target, deadline, reserved)?;
+            self.reserve_for_collection(target, reserved, log)?;
+        }
+        if self.normal.work.evacuations != self.normal.work_at_call_start.evacuations {
+            let Some(moved) = self.find(target) else {
+                self.normal.release(reserved);
+                return Ok(None);
+            };
+            found = moved;
+        }
+        let change = Change::Edit { key: target.key, previous, delta };
+        let version = log.append(target.ns, target.key_hash.slot, change);
+        let location = found.table_entry.location();
+        let buf = &mut self.stores[found.store_idx].bufs[location.seg()];
+        item::set_version(&mut buf[location.offset()..], version);
+        self.change_collection(found, reserved, |it, garbage| it.apply(delta, garbage));
+        Ok(self.stores[found.store_idx].entry(found.table_entry).trees())
+    }
+
+    /// Exchanges the collection at `target` with `other`, which has the same type, in O(1). Returns
+    /// false if there is none. Nothing is logged, so this is only for moving a collection between
+    /// two keys of a node without replicas.
+    pub fn swap_collection(&mut self, target: Target<'_>, other: &mut Collection) -> bool {
+        let swap = |it: &mut Collection, _: &mut Garbage| {
+            assert!(it.kind() == other.kind(), "an entry keeps its type");
+            core::mem::swap(it, other);
+        };
+        self.find(target).and_then(|found| self.change_collection(found, 0, swap)).is_some()
+    }
+
+    /// Starts sending the collection at `target` in chunks, as transfer `id`.
+    pub fn begin_collection_transfer(&mut self, target: Target<'_>, id: u32) {
+        if let Some(found) = self.find(target) {
+            self.change_collection(found, 0, |collection, _| collection.begin_transfer(id));
+        }
+    }
+
+    /// Returns about `len` more bytes of the collection at `target` for transfer `id`.
+    pub fn next_collection_chunk(&mut self, target: Target<'_>, id: u32, len: usize) -> Chunk {
+        let found = self.find(target);
+        let chunk =
+            found.and_then(|it| self.change_collection(it, 0, |it, _| it.next_chunk(id, len)));
+        chunk.unwrap_or(Chunk::Done)
+    }
+
+    /// Returns a bounded number of hashes with a field deadline up to `now`. Successive calls go
+    /// through all of them, so those of backup slots do not hide the others.
+    pub fn due_hashes(&mut self, now: UnixTime) -> Vec<DueHash> {
+        let mut due = Vec::new();
+        for store in &mut self.stores {
+            let from = store.field_sweep_cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+            let all = store.field_deadlines.range((from, Bound::Unbounded));
+            let expired = all.take_while(|(deadline, _)| *deadline <= now);
+            for (count, &(deadline, handle)) in (1..=DUE_HASHES_MAX).zip(expired) {
+                let entry = store.handles.get(handle).expect("an indexed hash has a handle");
+                let key_hash = store.key_hash_of(&self.normal, entry.location);
+                due.extend(key_hash.map(|key_hash| DueHash {
+                    ns: store.ns,
+                    key: entry.key.clone(),
+                    key_hash,
+                }));
+                store.field_sweep_cursor = (count == DUE_HASHES_MAX).then_some((deadline, handle));
+            }
+        }
+        due
+    }
+
+    /// Refuses `bytes` more for an entry that may not be evicted, if they would take the headroom.
+    fn admit_growth(
+        &self,
+        target: Target<'_>,
+        deadline: Option<UnixTime>,
+        bytes: u64,
+    ) -> Result<(), UpdateError> {
+        let budget = &self.normal.budget;
+        let fits = self.eviction(target.ns).applies_to(deadline)
+            || self.normal.role(target.key_hash.slot) == Role::Backup
+            || budget.can_commit(bytes, budget.headroom());
+        if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
+    }
+
+    /// Charges `bytes` to the shard, evicting until they fit in memory and in the quota.
+    pub(super) fn reserve_for_collection(
+        &mut self,
+        target: Target<'_>,
+        bytes: u64,
+        log: &mut dyn Log,
+    ) -> Result<(), UpdateError> {
+        let slot = target.key_hash.slot;
+        let is_primary = self.normal.role(slot) == Role::Primary;
+        let store_idx = self.stores.iter().position(|it| it.ns == target.ns).filter(|_| is_primary);
+        let quota = store_idx.and_then(|idx| self.stores[idx].quota).unwrap_or(u64::MAX);
+        // Otherwise everything could be evicted for a write that then fails.
+        if is_primary && bytes > quota.min(self.normal.budget.limit()) / 2 {
+            return Err(UpdateError::Full { retry: false });
+        }
+        self.normal.incoming_charge = bytes;
+        let forced = bytes.div_ceil(self.normal.seg_bytes());
+        let limits = EvictionLimits { kept: ITEM_EVACUATIONS, forced };
+        self.with_eviction(target.now, log, limits, |shard| {
+            if store_idx.is_some_and(|it| !shard.stores[it].is_within_quota(&shard.normal, bytes)) {
+                return Err((store_idx, Shortage::Quota));
+            }
+            let is_charged = shard.normal.charge(bytes, shard.normal.budget_class(slot));
+            if is_charged { Ok(()) } else { Err((None, Shortage::Engine)) }
+        })
+    }
+
+    /// Calls `change` on a stored collection, and replaces the `reserved` bytes with the actual
+    /// change of its size. Returns `None` if the entry holds another value.
+    fn change_collection<R>(
+        &mut self,
+        found: Found,
+        reserved: u64,
+        change: impl FnOnce(&mut Collection, &mut Garbage) -> R,
+    ) -> Option<R> {
+        let (store, context) = (&mut self.stores[found.store_idx], &mut self.normal);
+        let location = found.table_entry.location();
+        let item = store.item(location);
+        let handle = item.is_large().then(|| item.handle())?;
+        let LargeValue::Collection(collection) = &mut store.handles.get_mut(handle)?.value else {
+            return None;
+        };
+        let (before, deadline_before) = (collection.charge(), collection.next_deadline());
+        let charged = before + context.garbage.charge() + reserved;
+        let result = change(collection, &mut context.garbage);
+        let (after, deadline) = (collection.charge(), collection.next_deadline());
+        context.budget.correct_shard(context.idx, charged, after + context.garbage.charge());
+        store.move_field_deadline(handle, deadline_before, deadline);
+        if after != before {
+            let usage = store.usage.of(store.segs[location.seg()].kind());
+            usage.large_bytes = usage.large_bytes - before + after;
+            store.charged_bytes = store.charged_bytes - before + after;
+            self.report_protected_if_needed();
+        }
+        Some(result)
+    }
+}
