@@ -31,7 +31,7 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use ringhold_cluster::map::slot_set::SlotSet;
-use ringhold_cluster::map::{AckMode, Map};
+use ringhold_cluster::map::{AckMode, Map, Settings};
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::{Phase, Role};
@@ -53,7 +53,7 @@ use crate::coverage::Minimum;
 use crate::faults::{FaultKind, KindSet};
 use crate::host::HostKind;
 use crate::machine::{HostId, Machine, StartContext};
-use crate::swarm::{Mix, Mode, Profile};
+use crate::swarm::{Mix, Mode, Profile, Values};
 use crate::system::{System, SystemEntry};
 use crate::time::{MILLISECOND, Moment, SECOND, nanos};
 use crate::workload::{GROUP_LEN, Weights, Workload};
@@ -252,6 +252,8 @@ const PLANNED_FAULTS: [(Fault, u64, Range<u64>); 4] = [
 /// Hosts from this index on may join late, by up to [`LATE_MAX`].
 const LATE_FROM: u32 = 3;
 const LATE_MAX: Duration = Duration::from_secs(10);
+/// Bytes per second at which a collection takes several ticks to move, and is edited meanwhile.
+const SLOW_TRANSFER_RATE: u64 = 1 << 20;
 /// Index of the witness host, in runs that have one.
 const WITNESS: u32 = 2;
 /// Minimum number of replicas for a single fault to lose no data.
@@ -293,6 +295,10 @@ fn newest_map(world: &World) -> Option<&Arc<Map>> {
 impl Cluster {
     fn add_clients(&self, world: &mut World, mix: &Mix, weights: Weights) {
         let Mix { nodes, keys, think, clients, .. } = *mix;
+        self.conditions.has_collections.set(mix.values == Values::Collections);
+        // Only a string can be filled under a lease.
+        let weights =
+            Weights { has_leases: weights.has_leases && mix.values == Values::Strings, ..weights };
         let is_library = self.variant == Variant::Library;
         let probes = if self.variant == Variant::OneLink { 0 } else { PROBES };
         for number in 0..clients + probes {
@@ -475,6 +481,10 @@ impl System for Cluster {
 
     fn build(&mut self, world: &mut World, mix: &Mix) {
         self.mode = Some(mix.mode);
+        if mix.values == Values::Collections && mix.seed % 4 < 2 {
+            let settings = Settings { transfer_rate: SLOW_TRANSFER_RATE, ..Settings::DEFAULT };
+            self.conditions.settings.set(Some(settings));
+        }
         let hosts = mix.nodes;
         let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { SLOTS_FEW };
         let has_specific_faults = mix.kinds.has(FaultKind::Own);

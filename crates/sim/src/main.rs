@@ -20,7 +20,7 @@ use ringhold_sim::coverage::CoverageSummary;
 use ringhold_sim::faults::KindSet;
 use ringhold_sim::minimize::{flags, minimize};
 use ringhold_sim::runner::{Report, run};
-use ringhold_sim::swarm::{Mode, Overrides};
+use ringhold_sim::swarm::{Mode, Overrides, Values};
 use ringhold_sim::system::SystemEntry;
 use ringhold_sim::{cluster, seeds, selftest};
 
@@ -82,6 +82,9 @@ struct Args {
     /// Length of the fault injection period, in simulated milliseconds
     #[arg(long)]
     duration_ms: Option<u64>,
+    /// What the clients of a cluster store
+    #[arg(long, value_enum, default_value_t)]
+    values: Values,
     /// Number of clients
     #[arg(long)]
     clients: Option<u32>,
@@ -218,6 +221,7 @@ fn overrides_of(args: &Args) -> Overrides {
         without: args.without.unwrap_or_default(),
         duration_ms: args.duration_ms,
         clients: args.clients,
+        values: args.values,
         mode: args.mode,
     }
 }
@@ -280,7 +284,10 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     });
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     print_totals(&entry, &totals, begin.elapsed().as_secs_f64());
-    let missed = totals.coverage.unmet((entry.make)().minimums());
+    let missed = totals.coverage.unmet(match args.values {
+        Values::Strings => (entry.make)().minimums(),
+        Values::Collections => cluster::coverage::MINIMUMS_COLLECTIONS,
+    });
     for one in missed.iter().filter(|_| args.coverage) {
         match one.percent {
             0 => println!("event {} never occurred", one.event),

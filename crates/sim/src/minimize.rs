@@ -9,7 +9,7 @@ use core::fmt::Write;
 
 use crate::faults::KindSet;
 use crate::runner;
-use crate::swarm::{Mix, Overrides};
+use crate::swarm::{Mix, Overrides, Values};
 use crate::system::SystemEntry;
 
 /// Minimum run length to try, in milliseconds.
@@ -69,6 +69,9 @@ pub fn flags(overrides: &Overrides) -> String {
     }
     if let Some(duration_ms) = overrides.duration_ms {
         write!(flags, " --duration-ms {duration_ms}").expect("writing to a string cannot fail");
+    }
+    if overrides.values == Values::Collections {
+        flags.push_str(" --values collections");
     }
     if let Some(clients) = overrides.clients {
         write!(flags, " --clients {clients}").expect("writing to a string cannot fail");

@@ -52,6 +52,7 @@ fn apply_flag(overrides: &mut Overrides, flag: &str, value: &str) -> Option<()> 
     match flag {
         "--without" => overrides.without = kinds(value)?,
         "--duration-ms" => overrides.duration_ms = Some(value.parse().ok()?),
+        "--values" => overrides.values = clap::ValueEnum::from_str(value, false).ok()?,
         "--clients" => overrides.clients = Some(value.parse().ok()?),
         "--mode" => overrides.mode = Some(mode(value)?),
         _ => return None,

@@ -21,6 +21,16 @@ pub enum Mode {
     Chaos,
 }
 
+/// The type of value that clients store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Values {
+    /// Strings, over HTTP and RESP.
+    #[default]
+    Strings,
+    /// Hashes, sets, sorted sets and lists, through commands and scripts.
+    Collections,
+}
+
 /// The ranges from which the mixes of a system are drawn.
 #[derive(Clone, Copy, Debug)]
 pub struct Profile {
@@ -53,6 +63,8 @@ pub struct Overrides {
     pub duration_ms: Option<u64>,
     /// Number of clients.
     pub clients: Option<u32>,
+    /// What the clients of a cluster store.
+    pub values: Values,
     /// Fault mode.
     pub mode: Option<Mode>,
 }
@@ -80,6 +92,8 @@ pub struct Mix {
     pub clients: u32,
     /// Number of keys.
     pub keys: u32,
+    /// What the clients of a cluster store.
+    pub values: Values,
     /// Mean time between two operations of one client.
     pub think: Duration,
     /// Whether host clocks start with a random drift of up to ±4% instead of none.
@@ -132,6 +146,7 @@ impl Mix {
             nodes,
             clients,
             keys,
+            values: overrides.values,
             think,
             has_clock_drift,
             world,

@@ -6,6 +6,7 @@
 //! one. A client made by [`Client::with_library_policy`] instead follows
 //! [`ringhold_node::client_policy`], as the client library does.
 
+mod collections;
 mod http;
 mod near_cache;
 mod resp;
@@ -342,7 +343,12 @@ impl Client {
             out.push(Output::WakeAt(self.next_at));
         }
         let are_long = self.conditions.is_tight.get() || self.conditions.is_heavy.get();
-        self.source.set_long(LONG_PER_MILLE[usize::from(are_long)]);
+        let has_collections = self.conditions.has_collections.get();
+        self.source.set_long(if has_collections {
+            0
+        } else {
+            LONG_PER_MILLE[usize::from(are_long)]
+        });
         let (mut operation, version) = self.source.next_operation();
         if let (Some(near_cache), Operation::Get(key)) = (&mut self.near_cache, &mut operation) {
             *key = near_cache.cached_key(*key);
@@ -352,6 +358,7 @@ impl Client {
         }
         let reading = self.begin_near(&operation, now);
         let protocol = match operation {
+            _ if has_collections => Protocol::Resp,
             Operation::GetMany(_) | Operation::SetMany(_) => Protocol::Resp,
             // Fill leases and version comparison use HTTP. `WATCH` uses RESP.
             Operation::Cas { expected: Value::ABSENT, .. } => Protocol::Http,
@@ -368,7 +375,9 @@ impl Client {
             RequestForm::Lease
         } else if matches!(operation, Operation::Cas { .. }) && protocol != Protocol::Http {
             RequestForm::Watch
-        } else if matches!(operation, Operation::SetMany(_)) && self.prng.chance(1, 2) {
+        } else if matches!(operation, Operation::SetMany(_))
+            && (self.prng.chance(1, 2) || has_collections && collections::spans_groups(&operation))
+        {
             RequestForm::Transaction
         } else {
             RequestForm::Plain
@@ -446,6 +455,9 @@ impl Client {
             current.is_sent = true;
             let mut bytes = out.buffer();
             match current.protocol {
+                _ if self.conditions.has_collections.get() => {
+                    collections::request(&current.operation, current.form, &mut bytes);
+                }
                 Protocol::Http => {
                     http::request(&current.operation, current.form, current.version, &mut bytes);
                 }

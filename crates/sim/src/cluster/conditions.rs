@@ -32,6 +32,8 @@ pub struct Conditions {
     pub is_tight: Cell<bool>,
     /// Whether clients write long values and probes read throughout the run.
     pub is_heavy: Cell<bool>,
+    /// Whether clients store collections, partly through scripts, instead of strings.
+    pub has_collections: Cell<bool>,
     /// Whether replication messages are corrupted so that they fail the receiver's checks.
     pub is_corrupting: Cell<bool>,
     /// The settings that the cluster is bootstrapped with, unless they are the defaults.

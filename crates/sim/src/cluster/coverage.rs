@@ -151,3 +151,7 @@ pub const MINIMUMS_TAKEOVER: &[Minimum] = &[
     minimum("takeover.map-behind", 10),
     minimum("takeover.epoch-ahead", 5),
 ];
+
+/// Requirements for `--values collections`.
+pub const MINIMUMS_COLLECTIONS: &[Minimum] =
+    &[minimum("collection.chunked", 50), minimum("collection.edited-in-transfer", 10)];

@@ -75,9 +75,10 @@ fn replica_of(node: &Node, slot: Slot) -> Option<(Seq, Vec<Entry>)> {
             // may still hold it.
             return None;
         }
-        let value = match entry.value() {
-            ValueRef::Bytes(bytes) => bytes.to_vec(),
-            ValueRef::Large(large) => large.chunks().collect::<Vec<_>>().concat(),
+        let value = match (entry.collection(UnixTime(0)), entry.value()) {
+            (Some(view), _) => view.contents().delta().bytes().to_vec(),
+            (None, ValueRef::Bytes(bytes)) => bytes.to_vec(),
+            (None, ValueRef::Large(large)) => large.chunks().collect::<Vec<_>>().concat(),
         };
         Some(Entry { key, version: entry.version().0, value })
     };

@@ -10,17 +10,19 @@ use crate::cluster::name_of;
 use crate::history::{Key, Operation, Value};
 use crate::machine::HostId;
 
+pub(super) fn write_command(args: &[&[u8]], out: &mut Vec<u8>) {
+    write!(out, "*{}\r\n", args.len()).expect("writing to a Vec cannot fail");
+    for word in args {
+        write!(out, "${}\r\n", word.len()).expect("writing to a Vec cannot fail");
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
 /// Appends the commands for an operation.
 pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8>) {
     let name = |key: &Key| name_of(key.0).as_bytes();
-    let mut write_command = |args: &[&[u8]]| {
-        write!(out, "*{}\r\n", args.len()).expect("writing to a Vec cannot fail");
-        for word in args {
-            write!(out, "${}\r\n", word.len()).expect("writing to a Vec cannot fail");
-            out.extend_from_slice(word);
-            out.extend_from_slice(b"\r\n");
-        }
-    };
+    let mut write_command = |args: &[&[u8]]| write_command(args, out);
     match (operation, form) {
         (Operation::Cas { key, .. }, RequestForm::Watch) => {
             write_command(&[b"WATCH", name(key)]);
@@ -175,7 +177,9 @@ fn plain_reply(operation: &Operation, word: RespValue) -> ParsedReply {
     match (operation, word) {
         (_, RespValue::Error(text)) => classify_error(&text),
         (Operation::Get(_), RespValue::Bulk(None)) => done(0, 0, true),
-        (Operation::Get(_), RespValue::Bulk(Some(text))) => done(decode_value(&text), 0, true),
+        (Operation::Get(_) | Operation::Incr(_), RespValue::Bulk(Some(text))) => {
+            done(decode_value(&text), 0, true)
+        }
         (Operation::GetMany(keys), RespValue::Array(Some(args))) if args.len() == keys.len() => {
             let value = |word: RespValue| {
                 let RespValue::Bulk(text) = word else {
@@ -186,7 +190,7 @@ fn plain_reply(operation: &Operation, word: RespValue) -> ParsedReply {
             ParsedReply::Values(args.into_iter().map(value).collect())
         }
         (Operation::Delete(_), RespValue::Integer(count)) => done(0, 0, count == 1),
-        (Operation::Incr(_), RespValue::Integer(sum)) => done(sum, 0, true),
+        (Operation::Get(_) | Operation::Incr(_), RespValue::Integer(sum)) => done(sum, 0, true),
         (
             Operation::Set(..) | Operation::SetFor(..) | Operation::SetMany(_),
             RespValue::Simple(_),
