@@ -144,6 +144,22 @@ impl Client {
         Ok(Some(&self.input[value]))
     }
 
+    /// Queues any RESP command.
+    pub(crate) fn command<'w>(&mut self, words: impl Iterator<Item = &'w str>) {
+        let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
+        ringhold_wire::resp::command::command(&mut self.out, &words);
+    }
+
+    /// Reads a RESP reply that is not an array. Returns a string's bytes, or else the reply's line.
+    pub(crate) fn read_scalar(&mut self) -> anyhow::Result<&[u8]> {
+        let len = self.line()?;
+        if self.input[self.from] == b'$' {
+            return Ok(self.read_value()?.unwrap_or(b"$-1"));
+        }
+        self.from += len + 2;
+        Ok(&self.input[self.from - len - 2..self.from - 2])
+    }
+
     /// Sends a RESP `PING` and waits for the reply.
     pub(crate) fn ping(&mut self) -> anyhow::Result<()> {
         self.out.extend_from_slice(b"PING\r\n");

@@ -5,6 +5,7 @@ mod balance;
 mod client;
 mod clock;
 mod cluster;
+mod collections;
 mod engine;
 mod failover;
 mod hit_ratio;
@@ -35,6 +36,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench beside
        cargo xtask bench balance [--part load|shift|spread|memory]
        cargo xtask bench cluster [--part set|move|latency|map] [--rounds N]
+       cargo xtask bench collections [--part cpu|memory|growth]
        cargo xtask bench operations [--rounds N]
        cargo xtask bench idle [--rounds N] [--rate N]
        cargo xtask bench library [--rounds N] [--fills N] [--kills N]
@@ -61,6 +63,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
     match *args {
         ["peers", ref flags @ ..] => bench_peers(&root, flags)?,
         ["engine", ref flags @ ..] => engine::run(&root, engine::Plan::parse(flags)?)?,
+        ["collections", ref flags @ ..] => collections::run(&root, flags)?,
         ["beside"] => redis_failover::run(&root)?,
         ["balance", ref flags @ ..] => balance::run(&root, balance::parse(flags)?)?,
         ["cluster", ref flags @ ..] => cluster::run(&root, &cluster::Plan::parse(flags)?)?,
