@@ -1,0 +1,116 @@
+"""Generates random commands.
+
+In a template, a lower-case word is drawn from WORDS, `A|B` is one of the alternatives, `[...]` is
+optional, `(...)` repeats, and `#(...)` repeats and is preceded by its count.
+"""
+
+import re
+
+TTL = "[EXAT future]"
+COMBINE = "[WEIGHTS (score)] [AGGREGATE SUM|MIN|MAX]"
+SORT = "[LIMIT int int] [ASC|DESC]"
+ANY_TYPE = """SET key value; DEL key; TYPE key; EXPIREAT key future; EXPIRETIME key; RENAME key key
+    COPY key key REPLACE; GET key; MGET (key); SADD key (name)"""
+FAMILIES = {
+    "strings": f"""SET key value [NX|XX] [GET] {TTL}; MSET (key value); APPEND key value; STRLEN key
+        INCRBY key int; GETRANGE key int int; GETDEL key; EXISTS (key); PERSIST key""",
+    "hashes": """HSET key (name value); HMSET key (name value); HSETNX key name value
+        HGET|HEXISTS|HSTRLEN key name; HMGET key (name); HDEL key (name)
+        HLEN|HKEYS|HVALS|HGETALL key; HINCRBY key name int; HINCRBYFLOAT key name score
+        HRANDFIELD key 0|9999 [WITHVALUES]; HSCAN key 0 COUNT 9999 [MATCH pattern] [NOVALUES]""",
+    "field-ttls": f"""HSET key (name value); HGETALL|HLEN key; HINCRBY key name 1
+        HEXPIREAT key future|future|1 [NX|XX|GT|LT] FIELDS #(name)
+        HPEXPIREAT key 2500000000499|2500000000500|-1 [NX|XX|GT|LT] FIELDS #(name)
+        HEXPIRE|HPEXPIRE key 0|-1|X FIELDS #(name); HTTL|HPTTL key FIELDS 1 MISSING
+        HEXPIRETIME|HPEXPIRETIME key FIELDS #(name); HPERSIST|HGETDEL key FIELDS #(name)
+        HGETEX key {TTL} [PERSIST] FIELDS #(name); HGETEX key PXAT 1 FIELDS #(name)
+        HSETEX key [NX|XX] [FNX|FXX] {TTL} [KEEPTTL] FIELDS #(name value)""",
+    "sets": """SADD key (name); SADD key (name); SREM key (name); SCARD|SMEMBERS key
+        SISMEMBER key name; SMISMEMBER key (name); SMOVE tagged tagged name
+        SINTER|SUNION|SDIFF (key); SINTERSTORE|SUNIONSTORE|SDIFFSTORE key (key)
+        SINTERCARD #(key) [LIMIT int]; SRANDMEMBER|SPOP key 0|9999
+        SSCAN key 0 COUNT 9999 [MATCH pattern]""",
+    "sorted-sets": f"""ZADD key (score name); ZADD key (score name); ZINCRBY key score name
+        ZADD key [NX|XX] [GT|LT] [CH] [INCR] (score name); ZREM|ZMSCORE key (name); ZCARD key
+        ZSCORE key name; ZRANK|ZREVRANK key name [WITHSCORE]; ZPOPMIN|ZPOPMAX key [int]
+        ZCOUNT|ZREMRANGEBYSCORE key bound bound; ZREMRANGEBYRANK key int int
+        ZRANGE|ZREVRANGE key int int [REV] [WITHSCORES]; ZRANGESTORE key key int int [REV]
+        ZRANGE key bound bound BYSCORE [REV] [LIMIT offset int] [WITHSCORES]
+        ZRANGEBYSCORE|ZREVRANGEBYSCORE key bound bound [WITHSCORES] [LIMIT offset int]
+        ZMPOP #(tagged) MIN|MAX [COUNT int]; ZUNION|ZINTER #(key) {COMBINE} [WITHSCORES]
+        ZUNIONSTORE|ZINTERSTORE key #(key) {COMBINE}; ZDIFF #(key) [WITHSCORES]
+        ZDIFFSTORE key #(key); ZINTERCARD #(key) [LIMIT int]
+        ZRANDMEMBER key 0|9999 [WITHSCORES]; ZSCAN key 0 COUNT 9999 [MATCH pattern] NOSCORES""",
+    "name-ranges": """ZADD key (0 name); ZLEXCOUNT|ZREMRANGEBYLEX key lex lex; ZSCAN key 0 COUNT 9999
+        ZRANGEBYLEX|ZREVRANGEBYLEX key lex lex [LIMIT offset int]; ZRANGE key lex lex BYLEX [REV]""",
+    "lists": """LPUSH key (name); RPUSH key (name); LPUSHX|RPUSHX key (name); LPOP|RPOP key [int]
+        LLEN key; LRANGE|LTRIM key int int; LINDEX key int; LSET|LREM key int name
+        LINSERT key BEFORE|AFTER name name; LPOS key name [RANK int] [COUNT int] [MAXLEN int]
+        RPOPLPUSH tagged tagged; LMOVE tagged tagged LEFT|RIGHT LEFT|RIGHT
+        LMPOP #(tagged) LEFT|RIGHT [COUNT int]""",
+    "sort": f"""RPUSH key (int); ZADD key (score int); SET weight int; HSET weight F int
+        SORT|SORT_RO key {SORT} [ALPHA]; SORT key {SORT} ALPHA STORE key
+        SORT tagged BY reference {SORT} [GET reference] [GET #]
+        SORT tagged BY NOSORT {SORT} [GET reference] STORE tagged""",
+    "scripts": """EVAL script 1 key HSET name value; EVAL script 1 key ZADD score name
+        EVAL|EVAL_RO script 1 key HGET|ZSCORE|SISMEMBER|RPUSH|SADD name
+        EVAL script 1 key LRANGE|ZRANGE int int [WITHSCORES]; EVAL script 1 key LPOP|ZPOPMIN [1]""",
+}
+SCORES = ["0", "1", "2", "-3", "0.5", "-1.25", "1e3", "7", "4", "100", "inf", "-inf"]
+CALL = "redis.pcall(ARGV[1], KEYS[1], unpack(ARGV, 2))"
+WORDS = {
+    "key": ["a", "b", "{t}a", "{t}b"],
+    "tagged": ["{t}a", "{t}b"],
+    "value": ["", "v", "1", "-7", "\x00\xff\r\n", "x" * 300],
+    "int": ["0", "1", "-1", "2", "-2", "3", "5", "-5", "20", "-20", "1000"],
+    # What Valkey selects with a negative offset depends on its encoding of the sorted set.
+    "offset": ["0", "1", "3", "20"],
+    "score": SCORES,
+    "bound": SCORES + ["(" + score for score in SCORES],
+    "lex": ["-", "+", "[", "[1", "(1", "[25", "(3", "(7"],
+    "future": ["2500000000", "2500000001", "2500000002"],
+    "pattern": ["*", "1*", "?", "*[2-4]*"],
+    "weight": ["{t}w0", "{t}w1", "{t}w2", "{t}w-1"],
+    "reference": ["{t}w*", "{t}w*->F"],
+    "script": [f"return {CALL}", f"redis.setresp(3) return {{{CALL}}}"],
+}
+INVALID = ["", "x", "1.5.", "nan"]
+
+
+def templates(text):
+    return [line.strip() for line in re.split(r"[;\n]", text)]
+
+
+class Generator:
+    """Draws the commands of one sequence. Half of the sequences make collections of many leaves."""
+
+    def __init__(self, family, rng):
+        self.rng = rng
+        own = templates(FAMILIES[family])
+        self.templates = own * (100 // len(own)) + templates(ANY_TYPE)
+        self.is_large = rng.random() < 0.5
+        count, padding = (100, 37) if self.is_large else (5, 0)
+        names = [str(n) + "." * (n * n * padding % 700) for n in range(count)]
+        self.words = {**WORDS, "name": [*names, "", "m"]}
+
+    def command(self):
+        text = self.rng.choice(self.templates)
+        text = re.sub(r"\[(.*?)\]", lambda match: match[1] * self.rng.randint(0, 1), text)
+        text = re.sub(r"(#?)\((.*?)\)", self.repeat, text)
+        return [self.word(self.rng.choice(word.split("|"))) for word in text.split()]
+
+    def repeat(self, match):
+        count = self.rng.randint(1, 40 if self.is_large and "name" in match[2] else 3)
+        return " ".join([str(count)] * len(match[1]) + [match[2]] * count)
+
+    def word(self, word):
+        if word in ("int", "score", "bound", "lex") and self.rng.random() < 0.01:
+            return self.rng.choice(INVALID)
+        return self.rng.choice(self.words[word]) if word in self.words else word
+
+    def sequence(self, length):
+        commands = [self.command() for _ in range(length)]
+        for key in WORDS["key"]:
+            commands += [["HGETALL", key], ["SMEMBERS", key], ["LRANGE", key, "0", "-1"]]
+            commands += [["ZRANGE", key, "0", "-1", "WITHSCORES"], ["PEXPIRETIME", key]]
+        return commands

@@ -1,0 +1,151 @@
+#!/usr/bin/env python3
+"""Sends the same random commands to Valkey and to Ringhold, on one node and on three, and compares
+the replies with their RESP types. It starts all servers itself, on loopback."""
+
+import argparse
+import contextlib
+import os
+import random
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+from grammar import FAMILIES, Generator
+
+UNORDERED = {"HKEYS", "HVALS", "HGETALL", "HRANDFIELD", "HSCAN", "SMEMBERS", "SINTER", "SUNION"}
+UNORDERED |= {"SDIFF", "SPOP", "SRANDMEMBER", "SSCAN", "ZRANDMEMBER", "ZSCAN"}
+TIMEOUT_SECS = 60
+
+
+class Client:
+    def __init__(self, family, address):
+        self.socket = socket.socket(family)
+        self.socket.settimeout(TIMEOUT_SECS)
+        self.socket.connect(address)
+        self.file = self.socket.makefile("rb")
+
+    def pipeline(self, commands):
+        text = "".join(
+            f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+            for words in commands
+        )
+        self.socket.sendall(text.encode("latin-1"))
+        return [self.read() for _ in commands]
+
+    def read(self):
+        line = self.file.readline().decode("latin-1")
+        kind, rest = line[0], line[1:-2]
+        if kind in "*~%" and rest != "-1":
+            return kind, [self.read() for _ in range(int(rest) * (2 if kind == "%" else 1))]
+        if kind == "$" and rest != "-1":
+            return "string", self.file.read(int(rest) + 2)[:-2].decode("latin-1")
+        return kind, rest
+
+
+def normalized(words, reply):
+    """Removes what may differ: the order of sets, and the sign of a zero score."""
+    kind, content = reply
+    if not isinstance(content, list):
+        return kind, "0" if content == "-0" else content
+    items = [normalized([""], item) for item in content]
+    if words[0] not in UNORDERED:
+        return kind, items
+    cursor, items = (items[0], items[1][1]) if words[0].endswith("SCAN") else (None, items)
+    has_pairs = words[0] in ("HGETALL", "HSCAN", "ZSCAN") or words[-1].startswith("WITH")
+    if has_pairs and not words[-1].startswith("NO") and items and items[0][0] != "*":
+        items = list(zip(items[::2], items[1::2], strict=True))
+    return kind, cursor, sorted(items)
+
+
+def wait_for(attempt):
+    deadline = time.monotonic() + TIMEOUT_SECS
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            if result := attempt():
+                return result
+        time.sleep(0.05)
+    sys.exit("a server did not become ready")
+
+
+class Servers(contextlib.ExitStack):
+    def __init__(self):
+        super().__init__()
+        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+
+    def spawn(self, name, command):
+        log = self.folder / name
+        # Valkey's SORT ALPHA follows the locale.
+        env = {**os.environ, "LC_ALL": "C"}
+        with log.open("w") as file:
+            process = self.enter_context(subprocess.Popen(command, stdout=file, stderr=file, env=env))
+        self.callback(process.kill)
+        return log
+
+    def valkey(self, program):
+        path = str(self.folder / "socket")
+        self.spawn("valkey", [program, "--port", "0", "--unixsocket", path, "--save", ""])
+        return wait_for(lambda: Client(socket.AF_UNIX, path))
+
+    def ringhold(self, program, name, *flags):
+        """Starts a node, waits until it is ready, and returns a client and its peer address."""
+        listeners = [f"--{it}=127.0.0.1:0" for it in ("http", "resp", "resp-cluster", "peer")]
+        command = [program, "serve", "--node", name, "--memory", "256MiB", *listeners, *flags]
+        log = self.spawn(name, command)
+
+        def port(word):
+            return int(wait_for(lambda: re.search(rf"{word} .*?1:(\d+)\s", log.read_text()))[1])
+
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        wait_for(lambda: opener.open(f"http://127.0.0.1:{port('HTTP')}/readyz").status)
+        return Client(socket.AF_INET, ("127.0.0.1", port("RESP"))), f"127.0.0.1:{port('peer')}"
+
+
+def difference(family, seed, reference, client):
+    """Describes the first reply of a sequence that differs, if any."""
+    commands = Generator(family, random.Random(f"{family} {seed}")).sequence(100)
+    setup = [["FLUSHALL"], ["HELLO", str(2 + seed % 2)]]
+    expected = reference.pipeline(setup + commands)[2:]
+    for _ in range(5):
+        actual = client.pipeline(setup + commands)
+        # A stalled host can cause a failover, and these replies then are correct.
+        faults = ("TRYAGAIN", "INDOUBT", "CLUSTERDOWN")
+        if not any(kind == "-" and text.startswith(faults) for kind, text in actual):
+            break
+    for words, one, other in zip(commands, expected, actual[2:], strict=True):
+        if normalized(words, one) != normalized(words, other):
+            text = f"{family} {seed}: {words}\n  valkey   {one}\n  ringhold {other}"
+            return "\n".join(line[:300] for line in re.sub(r"\.{3,}", "..", text).splitlines())
+    return None
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("ringhold", help="path of the ringhold binary")
+    parser.add_argument("--valkey", default="valkey-server")
+    parser.add_argument("--seeds", type=int, default=20, help="sequences per family")
+    parser.add_argument("--first-seed", type=int, default=0)
+    args = parser.parse_args()
+    seeds, results = range(args.first_seed, args.first_seed + args.seeds), []
+    for count in (1, 3):
+        with Servers() as servers:
+            reference = servers.valkey(args.valkey)
+            client, peer = servers.ringhold(args.ringhold, "n0")
+            for number in range(1, count):
+                servers.ringhold(args.ringhold, f"n{number}", "--join", peer)
+            for family in FAMILIES:
+                found = [difference(family, seed, reference, client) for seed in seeds]
+                for text in list(filter(None, found))[:3]:
+                    print(f"{count} node(s), {text}", flush=True)
+                results += found
+    passed = results.count(None)
+    print(f"differential: {passed} passed, {len(results) - passed} failed")
+    return int(passed < len(results))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
