@@ -4,7 +4,7 @@
 use ringhold::Node;
 
 use crate::multi_step::{check, keys_of};
-use crate::routing::{resp, trio};
+use crate::routing::{resp, trio, with_lost_slots};
 use crate::{Client, start};
 
 /// Returns the value of a field of `INFO`.
@@ -92,7 +92,7 @@ fn commands_with_several_keys_work_across_nodes() {
 }
 
 #[test]
-fn info_counts_the_keys_of_all_nodes_and_says_when_it_cannot() {
+fn info_counts_the_keys_of_all_nodes() {
     let [first, second, third] = trio();
     let client = &mut resp(&first);
     for number in 0..90 {
@@ -108,10 +108,14 @@ fn info_counts_the_keys_of_all_nodes_and_says_when_it_cannot() {
     let text = client.bulk();
     assert!(text.contains("keys=90,") && !text.contains("partial"), "{text}");
     assert_eq!(client.bulk(), "v");
-    second.abandon();
-    third.abandon();
-    assert_eq!(field(client, "ringhold_keyspace_partial").as_deref(), Some("1"));
-    first.abandon();
+    [first, second, third].into_iter().for_each(Node::abandon);
+}
+
+#[test]
+fn info_is_marked_partial_while_a_primary_does_not_reply() {
+    let (node, _) = with_lost_slots();
+    assert_eq!(field(&mut resp(&node), "ringhold_keyspace_partial").as_deref(), Some("1"));
+    node.abandon();
 }
 
 #[test]
