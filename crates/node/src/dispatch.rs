@@ -28,6 +28,7 @@ mod multi_step;
 mod peer_backpressure;
 pub mod prefetch;
 mod route;
+mod script_pacing;
 pub(crate) mod throttle;
 
 use std::ops::Range;

@@ -12,8 +12,9 @@ mod source;
 
 use std::cell::Cell;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use ringhold_types::time::Duration;
+use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::Protocol;
 
 use crate::args::Args;
@@ -27,6 +28,8 @@ pub(crate) use source::{Digest, Script, Shebang};
 pub(crate) const WORK_MAX: u64 = 100_000_000;
 /// The reply to a digest that is not in the cache. Some clients compare the whole text.
 pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+/// Minimum time from a run that exceeds its budget to the next run of that script, in a cluster.
+const SUSPENSION: Duration = Duration::from_secs(1);
 /// Number of engines that a node keeps. Further concurrent scripts get a temporary one.
 const ENGINES_MAX: usize = 256;
 
@@ -81,6 +84,8 @@ pub struct Scripts {
     pub(crate) cache: cache::Cache,
     engines: Box<[PooledEngine]>,
     hooks: Hooks,
+    /// The instant at which the last suspension ends.
+    suspended_until: AtomicU64,
 }
 
 /// An engine that is created on first use, aligned so that threads share no cache line.
@@ -93,7 +98,23 @@ impl Scripts {
     #[must_use]
     pub fn new(hooks: Hooks) -> Self {
         let engines = (0..ENGINES_MAX).map(|_| PooledEngine::default()).collect();
-        Self { cache: cache::Cache::default(), engines, hooks }
+        Self { cache: cache::Cache::default(), engines, hooks, suspended_until: AtomicU64::new(0) }
+    }
+
+    /// Suspends a script that exceeded its budget, so that it cannot keep its shard locked.
+    pub(crate) fn suspend(&self, script: &Script, now: Instant) {
+        for until in [&script.suspended_until, &self.suspended_until] {
+            until.fetch_max(now.after(SUSPENSION).0, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_suspended(&self, now: Instant) -> bool {
+        now.0 < self.suspended_until.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_suspended(&self, digest: Digest, now: Instant) -> bool {
+        self.cache.get(digest).is_some_and(|it| now.0 < it.suspended_until.load(Ordering::Relaxed))
     }
 
     /// Calls `body` with an idle engine. Never blocks, so the caller may hold shard locks.

@@ -84,6 +84,9 @@ fn evaluate<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Command
             result.and_then(|()| returned_error(&call.out.bytes[start..]))
         });
         call.access.add_work(engine.work());
+        if engine.work() == WORK_MAX {
+            call.node.scripts.suspend(engine.script(idx), call.now.instant);
+        }
         result.map_err(make_final)
     })
 }

@@ -16,7 +16,7 @@ use ringhold_types::id::{MapIdx, NamespaceId, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::http::decode::{Decoder, Method};
-use ringhold_wire::resp::table::{CommandId, Group, Traits};
+use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
 use super::throttle::is_throttled;
@@ -30,7 +30,6 @@ use crate::layout::locator::Locator;
 use crate::output::OutputPosition;
 use crate::routing::client_context::ClientContext;
 use crate::routing::split::{self, Scope};
-use crate::script;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{
     self, Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue, Resume, Scatter,
@@ -189,7 +188,7 @@ impl RequestBatch {
     ) -> RouteOutcome {
         if self.is_frozen(idx, session, ctx.node)
             || self.awaits_gate(idx, session, ctx.node)
-            || self.must_defer_script(idx, session, ctx.node)
+            || self.must_defer_script(idx, session, ctx)
         {
             return self.hold_for_map(idx, session, ctx);
         }
@@ -247,16 +246,6 @@ impl RequestBatch {
             Err(Admission::Throttled) => self.throttle(idx, session, slots, ctx),
             Err(Admission::TooFewReplicas) => self.hold(idx, session, Fault::TooFewReplicas, ctx),
         }
-    }
-
-    /// Returns whether request `idx` has a script that must wait for a later batch. Many long
-    /// scripts in one batch would make the worker appear hung, which causes a failover.
-    #[inline]
-    fn must_defer_script(&self, idx: usize, session: &Session, node: &NodeState) -> bool {
-        // A request that has already waited may follow one long script, so that it cannot starve.
-        self.work > script::WORK_MAX / 2
-            && (session.held_since.is_none() || self.work > script::WORK_MAX * 3 / 2)
-            && self.runs_any(idx, session, node, |id, _, _| id.command().group == Group::Scripting)
     }
 
     /// Returns the slots that request `idx` touches, and whether it may write.

@@ -1,7 +1,7 @@
 //! The source of a script, its digest, and the flags of its shebang line.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use sha1::{Digest as _, Sha1};
 
@@ -54,6 +54,8 @@ pub(crate) struct Script {
     pub(super) is_cached: AtomicBool,
     /// Whether the script has run since the cache last considered evicting it.
     pub(super) is_used: AtomicBool,
+    /// The instant at which the script may run again after exceeding its budget.
+    pub(super) suspended_until: AtomicU64,
 }
 
 impl Script {
@@ -77,6 +79,7 @@ impl Script {
             shebang_len,
             is_cached: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
+            suspended_until: AtomicU64::new(0),
         })
     }
 

@@ -150,16 +150,16 @@ fn recursion_ends_in_an_error() {
             "local t = {} t.t = t local function f(n) \
              if n == 0 then cjson.encode(t) elseif n > 16 then assert(pcall(f, n - 1)) end \
              ('a'):gsub('a', function() f(n - 1) end) end f(190)",
-            "nesting (1001)",
+            "nesting (501)",
         ),
         ("return ('a'):rep(300):find(('a?'):rep(300))", "pattern too complex"),
         ("return select(2, loadstring(('('):rep(1000)))", "syntax levels"),
         ("local t = {} t[1] = t return t", "nested more than 30"),
-        ("cmsgpack.unpack(('\\145'):rep(1e4))", "nested more than 1000"),
+        ("cmsgpack.unpack(('\\145'):rep(1e4))", "nested more than 500"),
         ("cmsgpack.unpack(('\\1'):rep(1e4))", "stack overflow"),
         ("cmsgpack.unpack('\\129\\192\\1')", "table index is nil"),
-        ("cjson.encode_max_depth(1e9) local t = {} t.t = t cjson.encode(t)", "nesting (1001)"),
-        ("cjson.decode_max_depth(1e9) cjson.decode(('['):rep(1e4))", "structures (1001)"),
+        ("cjson.encode_max_depth(1e9) local t = {} t.t = t cjson.encode(t)", "nesting (501)"),
+        ("cjson.decode_max_depth(1e9) cjson.decode(('['):rep(1e4))", "structures (501)"),
     ] {
         world.check_eval(code, part);
     }
@@ -273,6 +273,10 @@ fn scripts_of_a_transaction_share_a_budget() {
     let reply = world.exchange(transaction.as_bytes());
     assert_eq!(reply.matches("did not run").count(), 3, "{reply}");
     assert!(reply.ends_with("$1 2"), "{reply}");
+    let (digest, scripts) =
+        (Digest::of(script.split('"').nth(1).unwrap().as_bytes()), &world.node.scripts);
+    assert!(scripts.is_suspended(digest, world.now.instant));
+    assert!(!scripts.has_suspended(world.now.instant.after(Duration::from_secs(1))));
 }
 
 #[test]

@@ -9,15 +9,25 @@ use crate::clock::{CoarseInstant, thread_cpu_nanos};
 
 pub(super) const HOOKS: Hooks = Hooks { cpu_time, log };
 
-/// Returns the thread's CPU time. That takes a system call, so it is read once per timer tick.
+/// Maximum wall time that counts between two readings, so that one pause stops no script.
+const GAP_MAX: Duration = Duration::from_millis(40);
+
+/// Returns the thread's CPU time, which advances at least half as fast as wall time while a script
+/// runs. An endless loop on an overloaded machine would otherwise hold its locks for seconds.
 fn cpu_time() -> Duration {
     thread_local! {
-        static LAST: Cell<Option<(CoarseInstant, u64)>> = const { Cell::new(None) };
+        static LAST: Cell<(CoarseInstant, u64)> = Cell::new((CoarseInstant::now(), thread_cpu_nanos()));
+        static TOTAL: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     }
-    let current = LAST.get().filter(|(read_at, _)| read_at.elapsed().is_zero());
-    let (read_at, nanos) = current.unwrap_or_else(|| (CoarseInstant::now(), thread_cpu_nanos()));
-    LAST.set(Some((read_at, nanos)));
-    Duration::from_nanos(nanos)
+    let (read_at, nanos) = LAST.get();
+    let gap = read_at.elapsed();
+    // Reading the CPU time takes a system call, so it is done once per timer tick.
+    if !gap.is_zero() {
+        LAST.set((CoarseInstant::now(), thread_cpu_nanos()));
+        let used = Duration::from_nanos(LAST.get().1.saturating_sub(nanos));
+        TOTAL.set(TOTAL.get() + used.max(gap.min(GAP_MAX) / 2));
+    }
+    TOTAL.get()
 }
 
 fn log(level: i64, message: &str) {

@@ -9,7 +9,7 @@ use super::vm::{Error, Frame, LuaResult, Value};
 use super::{Library, numbers};
 
 /// Maximum nesting, which bounds the recursion. A script can only lower it.
-const DEPTH_MAX: u32 = 1000;
+const DEPTH_MAX: u32 = 500;
 /// The range of a setting that is a positive number.
 const POSITIVE: RangeInclusive<u32> = 1..=i32::MAX.cast_unsigned();
 

@@ -8,7 +8,7 @@ use super::{Library, numbers};
 /// Nesting at which a table is packed as nil, as in Valkey. This also ends cycles.
 const PACK_DEPTH_MAX: usize = 16;
 /// Maximum nesting of unpacked data, which bounds the recursion.
-const UNPACK_DEPTH_MAX: usize = 1000;
+const UNPACK_DEPTH_MAX: usize = 500;
 
 pub(super) const LIBRARY: Library = &[
     ("pack", pack),
@@ -182,7 +182,7 @@ fn push_value(lua: &mut Frame<'_>, rest: &mut &[u8], depth: usize) -> LuaResult<
         Head::Map(count) => (count, true),
     };
     if depth == UNPACK_DEPTH_MAX {
-        return Err("the input is nested more than 1000 levels deep".into());
+        return Err("the input is nested more than 500 levels deep".into());
     }
     // The count is not trusted, so the table grows with the data.
     lua.push_table(0, 0)?;

@@ -163,9 +163,7 @@ fn unpack(lua: &mut Frame<'_>) -> LuaResult<usize> {
         if kind == Kind::Terminated {
             len = memchr::memchr(0, rest).ok_or("unfinished string in data")?;
         } else if kind == Kind::Chars && len == 0 {
-            let (Value::Number(previous), true) = (lua.last(), lua.top() > lua.arg_count()) else {
-                return Err("format 'c0' needs a previous size".into());
-            };
+            let previous = last_number(lua).ok_or("format 'c0' needs a previous size")?;
             len = usize::try_from(numbers::truncate(previous)).map_err(|_| too_short())?;
             lua.pop();
         }
@@ -181,6 +179,16 @@ fn unpack(lua: &mut Frame<'_>) -> LuaResult<usize> {
     }
     lua.push_number((end + 1) as f64)?;
     Ok(lua.top() - lua.arg_count())
+}
+
+/// Returns the last unpacked value, if it is a number or the text of one.
+fn last_number(lua: &Frame<'_>) -> Option<f64> {
+    match lua.last() {
+        _ if lua.top() == lua.arg_count() => None,
+        Value::Number(number) => Some(number),
+        Value::Bytes(text) => str::from_utf8(text).ok()?.trim().parse().ok(),
+        Value::Nil | Value::Boolean(_) | Value::Table | Value::Function | Value::Null => None,
+    }
 }
 
 fn number_of(field: &[u8], kind: Kind, format: &Format<'_>) -> f64 {
