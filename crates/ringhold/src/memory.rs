@@ -25,12 +25,14 @@
 mod prefault;
 #[cfg(test)]
 mod tests;
+mod trim;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 use prefault::PrefaultedChunks;
+pub(crate) use trim::trim_if_needed;
 
 /// Granularity of block sizes, in bytes, equal to the page size of most machines. With larger pages
 /// a block could not be released without its neighbors, so the system allocator handles everything.
@@ -593,6 +595,8 @@ mod system {
     }
 
     pub(super) fn release_large_buffers() {}
+
+    pub(super) fn trim_heap() {}
 
     pub(super) fn reserve(_page_len: usize) -> Option<(usize, usize)> {
         None

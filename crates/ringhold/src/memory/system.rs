@@ -26,6 +26,15 @@ pub(super) fn release_large_buffers() {
     }
 }
 
+/// Makes the system allocator release the free pages between its allocations.
+pub(super) fn trim_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: `malloc_trim` takes no pointers, and locks the allocator's state itself.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Reserves address space for twice the machine's memory, without committing any. Returns the base
 /// address and the number of chunks, or `None` if pages are larger than [`STEP`] or the reservation
 /// fails.

@@ -692,7 +692,9 @@ impl Worker {
         }
         if self.idx == 0 {
             self.shared.node.stats.sample(now.instant);
-            memory::expect(self.shared.node.budget.limit());
+            let budget = &self.shared.node.budget;
+            memory::expect(budget.limit());
+            memory::trim_if_needed(budget.used(), budget.limit());
             if self.ticks.is_multiple_of(TICKS_PER_MEASURE) {
                 process::measure(&self.shared.node.process);
                 memory::cool();
