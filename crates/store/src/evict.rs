@@ -450,6 +450,7 @@ impl NamespaceStore {
                 mode != EvacuationMode::Compact
                     && self.eviction.applies_to(item.hard())
                     && log.may_evict(key_hash.slot)
+                    && !context.pins.contains(key_hash.hash)
             }
         };
         let located = LocatedEntry { key_hash, table_idx, idx, table_entry };

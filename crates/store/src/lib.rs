@@ -25,6 +25,7 @@ mod item;
 pub mod item;
 pub mod large;
 mod namespace;
+mod pins;
 mod segment;
 pub mod shard;
 mod spare;

@@ -23,6 +23,7 @@ use crate::ghost::Ghosts;
 use crate::handles::{Handles, LargeEntry, LargeValue};
 use crate::hash::{HashSeed, KeyHash};
 use crate::item::Item;
+use crate::pins::Pins;
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
 use crate::shard::{EVACUATIONS_MAX, Stats};
 use crate::spare::Spared;
@@ -61,6 +62,7 @@ pub(crate) struct ShardContext {
     pub(crate) pool: Vec<Box<[u8]>>,
     /// The remains of removed collections, which remain charged to the shard until they are freed.
     pub(crate) garbage: Garbage,
+    pub(crate) pins: Pins,
     pub(crate) roles: Box<[Role]>,
     /// Counter that gives segment creations and slot clears a total order.
     pub(crate) creation_seq: u64,

@@ -29,6 +29,7 @@ use crate::expiry::TickBudget;
 use crate::hash::{HashSeed, KeyHash};
 pub use crate::namespace::WorkCounters;
 use crate::namespace::{DetachedTable, NamespaceStore, SPARE_BUFFERS, ShardContext};
+use crate::pins::Pins;
 use crate::segment::SegmentKind;
 use crate::table::Table;
 use crate::ttl_stats::TtlStats;
@@ -133,6 +134,7 @@ impl Shard {
             budget,
             pool: Vec::new(),
             garbage: Garbage::default(),
+            pins: Pins::default(),
             roles,
             creation_seq: 0,
             work: WorkCounters::default(),
@@ -401,6 +403,18 @@ impl Shard {
             }
             (Role::Primary, Role::Primary) | (Role::Backup, Role::Backup) => {}
         }
+    }
+
+    /// Protects a key from eviction until [`Shard::unpin_all`].
+    #[inline]
+    pub fn pin(&mut self, key_hash: KeyHash) {
+        self.normal.pins.add(key_hash.hash);
+    }
+
+    /// Ends the protection of all pinned keys.
+    #[inline]
+    pub fn unpin_all(&mut self) {
+        self.normal.pins.clear();
     }
 
     /// Returns this node's role for `slot`.

@@ -81,6 +81,7 @@ fn evaluate<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Command
             let result = engine.run(idx, &invocation, &mut host, &mut out);
             (call.session.namespace, call.session.protocol) = (namespace, invocation.protocol);
             call.out.bytes = out;
+            call.access.unpin_all();
             result.and_then(|()| returned_error(&call.out.bytes[start..]))
         });
         call.access.add_work(engine.work());

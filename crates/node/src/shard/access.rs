@@ -138,6 +138,12 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         self.held.iter_mut().for_each(|(_, shard)| shard.end_steps());
     }
 
+    /// Makes the keys that a script has pinned in the held shards evictable again.
+    #[cfg(feature = "scripts")]
+    pub(crate) fn unpin_all(&mut self) {
+        self.held.iter_mut().for_each(|(_, shard)| shard.store_mut().unpin_all());
+    }
+
     /// Records the work of visiting `count` slots or entries.
     pub(crate) fn record_visits(&mut self, count: u64) {
         self.add_work(count * VISIT_WORK);

@@ -122,3 +122,21 @@ fn command_past_the_work_limit_is_refused_and_changes_nothing() {
     let len = &format!(":{len}");
     check_in(world, &[("RENAMENX z y", ":1"), ("ZREMRANGEBYRANK y 0 -1", len), ("DBSIZE", ":0")]);
 }
+
+#[cfg(feature = "scripts")]
+#[test]
+fn script_does_not_evict_the_keys_that_it_has_used() {
+    let world = &mut small_node(Some(1 << 20), Eviction::All);
+    let write = |world: &mut World, numbers: std::ops::Range<u32>| {
+        numbers.for_each(|it| drop(world.lines(&format!("SET {{k}}{it} {}", kilobyte()))));
+    };
+    write(world, 0..2000);
+    let script = "local function count() local sum = 0 \
+        for n = 0, 1999, 7 do sum = sum + redis.call('exists', '{k}' .. n) end return sum end \
+        local before = count() \
+        for n = 1, 300 do redis.call('set', '{k}new' .. n, ('x'):rep(1000)) end \
+        return before > 50 and before - count()";
+    assert_eq!(world.lines(&format!("EVAL \"{script}\" 1 k")), [":0"]);
+    write(world, 2000..4000);
+    assert_eq!(world.lines("EXISTS {k}new300"), [":0"], "the pins end with the script");
+}

@@ -90,6 +90,10 @@ impl Rules {
         let id = admit(Some(command.id), call)?;
         let scope = split::scope(id, call.args, call.locator());
         self.check_scope(id, &scope, call)?;
+        for key in call.args.keys(command) {
+            let at = call.key_of(key).at;
+            call.access.write(at.slot, |shard, _| shard.store_mut().pin(at));
+        }
         let counted = CallId::of(id, call.args.get(1));
         call.counts.add(Counter::Commands, 1);
         call.counts.call(counted, 1);
