@@ -1,0 +1,141 @@
+"""Starts Ringhold nodes on loopback, and relays a scenario's requests to one of them."""
+
+import contextlib
+import json
+import re
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+HOST = "127.0.0.1"
+SLOT_COUNT = 16384
+TIMEOUT_SECONDS = 120
+
+
+def wait_until(what: str, is_done: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not is_done():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"timed out waiting until {what}")
+        time.sleep(0.05)
+
+
+class Node:
+    """A server process. Database 2 has the single layout, and the others are sharded."""
+
+    def __init__(self, exe: str, log: Path, flags: list[str]) -> None:
+        self.log = log
+        args = [exe, "serve", "--node", log.stem, "--memory", "128MiB", "--single-layout", "db2"]
+        for listener in ("--resp", "--http", "--resp-cluster", "--peer"):
+            args += [listener, f"{HOST}:0"]
+        with log.open("w") as file:
+            self.process = subprocess.Popen(args + flags, stdout=file, stderr=file)
+
+    def port(self, label: str) -> int:
+        """Returns the port on the line of the startup banner that contains the label."""
+        wait_until(
+            "the node has started",
+            lambda: "try:" in self.log.read_text() or self.process.poll() is not None,
+        )
+        found = re.search(rf"^(?=.*{label}).*{HOST}:(\d+)", self.log.read_text(), re.MULTILINE)
+        if not found:
+            raise RuntimeError(f"the node did not start:\n{self.log.read_text()}")
+        return int(found[1])
+
+    def send(self, command: str, label: str = "RESP") -> str:
+        with socket.create_connection((HOST, self.port(label)), TIMEOUT_SECONDS) as connection:
+            connection.sendall(f"{command}\r\nQUIT\r\n".encode())
+            return connection.makefile().read()
+
+    def key_count(self) -> int:
+        """Returns the number of keys that this node is the primary of."""
+        return sum(map(int, re.findall(r"keys=(\d+)", self.send("INFO keyspace", "Redis Cluster"))))
+
+    def status(self) -> Any:
+        with contextlib.closing(HTTPConnection(HOST, self.port("HTTP"), TIMEOUT_SECONDS)) as http:
+            http.request("GET", "/v1/cluster?slots=false")
+            return json.load(http.getresponse())
+
+    def is_settled(self, node_count: int) -> bool:
+        """Returns whether the cluster is balanced and can survive the loss of a node."""
+        status = self.status()
+        shares = [node["primaries"] * node_count / SLOT_COUNT for node in status.get("nodes", [])]
+        return (
+            len(shares) == node_count
+            and min(shares) > 0.9
+            and len(status["metadata"]["voters"] or []) == node_count
+            and (status["replicated"], status["moving"]) == (SLOT_COUNT, 0)
+        )
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
+@contextlib.contextmanager
+def cluster(exe: str, node_count: int) -> Iterator[list[Node]]:
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+        nodes: list[Node] = []
+        for name in "abc"[:node_count]:
+            flags = ["--join", f"{HOST}:{nodes[0].port('  peer')}"] if nodes else []
+            nodes.append(Node(exe, Path(folder, f"{name}.log"), flags))
+            stack.callback(nodes[-1].kill)
+        if node_count > 1:
+            wait_until(
+                "the cluster has settled",
+                lambda: all(node.is_settled(node_count) for node in nodes),
+            )
+        yield nodes
+
+
+class Relay:
+    """Passes traffic to a node and records its error replies, which many libraries swallow."""
+
+    def __init__(self, node: Node, before_request: Callable[["Relay"], None]) -> None:
+        self.errors: list[str] = []
+        self.before_request = before_request
+        # The clients whose last request has no reply yet.
+        self.waiting: set[socket.socket] = set()
+        self.lock = threading.Lock()
+        self.listener = socket.create_server((HOST, 0))
+        self.port: int = self.listener.getsockname()[1]
+        threading.Thread(target=self.accept, args=[node.port("RESP")], daemon=True).start()
+
+    def accept(self, port: int) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                client, server = self.listener.accept()[0], socket.create_connection((HOST, port))
+                for args in (
+                    (client, server, partial(self.on_request, client)),
+                    (server, client, partial(self.on_reply, client)),
+                ):
+                    threading.Thread(target=copy, args=args, daemon=True).start()
+
+    def on_request(self, client: socket.socket, _: bytes) -> None:
+        with self.lock:
+            self.before_request(self)
+            self.waiting.add(client)
+
+    def on_reply(self, client: socket.socket, data: bytes) -> None:
+        self.waiting.discard(client)
+        self.errors += re.findall(r"^-([A-Z]{3,} .*)\r", data.decode("latin1"), re.MULTILINE)
+
+    def close(self) -> None:
+        self.listener.shutdown(socket.SHUT_RDWR)
+        self.listener.close()
+
+
+def copy(source: socket.socket, target: socket.socket, inspect: Callable[[bytes], None]) -> None:
+    with contextlib.suppress(OSError):
+        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while data := source.recv(65536):
+            inspect(data)
+            target.sendall(data)
+        target.shutdown(socket.SHUT_WR)

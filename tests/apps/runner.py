@@ -1,0 +1,99 @@
+"""Runs the application scenarios. Start it through .ci/apps, which installs their libraries."""
+
+import contextlib
+import itertools
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from cluster import TIMEOUT_SECONDS, Node, Relay, cluster, wait_until
+
+SCENARIOS = {file.stem: file for file in sorted(Path(__file__).parent.glob("scenarios/*.*"))}
+INTERPRETERS = {
+    ".js": ["node"],
+    ".php": ["php", "-d", "zend.assertions=1", "-d", "assert.exception=1"],
+    ".py": [sys.executable],
+    ".rb": ["ruby", "-W0"],
+}
+# These scenarios retry failed requests, so they keep running during a failover.
+RETRYING = {"redis-py-retry"}
+# Valkey sends these errors too. Libraries load scripts on demand, and probe for features.
+EXPECTED_ERRORS = "^NOSCRIPT|MAINT_NOTIFICATIONS"
+TRANSIENT_ERRORS = "^(TRYAGAIN|INDOUBT|CLUSTERDOWN)"
+
+
+def run(name: str, node: Node, before_request: Callable[[Relay], None] = lambda _: None) -> str:
+    """Runs a scenario on empty databases. Returns what went wrong, or an empty string."""
+    wait_until("the databases are empty", lambda: node.send("FLUSHALL").startswith("+OK"))
+    file = SCENARIOS[name]
+    with contextlib.closing(Relay(node, before_request)) as relay:
+        result = subprocess.run(
+            ["timeout", str(TIMEOUT_SECONDS), *INTERPRETERS[file.suffix], str(file)],
+            env=os.environ | {"PORT": str(relay.port)},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            check=False,
+        )
+    ignored = f"{EXPECTED_ERRORS}|{TRANSIENT_ERRORS}" if name in RETRYING else EXPECTED_ERRORS
+    problems = sorted({error for error in relay.errors if not re.search(ignored, error)})
+    if result.returncode:
+        problems += [f"exit status {result.returncode}", (result.stdout + result.stderr)[-2000:]]
+    return "\n".join(problems)
+
+
+def run_with_kill(name: str, nodes: list[Node]) -> str:
+    """Runs a scenario once to find the node with most of its keys, and again to kill that node."""
+    samples: list[dict[Node, int]] = []
+    if problem := run(
+        name, nodes[0], lambda _: samples.append({it: it.key_count() for it in nodes})
+    ):
+        return problem
+    entry, _, victim = sorted(nodes, key=lambda node: sum(sample[node] for sample in samples))
+    with_keys = [idx for idx, sample in enumerate(samples) if sample[victim]]
+    countdown = itertools.count(with_keys[len(with_keys) // 2], -1)
+
+    def kill_midway(relay: Relay) -> None:
+        if next(countdown) == 0:
+            if name not in RETRYING:
+                wait_until("no request is in flight", lambda: not relay.waiting)
+            victim.kill()
+            if name not in RETRYING:
+                wait_until("every slot is served", lambda: entry.send("DBSIZE").startswith(":"))
+
+    # Both runs must send the same requests, including those that load scripts.
+    nodes[0].send("SCRIPT FLUSH")
+    problem = run(name, entry, kill_midway)
+    return problem or ("" if victim.process.poll() else "the scenario ended before the kill")
+
+
+def results(exe: str, names: list[str], killed: list[str]) -> Iterator[tuple[str, str]]:
+    with cluster(exe, 1) as nodes:
+        for name in names:
+            yield f"{name}, one node", run(name, nodes[0])
+    with cluster(exe, 3) as nodes:
+        for name, node in zip(names, itertools.cycle(nodes)):
+            yield f"{name}, three nodes", run(name, node)
+    for name in killed:
+        with cluster(exe, 3) as nodes:
+            yield f"{name}, node killed", run_with_kill(name, nodes)
+
+
+def main(exe: str, mode: str, *chosen: str) -> int:
+    if unknown := set(chosen) - set(SCENARIOS):
+        sys.exit(f"unknown scenario {', '.join(unknown)}: choose from {', '.join(SCENARIOS)}")
+    names = list(chosen or SCENARIOS)
+    killed = [name for name in names if mode == "all" or name in RETRYING]
+    passed = []
+    for title, problem in results(exe, names, killed):
+        print(f"FAIL {title}\n{problem}" if problem else f"ok   {title}", flush=True)
+        passed.append(not problem)
+    print(f"{sum(passed)} of {len(passed)} runs passed")
+    return int(not all(passed))
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
