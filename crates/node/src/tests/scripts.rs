@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::table::COMMANDS;
 
 use super::World;
 use crate::args::Args;
@@ -263,6 +264,28 @@ fn script_locks_only_the_shard_that_it_needs() {
                 return {#redis.call('keys', '*'), #redis.call('scan', 0)[2]}";
     world.check(&format!("EVAL \"{code}\" 0\r\n"), "*2\r\n:2\r\n:2\r\n");
     world.check_eval("redis.call('select', 0) redis.call('dbsize')", "-CROSSSLOT");
+}
+
+#[test]
+fn no_command_reaches_a_shard_that_is_not_locked() {
+    let mut world = World::resp().with_single_db1();
+    let tails = [
+        "",
+        ", KEYS[1]",
+        ", KEYS[1], 'x'",
+        ", KEYS[1], 2",
+        ", 2, KEYS[1], 'x'",
+        ", KEYS[1], 'by', 'x*', 'get', 'y*'",
+        ", KEYS[1], 'store', 'x'",
+    ];
+    for database in 0..2 {
+        world.check(&format!("SELECT {database}\r\n"), "+OK\r\n");
+        for (command, tail) in COMMANDS.iter().flat_map(|it| tails.map(|tail| (it.name, tail))) {
+            world.exchange(b"DEL k\r\nSADD k 1 2 3\r\n");
+            let reply = world.eval(&format!("redis.call('{command}'{tail})"));
+            assert!(database == 1 || !reply.contains("CROSSSLOT"), "{command}{tail}: {reply}");
+        }
+    }
 }
 
 #[test]
