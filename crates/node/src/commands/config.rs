@@ -118,6 +118,17 @@ pub(super) fn policy(node: &NodeState) -> &'static str {
     databases.find(|it| it.policy.is_evicted).map_or(NO_EVICTION, |it| it.eviction_name)
 }
 
+/// Like [`policy`], but a `single` database reports its own, as one Redis would. Libraries that
+/// cannot tolerate eviction check this in `INFO`.
+pub(super) fn selected_policy<C: ShardLocks>(call: &Call<'_, '_, C>) -> &'static str {
+    if call.home_slot().is_none() {
+        return policy(call.node);
+    }
+    let mut all = call.node.namespaces.all().into_iter();
+    let evicting = all.find(|it| it.id == call.session.namespace && it.policy.is_evicted);
+    evicting.map_or(NO_EVICTION, |it| it.eviction_name)
+}
+
 /// Sets the eviction policy of all databases. Rolls back if a shard runs out of memory.
 fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, name: &'static str) -> CommandResult {
     let before = call.node.namespaces.all();

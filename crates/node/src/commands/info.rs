@@ -157,7 +157,7 @@ fn memory<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     call.access.read_each(|shard| item_bytes += shard.store().stats().item_bytes);
     lines.add("used_memory_dataset", item_bytes);
     lines.add("used_memory_overhead", used.saturating_sub(item_bytes));
-    lines.add("maxmemory_policy", super::config::policy(node));
+    lines.add("maxmemory_policy", super::config::selected_policy(call));
     let rss = process.rss_bytes.load(Relaxed);
     #[expect(clippy::cast_precision_loss, reason = "only two decimal places are shown")]
     let ratio = rss as f64 / used.max(1) as f64;
