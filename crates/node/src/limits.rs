@@ -11,3 +11,5 @@ pub(crate) const REPLIES_TOO_LONG: &str = "ERR executed, but the replies would e
 /// Suffix of the `Cache-Status` header for a hot key, whose reads the client should spread across
 /// all nodes.
 pub const HOT_KEY_MARKER: &str = "; detail=hot";
+/// The header that marks a response as a page of a collection, and names its type.
+pub const COLLECTION_HEADER: &str = "ringhold-type";

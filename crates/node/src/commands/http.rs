@@ -1,6 +1,7 @@
 //! Handlers for HTTP requests on keys.
 
 mod lease;
+mod page;
 mod response;
 mod verbs;
 
@@ -15,7 +16,7 @@ use ringhold_wire::http::routes::decode_name;
 
 use response::ResponseWriter;
 
-use super::entry::{EntryError, Target, ValueType};
+use super::entry::{Target, ValueType};
 use super::ops::{self, DeleteResult, NewValue, NotStored, Stored, TtlOptions};
 use super::options::Expiry;
 use crate::args::LargeArg;
@@ -224,7 +225,7 @@ pub(crate) fn plain<C: ShardLocks>(
 /// `clock`. Returns whether the connection stays open.
 ///
 /// Returns `None` and appends nothing if the full handler has to run instead: an expired entry must
-/// be deleted through the log first, and a value of another type is an error.
+/// be deleted through the log first, and a collection is read in pages.
 #[inline]
 pub(crate) fn respond_to_read(
     plain: &PlainRequest,
@@ -385,9 +386,10 @@ fn read<C: ShardLocks>(
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {
+    let mut is_collection = false;
     let is_expired = access.read(key.at.slot, |shard| match shard.lookup(key, now) {
         Lookup::Hit(entry) if !ValueType::String.accepts(&entry) => {
-            response.failed(EntryError::WrongType);
+            is_collection = true;
             false
         }
         Lookup::Hit(entry) => {
@@ -401,7 +403,9 @@ fn read<C: ShardLocks>(
         }
         Lookup::Expired => true,
     });
-    if is_expired {
+    if is_collection {
+        page::read(request, key, access, now, response);
+    } else if is_expired {
         response.is_hit = Some(false);
         access.write(key.at.slot, |shard, _| shard.remove_if_expired(key, now));
         response.not_found();

@@ -70,7 +70,7 @@ fn key_commands_and_set_accept_every_type() {
 #[test]
 fn http_string_operations_reject_other_types() {
     let mut world = with_hash(World::http());
-    for (method, suffix) in [("GET", ""), ("GET", ""), ("POST", ":incr"), ("POST", ":append")] {
+    for (method, suffix) in [("POST", ":incr"), ("POST", ":append")] {
         let head = format!("{method} /v1/keys/h{suffix} HTTP/1.1\r\nhost: localhost\r\n\r\n");
         world.run_batch(head.as_bytes());
         let response = String::from_utf8_lossy(&world.batch.output().bytes);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use ringhold_node::json::write_bytes;
-use ringhold_node::limits::HOT_KEY_MARKER;
+use ringhold_node::limits::{COLLECTION_HEADER, HOT_KEY_MARKER};
 use ringhold_node::shard::content_types::ABSENT;
 use ringhold_types::entry::Version;
 use ringhold_wire::http::encode::Head as Fields;
@@ -204,14 +204,14 @@ impl HttpDecoder {
         let Some(head) = self.head.decode(bytes, RequestMethod::Other)? else {
             return Ok((0, None));
         };
-        if kind == Kind::Value {
-            self.last.remember(&head);
-        }
         let len = head.bytes.len();
         if head.status < 200 {
             return Ok((len, None));
         }
         let (mut response, is_keep_alive) = (response_of(&head, kind), head.is_keep_alive);
+        if kind == Kind::Value && response.status == 200 {
+            self.last.remember(&head);
+        }
         if let Framing::Length(body_len) = head.framing
             && let Some(body) = bytes.get(len..len.saturating_add(body_len))
         {
@@ -234,6 +234,10 @@ impl HttpDecoder {
 
 /// Builds a response from the headers that `kind` needs. The body is added later.
 pub(super) fn response_of(head: &Head<'_>, kind: Kind) -> Response {
+    let is_read = matches!(kind, Kind::Value | Kind::ValueAndHotFlag | Kind::Entry);
+    if is_read && head.field(COLLECTION_HEADER).is_some() {
+        return Response::collection();
+    }
     let mut response = Response::of(head.status);
     match kind {
         Kind::Put => response.version = version_of(head),

@@ -40,6 +40,8 @@ pub(super) struct ResponseExtras {
     /// The error code, in which case the body is the error detail. If empty, the body holds both as
     /// JSON.
     pub(super) code: &'static str,
+    /// The error detail, if it is not the body.
+    pub(super) detail: Option<&'static str>,
 }
 
 impl Response {
@@ -60,6 +62,13 @@ impl Response {
     pub(super) fn refusal(status: u16, code: &'static str, detail: Bytes) -> Self {
         let extras = Some(Box::new(ResponseExtras { code, ..ResponseExtras::default() }));
         Self { body: detail, extras, ..Self::of(status) }
+    }
+
+    /// Creates the error for a read of a string that got a page of a collection.
+    pub(super) fn collection() -> Self {
+        let detail = Some("the key holds a collection: read it with Client::command");
+        let extras = ResponseExtras { code: "wrong-type", detail, ..ResponseExtras::default() };
+        Self { extras: Some(Box::new(extras)), ..Self::of(409) }
     }
 
     /// Sets the remaining time to live, as defined by [`ResponseExtras::ttl_ms`].
@@ -97,7 +106,9 @@ impl Response {
         if code.is_empty() {
             return Problem::read(self.status, &self.body);
         }
-        let detail = String::from_utf8_lossy(&self.body).into_owned();
+        let detail = self.extras.as_ref().and_then(|extras| extras.detail);
+        let detail =
+            detail.map_or_else(|| String::from_utf8_lossy(&self.body).into_owned(), str::to_owned);
         Problem { status: self.status, code: code.to_owned(), detail }
     }
 }

@@ -1,7 +1,10 @@
 //! Tests Redis commands over HTTP and through the client library.
 
+use std::collections::BTreeSet;
+
 use ringhold::client::Reply;
 use ringhold::{Client, ClientError};
+use serde_json::{Value, json};
 
 use crate::client::{TRANSPORTS, connect_over, run};
 use crate::{send, start};
@@ -28,6 +31,48 @@ fn commands_over_http_get_results_or_problems() {
         let (found, _, text) = send(http, "POST /v1/ns/db2/commands", "", body);
         assert!(found == status && text.contains(expected), "{body}: {found} {text}");
     }
+    node.stop();
+}
+
+#[test]
+fn collections_are_read_in_pages() {
+    let node = start();
+    let http = &mut crate::Client::connect(&node.http()[0]);
+    let mut request = |line: &str, body: &str| -> Value {
+        serde_json::from_str(&send(http, line, "", body).2).expect("the response is JSON")
+    };
+    let script = "for i = 1, 1000 do redis.call('HSET', 'hash', i, 'v') redis.call('SADD', 'set', i) \
+         redis.call('ZADD', 'zset', i / 2, i) redis.call('RPUSH', 'list', i) end \
+         redis.call('ZADD', 'odd', '-inf', '\\255', '1e300', '') \
+         redis.call('RPUSH', 'long', string.rep('v', 300000), 'v')";
+    let filled =
+        request("POST /v1/commands", &json!({ "command": ["EVAL", script, 0] }).to_string());
+    assert_eq!(filled, json!({ "result": null }));
+    for (key, sample) in [
+        ("hash", json!({ "field": "1", "value": "v" })),
+        ("set", json!("1")),
+        ("zset", json!({ "member": "1", "score": 0.5 })),
+        ("list", json!("1")),
+    ] {
+        let (mut next, mut lens, mut all) = (json!("0"), Vec::new(), BTreeSet::new());
+        while let Some(cursor) = next.as_str() {
+            let page = request(&format!("GET /v1/keys/{key}?limit=400&cursor={cursor}"), "");
+            assert!(page["type"] == key && page["length"] == 1000, "{page}");
+            let elements = page["elements"].as_array().expect("a list");
+            lens.push(elements.len());
+            all.extend(elements.iter().map(Value::to_string));
+            next = page["next"].clone();
+        }
+        assert_eq!((lens, all.len()), (vec![400, 400, 200], 1000), "{key}");
+        assert!(all.contains(&sample.to_string()), "{key}");
+    }
+    let odd =
+        json!([{ "member": { "b64": "/w==" }, "score": "-inf" }, { "member": "", "score": 1e300 }]);
+    assert_eq!(request("GET /v1/keys/odd", "")["elements"], odd);
+    assert_eq!(request("GET /v1/keys/long", "")["next"], "1");
+    assert_eq!(request("GET /v1/keys/list?cursor=18446744073709551615", "")["elements"], json!([]));
+    assert_eq!(request("GET /v1/keys/list?cursor=-1", "")["code"], "bad-cursor");
+    assert_eq!(request("GET /v1/keys/list?limit=0", "")["code"], "bad-parameter");
     node.stop();
 }
 
@@ -66,6 +111,10 @@ async fn check_commands(client: &Client) -> Result<(), ClientError> {
     assert!(matches!(failed, Err(ClientError::Script { .. })), "{failed:?}");
     assert_eq!(client.command(["GET", "runs"]).await?.as_str(), Some("1"));
     assert_eq!(code_of(client.command(["EVALSHA", &"0".repeat(40), "0"]).await), "no-such-script");
+    client.command(["HSET", "h", "f", "v"]).await?;
+    for _ in 0..3 {
+        assert_eq!(code_of(client.get("h").await), "wrong-type");
+    }
     client.command(["FLUSHDB"]).await.map(drop)
 }
 

@@ -1,7 +1,11 @@
 //! Tests the `single` layout on whole nodes.
 
+use std::time::Duration;
+
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
+use ringhold_cluster::codec::Decode as _;
+use ringhold_node::shard::invalidation::Invalidations;
 
 use crate::client::{connect, run};
 use crate::cluster::{await_all, named, poll_until, replicated, start};
@@ -54,4 +58,26 @@ fn layouts_hold_on_every_node_and_outlive_the_first() {
     check(&mut resp(&second), "INCR a; INCR c; SELECT 1; INCR b", ":3; :4; +OK; :3");
     check(&mut resp(&second), &format!("SELECT 2; {SUM}"), "+OK; :4");
     second.stop();
+}
+
+#[test]
+fn polls_never_confirm_cached_values_of_a_single_namespace() {
+    let node = start("a", &[]);
+    put(&node, "default", r#"{"layout":"single"}"#, "single");
+    let http = &mut Client::connect(&node.http()[0]);
+    for (query, served) in [("", 0), ("?home_slots=0", 16384)] {
+        http.send(format!("GET /v1/changes{query} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+        let poll = Invalidations::from_bytes(&http.response().1).expect("a valid reply");
+        assert_eq!(poll.served.len(), served);
+    }
+    run(async {
+        let builder = ringhold::Client::builder().near("", Duration::from_millis(100));
+        let client = builder.connect([node.http()[0].to_string()]).await.expect("a client");
+        // The first poll invalidates everything, so one value would prove nothing.
+        for value in ["1", "2", "3"] {
+            check(&mut resp(&node), &format!("SET k {value}"), "+OK");
+            while client.get("k").await.expect("a reply").is_none_or(|it| it != value) {}
+        }
+    });
+    node.stop();
 }

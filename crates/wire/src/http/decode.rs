@@ -83,6 +83,10 @@ pub struct Request<'a> {
     pub is_strict: bool,
     /// Whether a backup may serve this read (`consistency=eventual`).
     pub is_eventual: bool,
+    /// `cursor=`: where a page of a collection starts.
+    pub cursor: u64,
+    /// `limit=`: the number of elements on a page of a collection.
+    pub limit: Option<u16>,
     /// `fill_within=`: the duration of a fill lease.
     pub fill_within: Duration,
     /// `early=`: refresh a value that expires within this time.
@@ -151,6 +155,8 @@ impl<'a> Request<'a> {
             initial: 0,
             is_strict: false,
             is_eventual: false,
+            cursor: 0,
+            limit: None,
             fill_within: FILL_WITHIN_DEFAULT,
             early: Duration::ZERO,
             lease: None,
@@ -182,6 +188,8 @@ impl<'a> Request<'a> {
             || self.if_none_match.is_some()
             || self.is_strict
             || self.is_eventual
+            || self.cursor > 0
+            || self.limit.is_some()
             || self.lease.is_some()
             || self.content_type.is_some()
             || self.content_encoding.is_some()

@@ -255,6 +255,10 @@ const IF_NONE_MATCH: Parameter = field(
     "If-None-Match",
     "proceed only if the entry has none of these versions, or with * if it is missing",
 );
+const CURSOR: Parameter =
+    query("cursor", Kind::Text, "for a collection, the next field of the previous page");
+const LIMIT: Parameter =
+    query("limit", Kind::Integer, "for a collection, the elements per page, 1 to 1000");
 const PREFIX: Parameter = query("prefix", Kind::Text, "include only keys with this prefix");
 
 macro_rules! key_routes {
@@ -264,10 +268,10 @@ macro_rules! key_routes {
                 path: $path,
                 method: "get",
                 id: concat!("getKey", $suffix),
-                description: "Reads the value of a key.",
-                parameters: &[$($ns,)? KEY, CONSISTENCY, IF_MATCH, IF_NONE_MATCH],
+                description: "Reads the value of a key, or a page of a hash, set, sorted set or list.",
+                parameters: &[$($ns,)? KEY, CONSISTENCY, CURSOR, LIMIT, IF_MATCH, IF_NONE_MATCH],
                 request_body: Body::None,
-                responses: &[(200, "the value", Body::Value), (304, "not modified: the version matches If-None-Match", Body::None)],
+                responses: &[(200, "the value, or a CollectionPage if the response has a Ringhold-Type header", Body::Value), (304, "not modified: the version matches If-None-Match", Body::None)],
                 problems: &[404, 412],
             },
             Route {
@@ -275,7 +279,7 @@ macro_rules! key_routes {
                 method: "head",
                 id: concat!("headKey", $suffix),
                 description: "Reads the metadata of a key without its value.",
-                parameters: &[$($ns,)? KEY, CONSISTENCY, IF_MATCH, IF_NONE_MATCH],
+                parameters: &[$($ns,)? KEY, CONSISTENCY, CURSOR, LIMIT, IF_MATCH, IF_NONE_MATCH],
                 request_body: Body::None,
                 responses: &[(200, "the entry exists", Body::None), (304, "not modified: the version matches If-None-Match", Body::None)],
                 problems: &[404, 412],

@@ -19,6 +19,8 @@ pub(super) const FILL_WITHIN_DEFAULT: Duration = Duration::from_secs(5);
 pub(super) const FILL_WITHIN_MAX: Duration = Duration::from_secs(300);
 /// Valid values of `consistency=` on a read. The first is the default.
 pub(super) const CONSISTENCIES: &[&str] = &["linearizable", "eventual"];
+/// Maximum value of `limit=` on a read.
+const PAGE_ELEMENTS_MAX: u16 = 1000;
 /// The `Allow` header of a 405 response for a key.
 const ALLOWED: &str = "GET, HEAD, PUT, DELETE, POST";
 
@@ -146,7 +148,7 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
     let is_read = matches!(method, Method::Get | Method::Head);
     let accepts_ttl =
         matches!(method, Method::Put | Method::Incr | Method::Touch | Method::FillLease);
-    let mut seen = 0u8;
+    let mut seen = 0u16;
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = form_decoded(value);
@@ -194,6 +196,15 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
                 request.is_eventual = value == "eventual";
                 64
             }
+            "cursor" if is_read => {
+                let detail = "invalid cursor: pass the next field of the previous page";
+                request.cursor = value.parse().map_err(|_| refusal(400, "bad-cursor", detail))?;
+                256
+            }
+            "limit" if is_read => {
+                request.limit = Some(page_limit(value)?);
+                512
+            }
             _ => return Err(refusal(400, "unknown-parameter", parameters_hint(method))),
         };
         if seen & bit != 0 {
@@ -221,10 +232,16 @@ const fn parameters_hint(method: Method) -> &'static str {
         Method::Touch => ":touch accepts ttl, for example ttl=30s",
         Method::FillLease => ":fill-lease accepts ttl, fill_within and early, for example ttl=30s",
         Method::Get | Method::Head => {
-            "a read accepts consistency=eventual or consistency=linearizable"
+            "a read accepts consistency=eventual or consistency=linearizable, and cursor and limit \
+             for a collection"
         }
         Method::Append | Method::Prepend => "this request accepts no parameters",
     }
+}
+
+fn page_limit(text: &str) -> Result<u16, Refusal> {
+    let limit = text.parse().ok().filter(|limit| (1..=PAGE_ELEMENTS_MAX).contains(limit));
+    limit.ok_or(refusal(400, "bad-parameter", "limit must be 1 to 1000"))
 }
 
 fn integer(text: &str) -> Result<i64, Refusal> {

@@ -142,7 +142,7 @@ impl<'a> ResponseWriter<'a> {
     }
 
     /// Appends the body, unless the request is a `HEAD`.
-    fn body(&mut self, text: &str) {
+    pub(super) fn body(&mut self, text: &str) {
         if !self.is_head {
             self.out.bytes.extend_from_slice(text.as_bytes());
         }

@@ -202,7 +202,7 @@ fn requests() -> Map<String, Value> {
     schemas.as_object().cloned().unwrap_or_default()
 }
 
-/// Schemas of Redis commands and their replies.
+/// Schemas of Redis commands, their replies, and pages of collections.
 fn commands() -> Map<String, Value> {
     let of = |name: &str| json!({ "$ref": format!("#/components/schemas/{name}") });
     let only = |name: &str, schema: Value| json!({ "type": "object", "required": [name], "additionalProperties": false, "properties": { name: schema } });
@@ -217,6 +217,24 @@ fn commands() -> Map<String, Value> {
             only("command", of("Command")),
             only("transaction", json!({ "type": "array", "maxItems": 1000, "items": of("Command") })),
         ] },
+        "CollectionPage": {
+            "type": "object",
+            "required": ["type", "length", "elements", "next"],
+            "properties": {
+                "type": { "enum": ["hash", "set", "zset", "list"] },
+                "length": { "type": "integer", "description": "elements in the whole collection" },
+                "elements": { "type": "array", "items": { "anyOf": [of("ByteString"), of("HashField"), of("ScoredMember")] } },
+                "next": { "type": ["string", "null"] },
+            },
+        },
+        "HashField": {
+            "type": "object", "required": ["field", "value"],
+            "properties": { "field": of("ByteString"), "value": of("ByteString") },
+        },
+        "ScoredMember": {
+            "type": "object", "required": ["member", "score"],
+            "properties": { "member": of("ByteString"), "score": { "anyOf": [{ "type": "number" }, { "enum": ["inf", "-inf"] }] } },
+        },
         "CommandResult": only("result", of("CommandReply")),
         "CommandReply": { "anyOf": [
             of("ByteString"),
