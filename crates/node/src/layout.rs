@@ -18,7 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
-use ringhold_wire::resp::table::Command;
+use ringhold_wire::resp::table::{Command, Group};
 
 const SINGLE: u8 = 1;
 const FROZEN: u8 = 1 << 1;
@@ -212,6 +212,8 @@ impl Layouts {
 /// Returns whether `command` is behind the [`Gate`].
 #[inline]
 pub(crate) fn is_gated(command: &Command) -> bool {
-    matches!(command.group.name(), "hash" | "set" | "sorted-set" | "list" | "scripting")
-        || matches!(command.name, "sort" | "sort_ro")
+    matches!(
+        command.group,
+        Group::Hash | Group::Set | Group::SortedSet | Group::List | Group::Scripting
+    ) || matches!(command.name, "sort" | "sort_ro")
 }

@@ -100,13 +100,13 @@ fn move_one<C: ShardLocks>(
 ) -> CommandResult {
     let budget = &call.node.budget;
     let mut attempt = || {
-        let moved = keys::move_between(call, source, target, true);
+        let moved = try_move(source, target, call);
         // Making space for another entry may have evicted this one.
         let is_present =
             |shard: &ShardState| matches!(shard.peek(source, call.now), Lookup::Hit(_));
         match moved {
             Err(failure) if call.access.read(source.at.slot, is_present) => Err(failure),
-            Ok(_) | Err(_) => Ok(()),
+            Ok(()) | Err(_) => Ok(()),
         }
     };
     let Err(failure) = attempt() else { return Ok(()) };
@@ -121,4 +121,24 @@ fn move_one<C: ShardLocks>(
         budget.set_limit(limit).expect("the limit was valid before");
     }
     result
+}
+
+fn try_move<C: ShardLocks>(
+    source: Key<'_>,
+    target: Key<'_>,
+    call: &mut Call<'_, '_, C>,
+) -> CommandResult {
+    let shards = call.access.shards();
+    let has_trees = call.access.read(source.at.slot, |shard| {
+        matches!(shard.peek(source, call.now), Lookup::Hit(entry) if entry.trees().is_some())
+    });
+    if !has_trees {
+        // The source's shard stays unlocked, so that it can be compacted to free memory.
+        return keys::move_between(call, source, target, true).map(drop);
+    }
+    let both = [source, target].map(|key| shards.shard_of(key.at.slot));
+    let unlocked = std::mem::replace(call.access, Access::holding(shards, both.into()));
+    let moved = keys::move_between(call, source, target, true);
+    *call.access = unlocked;
+    moved.map(drop)
 }

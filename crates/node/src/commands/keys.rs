@@ -180,7 +180,9 @@ fn write_copy<C: ShardLocks>(
         return Ok(());
     };
     let is_rename = matches!(fate, Source::Removed) && source.namespace == target.namespace;
-    if is_rename && call.access.is_standalone() {
+    // Only a conversion moves entries of a frozen namespace, and it precedes all replication.
+    if is_rename && (call.access.is_standalone() || call.node.layouts().is_frozen(source.namespace))
+    {
         let trees = TreesMove { source, target, kind, deadlines };
         return Ok(trees.run(call.access, &call.node.hash_seed, now)?);
     }

@@ -41,7 +41,7 @@ impl NewCollection {
     }
 }
 
-/// The move of an unpacked collection to another key or slot on a standalone node.
+/// The move of an unpacked collection to another key or slot on a node without backups.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TreesMove<'k> {
     pub(crate) source: Key<'k>,
@@ -110,10 +110,11 @@ impl ShardState {
         Ok(len)
     }
 
-    /// Exchanges the unpacked collection at `key` with `other` on a standalone node. See
+    /// Exchanges the unpacked collection at `key` with `other` in a slot without backups. See
     /// [`ringhold_store::shard::Shard::swap_collection`].
     fn swap_collection(&mut self, key: Key<'_>, other: &mut Collection, now: Now) -> bool {
-        assert!(self.is_standalone(), "a swap is not replicated");
+        let has_followers = self.replicas().is_some_and(|it| it.has_followers(key.at.slot));
+        assert!(!has_followers, "a swap is not replicated");
         self.store.swap_collection(self.target_of(key, now), other)
     }
 

@@ -33,6 +33,8 @@ fn layouts_hold_on_every_node_and_outlive_the_first() {
     let first = Node::start_with(&config).expect("the node starts");
     check(&mut resp(&first), "MSET a 1 b 2 c 3", "+OK");
     check(&mut resp(&first), &format!("SELECT 2; {SUM}"), "+OK; :2");
+    let unpacked = format!("SELECT 2; RPUSH list{}", " element".repeat(1000));
+    check(&mut resp(&first), &unpacked, "+OK; :1000");
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas", |seen| replicated(seen, 2));
 
@@ -56,7 +58,7 @@ fn layouts_hold_on_every_node_and_outlive_the_first() {
     assert!(first.hand_over(DEADLINE));
     first.stop();
     check(&mut resp(&second), "INCR a; INCR c; SELECT 1; INCR b", ":3; :4; +OK; :3");
-    check(&mut resp(&second), &format!("SELECT 2; {SUM}"), "+OK; :4");
+    check(&mut resp(&second), &format!("SELECT 2; {SUM}; LLEN list"), "+OK; :4; :1000");
     second.stop();
 }
 
