@@ -39,6 +39,7 @@ pub enum Gate {
 
 /// How a node treats the requests to one namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct NamespaceRules {
     /// Whether all keys are in the home slot.
     pub is_single: bool,
@@ -56,7 +57,7 @@ pub struct Rules {
     pub gate: Gate,
 }
 
-/// The current [`Rules`] in a form that requests read without a lock, and what requests report back.
+/// The current [`Rules`] in a lock-free form, and the needs that requests report.
 pub struct Layouts {
     /// The flags of every possible namespace id.
     flags: Box<[AtomicU8]>,

@@ -108,7 +108,7 @@ pub(super) fn why_down(node: &LocalNode) -> Option<&'static str> {
     })
 }
 
-/// Executes a key request or a command. The caller is notified if it takes longer than `late_after`.
+/// Executes a key request or a command. Notifies the caller if it takes longer than `late_after`.
 pub(super) fn send(
     node: &LocalNode,
     request: &Request<'_>,
