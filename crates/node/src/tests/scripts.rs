@@ -143,6 +143,24 @@ fn heap_limit_stops_growth_but_not_garbage() {
 }
 
 #[test]
+fn second_stack_overflow_in_a_full_heap_is_an_error() {
+    // The first overflow leaves the call stack oversized, so Lua reports the second one as an error
+    // in error handling.
+    let code = "local function endless() endless() end \
+        local function at(n, f) if n == 0 then f() else at(n - 1, f) end end \
+        local function wide(n) local a, b, c, d, e, f if n > 0 then wide(n - 1) end end \
+        local function none() end \
+        at(15000, function() pcall(endless) at(4992, function() pcall(none) end) end) \
+        wide(30000) for i = 1, 12 do collectgarbage() end \
+        local filler = string.rep('x', 32 * 2^20 - collectgarbage('count') * 1024) \
+        endless()";
+    let mut world = World::resp();
+    world.node.budget.set_limit(128 << 20).expect("the limit is valid");
+    world.check_eval(code, "-ERR");
+    world.check_eval("return 1", ":1");
+}
+
+#[test]
 fn recursion_ends_in_an_error() {
     let mut world = World::resp();
     for (code, part) in [

@@ -9,6 +9,8 @@
 //! 2. A frame uses only raw table access, with valid keys, and runs Lua code only in protected
 //!    mode. There is no full userdata, so the collector runs no finalizers.
 //! 3. A frame checks every stack position, and reserves stack space before it pushes.
+//! 4. `lua_pcall` creates the message of `LUA_ERRERR` outside its protection. That string always
+//!    exists already, so nothing is allocated.
 //!
 //! Errors are raised only by the callbacks in this file, after all Rust values have been dropped.
 #![expect(unsafe_code, reason = "Lua is a C library")]
@@ -105,6 +107,9 @@ impl Vm {
                 ffi::lua_pushcfunction(state, open);
                 ffi::lua_call(state, 0, 0);
             }
+            // Rule 4. As a key of the registry, the string is never collected.
+            ffi::lua_pushboolean(state, 1);
+            ffi::lua_setfield(state, ffi::LUA_REGISTRYINDEX, c"error in error handling".as_ptr());
             ffi::lua_gc(state, ffi::LUA_GCSETPAUSE, COLLECTOR_PAUSE);
             shared.as_ref().state.set(state);
         }
