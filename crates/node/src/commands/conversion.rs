@@ -15,6 +15,7 @@ use super::{BatchContext, Call, CommandResult, keys};
 use crate::args::Args;
 use crate::client_registry::ClientRecord;
 use crate::error::Failure;
+use crate::namespaces::configure;
 use crate::output::Output;
 use crate::session::resp::RespSession;
 use crate::shard::access::{Access, ShardLocks};
@@ -32,6 +33,24 @@ const SCAN_LEN: usize = 16 * 1024;
 ///
 /// The reason why an entry cannot be moved. It stays where it is.
 pub(crate) fn step<C: ShardLocks>(
+    id: NamespaceId,
+    from: ScanPosition,
+    ctx: BatchContext<'_, C>,
+) -> Result<Option<ScanPosition>, Failure> {
+    let Some(namespace) = ctx.node.namespaces.all().into_iter().find(|it| it.id == id) else {
+        return Ok(None);
+    };
+    // The home shard is soon the fullest, and would evict instead of having the others compacted.
+    let mut protected = namespace.clone();
+    protected.policy.is_evicted = false;
+    let next = configure(ctx.shards, &protected, ctx.now)
+        .map_err(Failure::from)
+        .and_then(|_| move_entries(id, from, ctx));
+    configure(ctx.shards, &namespace, ctx.now)?;
+    next
+}
+
+fn move_entries<C: ShardLocks>(
     namespace: NamespaceId,
     mut from: ScanPosition,
     BatchContext { shards, node, now }: BatchContext<'_, C>,

@@ -165,6 +165,18 @@ fn conversion_in_full_memory_loses_nothing() {
 }
 
 #[test]
+fn conversion_evicts_nothing_that_fits() {
+    let mut member = Member::new();
+    member.world.node.budget.set_limit(16 << 20).expect("the limit is valid");
+    assert!((0..13_000).all(|key| member.write(key, 1000)));
+    member.world.node.layouts().note_needs_single(DB1);
+    member.join(2);
+    member.settle();
+    assert_eq!(member.world.entries_at_home(), 13_000);
+    assert!((13_000..18_000).all(|key| member.write(key, 1000)), "eviction is on again");
+}
+
+#[test]
 fn preset_database_does_not_evict_and_gets_its_whole_quota() {
     let mut member = Member::new();
     member.driver.start_alone(&Preset { databases: vec![DB1], is_evicted: false });
