@@ -450,7 +450,6 @@ impl NamespaceStore {
                 mode != EvacuationMode::Compact
                     && self.eviction.applies_to(item.hard())
                     && log.may_evict(key_hash.slot)
-                    && !context.pins.contains(key_hash.hash)
             }
         };
         let located = LocatedEntry { key_hash, table_idx, idx, table_entry };
@@ -462,6 +461,7 @@ impl NamespaceStore {
             let survivor = Survivor { queue: Queue::Main, freq: 0, credit: 0 };
             return self.copy_item(context, now, located, survivor);
         }
+        let is_removable = is_removable && !context.pins.contains(key_hash.hash);
         match self.verdict(table_entry, queue, context.role(key_hash.slot), now, mode, is_removable)
         {
             Verdict::Copy(survivor) => self.copy_item(context, now, located, survivor),

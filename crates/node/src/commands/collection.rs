@@ -27,7 +27,7 @@ use super::wall_time::WallTime;
 use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
-use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::access::{OtherShards, ShardLocks, with_eviction};
 use crate::shard::collections::NewCollection;
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
@@ -177,7 +177,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
     pub(super) fn with_editor<R>(
         &mut self,
         key: Key<'_>,
-        write: impl FnOnce(&mut Editor<'_, C>) -> R,
+        write: impl FnOnce(&mut Editor<'_>) -> R,
     ) -> R {
         let (node, now) = (self.node, self.now);
         self.access.write(key.at.slot, |shard, shards| {
@@ -208,15 +208,15 @@ fn log_expiry(shard: &mut ShardState, key: Key<'_>, now: Now) {
 }
 
 /// Writes the collection of one key in a locked shard.
-pub(super) struct Editor<'e, C> {
-    pub(super) shard: &'e mut ShardState,
-    shards: &'e C,
+pub(super) struct Editor<'e> {
+    shard: &'e mut ShardState,
+    shards: &'e dyn OtherShards,
     node: &'e NodeState,
     key: Key<'e>,
     now: Now,
 }
 
-impl<C: ShardLocks> Editor<'_, C> {
+impl Editor<'_> {
     /// Runs `decide` and applies its edits. Returns `None` if the key was evicted in between.
     fn edit(
         &mut self,

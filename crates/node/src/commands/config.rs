@@ -157,8 +157,8 @@ fn configure_shards<C: ShardLocks>(
     let now = call.now;
     // The first N slots map to the N shards, one each.
     for slot in (0..SLOTS).filter_map(Slot::new).take(call.access.shards().count()) {
+        let quota = namespace.quota_in(slot.index(), call.access.shards());
         call.access.write(slot, |shard, locks| {
-            let quota = namespace.quota_in(slot.index(), locks);
             let configure = |shard: &mut ShardState| {
                 shard.configure(namespace.id, quota, namespace.eviction(), now)
             };

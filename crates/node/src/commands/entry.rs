@@ -11,7 +11,7 @@ use ringhold_types::time::{Now, UnixTime};
 use super::Call;
 use crate::error::Failure;
 use crate::output::Output;
-use crate::shard::access::{Access, ShardLocks, with_eviction};
+use crate::shard::access::{Access, OtherShards, ShardLocks, with_eviction};
 use crate::shard::{Key, ShardState};
 use crate::stats::Counter;
 
@@ -96,9 +96,9 @@ pub(super) fn edit<'v, C: ShardLocks>(
 /// # Errors
 ///
 /// [`EntryError`]. `decide` is not called for a value of the wrong type.
-pub(super) fn edit_locked<C: ShardLocks, S>(
+pub(super) fn edit_locked<S>(
     shard: &mut ShardState,
-    shards: &C,
+    shards: &dyn OtherShards,
     target: Target<'_>,
     state: &mut S,
     mut decide: impl for<'s> FnMut(&'s mut S, Option<EntryRef<'_>>, UnixTime) -> Decision<'s>,

@@ -76,6 +76,10 @@ pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let has_patterns = result_kind(id) == Kind::List && sort::has_patterns(call.args);
     let scope = if has_patterns { LockScope::AllShards } else { LockScope::Command(id) };
     call.atomically(scope, |call| {
+        for key in call.args.keys(id.command()) {
+            let (key, now) = (call.key_of(key), call.now);
+            call.access.write(key.at.slot, |shard, _| shard.remove_if_expired(key, now));
+        }
         let destination = destination_idx(id, call.args).map(|idx| call.key(idx));
         let mut out = std::mem::take(&mut call.out.bytes);
         let mut task = Task::new(result_kind(id), &mut out, call.session.protocol, call.limits());

@@ -56,7 +56,7 @@ pub(super) fn hget(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 pub(super) fn hmget(call: &mut dyn CollectionCall<'_>) -> CommandResult {
     let names = call.args().from(2);
     call.view(1, Kind::Hash, &mut |hash, task| {
-        task.search(names.len())?;
+        task.search_in(hash, names.len())?;
         task.reply().array(names.len());
         names.values().try_for_each(|name| task.bulk_or_null(hash.get(name).map(|it| it.value)))
     })

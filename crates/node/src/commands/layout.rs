@@ -57,7 +57,7 @@ impl<'a, C: ShardLocks> Call<'a, '_, C> {
 pub(crate) fn cross_slot(node: &NodeState, namespace: NamespaceId) -> Failure {
     Failure::owned(format!(
         "CROSSSLOT Keys in request don't hash to the same slot: give them one hash tag, as in \
-         {{user1}}:a and {{user1}}:b, or keep the database in one slot with `ringhold ns set {} \
+         {{user1}}:a and {{user1}}:b, or empty the database and run `ringhold ns update {} \
          --layout single`",
         node.namespaces.name_of(namespace)
     ))

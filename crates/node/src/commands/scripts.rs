@@ -181,7 +181,7 @@ fn check_shebang<C: ShardLocks>(
     if shebang.is_no_cluster && call.home_slot().is_none() && call.span_slots(namespace).is_err() {
         return Err(Failure::owned(format!(
             "ERR the script has the 'no-cluster' flag, but the database is sharded: run `ringhold \
-             ns set {} --layout single`",
+             ns update {} --layout single` while it is empty",
             call.node.namespaces.name_of(namespace)
         )));
     }

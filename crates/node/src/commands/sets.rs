@@ -18,7 +18,7 @@ pub(super) fn sadd(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 /// Adds members to the set at argument `idx`, and returns the number of new ones.
 fn add(call: &mut dyn CollectionCall<'_>, idx: usize, names: Args<'_>) -> Result<usize, Failure> {
     let lengths = call.edit(idx, Kind::Set, &mut |set, task| {
-        task.search(names.len())?;
+        task.search_in(set, names.len())?;
         let mut new = names.values().filter(|name| set.get(name).is_none());
         new.try_for_each(|name| task.put(Element::named(name)))
     })?;
@@ -34,7 +34,7 @@ pub(super) fn smembers(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 pub(super) fn smismember(call: &mut dyn CollectionCall<'_>) -> CommandResult {
     let names = call.args().from(2);
     call.view(1, Kind::Set, &mut |set, task| {
-        task.search(names.len())?;
+        task.search_in(set, names.len())?;
         task.reply().array(names.len());
         names.values().try_for_each(|name| task.count(set.get(name).is_some().into()))
     })

@@ -111,7 +111,7 @@ pub(super) fn zscore(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 pub(super) fn zmscore(call: &mut dyn CollectionCall<'_>) -> CommandResult {
     let names = call.args().from(2);
     call.view(1, Kind::SortedSet, &mut |set, task| {
-        task.search(names.len())?;
+        task.search_in(set, names.len())?;
         task.reply().array(names.len());
         names.values().try_for_each(|name| task.score(set.get(name).map(|it| it.score)))
     })

@@ -7,6 +7,7 @@
 //! Deadlock freedom: a thread that holds a shard lock only waits for a shard with a higher index. A
 //! thread that needs to evict from another shard only *tries* its lock ([`with_eviction`]).
 
+use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -139,7 +140,6 @@ impl<'c, C: ShardLocks> Access<'c, C> {
     }
 
     /// Makes the keys that a script has pinned in the held shards evictable again.
-    #[cfg(feature = "scripts")]
     pub(crate) fn unpin_all(&mut self) {
         self.held.iter_mut().for_each(|(_, shard)| shard.store_mut().unpin_all());
     }
@@ -314,20 +314,70 @@ impl<'c, C: ShardLocks> Access<'c, C> {
     /// Calls `write` with the shard of `slot`. It also receives all of the node's shards, so that
     /// it can evict from them.
     #[inline]
-    pub fn write<R>(&mut self, slot: Slot, write: impl FnOnce(&mut ShardState, &C) -> R) -> R {
+    pub fn write<R>(
+        &mut self,
+        slot: Slot,
+        write: impl FnOnce(&mut ShardState, &dyn OtherShards) -> R,
+    ) -> R {
         self.write_shard(self.shards.shard_of(slot), write)
     }
 
     #[inline]
-    fn write_shard<R>(&mut self, idx: usize, write: impl FnOnce(&mut ShardState, &C) -> R) -> R {
+    fn write_shard<R>(
+        &mut self,
+        idx: usize,
+        write: impl FnOnce(&mut ShardState, &dyn OtherShards) -> R,
+    ) -> R {
         if self.held.is_empty() {
             return write(&mut self.shards.write(idx), self.shards);
         }
         match self.held.binary_search_by_key(&idx, |(held, _)| *held) {
-            Ok(at) => write(&mut self.held[at].1, self.shards),
+            Ok(at) => {
+                let (before, rest) = self.held.split_at_mut(at);
+                let (own, after) = rest.split_at_mut(1);
+                write(
+                    &mut own[0].1,
+                    &HeldShards { shards: self.shards, held: RefCell::new([before, after]) },
+                )
+            }
             Err(_) => unreachable!("a command touches only the shards of its keys"),
         }
     }
+}
+
+/// The shards from which a write can evict, besides its own.
+pub trait OtherShards {
+    /// Evicts one segment from shard `idx` and returns whether that freed anything. Returns `None`
+    /// if the shard is locked by another thread.
+    fn evict_from(&self, idx: usize, now: Now) -> Option<bool>;
+}
+
+impl<C: ShardLocks> OtherShards for C {
+    fn evict_from(&self, idx: usize, now: Now) -> Option<bool> {
+        Some(evict_and_flush(self, &mut *self.try_write(idx)?, now))
+    }
+}
+
+/// All shards, including those that the command itself has locked.
+struct HeldShards<'h, C, G> {
+    shards: &'h C,
+    held: RefCell<[&'h mut [(usize, G)]; 2]>,
+}
+
+impl<C: ShardLocks, G: DerefMut<Target = ShardState>> OtherShards for HeldShards<'_, C, G> {
+    fn evict_from(&self, idx: usize, now: Now) -> Option<bool> {
+        match self.held.borrow_mut().iter_mut().flat_map(|it| it.iter_mut()).find(|it| it.0 == idx)
+        {
+            Some((_, shard)) => Some(evict_and_flush(self.shards, shard, now)),
+            None => self.shards.evict_from(idx, now),
+        }
+    }
+}
+
+fn evict_and_flush(shards: &impl ShardLocks, shard: &mut ShardState, now: Now) -> bool {
+    let is_freed = shard.evict_one(now);
+    shards.flush(shard, now);
+    is_freed
 }
 
 /// Maximum number of segments that one write may evict. A value of the default maximum length needs
@@ -338,14 +388,14 @@ const EVICTION_MISSES_MAX: usize = 8;
 
 /// Runs `attempt` on `shard`, evicting and retrying as long as it needs more memory.
 ///
-/// Evicts from the shard that the error names if that shard's lock is free, and otherwise from
+/// Evicts from the shard that the error names if it is available, and otherwise from
 /// `shard`. Gives up after `EVICTIONS_MAX` evictions or when nothing can be evicted.
 ///
 /// # Errors
 ///
 /// The last error from `attempt`, or [`UpdateError::Full`] if not enough memory could be freed.
 #[inline]
-pub fn with_eviction<C: ShardLocks, R>(
+pub fn with_eviction<C: OtherShards + ?Sized, R>(
     shards: &C,
     shard: &mut ShardState,
     now: Now,
@@ -360,7 +410,7 @@ pub fn with_eviction<C: ShardLocks, R>(
 }
 
 #[cold]
-fn evict_and_retry<C: ShardLocks, R>(
+fn evict_and_retry<C: OtherShards + ?Sized, R>(
     shards: &C,
     shard: &mut ShardState,
     now: Now,
@@ -369,14 +419,7 @@ fn evict_and_retry<C: ShardLocks, R>(
 ) -> Result<R, UpdateError> {
     let (mut victim_idx, mut misses) = (first, 0);
     for _ in 0..EVICTIONS_MAX {
-        let is_freed = match shards.try_write(victim_idx) {
-            Some(mut other) => {
-                let is_freed = other.evict_one(now);
-                shards.flush(&mut other, now);
-                is_freed
-            }
-            None => shard.free_memory(now),
-        };
+        let is_freed = shards.evict_from(victim_idx, now).unwrap_or_else(|| shard.free_memory(now));
         misses = if is_freed { 0 } else { misses + 1 };
         if misses > EVICTION_MISSES_MAX {
             return Err(shard.store().full_error());

@@ -39,7 +39,7 @@ fn charge_matches_the_allocations() {
         world.fill(command, pattern, 20_000..22_000);
         let before = world.node.budget.used();
         let made = allocation_counter::measure(|| world.fill(command, pattern, 0..20_000));
-        let allocated = u64::try_from(made.bytes_current + 16 * made.count_current).unwrap();
+        let allocated = u64::try_from(made.bytes_current).unwrap();
         assert!(
             (world.node.budget.used() - before).abs_diff(allocated) < allocated / 100,
             "{command}"
@@ -139,4 +139,28 @@ fn script_does_not_evict_the_keys_that_it_has_used() {
     assert_eq!(world.lines(&format!("EVAL \"{script}\" 1 k")), [":0"]);
     write(world, 2000..4000);
     assert_eq!(world.lines("EXISTS {k}new300"), [":0"], "the pins end with the script");
+}
+
+#[cfg(feature = "scripts")]
+#[test]
+fn scripts_and_transactions_evict_from_all_shards_for_a_growing_collection() {
+    let push = "return redis.call('rpush', KEYS[1], ('x'):rep(3000))";
+    for request in [
+        format!("EVAL \"{push}\" 1 q"),
+        format!("EVAL \"redis.call('dbsize') {push}\" 1 q"),
+        format!("MULTI\r\nDBSIZE\r\nRPUSH q {}\r\nEXEC", kilobyte().repeat(3)),
+    ] {
+        let world = &mut small_node(None, Eviction::All);
+        (0..18_000).for_each(|it| drop(world.lines(&format!("SET k{it} {}", kilobyte()))));
+        for len in 1..2000 {
+            assert_eq!(world.lines(&request).pop(), Some(format!(":{len}")), "{request:.40}");
+        }
+    }
+}
+
+#[test]
+fn scans_of_a_packed_collection_count_as_work() {
+    let world = &mut World::resp();
+    world.fill("SADD q", "#", 0..400);
+    assert!(world.lines(&format!("SINTERCARD 500{}", " q".repeat(500)))[0].contains("too many"));
 }

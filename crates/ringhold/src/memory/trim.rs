@@ -1,7 +1,7 @@
 //! Makes the system allocator return the memory of removed collections.
 //!
-//! Their leaves are small allocations, and glibc keeps those resident after they are freed. Strings
-//! that take their place use blocks instead, so the process could reach twice its limit.
+//! Leaves that are not pages come from glibc, which keeps them resident after they are freed.
+//! Strings that take their place use blocks instead, so the process could reach twice its limit.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::Builder;

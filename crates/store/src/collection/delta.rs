@@ -16,7 +16,7 @@ use core::iter;
 use core::ops::Range;
 
 use super::element::{Element, Kind, put_varint, take_varint};
-use super::leaf::GROWTH_STEP;
+use super::leaf::PAGE_LEN;
 
 const PUT: u8 = 1;
 const REMOVE: u8 = 2;
@@ -25,8 +25,8 @@ const REMOVE_RANGE: u8 = 4;
 
 /// Bytes that a tree stores per element besides its encoding: the hash and the start.
 const RECORD_OVERHEAD: u64 = 6;
-/// Bytes allowed per delta for new branches.
-const BRANCH_GROWTH: u64 = 1024;
+/// Bytes allowed per tree for the leaves and branches of a split.
+const SPLIT_GROWTH: u64 = 3 * PAGE_LEN as u64;
 /// The capacity with which a writer starts, which covers most commands.
 const CAPACITY_MIN: usize = 128;
 
@@ -98,19 +98,20 @@ impl<'a> Delta<'a> {
         self.totals.added_count > 0
     }
 
-    /// Returns the bytes to reserve before applying the delta to a collection of `charge` bytes.
+    /// Estimates the memory that the added elements take, in leaves that are half full.
     #[must_use]
-    pub fn growth(&self, charge: u64) -> u64 {
-        if !self.adds() {
-            return 0;
-        }
-        let trees = 1 + u64::from(self.kind == Kind::SortedSet || self.totals.has_deadline);
-        let count = self.totals.added_count as u64;
-        let records = self.bytes.len() as u64 + count * RECORD_OVERHEAD;
-        // Each element may make a leaf grow or split, but only as many leaves as there are.
-        let slack =
-            (trees * count * 2 * GROWTH_STEP as u64).min((charge + 2 * trees * records) / 4);
-        trees * (records + BRANCH_GROWTH) + slack
+    pub fn growth(&self) -> u64 {
+        let records = self.bytes.len() as u64 + self.totals.added_count as u64 * RECORD_OVERHEAD;
+        if self.adds() { 2 * self.tree_count() * records } else { 0 }
+    }
+
+    /// Returns the bytes to reserve before applying the delta. Even one element can split a leaf.
+    pub(crate) fn reservation(&self) -> u64 {
+        if self.adds() { self.growth() + self.tree_count() * SPLIT_GROWTH } else { 0 }
+    }
+
+    fn tree_count(&self) -> u64 {
+        1 + u64::from(self.kind == Kind::SortedSet || self.totals.has_deadline)
     }
 
     pub(super) fn has_deadline(&self) -> bool {

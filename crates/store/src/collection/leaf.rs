@@ -8,6 +8,7 @@
 //! its leaf can have any length.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use core::mem;
 use core::ops::Range;
 
@@ -15,8 +16,15 @@ use ringhold_types::prefetch::prefetch;
 
 /// Bytes that a leaf needs per record, besides the record.
 pub(super) const START_LEN: usize = 2;
-/// A leaf's allocation is a multiple of this many bytes.
-pub(super) const GROWTH_STEP: usize = 128;
+/// The usual allocation of a leaf, in bytes. The block allocator serves it without overhead and
+/// returns it to the system when it is freed, so removed collections leave no holes in the heap.
+pub(super) const PAGE_LEN: usize = 4096;
+/// Up to this many bytes, and for a single record, a leaf takes only what it needs.
+const SMALL_LEN_MAX: usize = PAGE_LEN / 4;
+/// Such an allocation is a multiple of this many bytes.
+const GROWTH_STEP: usize = 128;
+/// A search first looks this many records to either side of its guess.
+const GUESS_RADIUS: usize = 12;
 /// Bytes that the system allocator adds to each allocation.
 pub(super) const ALLOCATION_OVERHEAD: u64 = 16;
 const CACHE_LINE_LEN: usize = 64;
@@ -55,15 +63,23 @@ impl<'a> Records<'a> {
         (0..self.count()).map(move |idx| self.get(idx))
     }
 
-    /// Returns the number of leading records for which `is_before` holds. It gets the bytes from
-    /// the start of a record to the end of the leaf.
+    /// Returns the number of leading records for which `is_before` holds, which is expected to be
+    /// near `guess`. The function gets the bytes from the start of a record to the end of the leaf.
     #[inline]
-    pub(super) fn count_by_prefix(self, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        // The probes of a binary search depend on each other, so fetch all lines at once.
-        if self.count() > 1 {
-            self.bytes.iter().step_by(CACHE_LINE_LEN).for_each(prefetch);
+    pub(super) fn count_by_prefix(self, guess: usize, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        let count_in = |range: Range<usize>| {
+            let is_before = |at: &_| is_before(&self.bytes[u16::from_le_bytes(*at).into()..]);
+            range.start + self.starts[range].partition_point(is_before)
+        };
+        let near = guess.saturating_sub(GUESS_RADIUS)..(guess + GUESS_RADIUS).min(self.count());
+        // The probes of a binary search depend on each other, so fetch all their lines at once.
+        let bytes = &self.bytes[self.start(near.start)..self.start(near.end)];
+        bytes.iter().step_by(CACHE_LINE_LEN).take(2 * GUESS_RADIUS).for_each(prefetch);
+        match count_in(near.clone()) {
+            count if count == near.start => count_in(0..count),
+            count if count == near.end => count_in(count..self.count()),
+            count => count,
         }
-        self.starts.partition_point(|at| is_before(&self.bytes[u16::from_le_bytes(*at).into()..]))
     }
 
     /// Returns the index that divides the bytes most evenly, leaving a record on each side.
@@ -96,7 +112,7 @@ impl Leaf {
     /// Copies `records` into a leaf that can grow by `spare_len` bytes without allocating.
     pub(super) fn copy_of(records: Records<'_>, spare_len: usize) -> Self {
         let mut leaf = Self::default();
-        leaf.reserve(records.encoded_len() + spare_len);
+        leaf.reserve(records.encoded_len() + spare_len, 1);
         leaf.append(records, 0..records.count());
         leaf
     }
@@ -120,10 +136,11 @@ impl Leaf {
     /// Returns the allocated bytes.
     #[inline]
     pub(super) fn charge(&self) -> u64 {
-        if self.buffer.is_empty() { 0 } else { self.buffer.len() as u64 + ALLOCATION_OVERHEAD }
+        let len = self.buffer.len();
+        len as u64 + if len == 0 || len == PAGE_LEN { 0 } else { ALLOCATION_OVERHEAD }
     }
 
-    pub(super) fn into_encoded(self) -> alloc::vec::Vec<u8> {
+    pub(super) fn into_encoded(self) -> Vec<u8> {
         let mut encoded = self.buffer.into_vec();
         encoded.truncate(self.len as usize);
         encoded
@@ -139,7 +156,7 @@ impl Leaf {
         let (len, added) = (self.len(), head.len() + tail.len());
         let at = self.records().start(idx);
         let start_at = len - (self.count() - idx) * START_LEN;
-        self.reserve(len + added + START_LEN);
+        self.reserve(len + added + START_LEN, self.count() + 1);
         let buffer = &mut self.buffer[..len + added + START_LEN];
         buffer.copy_within(start_at..len, start_at + added + START_LEN);
         buffer.copy_within(at..start_at, at + added);
@@ -170,7 +187,7 @@ impl Leaf {
         let starts = source.starts[range.clone()].as_flattened();
         let (len, at) = (self.len(), self.records().bytes.len());
         let end = len + bytes.len() + starts.len();
-        self.reserve(end);
+        self.reserve(end, self.count() + range.len());
         self.buffer.copy_within(at..len, at + bytes.len());
         self.buffer[at..at + bytes.len()].copy_from_slice(bytes);
         let added = &mut self.buffer[end - starts.len()..end];
@@ -191,24 +208,47 @@ impl Leaf {
         right
     }
 
+    /// Divides the records of this leaf and the `next` evenly, if each half then fits in a page.
+    pub(super) fn balance(&mut self, next: &mut Self) {
+        let mut both = Self::copy_of(self.records(), next.len());
+        both.append(next.records(), 0..next.count());
+        let (records, middle) = (both.records(), both.records().middle());
+        let first_len = records.start(middle) + middle * START_LEN;
+        if first_len.max(both.len() - first_len) <= PAGE_LEN {
+            for (leaf, range) in [(self, 0..middle), (next, middle..records.count())] {
+                leaf.set_size(0, 0);
+                leaf.append(records, range);
+            }
+        }
+    }
+
     /// Frees unused capacity, if there is enough that the next insert does not take it back.
     pub(super) fn shrink(&mut self) {
-        if self.len == 0 || self.buffer.len() >= self.len() + 2 * GROWTH_STEP {
-            self.reallocate(self.len());
+        let is_oversized = self.buffer.len() > PAGE_LEN && self.len() <= PAGE_LEN;
+        if is_oversized || self.len() + GROWTH_STEP <= self.buffer.len() / 4 {
+            self.reallocate(self.len(), self.count());
         }
     }
 
+    /// Ensures capacity for `count` records with an encoding of `len` bytes.
     #[inline]
-    fn reserve(&mut self, len: usize) {
+    fn reserve(&mut self, len: usize, count: usize) {
         if len > self.buffer.len() {
-            self.reallocate(len);
+            self.reallocate(len, count);
         }
     }
 
-    fn reallocate(&mut self, len: usize) {
-        let capacity = len.next_multiple_of(GROWTH_STEP);
-        let mut buffer = mem::take(&mut self.buffer).into_vec();
-        buffer.reserve_exact(capacity.saturating_sub(buffer.len()));
+    fn reallocate(&mut self, len: usize, count: usize) {
+        let is_page = count > 1 && (SMALL_LEN_MAX + 1..=PAGE_LEN).contains(&len);
+        let capacity = if is_page { PAGE_LEN } else { len.next_multiple_of(GROWTH_STEP) };
+        // The block allocator serves only zeroed requests, but small ones are slower when zeroed.
+        let mut buffer = if capacity < PAGE_LEN {
+            Vec::with_capacity(capacity)
+        } else {
+            alloc::vec![0; capacity]
+        };
+        buffer.clear();
+        buffer.extend_from_slice(&self.buffer[..self.len()]);
         buffer.resize(capacity, 0);
         self.buffer = buffer.into_boxed_slice();
     }

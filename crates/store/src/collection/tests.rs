@@ -113,7 +113,7 @@ fn trees_match_the_model_and_stay_within_their_reservation() {
         let (mut model, mut collection) = (Model::new(kind, 3000), empty(kind));
         for step in 0..8000 {
             let delta = model.edit(if step % 4000 < 2000 { 85 } else { 5 });
-            let reserved = collection.charge() + delta.delta().growth(collection.charge());
+            let reserved = collection.charge() + delta.delta().reservation();
             collection.apply(delta.delta(), &mut Garbage::default());
             assert!(collection.charge() <= reserved, "{kind:?} at step {step}");
             if step % 200 == 0 {

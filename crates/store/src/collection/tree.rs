@@ -12,12 +12,13 @@ use alloc::vec::Vec;
 use core::mem;
 use core::ops::Range;
 
-use super::leaf::{ALLOCATION_OVERHEAD, Leaf, Records, START_LEN};
+use super::leaf::{ALLOCATION_OVERHEAD, Leaf, PAGE_LEN, Records, START_LEN};
 
-/// A leaf splits instead of growing past this many bytes. An insert moves half of them on average.
-const LEAF_LEN_MAX: usize = 1024;
+/// A full leaf shares its records with a neighbor of at most this many bytes instead of splitting.
+/// That keeps leaves about 80% full instead of 69%.
+const NEIGHBOR_LEN_MAX: usize = PAGE_LEN / 8 * 7;
 /// Maximum number of children of a branch. Tests use few, to get deep trees.
-const CHILDREN_MAX: usize = if cfg!(test) { 8 } else { 64 };
+const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 64 };
 /// A branch's capacity is a multiple of this many children.
 const CHILDREN_STEP: usize = 4;
 /// A subtree of at most this many bytes is freed at once.
@@ -151,7 +152,12 @@ impl Node {
     /// Returns whether two neighbors together would be at most three quarters full.
     fn can_merge(&self, next: &Self) -> bool {
         match (self, next) {
-            (Self::Leaf(one), Self::Leaf(next)) => one.len() + next.len() <= LEAF_LEN_MAX / 4 * 3,
+            (Self::Leaf(one), Self::Leaf(next)) => {
+                // A removal must not need memory, so two small allocations do not become a page.
+                let len = one.len() + next.len();
+                len <= PAGE_LEN / 4
+                    || len <= PAGE_LEN / 4 * 3 && one.charge() + next.charge() >= PAGE_LEN as u64
+            }
             (Self::Branch(one), Self::Branch(next)) => {
                 one.children.len() + next.children.len() <= CHILDREN_MAX / 4 * 3
             }
@@ -255,7 +261,8 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
         key: u64,
         is_counted: impl Fn(&[u8]) -> bool,
     ) -> (usize, Option<&[u8]>) {
-        let (mut node, mut rank) = (&self.root, 0);
+        let (mut node, mut rank, mut low, mut high) =
+            (&self.root, 0, 0, u64::MAX >> (64 - 8 * KEY_LEN));
         let records = loop {
             let branch = match node {
                 Node::Leaf(leaf) => break leaf.records(),
@@ -265,9 +272,14 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
             let is_before =
                 |idx: usize| branch.keys[idx] < key || is_counted(branch.children[idx].first());
             let idx = bisect_from_end(end, is_before).saturating_sub(1);
+            (low, high) = (branch.keys[idx], branch.keys.get(idx + 1).copied().unwrap_or(high));
             (node, rank) = (&branch.children[idx], rank + branch.start(idx));
         };
-        let end = records.count_by_prefix(|record| Self::key_of(record) <= key);
+        // Hashes, and often scores, are spread evenly between the bounds of a leaf.
+        let spacing = (high - low) / (records.count() as u64 + 2) + 1;
+        let guess = usize::try_from(key.saturating_sub(low) / spacing).unwrap_or(usize::MAX);
+        let end = records
+            .count_by_prefix(guess.min(records.count()), |record| Self::key_of(record) <= key);
         let count = bisect_from_end(end, |idx| {
             let record = records.get(idx);
             Self::key_of(record) < key || is_counted(record)
@@ -344,7 +356,12 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
             Node::Branch(branch) => branch,
         };
         // Between two children, extend the one that a search has just read.
-        let idx = branch.child_at(rank.saturating_sub(1));
+        let mut idx = branch.child_at(rank.saturating_sub(1));
+        if matches!(&branch.children[idx], Node::Leaf(leaf) if !new.fits(leaf) && !new.stands_alone(leaf))
+        {
+            Self::share_with_neighbor(branch, idx);
+            idx = branch.child_at(rank.saturating_sub(1));
+        }
         let start = branch.start(idx);
         let child = &mut branch.children[idx];
         let before = child.charge();
@@ -366,6 +383,19 @@ impl<const KEY_LEN: usize> Tree<KEY_LEN> {
             siblings.push(Branch::node_of(keys, children));
         }
         branch.recount();
+    }
+
+    /// Moves records from the leaf at `idx` to a neighbor, if one has enough free space.
+    fn share_with_neighbor(branch: &mut Branch, idx: usize) {
+        for left in idx.saturating_sub(1)..=idx {
+            if let [Node::Leaf(one), Node::Leaf(next), ..] = &mut branch.children[left..]
+                && (if left == idx { next.len() } else { one.len() }) <= NEIGHBOR_LEN_MAX
+            {
+                one.balance(next);
+                branch.keys[left + 1] = Self::key_of(next.records().get(0));
+                return branch.recount();
+            }
+        }
     }
 
     /// Removes some records of `node`, but not all.
@@ -419,12 +449,26 @@ struct Insertion<'a> {
 }
 
 impl Insertion<'_> {
+    #[inline]
+    fn len(&self) -> usize {
+        self.record[0].len() + self.record[1].len() + START_LEN
+    }
+
+    #[inline]
+    fn fits(&self, leaf: &Leaf) -> bool {
+        leaf.count() == 0 || leaf.len() + self.len() <= PAGE_LEN
+    }
+
+    /// Returns whether the record gets a leaf of its own if it does not fit in `leaf`.
+    fn stands_alone(&self, leaf: &Leaf) -> bool {
+        self.is_at_edge || leaf.count() == 1 || self.len() > PAGE_LEN / 2
+    }
+
     fn apply(&self, leaf: &mut Leaf, idx: usize, siblings: &mut Vec<Node>) {
-        let len = self.record[0].len() + self.record[1].len() + START_LEN;
-        if leaf.count() == 0 || leaf.len() + len <= LEAF_LEN_MAX {
+        if self.fits(leaf) {
             return leaf.insert(idx, self.record);
         }
-        if self.is_at_edge || leaf.count() == 1 || len > LEAF_LEN_MAX / 2 {
+        if self.stands_alone(leaf) {
             let (mut own, right) = (Leaf::default(), leaf.split_off(idx));
             if idx == 0 { leaf } else { &mut own }.insert(0, self.record);
             return siblings

@@ -18,6 +18,9 @@ use crate::item;
 /// Maximum number of hashes per namespace that one search for expired fields examines.
 const DUE_HASHES_MAX: usize = 64;
 
+/// An edit reserves nothing if the free memory is this many times its need.
+const AMPLE_FACTOR: u64 = 256;
+
 /// A hash that has expired fields.
 #[derive(Debug)]
 pub struct DueHash {
@@ -49,17 +52,28 @@ impl Shard {
         self.normal.begin_call();
         let Some(mut found) = self.find(target) else { return Ok(None) };
         let entry = self.stores[found.store_idx].entry(found.table_entry);
-        let Some(collection) = entry.trees().filter(|it| it.kind() == delta.kind()) else {
+        if entry.trees().is_none_or(|it| it.kind() != delta.kind()) {
             return Ok(None);
-        };
-        let (reserved, previous) = (delta.growth(collection.charge()), entry.version());
+        }
+        // A backup has checked its memory for the whole operation, and must not fail halfway.
+        let is_backup = self.normal.role(target.key_hash.slot) == Role::Backup;
+        let (mut reserved, previous) =
+            (if is_backup { 0 } else { delta.reservation() }, entry.version());
         let deadline = entry.item.hard();
         let table_idx = self.normal.table_idx(target.key_hash.slot);
         // Count the use first, so that eviction sees it.
         self.stores[found.store_idx].tables[table_idx].set(found.idx, found.table_entry.with_hit());
         if reserved > 0 {
             self.admit_growth(target, deadline, reserved)?;
-            self.reserve_for_collection(target, reserved, log)?;
+            let (context, store) = (&self.normal, &self.stores[found.store_idx]);
+            // Far from the limit, skip the shared counters: most edits allocate nothing.
+            if context.budget.has_capacity(AMPLE_FACTOR * reserved)
+                && store.is_within_quota(context, reserved)
+            {
+                reserved = 0;
+            } else {
+                self.reserve_for_collection(target, reserved, log)?;
+            }
         }
         if self.normal.work.evacuations != self.normal.work_at_call_start.evacuations {
             let Some(moved) = self.find(target) else {
@@ -134,7 +148,6 @@ impl Shard {
     ) -> Result<(), UpdateError> {
         let budget = &self.normal.budget;
         let fits = self.eviction(target.ns).applies_to(deadline)
-            || self.normal.role(target.key_hash.slot) == Role::Backup
             || budget.can_commit(bytes, budget.headroom());
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }

@@ -24,6 +24,8 @@ pub(crate) const CHANGED_MAX: usize = 250_000;
 /// The work of changing an element, and of looking one up or sorting it.
 const CHANGE_WORK: u64 = VISITED_MAX / CHANGED_MAX as u64 * VISIT_WORK;
 const SEARCH_WORK: u64 = CHANGE_WORK / 2;
+/// The work of passing one element of a packed collection.
+const COMPARE_WORK: u64 = VISIT_WORK / 4;
 /// The limit on the work of a request. It allows for reading and searching each changed element.
 const WORK_MAX: u64 = 2 * VISITED_MAX * VISIT_WORK;
 
@@ -125,6 +127,13 @@ impl<'o> Task<'o> {
         self.spend_on(count, SEARCH_WORK)
     }
 
+    /// Accounts for looking up `count` names in `view`. A packed collection is scanned for each.
+    #[inline]
+    pub(crate) fn search_in(&mut self, view: View<'_>, count: usize) -> CommandResult {
+        let scanned = if view.is_packed() { view.stored_len() as u64 } else { 0 };
+        self.spend_on(count, SEARCH_WORK.max(scanned * COMPARE_WORK))
+    }
+
     /// Accounts for hashing, comparing or copying `len` bytes.
     #[inline]
     pub(crate) fn touch(&mut self, len: usize) -> CommandResult {
@@ -138,7 +147,8 @@ impl<'o> Task<'o> {
         view: View<'v>,
         name: &[u8],
     ) -> Result<Option<Element<'v>>, Failure> {
-        self.spend_on(1, SEARCH_WORK + name.len() as u64)?;
+        self.search_in(view, 1)?;
+        self.touch(name.len())?;
         Ok(view.get(name))
     }
 
@@ -165,7 +175,7 @@ impl<'o> Task<'o> {
         if view.stored_len() > CHANGED_MAX {
             return Err(Failure::owned(format!(
                 "ERR the collection has {} elements, and one command can copy {CHANGED_MAX}: copy \
-                 it in ranges, or give the keys of a set operation one hash tag",
+                 it in ranges (for a union or intersection, give the keys one hash tag)",
                 view.stored_len()
             )));
         }

@@ -152,7 +152,8 @@ fn follow<'v>(
     if pattern == b"#" {
         return Ok(Some(name.into()));
     }
-    task.search(1)?;
+    // A field may take a scan of a packed hash.
+    task.search(4)?;
     task.touch(KEY_BYTE_WORK * (pattern.len() + name.len()))?;
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
     let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);

@@ -90,9 +90,15 @@ impl Rules {
         let id = admit(Some(command.id), call)?;
         let scope = split::scope(id, call.args, call.locator());
         self.check_scope(id, &scope, call)?;
-        for key in call.args.keys(command) {
-            let at = call.key_of(key).at;
-            call.access.write(at.slot, |shard, _| shard.store_mut().pin(at));
+        let foreign = call.locator().foreign_key(id, call.args).map(|(namespace, _)| namespace);
+        for namespace in foreign.into_iter().chain([call.session.namespace]) {
+            for key in call.args.keys(command) {
+                let at = call.key_in(namespace, key).at;
+                // The source and destination of a `COPY` each belong to only one of its databases.
+                if call.access.holds(at.slot) {
+                    call.access.write(at.slot, |shard, _| shard.store_mut().pin(at));
+                }
+            }
         }
         let counted = CallId::of(id, call.args.get(1));
         call.counts.add(Counter::Commands, 1);
@@ -169,8 +175,8 @@ impl Rules {
         }
         Err(Failure::owned(format!(
             "CROSSSLOT the script called '{}' on keys outside its slot: declare its keys and give \
-             them one hash tag, as in {{user1}}:a and {{user1}}:b, or keep them in one database \
-             and run `ringhold ns set {} --layout single`",
+             them one hash tag, as in {{user1}}:a and {{user1}}:b, or keep them in one database, \
+             empty it and run `ringhold ns update {} --layout single`",
             id.command().name,
             call.node.namespaces.name_of(namespace)
         )))

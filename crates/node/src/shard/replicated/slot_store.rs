@@ -53,12 +53,8 @@ impl ReplicaStore<'_, '_> {
         let mut namespaces = SmallVec::<[NamespaceId; 4]>::new();
         let (mut written, mut growth) = (0, 0);
         for change in changes {
-            if let Effect::Collection(CollectionEffect { base, delta, .. }) = change {
-                growth += delta.growth(if let Base::Empty(_) = base {
-                    0
-                } else {
-                    self.shard.limit() / 8
-                });
+            if let Effect::Collection(effect) = change {
+                growth += effect.delta.growth();
             }
             if let Effect::Put { namespace, .. }
             | Effect::Touch { namespace, .. }

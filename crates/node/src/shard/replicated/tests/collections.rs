@@ -140,3 +140,17 @@ fn each_rule_for_deltas_is_needed() {
         collections_are_transferred_in_chunks_while_they_are_edited,
     );
 }
+
+#[test]
+fn operation_of_many_small_deltas_fits_on_the_backup() {
+    let ((mut primary, mut backup, member), key, prng) = (pair(), key(0, b"k"), &mut Prng::new(1));
+    primary.begin_step(key.at.slot);
+    create(&mut primary, key, Kind::SortedSet, 1000);
+    for _ in 0..10_000 {
+        primary.edit_collection(key, random_edit(Kind::SortedSet, prng).delta(), NOW).unwrap();
+    }
+    primary.end_steps();
+    primary.flush(NOW);
+    exchange(NOW, &mut primary, &mut backup, member);
+    assert!(state_of(&backup, key) == Some(state_of(&primary, key).unwrap()));
+}
