@@ -35,6 +35,7 @@ use ringhold_cluster::map::{AckMode, Map, Settings};
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::{Phase, Role};
+use ringhold_types::id::NamespaceId;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Duration;
@@ -43,7 +44,8 @@ use crate::check::Anomaly;
 use crate::cluster::client::Client;
 use crate::cluster::conditions::{Conditions, RATE};
 use crate::cluster::coverage::{
-    MINIMUMS, MINIMUMS_LIBRARY, MINIMUMS_RELAXED, MINIMUMS_TAKEOVER, MINIMUMS_TIGHT,
+    MINIMUMS, MINIMUMS_LIBRARY, MINIMUMS_RELAXED, MINIMUMS_SINGLE, MINIMUMS_TAKEOVER,
+    MINIMUMS_TIGHT,
 };
 use crate::cluster::faults::{Fault, FaultContext, Faults};
 use crate::cluster::invariants::Invariants;
@@ -51,6 +53,7 @@ use crate::cluster::node::{Node, NodeConfig, Successor};
 use crate::cluster::operator::Operator;
 use crate::coverage::Minimum;
 use crate::faults::{FaultKind, KindSet};
+use crate::history::Layout;
 use crate::host::HostKind;
 use crate::machine::{HostId, Machine, StartContext};
 use crate::swarm::{Mix, Mode, Profile, Values};
@@ -120,7 +123,23 @@ pub(crate) fn slot_of(key: u32) -> Slot {
 
 /// Returns each key group with its slot.
 fn groups() -> impl Iterator<Item = (u32, Slot)> {
-    (0..GROUPS).map(|group| (group, slot_of(group * GROUP_LEN)))
+    Layout::Sharded.groups()
+}
+
+impl Layout {
+    /// Returns the slot of a numbered key.
+    fn slot_of(self, key: u32) -> Slot {
+        match self {
+            Self::Sharded => slot_of(key),
+            Self::Single => Slot::home_of(NamespaceId::DEFAULT),
+        }
+    }
+
+    /// Returns each slot that holds keys, after the number of its first group.
+    fn groups(self) -> impl Iterator<Item = (u32, Slot)> {
+        let count = if self == Self::Single { 1 } else { GROUPS };
+        (0..count).map(move |group| (group, self.slot_of(group * GROUP_LEN)))
+    }
 }
 
 /// The variant of the cluster simulation.
@@ -144,6 +163,15 @@ enum Variant {
     Takeover,
     /// Three nodes, one of which evicts entries during its own failover.
     Evicting,
+    /// The keys are in a namespace with the `single` layout.
+    Single,
+}
+
+impl Variant {
+    /// Returns whether the variant also has the planned faults and replaces nodes.
+    fn has_all_faults(self) -> bool {
+        matches!(self, Self::Common | Self::Single)
+    }
 }
 
 /// The simulated cluster.
@@ -163,7 +191,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 10] = [
+pub const ENTRIES: [SystemEntry; 11] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -217,6 +245,12 @@ pub const ENTRIES: [SystemEntry; 10] = [
         description: "three nodes, one of which evicts while its messages are blocked",
         is_correct: true,
         make: || Box::new(Cluster { variant: Variant::Evicting, ..Cluster::default() }),
+    },
+    SystemEntry {
+        name: "cluster-single",
+        description: "the cluster with its keys in a namespace that a vote has made single",
+        is_correct: true,
+        make: || Box::new(Cluster { variant: Variant::Single, ..Cluster::default() }),
     },
     rolling::ENTRY,
 ];
@@ -293,6 +327,19 @@ fn newest_map(world: &World) -> Option<&Arc<Map>> {
 }
 
 impl Cluster {
+    /// Sets the conditions that nodes read when they start.
+    fn configure(&mut self, world: &mut World, mix: &Mix) {
+        self.mode = Some(mix.mode);
+        if mix.values == Values::Collections && mix.seed % 4 < 2 {
+            let settings = Settings { transfer_rate: SLOW_TRANSFER_RATE, ..Settings::DEFAULT };
+            self.conditions.settings.set(Some(settings));
+        }
+        if self.variant == Variant::Single {
+            self.conditions.layout.set(Layout::Single);
+            world.history_mut().layout = Layout::Single;
+        }
+    }
+
     fn add_clients(&self, world: &mut World, mix: &Mix, weights: Weights) {
         let Mix { nodes, keys, think, clients, .. } = *mix;
         self.conditions.has_collections.set(mix.values == Values::Collections);
@@ -330,7 +377,7 @@ impl Cluster {
                 .extend((3..36).step_by(6).map(|at| (Moment(at * SECOND), Fault::MuteSqueeze)));
         }
         for (fault, percent, due_ms) in PLANNED_FAULTS {
-            if self.variant == Variant::Common && prng.chance(percent, 100) {
+            if self.variant.has_all_faults() && prng.chance(percent, 100) {
                 let due_ms = due_ms.start + prng.below(due_ms.end - due_ms.start);
                 self.planned.push((Moment(due_ms * MILLISECOND), fault));
             }
@@ -402,7 +449,7 @@ impl Cluster {
                         == usize::from(newest.settings.replicas).min(newest.data_node_count())
                     && config.isr.iter().all(|&member| newest.is_alive(member))
             })
-            && (0..GROUPS).map(|group| slot_of(group * GROUP_LEN)).all(|slot| {
+            && self.conditions.layout.get().groups().all(|(_, slot)| {
                 let primary = newest.slot(slot).primary;
                 live.iter().any(|node| {
                     node.controller().me() == primary
@@ -453,6 +500,7 @@ impl System for Cluster {
                 | Variant::Tight
                 | Variant::Relaxed
                 | Variant::Takeover
+                | Variant::Single
                 | Variant::Library => [3, 7],
                 Variant::Pair => [2, 2],
                 Variant::Witness | Variant::Evicting | Variant::OneLink => [3, 3],
@@ -471,6 +519,7 @@ impl System for Cluster {
                 | Variant::Pair
                 | Variant::Witness
                 | Variant::Library
+                | Variant::Single
                 | Variant::Relaxed => kinds(),
             },
             duration: Duration::from_secs(36),
@@ -480,17 +529,13 @@ impl System for Cluster {
     }
 
     fn build(&mut self, world: &mut World, mix: &Mix) {
-        self.mode = Some(mix.mode);
-        if mix.values == Values::Collections && mix.seed % 4 < 2 {
-            let settings = Settings { transfer_rate: SLOW_TRANSFER_RATE, ..Settings::DEFAULT };
-            self.conditions.settings.set(Some(settings));
-        }
+        self.configure(world, mix);
         let hosts = mix.nodes;
         let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { SLOTS_FEW };
         let has_specific_faults = mix.kinds.has(FaultKind::Own);
         // Only with one fault at a time: replacing a majority of the voters at once needs an
         // operator.
-        let replaces_nodes = self.variant == Variant::Common
+        let replaces_nodes = self.variant.has_all_faults()
             && mix.mode == Mode::OneAtATime
             && mix.seed % SEEDS_PER_REPLACEMENT == 1;
         if replaces_nodes {
@@ -546,10 +591,12 @@ impl System for Cluster {
     }
 
     fn after_step(&mut self, world: &World, host: HostId) -> Result<(), Anomaly> {
-        world
-            .host(host)
-            .machine::<Node>()
-            .inspect(|node| self.invariants.observe_map(node.controller().map()));
+        let Some(node) = world.host(host).machine::<Node>() else { return Ok(()) };
+        let map = node.controller().map();
+        self.invariants.observe_map(map);
+        if map.home(NamespaceId::DEFAULT).is_some() {
+            self.conditions.has_become_single.set(true);
+        }
         Ok(())
     }
 
@@ -566,7 +613,8 @@ impl System for Cluster {
     ///
     /// Suspicions matter because a failure report that outlives its fault still removes a replica.
     fn is_healed(&self, world: &World) -> bool {
-        let is_healed = self.is_healthy(world);
+        let is_healed = self.is_healthy(world)
+            && (self.variant != Variant::Single || self.conditions.has_become_single.get());
         if is_healed && self.healthy_at.get().is_none() {
             self.healthy_at.set(Some(world.now()));
         }
@@ -612,7 +660,7 @@ impl System for Cluster {
         let Some(map) = newest_map(world) else {
             return Ok(());
         };
-        replicas::compare(&nodes(world).collect::<Vec<_>>(), map)?;
+        replicas::compare(&nodes(world).collect::<Vec<_>>(), map, world.history().layout)?;
         balance::check(&map.balancing)?;
         let doomed = &self.faults.takeover.resettable;
         let reset = Slot::all()
@@ -631,6 +679,7 @@ impl System for Cluster {
             Variant::Common => MINIMUMS,
             Variant::Library => &MINIMUMS_LIBRARY,
             Variant::Relaxed => MINIMUMS_RELAXED,
+            Variant::Single => MINIMUMS_SINGLE,
             Variant::Takeover => MINIMUMS_TAKEOVER,
             Variant::Tight => &MINIMUMS_TIGHT,
             Variant::Pair | Variant::Witness | Variant::Evicting | Variant::OneLink => &[],

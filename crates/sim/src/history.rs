@@ -12,6 +12,7 @@ use crate::check::relaxed::Tenures;
 use crate::clock::ClockSkew;
 use crate::machine::HostId;
 use crate::time::Moment;
+use crate::workload::GROUP_LEN;
 
 /// Identifies one call of a client. Each client numbers its calls from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +21,16 @@ pub struct CallId(pub u32);
 /// The number of a key in the workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(pub u32);
+
+/// Which keys of the workload share a slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Layout {
+    /// Each key group has its own slot.
+    #[default]
+    Sharded,
+    /// All keys are in one slot.
+    Single,
+}
 
 /// A value that is unique per write, or the value of a counter. Zero means that the key is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,6 +94,12 @@ impl Operation {
     #[must_use]
     pub fn is_write(&self) -> bool {
         !matches!(self, Self::Get(_) | Self::GetMany(_))
+    }
+
+    /// Returns whether the operation touches several key groups.
+    pub(crate) fn spans_groups(&self) -> bool {
+        let group = |key: Key| key.0 / GROUP_LEN;
+        self.keys().map(group).min() != self.keys().map(group).max()
     }
 
     /// Returns the keys that the operation touches.
@@ -167,6 +184,8 @@ pub struct History {
     resets: BTreeMap<(Key, u64), Moment>,
     /// The last hit on each cached value, indexed by the read that fetched it.
     cache_hits: BTreeMap<(HostId, CallId), CacheHit>,
+    /// The layout under which the keys were written.
+    pub layout: Layout,
     /// Skew between the node clocks.
     pub clocks: ClockSkew,
     /// The primaries that served the keys of a relaxed namespace, and when.

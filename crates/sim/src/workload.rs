@@ -13,6 +13,9 @@ use crate::history::{Key, Operation, Reply, Value};
 /// Number of keys in a group.
 pub(crate) const GROUP_LEN: u32 = 8;
 
+/// Number of consecutive groups that a column spans.
+const COLUMN_LEN: u32 = 4;
+
 /// The hot key.
 const HOT: Key = Key(0);
 
@@ -133,6 +136,25 @@ impl Workload {
             return (self.set_many(key), 0);
         }
         (Operation::Set(key, self.new_value()), 0)
+    }
+
+    /// Turns half of the multi-key operations into operations on a *column*: the keys at one offset
+    /// in consecutive groups. Reads and writes across groups then overlap in several keys, which
+    /// random keys would rarely do.
+    pub(crate) fn spread(&mut self, operation: Operation) -> Operation {
+        let is_multi_key = matches!(operation, Operation::GetMany(_) | Operation::SetMany(_));
+        if !is_multi_key || self.prng.chance(1, 2) {
+            return operation;
+        }
+        // An even key is not a counter.
+        let (key, span) = (self.random_key().0 & !1, COLUMN_LEN * GROUP_LEN);
+        let first = key / span * span + key % GROUP_LEN;
+        let column = (first..self.keys.min(first + span)).step_by(GROUP_LEN as usize).map(Key);
+        if operation.is_write() {
+            Operation::SetMany(column.map(|key| (key, self.new_value())).collect())
+        } else {
+            Operation::GetMany(column.collect())
+        }
     }
 
     /// Records the value and version from a reply, for use in a later `Cas`.

@@ -17,8 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::Anomaly;
 use crate::check::per_key::{KeyHistory, KeyOp};
-use crate::history::{History, Key, Operation, Outcome, Record, Value};
-use crate::workload::GROUP_LEN;
+use crate::history::{History, Key, Layout, Operation, Outcome, Record, Value};
 
 /// Checks every `GetMany`. `keys` is the history split by key and sorted by key.
 ///
@@ -34,7 +33,7 @@ pub fn check(history: &History, keys: &[KeyHistory]) -> Result<(), Anomaly> {
         let seen = || read.operation.keys().zip(read.values.iter().copied());
         for &idx in read.values.iter().filter_map(|value| writers.get(value)) {
             let write = &records[idx];
-            let pairs = pairs_in_one_slot(&write.operation);
+            let pairs = pairs_in_one_slot(&write.operation, history.layout);
             let differs = |&(key, value): &(Key, Value)| {
                 pairs.iter().any(|pair| pair.0 == key && pair.1 != value)
             };
@@ -79,9 +78,9 @@ fn writers(records: &[Record]) -> BTreeMap<Value, usize> {
 }
 
 /// Returns the pairs of a `SetMany` whose keys share one slot, or nothing for other operations.
-fn pairs_in_one_slot(operation: &Operation) -> &[(Key, Value)] {
+fn pairs_in_one_slot(operation: &Operation, layout: Layout) -> &[(Key, Value)] {
     let Operation::SetMany(pairs) = operation else { return &[] };
-    let is_in_one_slot = pairs.iter().all(|pair| pair.0.0 / GROUP_LEN == pairs[0].0.0 / GROUP_LEN);
+    let is_in_one_slot = layout == Layout::Single || !operation.spans_groups();
     if is_in_one_slot { pairs } else { &[] }
 }
 

@@ -7,7 +7,7 @@ use crate::check::per_key::{KeyOp, TimedOp, generations, split};
 use crate::check::relaxed::Serving;
 use crate::check::search::{Verdict, linearizable};
 use crate::check::{Anomaly, brute_force, check};
-use crate::history::{CacheHit, CallId, History, Key, Operation, Outcome, Reply, Value};
+use crate::history::{CacheHit, CallId, History, Key, Layout, Operation, Outcome, Reply, Value};
 use crate::machine::HostId;
 use crate::time::{MILLISECOND, Moment};
 
@@ -423,6 +423,19 @@ fn multi_key_write_in_one_slot_is_read_atomically() {
     assert_eq!(anomaly_of_read(&with(Operation::Set(Key(2), Value(4)), 12), [1, 4]), None);
     assert_eq!(anomaly_of_read(&with(Operation::Delete(Key(2)), 12), [1, 0]), None);
     assert_eq!(anomaly_of_read(&with(Operation::Delete(Key(2)), 25), [1, 0]), FRACTURED);
+}
+
+#[test]
+fn write_across_groups_must_be_atomic_only_in_the_single_layout() {
+    let write = Operation::SetMany(vec![(Key(1), Value(1)), (Key(9), Value(2))]);
+    let mut history = history(&[(write, 10, 30, done(0, 1, 0))]);
+    let (client, call) = (HostId(1), CallId(0));
+    history.invoked(client, call, Operation::GetMany(vec![Key(1), Key(9)]), Moment(20));
+    history.record_values(client, call, vec![Value(1), Value::ABSENT]);
+    history.returned(client, call, done(0, 1, 0), Moment(21));
+    assert_eq!(check(&history), Ok(()));
+    history.layout = Layout::Single;
+    assert_eq!(check(&history).map_err(|anomaly| anomaly.kind), Err("fractured-read"));
 }
 
 /// Returns whether `calls` (times in ms) are valid for a relaxed namespace.

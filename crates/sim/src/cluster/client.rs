@@ -26,10 +26,10 @@ use crate::cluster::conditions::Conditions;
 use crate::cluster::node::{PORT_HTTP, PORT_RESP, PORT_RESP_CLUSTER};
 use crate::cluster::slot_of;
 use crate::cluster::worker::Protocol;
-use crate::history::{CallId, Operation, Outcome, Reply, Value};
+use crate::history::{CallId, Key, Layout, Operation, Outcome, Reply, Value};
 use crate::machine::{Address, ConnId, HostId, Input, Machine, Output, Outputs};
 use crate::time::{MILLISECOND, nanos};
-use crate::workload::{GROUP_LEN, Workload};
+use crate::workload::Workload;
 
 /// Request timeouts. Some are shorter than the time a node holds a request, and one is long enough
 /// for the node to report it as in doubt.
@@ -349,7 +349,7 @@ impl Client {
         } else {
             LONG_PER_MILLE[usize::from(are_long)]
         });
-        let (mut operation, version) = self.source.next_operation();
+        let (mut operation, version) = self.next_operation();
         if let (Some(near_cache), Operation::Get(key)) = (&mut self.near_cache, &mut operation) {
             *key = near_cache.cached_key(*key);
             if near_cache.try_serve(*key, now, out) {
@@ -376,7 +376,7 @@ impl Client {
         } else if matches!(operation, Operation::Cas { .. }) && protocol != Protocol::Http {
             RequestForm::Watch
         } else if matches!(operation, Operation::SetMany(_))
-            && (self.prng.chance(1, 2) || has_collections && collections::spans_groups(&operation))
+            && (self.prng.chance(1, 2) || has_collections && self.spans_slots(&operation))
         {
             RequestForm::Transaction
         } else {
@@ -408,6 +408,24 @@ impl Client {
         }
         self.route(out);
         self.attempt(out);
+    }
+
+    /// Returns the next operation and, for a `Cas`, the expected version.
+    fn next_operation(&mut self) -> (Operation, u64) {
+        let (operation, version) = self.source.next_operation();
+        match self.conditions.layout.get() {
+            Layout::Sharded => (operation, version),
+            Layout::Single if self.conditions.has_become_single.get() => {
+                (self.source.spread(operation), version)
+            }
+            // Only an empty namespace can change its layout.
+            Layout::Single => (Operation::Get(Key(key_of(&operation))), 0),
+        }
+    }
+
+    /// Returns whether the keys are in several slots, so that one script cannot use them all.
+    fn spans_slots(&self, operation: &Operation) -> bool {
+        self.conditions.layout.get() == Layout::Sharded && operation.spans_groups()
     }
 
     /// Notifies the near cache that an operation starts.
@@ -523,6 +541,7 @@ impl Client {
     fn handle_reply(&mut self, parsed: ParsedReply, now: Instant, out: &mut Outputs) {
         let Some(current) = &mut self.current else { return };
         let was_watching = current.form == RequestForm::Watch;
+        let layout = self.conditions.layout.get();
         let outcome = match parsed {
             ParsedReply::Watched => {
                 current.form = RequestForm::Transaction;
@@ -551,7 +570,7 @@ impl Client {
             ParsedReply::Moved(_) => Outcome::NotApplied,
             ParsedReply::CrossSlot => {
                 assert!(
-                    matches!(current.operation, Operation::SetMany(_)),
+                    layout == Layout::Sharded && current.operation.spans_groups(),
                     "CROSSSLOT for an operation in a single slot"
                 );
                 out.cover("cluster.cross-slot");
@@ -562,12 +581,15 @@ impl Client {
                 Outcome::NotApplied
             }
             ParsedReply::Done(reply) => {
-                cover(&current.operation, current.form, &reply, out);
+                cover(&current.operation, current.form, layout, &reply, out);
                 self.source.record_reply(&current.operation, &reply);
                 Outcome::Done(reply)
             }
             ParsedReply::Values(values) => {
                 out.cover("cluster.read-many");
+                if current.operation.spans_groups() {
+                    out.cover("single.read-across-groups");
+                }
                 out.push(Output::ValuesRead { call: CallId(current.call), values });
                 Outcome::Done(reply(0, 0, true))
             }
@@ -677,7 +699,13 @@ fn decode_value(text: &str) -> u64 {
 }
 
 /// Records coverage events for an executed operation.
-fn cover(operation: &Operation, form: RequestForm, reply: &Reply, out: &mut Outputs) {
+fn cover(
+    operation: &Operation,
+    form: RequestForm,
+    layout: Layout,
+    reply: &Reply,
+    out: &mut Outputs,
+) {
     if reply.value.padding_len() > 0 {
         out.cover("cluster.long-value");
     }
@@ -688,9 +716,11 @@ fn cover(operation: &Operation, form: RequestForm, reply: &Reply, out: &mut Outp
         let is_watched = matches!(operation, Operation::Cas { .. });
         out.cover(if is_watched { "cluster.watched" } else { "cluster.transaction" });
     }
-    if let Operation::SetMany(pairs) = operation
-        && pairs.iter().any(|pair| pair.0.0 / GROUP_LEN != pairs[0].0.0 / GROUP_LEN)
-    {
-        out.cover("cluster.many-slots");
+    if operation.spans_groups() {
+        out.cover(match (layout, form) {
+            (Layout::Sharded, _) => "cluster.many-slots",
+            (Layout::Single, RequestForm::Transaction) => "single.transaction-across-groups",
+            (Layout::Single, _) => "single.write-across-groups",
+        });
     }
 }

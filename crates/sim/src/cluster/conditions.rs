@@ -13,7 +13,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 
-use crate::cluster::groups;
+use crate::history::Layout;
 use crate::time::SECOND;
 use crate::world::World;
 
@@ -34,6 +34,10 @@ pub struct Conditions {
     pub is_heavy: Cell<bool>,
     /// Whether clients store collections, partly through scripts, instead of strings.
     pub has_collections: Cell<bool>,
+    /// The layout that the default namespace has before any key is written.
+    pub layout: Cell<Layout>,
+    /// Whether a node has seen the default namespace become `single`.
+    pub has_become_single: Cell<bool>,
     /// Whether replication messages are corrupted so that they fail the receiver's checks.
     pub is_corrupting: Cell<bool>,
     /// The settings that the cluster is bootstrapped with, unless they are the defaults.
@@ -49,7 +53,9 @@ impl Conditions {
     ///
     /// The receiver is a backup for half of the slots and a new primary for the others.
     pub(crate) fn corrupt(&self, to: Member, message: &mut Message) {
-        let Some((group, slot)) = groups().find(|it| it.1 == message.slot) else { return };
+        let Some((group, slot)) = self.layout.get().groups().find(|it| it.1 == message.slot) else {
+            return;
+        };
         let position = match (&mut message.body, group % 2) {
             (Body::Replicate { prev, .. }, 0) => prev,
             (Body::SyncAck { last, .. }, 1) => last,

@@ -152,6 +152,17 @@ pub const MINIMUMS_TAKEOVER: &[Minimum] = &[
     minimum("takeover.epoch-ahead", 5),
 ];
 
+/// Requirements for `cluster-single`, which about six seeds meet.
+pub const MINIMUMS_SINGLE: &[Minimum] = &[
+    minimum("map.upgrade", 100),
+    minimum("single.read-across-groups", 80),
+    minimum("single.write-across-groups", 80),
+    minimum("single.transaction-across-groups", 80),
+    minimum("cluster.forwarded", 100),
+    minimum("cluster.moved", 50),
+    minimum("map.take-over", 15),
+];
+
 /// Requirements for `--values collections`.
 pub const MINIMUMS_COLLECTIONS: &[Minimum] =
     &[minimum("collection.chunked", 50), minimum("collection.edited-in-transfer", 10)];

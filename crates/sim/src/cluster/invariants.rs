@@ -14,9 +14,9 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use crate::check::Anomaly;
+use crate::cluster::GROUPS;
 use crate::cluster::node::Node;
-use crate::cluster::{GROUPS, groups};
-use crate::history::Key;
+use crate::history::{Key, Layout};
 use crate::host::HostKind;
 use crate::time::Moment;
 use crate::workload::GROUP_LEN;
@@ -87,7 +87,8 @@ impl Invariants {
         live.iter().for_each(|one| self.observe_map(one.node.controller().map()));
         let Some(map) = self.map.clone() else { return Ok(()) };
         self.sample_idx = (self.sample_idx + 1) % SAMPLE_STRIDE;
-        for (group, slot) in groups().filter(|it| it.0 % SAMPLE_STRIDE == self.sample_idx) {
+        let layout = world.history().layout;
+        for (group, slot) in layout.groups().filter(|it| it.0 % SAMPLE_STRIDE == self.sample_idx) {
             if world.history().unchecked_keys.contains(&Key(group * GROUP_LEN)) {
                 continue;
             }
@@ -101,8 +102,11 @@ impl Invariants {
                 text: format!("{} {slot:?} at {member}: {served:?}, {config:?}", world.now()),
             })?;
         }
-        self.recovery =
-            if is_calm { self.recovery.next(world.now(), &live, &map)? } else { Recovery::Faulted };
+        self.recovery = if is_calm {
+            self.recovery.next(world.now(), &live, &map, layout)?
+        } else {
+            Recovery::Faulted
+        };
         Ok(())
     }
 }
@@ -168,7 +172,13 @@ impl HighWaterMark {
 
 impl Recovery {
     /// Checks S7 (recovery time) while no fault is active, and returns the next state.
-    fn next(self, now: Moment, live: &[LiveMember<'_>], map: &Map) -> Result<Self, Anomaly> {
+    fn next(
+        self,
+        now: Moment,
+        live: &[LiveMember<'_>],
+        map: &Map,
+        layout: Layout,
+    ) -> Result<Self, Anomaly> {
         let (since, mut limit) = match self {
             Self::Faulted => (now, RECOVERY_MAX),
             Self::Due(since, limit) => (since, limit),
@@ -188,7 +198,7 @@ impl Recovery {
                 .is_some_and(|one| one.node.role(slot) == Role::Primary(Phase::Serving))
         };
         let degraded = configs().find(|config| running(config) < replicas_wanted);
-        let unserved = || groups().find(|it| !is_served(it.1)).map(|it| map.slot(it.1));
+        let unserved = || layout.groups().find(|it| !is_served(it.1)).map(|it| map.slot(it.1));
         let Some(config) = degraded.or_else(unserved) else { return Ok(Self::Done) };
         if now.since(since) > limit && configs().any(|config| running(config) == 0) {
             // No in-sync member came back, so recovery must wait until they are declared dead.

@@ -2,18 +2,17 @@
 
 use ringhold_cluster::map::{Map, SlotConfig};
 
-use crate::cluster::{GROUPS, KEYS_MAX, slot_of};
-use crate::history::Key;
+use crate::cluster::KEYS_MAX;
+use crate::history::{Key, Layout};
 use crate::machine::{Output, Outputs};
-use crate::workload::GROUP_LEN;
 
 /// Reports the slot changes between two maps. The keys of a slot that lost all replicas start a new
 /// history.
-pub(crate) fn report(before: &Map, after: &Map, out: &mut Outputs) {
+pub(crate) fn report(before: &Map, after: &Map, layout: Layout, out: &mut Outputs) {
     if before.idx == after.idx {
         return;
     }
-    for slot in (0..GROUPS).map(|group| slot_of(group * GROUP_LEN)) {
+    for (_, slot) in layout.groups() {
         let (old, new) = (before.slot(slot), after.slot(slot));
         if old.ver == new.ver {
             continue;
@@ -21,7 +20,7 @@ pub(crate) fn report(before: &Map, after: &Map, out: &mut Outputs) {
         let event = slot_event(old, new).filter(|_| old.generation.0 > 0);
         event.into_iter().for_each(|event| out.cover(event));
         if new.generation > old.generation && new.generation.0 > 1 {
-            for key in (0..KEYS_MAX).filter(|&key| slot_of(key) == slot) {
+            for key in (0..KEYS_MAX).filter(|&key| layout.slot_of(key) == slot) {
                 out.push(Output::Reset { key: Key(key), generation: new.generation.0 });
             }
         }
@@ -43,6 +42,7 @@ fn cluster_events(before: &Map, after: &Map) -> impl Iterator<Item = &'static st
         (after.members().any(is_new), "map.register"),
         (dead_count(after) > dead_count(before), "map.declare-dead"),
         (node_states(after).iter().zip(&known).any(|(new, old)| new != old), "map.set-node"),
+        (after.is_upgraded() && !before.is_upgraded(), "map.upgrade"),
         (after.settings != before.settings, "map.set-cluster"),
         (
             after.namespaces().any(|it| !before.namespaces().any(|old| old == it)),

@@ -3,6 +3,7 @@
 
 mod admin;
 mod entry;
+mod layouts;
 mod surveyor;
 
 use std::cell::RefCell;
@@ -36,6 +37,7 @@ use crate::cluster::operator::Order;
 use crate::cluster::shards::{Shards, Staggered};
 use crate::cluster::worker::{Protocol, Worker};
 use crate::cluster::{map_changes, trace};
+use crate::history::Layout;
 use crate::machine::{
     Address, ConnId, DiskId, Factory, Framing, HostId, Input, Machine, Output, Outputs,
     StartContext,
@@ -189,6 +191,9 @@ impl Node {
         );
         shards.journal = (config.ack == AckMode::Relaxed).then(RefCell::default);
         let worker = Worker::new(&memory, content_types);
+        if config.conditions.layout.get() == Layout::Single {
+            shards.drive_layouts(Rc::clone(worker.node()));
+        }
         Self {
             host: birth.host,
             deployment: config.deployment.clone(),
@@ -274,7 +279,7 @@ impl Node {
         if self.controller().map().idx != before.idx {
             out.note(|| trace::changes(&before, self.controller().map()));
         }
-        map_changes::report(&before, self.controller().map(), out);
+        map_changes::report(&before, self.controller().map(), self.conditions.layout.get(), out);
         self.apply_outputs(now, member_outputs, out);
         self.run_until_idle(now, out);
     }
@@ -438,6 +443,9 @@ impl Node {
         }
         self.worker.tick(now);
         self.step_machine(now, MemberInput::Tick, out);
+        if self.conditions.layout.get() == Layout::Single && !self.has_exited {
+            self.step_layouts(now, out);
+        }
         if self.machine.is_transferring() {
             self.step_machine(now, MemberInput::Transfer { len: self.transfer_len() }, out);
         }

@@ -14,8 +14,8 @@ use ringhold_types::time::UnixTime;
 
 use crate::check::Anomaly;
 use crate::cluster::node::{HASH_SEED, Node};
-use crate::cluster::{GROUPS, KEYS_MAX, name_of, slot_of};
-use crate::workload::GROUP_LEN;
+use crate::cluster::{KEYS_MAX, name_of};
+use crate::history::Layout;
 
 /// One entry of a replica.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,15 +30,15 @@ struct Entry {
 /// # Errors
 ///
 /// Returns `copies-differ` if two replicas at the same position differ.
-pub(crate) fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
-    for slot in (0..GROUPS).map(|group| slot_of(group * GROUP_LEN)) {
+pub(crate) fn compare(nodes: &[&Node], map: &Map, layout: Layout) -> Result<(), Anomaly> {
+    for (_, slot) in layout.groups() {
         let is_in_sync = |node: &&&Node| {
             node.controller().me().is_some_and(|me| map.slot(slot).isr.contains(&me))
                 && node.controller().map().slot(slot).ver == map.slot(slot).ver
         };
         let mut replicas: Vec<(Seq, Vec<Entry>)> = Vec::new();
         for node in nodes.iter().filter(is_in_sync) {
-            let Some(replica) = replica_of(node, slot) else { continue };
+            let Some(replica) = replica_of(node, slot, layout) else { continue };
             let other = replicas.iter().find(|other| other.0 == replica.0);
             if let Some(other) = other.filter(|other| other.1 != replica.1) {
                 let difference = |of: &[Entry], others: &[Entry]| {
@@ -61,13 +61,14 @@ pub(crate) fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
 
 /// Returns the last sequence number and the entries of a node's replica. Returns `None` if the node
 /// has always been the only member.
-fn replica_of(node: &Node, slot: Slot) -> Option<(Seq, Vec<Entry>)> {
+fn replica_of(node: &Node, slot: Slot, layout: Layout) -> Option<(Seq, Vec<Entry>)> {
     let shard = node.shards().read(node.shards().shard_of(slot));
     let last = shard.replicas()?.last(slot);
     let seed = HashSeed::new(HASH_SEED);
     let entry = |key: u32| {
         let name = name_of(key);
-        let (bytes, at) = (name.as_bytes(), seed.key(name.as_bytes()));
+        let (bytes, mut at) = (name.as_bytes(), seed.key(name.as_bytes()));
+        at.slot = slot;
         let found = shard.store().peek(NamespaceId::DEFAULT, bytes, at, UnixTime(0));
         let Lookup::Hit(entry) = found else { return None };
         if entry.deadlines() != Deadlines::NEVER {
@@ -82,6 +83,6 @@ fn replica_of(node: &Node, slot: Slot) -> Option<(Seq, Vec<Entry>)> {
         };
         Some(Entry { key, version: entry.version().0, value })
     };
-    let keys = (0..KEYS_MAX).filter(|&key| slot_of(key) == slot);
+    let keys = (0..KEYS_MAX).filter(|&key| layout.slot_of(key) == slot);
     Some((last, keys.filter_map(entry).collect()))
 }

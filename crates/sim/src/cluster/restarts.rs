@@ -354,7 +354,7 @@ impl System for Restarts {
         nodes(world).for_each(Node::check_invariants);
         self.cluster.check_invalid_replicas(world)?;
         let map = newest_map(world).expect("the cluster is healthy");
-        replicas::compare(&nodes(world).collect::<Vec<_>>(), map)
+        replicas::compare(&nodes(world).collect::<Vec<_>>(), map, world.history().layout)
     }
 
     fn minimums(&self) -> &'static [Minimum] {

@@ -2,6 +2,8 @@
 //!
 //! As in production, their output waits in the [`ShardOutbox`] until the node delivers it.
 
+mod layouts;
+
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -83,6 +85,8 @@ pub struct Shards {
     standalone_view: Option<Arc<View>>,
     /// Number of backpressure checks made for long replies.
     backpressure_checks: Cell<u64>,
+    /// Present only if the node runs the layout driver.
+    layouts: Option<layouts::Layouts>,
 }
 
 impl Shards {
@@ -111,6 +115,7 @@ impl Shards {
             evicted: 0,
             conditions,
             journal: None,
+            layouts: None,
             backpressure_checks: Cell::new(0),
             standalone_view: is_bootstrap.then(|| Arc::clone(&view)),
         };
@@ -264,19 +269,33 @@ impl membership::Shards for Staggered<'_> {
 }
 
 impl Shards {
-    /// Gives `view` to every shard and calls `between` after each one.
-    fn publish_each(&mut self, now: Now, view: &Arc<View>, mut between: impl FnMut(&Self)) {
+    /// Adopts `view`, and calls `between` after each shard that gets it.
+    fn publish_each(&mut self, now: Now, view: &Arc<View>, between: impl FnMut(&Self)) {
         self.covered.push("cluster.publish");
+        if let Some(mut layouts) = self.layouts.take() {
+            let is_for_shards = layouts.publish(now, view, self);
+            self.layouts = Some(layouts);
+            if !is_for_shards {
+                return;
+            }
+        }
         if let Some(last) = self.standalone_view.take() {
             if view.is_standalone() {
                 self.standalone_view = Some(Arc::clone(view));
                 return;
             }
-            let count = self.states.len();
-            self.enable_replication(view, |idx| {
-                Replicas::standalone(Arc::clone(&last), idx, count)
-            });
+            self.leave_standalone(&last, view);
         }
+        self.set_view(now, view, between);
+    }
+
+    /// Enables replication under `last`, the last standalone view, and routes requests by `routes`.
+    fn leave_standalone(&self, last: &Arc<View>, routes: &Arc<View>) {
+        let count = self.states.len();
+        self.enable_replication(routes, |idx| Replicas::standalone(Arc::clone(last), idx, count));
+    }
+
+    fn set_view(&mut self, now: Now, view: &Arc<View>, mut between: impl FnMut(&Self)) {
         for idx in 0..self.states.len() {
             self.step(now, idx, |shard| shard.set_view(now, Arc::clone(view)));
             between(self);

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
@@ -91,7 +92,7 @@ impl Sessions for AllSessions<'_> {
 /// The single worker of a simulated node.
 #[derive(Debug)]
 pub(crate) struct Worker {
-    node: NodeState,
+    node: Rc<NodeState>,
     batch: RequestBatch,
     connections: Connections,
     peer_sessions: PeerSessions,
@@ -102,6 +103,11 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    /// Returns the state that the worker shares with the rest of the node.
+    pub(crate) fn node(&self) -> &Rc<NodeState> {
+        &self.node
+    }
+
     /// Returns the node's deadline clock and wall time.
     pub(crate) fn clock(&self) -> &Arc<NodeClock> {
         &self.node.clock
@@ -139,7 +145,7 @@ impl Worker {
         };
         Self {
             batch: RequestBatch::new(&node, 0),
-            node,
+            node: Rc::new(node),
             connections: Connections::default(),
             peer_sessions: PeerSessions::default(),
             ready: VecDeque::new(),

@@ -9,15 +9,8 @@ use super::RequestForm;
 use super::resp::write_command;
 use crate::cluster::name_of;
 use crate::history::{Key, Operation, Value};
-use crate::workload::GROUP_LEN;
 
 const SCRIPT: &str = include_str!("window.lua");
-
-/// Returns whether a `SetMany` needs a transaction, because one script cannot span slots.
-pub(super) fn spans_groups(operation: &Operation) -> bool {
-    let group = |key: Key| key.0 / GROUP_LEN;
-    operation.keys().map(group).min() != operation.keys().map(group).max()
-}
 
 /// Appends the commands for an operation.
 pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8>) {

@@ -1,0 +1,42 @@
+//! Proposes a node's layout commands in `cluster-single`: those of its driver, and those of an
+//! operator who changes layouts.
+
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::layout::LayoutChange;
+use ringhold_node::membership::Input as MemberInput;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::time::Now;
+
+use super::Node;
+use crate::machine::Outputs;
+
+/// Interval in ticks at which each node may start a vote. Nodes add their host number, so that they
+/// drift apart.
+const TICKS_PER_BEGIN: u64 = 70;
+
+impl Node {
+    /// Steps the layout driver, and starts a vote if one is due.
+    pub(super) fn step_layouts(&mut self, now: Now, out: &mut Outputs) {
+        let mut commands = self.shards.step_layouts(now);
+        if self.ticks.is_multiple_of(TICKS_PER_BEGIN + u64::from(self.host.0))
+            && let Some(namespace) = self.namespace_to_change()
+        {
+            let change = LayoutChange::Begin { as_of: self.controller().map().idx };
+            commands.push(Command::Layout { namespace, change });
+        }
+        for command in commands {
+            self.step_machine(now, MemberInput::Operate { command }, out);
+        }
+        self.run_until_idle(now, out);
+    }
+
+    fn namespace_to_change(&self) -> Option<NamespaceId> {
+        let map = self.controller().map();
+        // `Begin` would open the gate too, so the clients' scripts get to do that first.
+        let awaits_gate = self.conditions.has_collections.get() && !map.is_upgraded();
+        if self.controller().me().is_none() || map.members().count() < 2 || awaits_gate {
+            return None;
+        }
+        map.home(NamespaceId::DEFAULT).is_none().then_some(NamespaceId::DEFAULT)
+    }
+}
