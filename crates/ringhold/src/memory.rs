@@ -25,6 +25,7 @@
 mod prefault;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "node")]
 mod trim;
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -32,6 +33,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 use prefault::PrefaultedChunks;
+#[cfg(feature = "node")]
 pub(crate) use trim::trim_if_needed;
 
 /// Granularity of block sizes, in bytes, equal to the page size of most machines. With larger pages

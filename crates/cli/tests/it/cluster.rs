@@ -373,6 +373,8 @@ pub(crate) fn ringhold(at: &Server, words: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn sole_voter_of_two_nodes_restarts_without_data_loss() {
+    // A takeover keeps the data only if heartbeats were timely until the exit.
+    let _machine = crate::exclusive_cpu();
     let a = Server::start("a", &[]);
     let b = Server::start("b", &["--join", &a.peer]);
     let is_replicated_pair =

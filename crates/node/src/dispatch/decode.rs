@@ -11,6 +11,7 @@ use ringhold_wire::resp::decode::{DecodeError, Decoded, Limits};
 use ringhold_wire::resp::inline::split_args;
 use ringhold_wire::resp::table::{CommandId, find};
 
+use super::prefetch::KeyLocation;
 use super::{READ_LEN, Request, RequestBatch, RequestKind, SHARED_LEFTOVER_MAX};
 use crate::commands::http;
 use crate::limits::COMMAND_LEN_MAX;
@@ -136,9 +137,16 @@ fn push_resp(
         key = key_hash(node, &batch.input[arg.clone()]);
         session.repeat.remember(&batch.input, start, &batch.ranges[args.clone()], command);
     }
-    let kind =
-        RequestKind::Resp { args, command, key, namespace: session.namespace, is_inline: false };
-    batch.requests.push(Request::new(start, kind));
+    // A script's first key, if it has one, follows the key count. It is only prefetched.
+    let script_key =
+        command.filter(|id| id.runs_script()).and_then(|_| batch.ranges.get(args.start + 3));
+    let namespace = session.namespace;
+    let mut request =
+        Request::new(start, RequestKind::Resp { args, command, key, namespace, is_inline: false });
+    if let Some(at) = script_key.and_then(|arg| key_hash(node, &batch.input[arg.clone()])) {
+        request.location = Some(KeyLocation::new(namespace, at, true));
+    }
+    batch.requests.push(request);
 }
 
 /// Returns whether the command may be a step of a [multi-step command](crate::routing::multi_step)

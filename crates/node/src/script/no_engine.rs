@@ -1,4 +1,5 @@
 //! Replaces the engine in a build without the `scripts` feature.
+#![expect(clippy::needless_pass_by_ref_mut, reason = "the signatures are those of the engine")]
 
 use std::sync::Arc;
 

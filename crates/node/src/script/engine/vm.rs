@@ -16,11 +16,11 @@
 #![expect(unsafe_code, reason = "Lua is a C library")]
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "a sequence of API calls has one proof")]
 
+mod blocks;
 mod frame;
 
-use std::alloc::{self, Layout};
 use std::any::Any;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_int, c_void};
 use std::panic::{self, AssertUnwindSafe};
 use std::ptr::{self, NonNull};
@@ -31,12 +31,11 @@ use super::RunState;
 use super::meter::{INSTRUCTION_WORK, LARGE_LEN_MIN, Meter, VALUE_WORK};
 use crate::script::{Hooks, Host, Limits};
 
+use blocks::Blocks;
 pub(super) use frame::{Frame, Value};
 
 /// The chunk name of the sandbox's own code, which error positions skip.
 pub(super) const BUILTIN_CHUNK: &CStr = c"=builtin";
-/// Alignment of Lua's blocks, which hold doubles and pointers.
-const ALIGN: usize = 8;
 /// Heap growth between incremental collections, in percent. Most of the heap is the libraries, and
 /// Lua's default of 200 would mark them every few hundred runs.
 const COLLECTOR_PAUSE: c_int = 400;
@@ -72,6 +71,7 @@ pub(super) struct Vm(NonNull<Shared>);
 struct Shared {
     /// Null while the state is being created or closed.
     state: Cell<*mut lua_State>,
+    blocks: RefCell<Blocks>,
     meter: Meter,
     run_state: RunState,
     /// Whether Lua code is running, so that an allocation may fail.
@@ -91,6 +91,7 @@ impl Vm {
     pub(super) fn new(hooks: Hooks) -> Self {
         let shared = NonNull::from(Box::leak(Box::new(Shared {
             state: Cell::new(ptr::null_mut()),
+            blocks: RefCell::default(),
             meter: Meter::new(hooks),
             run_state: RunState::default(),
             may_fail: Cell::new(false),
@@ -262,23 +263,8 @@ unsafe extern "C" fn allocate(
         }
     }
     shared.meter.record_resize(old_len, new_len);
-    let layout = |len| Layout::from_size_align(len, ALIGN).expect("the heap limit bounds a block");
     // SAFETY: Lua passes a block of this allocator with its length, or null with length 0.
-    let resized = unsafe {
-        match (old_len, new_len) {
-            (0, 0) => return ptr::null_mut(),
-            (_, 0) => {
-                alloc::dealloc(block.cast(), layout(old_len));
-                return ptr::null_mut();
-            }
-            (0, _) => alloc::alloc(layout(new_len)),
-            _ => alloc::realloc(block.cast(), layout(old_len), layout(new_len).size()),
-        }
-    };
-    if resized.is_null() {
-        alloc::handle_alloc_error(layout(new_len));
-    }
-    resized.cast()
+    unsafe { shared.blocks.borrow_mut().resize(block.cast(), old_len, new_len).cast() }
 }
 
 /// Enforces the budget. In an aborted script it fails every instruction, so `pcall` is no escape.
