@@ -25,10 +25,10 @@ mod keyless;
 mod layout;
 mod measure;
 mod multi_step;
+mod pacing;
 mod peer_backpressure;
 pub mod prefetch;
 mod route;
-mod script_pacing;
 pub(crate) mod throttle;
 
 use std::ops::Range;

@@ -228,6 +228,7 @@ impl Editor<'_> {
         task.operation_len = self.shard.step_len(key.at.slot);
         let lookup = self.shard.peek(key, now);
         let (entry, view) = view_of(lookup, kind, task.clock)?;
+        task.set_target(view);
         decide(view, task)?;
         let (delta, before) = (task.delta(), view.len());
         let after = if task.is_cleared() {

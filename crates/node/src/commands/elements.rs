@@ -195,14 +195,14 @@ pub(super) fn pick<'v>(
     } else {
         magnitude(count).min(view.len())
     };
-    task.search(wanted)?;
+    task.search_in(view, wanted)?;
     // A Fisher-Yates shuffle of the ranks that stores only the displaced ones.
     let (mut picked, mut displaced, mut left) = (Vec::new(), BTreeMap::new(), view.stored_len());
     while picked.len() < wanted {
         let drawn = usize::try_from(prng.below(left as u64)).unwrap_or(0);
         let element = view.at(displaced.get(&drawn).copied().unwrap_or(drawn));
         picked.extend(element);
-        task.search(element.is_none().into())?;
+        task.search_in(view, element.is_none().into())?;
         if picked.len() < wanted && (count > 0 || element.is_none()) {
             left -= 1;
             let last = displaced.remove(&left).unwrap_or(left);

@@ -188,7 +188,7 @@ impl RequestBatch {
     ) -> RouteOutcome {
         if self.is_frozen(idx, session, ctx.node)
             || self.awaits_gate(idx, session, ctx.node)
-            || self.must_defer_script(idx, session, ctx)
+            || self.must_be_paced(idx, session, ctx)
         {
             return self.hold_for_map(idx, session, ctx);
         }

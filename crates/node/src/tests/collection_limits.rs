@@ -114,8 +114,13 @@ fn full_memory_without_eviction_refuses_growth_and_allows_removal() {
 fn command_past_the_work_limit_is_refused_and_changes_nothing() {
     let (world, len) = (&mut World::resp(), CHANGED_MAX + 2);
     world.fill("ZADD z", "# #", 0..len);
-    let refused =
-        ["ZREMRANGEBYRANK z 1 -1", "COPY z y", "ZUNIONSTORE y 2 z z", "ZRANDMEMBER z -9999999999"];
+    let refused = [
+        "ZREMRANGEBYRANK z 1 -1",
+        "ZRANDMEMBER z -300000",
+        "COPY z y",
+        "ZUNIONSTORE y 2 z z",
+        "ZRANDMEMBER z -9999999999",
+    ];
     for command in refused {
         assert!(world.lines(command)[0].contains("250000"), "{command}");
     }

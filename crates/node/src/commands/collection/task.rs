@@ -26,12 +26,17 @@ const CHANGE_WORK: u64 = VISITED_MAX / CHANGED_MAX as u64 * VISIT_WORK;
 const SEARCH_WORK: u64 = CHANGE_WORK / 2;
 /// The work of passing one element of a packed collection.
 const COMPARE_WORK: u64 = VISIT_WORK / 4;
+/// Random access to a large collection misses the CPU's caches. Its work is multiplied by the
+/// number of elements divided by the step, up to the maximum.
+const WEIGHT_STEP: usize = 100_000;
+const WEIGHT_MAX: usize = 8;
 /// The limit on the work of a request. It allows for reading and searching each changed element.
 const WORK_MAX: u64 = 2 * VISITED_MAX * VISIT_WORK;
 
 const TOO_MUCH_WORK: Failure = Failure::text(
     "ERR too many elements for one command or transaction (it can read 5000000, search 500000 or \
-     change 250000): use smaller ranges, or HSCAN, SSCAN or ZSCAN",
+     change 250000, and fewer in a large collection): \
+     use smaller ranges, or HSCAN, SSCAN or ZSCAN",
 );
 const REPLY_TOO_LONG: Failure = Failure::text(
     "ERR the reply would exceed 64 MiB: use smaller ranges, or HSCAN, SSCAN or ZSCAN",
@@ -59,6 +64,8 @@ pub(crate) struct Task<'o> {
     protocol: Protocol,
     edits: DeltaWriter,
     is_cleared: bool,
+    /// The work of one edit.
+    change_work: u64,
     limits: Limits,
     work: u64,
 }
@@ -81,9 +88,16 @@ impl<'o> Task<'o> {
             protocol,
             edits,
             is_cleared: false,
+            change_work: CHANGE_WORK,
             limits,
             work: 0,
         }
+    }
+
+    /// Sets the collection that the edits apply to.
+    #[inline]
+    pub(super) fn set_target(&mut self, view: View<'_>) {
+        self.change_work = weight(view) * CHANGE_WORK;
     }
 
     /// Discards the reply and the edits.
@@ -131,7 +145,7 @@ impl<'o> Task<'o> {
     #[inline]
     pub(crate) fn search_in(&mut self, view: View<'_>, count: usize) -> CommandResult {
         let scanned = if view.is_packed() { view.stored_len() as u64 } else { 0 };
-        self.spend_on(count, SEARCH_WORK.max(scanned * COMPARE_WORK))
+        self.spend_on(count, (weight(view) * SEARCH_WORK).max(scanned * COMPARE_WORK))
     }
 
     /// Accounts for hashing, comparing or copying `len` bytes.
@@ -216,7 +230,7 @@ impl<'o> Task<'o> {
         if self.delta().edit_count() == CHANGED_MAX {
             return Err(TOO_MUCH_WORK);
         }
-        self.spend_on(1, CHANGE_WORK + len as u64)
+        self.spend_on(1, self.change_work + len as u64)
     }
 
     #[cold]
@@ -317,6 +331,15 @@ impl<'o> Task<'o> {
             }
         }
         Ok(())
+    }
+}
+
+#[inline]
+fn weight(view: View<'_>) -> u64 {
+    if view.kind() == Kind::List {
+        1
+    } else {
+        (view.stored_len() / WEIGHT_STEP).clamp(1, WEIGHT_MAX) as u64
     }
 }
 

@@ -1,18 +1,17 @@
-//! Spreads long scripts over time on a cluster member. Each script is bounded, but many in a row
+//! Spreads long scripts and collection commands over time on a cluster member. Each is bounded, but many in a row
 //! would make a worker appear hung, which causes a failover.
-
-use ringhold_wire::resp::table::Group;
 
 use super::RequestBatch;
 use super::route::RouteContext;
+use crate::layout::is_gated;
 use crate::script::{Digest, WORK_MAX};
 use crate::session::Session;
 use crate::shard::access::ShardLocks;
 
 impl RequestBatch {
-    /// Returns whether request `idx` has a script that must wait for a later batch.
+    /// Returns whether request `idx` must wait for a later batch.
     #[inline]
-    pub(super) fn must_defer_script<C: ShardLocks>(
+    pub(super) fn must_be_paced<C: ShardLocks>(
         &self,
         idx: usize,
         session: &Session,
@@ -21,8 +20,7 @@ impl RequestBatch {
         // A request that has already waited may follow one long script, so that it cannot starve.
         let work_max = if session.held_since.is_none() { WORK_MAX / 2 } else { WORK_MAX * 3 / 2 };
         if self.work > work_max {
-            return self
-                .runs_any(idx, session, node, |id, _, _| id.command().group == Group::Scripting);
+            return self.runs_any(idx, session, node, |id, _, _| is_gated(id.command()));
         }
         node.scripts.has_suspended(now.instant)
             && self.runs_any(idx, session, node, |id, args, _| {
