@@ -22,6 +22,7 @@ pub(crate) mod rolling;
 pub mod shards;
 pub(crate) mod takeover;
 pub mod trace;
+mod votes;
 pub(crate) mod worker;
 
 use std::cell::Cell;
@@ -98,7 +99,7 @@ fn tag_of(key: u32) -> (u32, Slot) {
 #[must_use]
 pub(crate) fn name_of(key: u32) -> &'static KeyName {
     static NAMES: LazyLock<Vec<KeyName>> = LazyLock::new(|| {
-        (0..KEYS_MAX).map(|key| KeyName(format!("{{{}}}{key}", tag_of(key).0))).collect()
+        (0..=votes::KEY.0).map(|key| KeyName(format!("{{{}}}{key}", tag_of(key).0))).collect()
     });
     &NAMES[key as usize]
 }
@@ -181,6 +182,8 @@ pub struct Cluster {
     variant: Variant,
     /// Time at which the cluster first became healthy.
     healthy_at: Cell<Option<Moment>>,
+    /// Time from which no vote is started, in a run that changes layouts.
+    votes_until: Option<Moment>,
     /// Configuration shared by the nodes.
     design: Option<NodeConfig>,
     faults: Faults,
@@ -337,6 +340,7 @@ impl Cluster {
         if self.variant == Variant::Single {
             self.conditions.layout.set(Layout::Single);
             world.history_mut().layout = Layout::Single;
+            self.votes_until = Some(Moment::ZERO.after(mix.duration));
         }
     }
 
@@ -363,6 +367,9 @@ impl Cluster {
                 })
             };
             world.add_host(HostKind::Client, Box::new(factory));
+        }
+        if self.variant == Variant::Single {
+            votes::add_client(world, mix, clients + probes, Rc::clone(&self.conditions));
         }
     }
 
@@ -458,6 +465,15 @@ impl Cluster {
             })
     }
 
+    /// Returns whether the default namespace has its layout and, once no more votes are started,
+    /// the other database is served.
+    fn are_layouts_ready(&self, world: &World) -> bool {
+        self.votes_until.is_none_or(|until| {
+            self.conditions.has_become_single.get()
+                && (world.now() < until || votes::is_thawed(world, until))
+        })
+    }
+
     /// Checks that no replica was invalidated, unless it received a corrupted message or a forced
     /// takeover reverted to an older map.
     fn check_invalid_replicas(&self, world: &World) -> Result<(), Anomaly> {
@@ -531,7 +547,8 @@ impl System for Cluster {
     fn build(&mut self, world: &mut World, mix: &Mix) {
         self.configure(world, mix);
         let hosts = mix.nodes;
-        let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { SLOTS_FEW };
+        let slots_min = if self.variant == Variant::Single { votes::SLOTS_MIN } else { SLOTS_FEW };
+        let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { slots_min };
         let has_specific_faults = mix.kinds.has(FaultKind::Own);
         // Only with one fault at a time: replacing a majority of the voters at once needs an
         // operator.
@@ -602,6 +619,7 @@ impl System for Cluster {
 
     fn sample(&mut self, world: &mut World, is_calm: bool) -> Result<(), Anomaly> {
         self.conditions.measure(world);
+        self.conditions.is_voting.set(self.votes_until.is_some_and(|until| world.now() < until));
         self.faults.takeover.sample(world);
         self.check_invalid_replicas(world)?;
         self.invariants.sample(world, is_calm)
@@ -613,8 +631,7 @@ impl System for Cluster {
     ///
     /// Suspicions matter because a failure report that outlives its fault still removes a replica.
     fn is_healed(&self, world: &World) -> bool {
-        let is_healed = self.is_healthy(world)
-            && (self.variant != Variant::Single || self.conditions.has_become_single.get());
+        let is_healed = self.is_healthy(world) && self.are_layouts_ready(world);
         if is_healed && self.healthy_at.get().is_none() {
             self.healthy_at.set(Some(world.now()));
         }
@@ -661,6 +678,7 @@ impl System for Cluster {
             return Ok(());
         };
         replicas::compare(&nodes(world).collect::<Vec<_>>(), map, world.history().layout)?;
+        self.votes_until.map_or(Ok(()), |until| votes::check_progress(world, until))?;
         balance::check(&map.balancing)?;
         let doomed = &self.faults.takeover.resettable;
         let reset = Slot::all()

@@ -24,8 +24,8 @@ use ringhold_types::time::{Duration, Instant, Now};
 use crate::cluster::client::near_cache::NearCache;
 use crate::cluster::conditions::Conditions;
 use crate::cluster::node::{PORT_HTTP, PORT_RESP, PORT_RESP_CLUSTER};
-use crate::cluster::slot_of;
 use crate::cluster::worker::Protocol;
+use crate::cluster::{slot_of, votes};
 use crate::history::{CallId, Key, Layout, Operation, Outcome, Reply, Value};
 use crate::machine::{Address, ConnId, HostId, Input, Machine, Output, Outputs};
 use crate::time::{MILLISECOND, nanos};
@@ -59,6 +59,17 @@ const OPERATIONS_PER_REMAP: u64 = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Maximum time that the holder of a fill lease takes to load the value, in nanoseconds.
 const LOAD_NANOS_MAX: u64 = 200 * MILLISECOND;
+
+/// The purpose of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// Runs the general workload.
+    General,
+    /// Sends requests only while the run is far behind its target rate.
+    Probe,
+    /// Uses the database whose layout keeps changing.
+    Votes,
+}
 
 /// The way in which an operation is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,8 +164,7 @@ pub struct Client {
     think: Duration,
     timeout: Duration,
     conditions: Rc<Conditions>,
-    /// Whether this client sends requests only while the run is far behind its target rate.
-    is_probe: bool,
+    role: Role,
     /// Preferred protocol for operations that both HTTP and RESP support.
     preferred_protocol: Protocol,
     /// RESP mode: plain or cluster view.
@@ -192,7 +202,7 @@ impl Client {
     ) -> Self {
         Self {
             conditions,
-            is_probe: false,
+            role: Role::General,
             prng: Prng::new(seed),
             source,
             nodes,
@@ -222,7 +232,13 @@ impl Client {
     /// Turns this client into a probe; see [`Conditions`].
     #[must_use]
     pub(crate) fn into_probe(self) -> Self {
-        Self { is_probe: true, timeout: PROBE_PERIOD, ..self }
+        Self { role: Role::Probe, timeout: PROBE_PERIOD, ..self }
+    }
+
+    /// Makes this client use only the key of [`votes`], over plain RESP.
+    #[must_use]
+    pub(crate) fn into_vote_client(self) -> Self {
+        Self { role: Role::Votes, preferred_protocol: Protocol::Resp, resp: Protocol::Resp, ..self }
     }
 
     /// Makes this client route and retry like the client library. Some such clients also get a near
@@ -322,7 +338,7 @@ impl Client {
             near_cache.tick(now, &mut self.conn_next, out);
         }
         let Some(current) = &mut self.current else {
-            if now >= self.next_at && (!self.is_probe || self.conditions.needs_probes()) {
+            if now >= self.next_at && (self.role != Role::Probe || self.conditions.needs_probes()) {
                 self.begin(now, out);
             }
             return;
@@ -338,12 +354,12 @@ impl Client {
     }
 
     fn begin(&mut self, now: Instant, out: &mut Outputs) {
-        if self.is_probe {
+        if self.role == Role::Probe {
             self.next_at = now.after(PROBE_PERIOD);
             out.push(Output::WakeAt(self.next_at));
         }
         let are_long = self.conditions.is_tight.get() || self.conditions.is_heavy.get();
-        let has_collections = self.conditions.has_collections.get();
+        let has_collections = self.has_collections();
         self.source.set_long(if has_collections {
             0
         } else {
@@ -412,6 +428,9 @@ impl Client {
 
     /// Returns the next operation and, for a `Cas`, the expected version.
     fn next_operation(&mut self) -> (Operation, u64) {
+        if self.role == Role::Votes {
+            return (votes::operation(self.number, self.calls), 0);
+        }
         let (operation, version) = self.source.next_operation();
         match self.conditions.layout.get() {
             Layout::Sharded => (operation, version),
@@ -421,6 +440,10 @@ impl Client {
             // Only an empty namespace can change its layout.
             Layout::Single => (Operation::Get(Key(key_of(&operation))), 0),
         }
+    }
+
+    fn has_collections(&self) -> bool {
+        self.conditions.has_collections.get() && self.role != Role::Votes
     }
 
     /// Returns whether the keys are in several slots, so that one script cannot use them all.
@@ -452,6 +475,7 @@ impl Client {
 
     /// Sends the request, or opens a connection first if there is none.
     fn attempt(&mut self, out: &mut Outputs) {
+        let has_collections = self.has_collections();
         let Some(current) = &mut self.current else { return };
         let Some((conn, _)) = self.conn else {
             let conn = ConnId(self.conn_next);
@@ -473,7 +497,7 @@ impl Client {
             current.is_sent = true;
             let mut bytes = out.buffer();
             match current.protocol {
-                _ if self.conditions.has_collections.get() => {
+                _ if has_collections => {
                     collections::request(&current.operation, current.form, &mut bytes);
                 }
                 Protocol::Http => {
@@ -622,7 +646,7 @@ impl Client {
 
     /// Schedules the next operation after a random think time.
     fn think(&mut self, now: Instant, out: &mut Outputs) {
-        if !self.is_probe {
+        if self.role != Role::Probe {
             let mean =
                 if self.conditions.is_behind() { self.think / CATCH_UP_FACTOR } else { self.think };
             self.next_at = now.after(Duration::from_nanos(self.prng.below(1 + 2 * nanos(mean))));
@@ -706,6 +730,9 @@ fn cover(
     reply: &Reply,
     out: &mut Outputs,
 ) {
+    if *operation == Operation::Get(votes::KEY) && reply.value != Value::ABSENT {
+        out.cover("vote.read-back");
+    }
     if reply.value.padding_len() > 0 {
         out.cover("cluster.long-value");
     }

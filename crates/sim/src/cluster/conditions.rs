@@ -38,6 +38,8 @@ pub struct Conditions {
     pub layout: Cell<Layout>,
     /// Whether a node has seen the default namespace become `single`.
     pub has_become_single: Cell<bool>,
+    /// Whether nodes keep starting votes on the layout of a second database.
+    pub is_voting: Cell<bool>,
     /// Whether replication messages are corrupted so that they fail the receiver's checks.
     pub is_corrupting: Cell<bool>,
     /// The settings that the cluster is bootstrapped with, unless they are the defaults.

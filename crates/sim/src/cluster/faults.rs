@@ -345,7 +345,8 @@ fn inject(
 /// Makes the checker accept the eviction of any key from now on.
 pub(crate) fn allow_eviction(world: &mut World) {
     let now = world.now();
-    (0..KEYS_MAX).for_each(|key| world.history_mut().may_evict(Key(key), now));
+    let keys = (0..KEYS_MAX).map(Key).chain([super::votes::KEY]);
+    keys.for_each(|key| world.history_mut().may_evict(key, now));
 }
 
 /// Puts all nodes under memory pressure.

@@ -2,7 +2,7 @@
 
 use ringhold_cluster::map::{Map, SlotConfig};
 
-use crate::cluster::KEYS_MAX;
+use crate::cluster::{KEYS_MAX, votes};
 use crate::history::{Key, Layout};
 use crate::machine::{Output, Outputs};
 
@@ -24,6 +24,9 @@ pub(crate) fn report(before: &Map, after: &Map, layout: Layout, out: &mut Output
                 out.push(Output::Reset { key: Key(key), generation: new.generation.0 });
             }
         }
+    }
+    if layout == Layout::Single {
+        votes::report(before, after, out);
     }
     if before.idx.0 > 0 {
         cluster_events(before, after).for_each(|event| out.cover(event));

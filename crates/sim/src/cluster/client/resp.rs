@@ -6,7 +6,7 @@
 use std::io::Write;
 
 use super::{ParsedReply, RequestForm, decode_value, done, encode_value};
-use crate::cluster::name_of;
+use crate::cluster::{name_of, votes};
 use crate::history::{Key, Operation, Value};
 use crate::machine::HostId;
 
@@ -23,6 +23,9 @@ pub(super) fn write_command(args: &[&[u8]], out: &mut Vec<u8>) {
 pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8>) {
     let name = |key: &Key| name_of(key.0).as_bytes();
     let mut write_command = |args: &[&[u8]]| write_command(args, out);
+    if needs_select(operation) {
+        write_command(&[b"SELECT", votes::DATABASE.0.to_string().as_bytes()]);
+    }
     match (operation, form) {
         (Operation::Cas { key, .. }, RequestForm::Watch) => {
             write_command(&[b"WATCH", name(key)]);
@@ -68,6 +71,11 @@ pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8
             ]);
         }
     }
+}
+
+/// Returns whether the operation is outside the default database.
+fn needs_select(operation: &Operation) -> bool {
+    operation.keys().eq([votes::KEY])
 }
 
 /// A RESP reply.
@@ -119,6 +127,9 @@ pub(super) fn parse_reply(
     stream: &mut Vec<u8>,
 ) -> Option<ParsedReply> {
     let mut text = core::str::from_utf8(stream).expect("replies in a simulation are UTF-8");
+    if needs_select(operation) {
+        assert_eq!(parse_value(&mut text)?, RespValue::Simple("OK".to_owned()), "SELECT failed");
+    }
     let count = match (form, operation) {
         (RequestForm::Plain | RequestForm::Lease | RequestForm::Fill(_), _) => 1,
         (RequestForm::Watch, _) => 2,

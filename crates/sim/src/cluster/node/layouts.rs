@@ -8,6 +8,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 
 use super::Node;
+use crate::cluster::votes;
 use crate::machine::Outputs;
 
 /// Interval in ticks at which each node may start a vote. Nodes add their host number, so that they
@@ -15,6 +16,11 @@ use crate::machine::Outputs;
 const TICKS_PER_BEGIN: u64 = 70;
 
 impl Node {
+    /// Returns whether this node holds the requests to `namespace`.
+    pub(crate) fn is_frozen(&self, namespace: NamespaceId) -> bool {
+        self.worker.node().layouts().is_frozen(namespace)
+    }
+
     /// Steps the layout driver, and starts a vote if one is due.
     pub(super) fn step_layouts(&mut self, now: Now, out: &mut Outputs) {
         let mut commands = self.shards.step_layouts(now);
@@ -37,6 +43,9 @@ impl Node {
         if self.controller().me().is_none() || map.members().count() < 2 || awaits_gate {
             return None;
         }
-        map.home(NamespaceId::DEFAULT).is_none().then_some(NamespaceId::DEFAULT)
+        if map.home(NamespaceId::DEFAULT).is_none() {
+            return Some(NamespaceId::DEFAULT);
+        }
+        self.conditions.is_voting.get().then_some(votes::DATABASE)
     }
 }
