@@ -1,5 +1,5 @@
-//! Spreads long scripts and collection commands over time on a cluster member. Each is bounded, but many in a row
-//! would make a worker appear hung, which causes a failover.
+//! Spreads long scripts and collection commands over time on a cluster member. Each is bounded, but
+//! many in a row would make a worker appear hung, which causes a failover.
 
 use super::RequestBatch;
 use super::route::RouteContext;

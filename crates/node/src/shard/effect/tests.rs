@@ -125,7 +125,7 @@ fn malformed_effects_are_rejected() {
     assert_eq!(read(&put(b"", 0, VERSION_MAX.0 + 1)).err(), out_of_range("version"));
     assert_eq!(
         read(&[0, 0, 0, 0, 0, 0, 0, 0, 99, 0]),
-        Err(Malformed::Unknown { field: "change", tag: 9 })
+        Err(Malformed::Unknown { field: "change", tag: 99 })
     );
     // The key length exceeds the input.
     assert_eq!(
