@@ -348,7 +348,7 @@ macro_rules! key_routes {
                 parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH],
                 request_body: Body::Value,
                 responses: &[(204, "done", Body::None)],
-                problems: &[404, 412, 413, 503, 507],
+                problems: &[404, 409, 412, 413, 503, 507],
             },
             Route {
                 path: concat!($path, ":prepend"),
@@ -358,7 +358,7 @@ macro_rules! key_routes {
                 parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH],
                 request_body: Body::Value,
                 responses: &[(204, "done", Body::None)],
-                problems: &[404, 412, 413, 503, 507],
+                problems: &[404, 409, 412, 413, 503, 507],
             },
             Route {
                 path: concat!($path, ":fill-lease"),
@@ -384,7 +384,7 @@ macro_rules! key_routes {
                     (202, "another caller holds the lease", Body::None),
                     (204, "the lease was released", Body::None),
                 ],
-                problems: &[404, 503],
+                problems: &[404, 409, 503],
             },
         ]
     };

@@ -219,6 +219,7 @@ pub(super) const ROUTES: [Route; 19] = [
     },
     Route {
         parameters: &[KEY, query("ns", Kind::Text, "the namespace of the key (default: default)")],
+        problems: &[404],
         ..read(
             "/v1/cluster/locate/{key}",
             "locateKey",
