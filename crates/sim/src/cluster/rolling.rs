@@ -24,7 +24,7 @@ use crate::coverage::{Minimum, minimum};
 use crate::faults::{FaultKind, KindSet};
 use crate::host::HostKind;
 use crate::machine::HostId;
-use crate::swarm::{Mix, Mode, Profile};
+use crate::swarm::{Mix, Mode, Profile, Values};
 use crate::system::{System, SystemEntry};
 use crate::time::{Moment, nanos};
 use crate::world::World;
@@ -40,6 +40,8 @@ pub(super) const ENTRY: SystemEntry = SystemEntry {
 /// Percentages of the cluster's memory that the ballast may fill. At the first, the survivors have
 /// memory for a rebuild. At the last, the cache evicts before the restarts begin.
 const FILL_PERCENTS: [u64; 4] = [5, 45, 78, 110];
+/// The same for collections. At 78%, the clients' own data can fill the cache without any restart.
+const FILL_PERCENTS_COLLECTIONS: [u64; 4] = [5, 45, 65, 110];
 /// Transfer rates in bytes per second. At the lower one, a full node needs seconds to sync.
 const TRANSFER_RATES: [u64; 2] = [1 << 20, Settings::DEFAULT.transfer_rate];
 /// Drain timeouts, from one that ends during the handover of the primaries to the default.
@@ -279,7 +281,10 @@ impl System for Rolling {
             self.readiness.push(Readiness::default());
         }
         (self.cluster.design, self.cluster.mode) = (Some(design), Some(mix.mode));
-        let fill_percent = pick(&mut prng, &FILL_PERCENTS);
+        let fill_percent = match mix.values {
+            Values::Strings => pick(&mut prng, &FILL_PERCENTS),
+            Values::Collections => pick(&mut prng, &FILL_PERCENTS_COLLECTIONS),
+        };
         let capacity = memory::LIMIT * u64::from(mix.nodes) / u64::from(replicas);
         self.ballast = Ballast::add_writer(world, capacity * fill_percent / 100);
         // In a full cache, any write would evict an entry, with or without a restart.
