@@ -149,4 +149,10 @@ impl RequestBatch {
         self.waiting.clear();
         self.held_requests.retain(|held| held.1 != connection);
     }
+
+    /// Returns the connections of the forwarded requests that are on hold, oldest first. One that
+    /// waits for several slots appears once per slot.
+    pub fn held_connections(&self) -> impl Iterator<Item = usize> {
+        self.held_requests.iter().map(|&(_, connection)| connection)
+    }
 }

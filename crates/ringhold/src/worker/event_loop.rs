@@ -554,10 +554,17 @@ impl Worker {
         self.peer_sessions.session(idx)
     }
 
+    /// Unparks the forwarded requests that are on hold, and returns them oldest first. None may
+    /// overtake another, so a retry in any other order would put most of them on hold again.
+    fn unpark_held(&mut self) -> Vec<usize> {
+        self.batch.held_connections().filter(|idx| self.paused.remove(idx)).collect()
+    }
+
     /// Requeues all parked connections after a change in the state of some slot. The writes that
     /// have waited longest for replication go first.
     fn retry_waiting(&mut self) {
-        let mut idxs = Vec::from_iter(std::mem::take(&mut self.paused));
+        let mut idxs = self.unpark_held();
+        idxs.extend(std::mem::take(&mut self.paused));
         idxs.sort_by_cached_key(|&idx| self.session(idx).and_then(|it| it.throttled_since()));
         idxs.into_iter().for_each(|idx| self.enqueue(idx));
     }
@@ -567,6 +574,13 @@ impl Worker {
         self.wait_end = None;
         if self.paused.is_empty() {
             return;
+        }
+        let is_retry_due = self.batch.held_connections().any(|idx| {
+            let poll_at = self.peer_sessions.session(idx).and_then(|it| it.next_poll_at());
+            poll_at.is_some_and(|at| at <= now.instant)
+        });
+        if is_retry_due {
+            self.unpark_held().into_iter().for_each(|idx| self.enqueue(idx));
         }
         let shared = Arc::clone(&self.shared);
         for idx in std::mem::take(&mut self.paused) {
