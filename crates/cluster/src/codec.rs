@@ -356,6 +356,18 @@ impl Decode for Arc<str> {
     }
 }
 
+impl Encode for Arc<[u8]> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_bytes(self, out);
+    }
+}
+
+impl Decode for Arc<[u8]> {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        reader.bytes().map(Into::into)
+    }
+}
+
 impl Encode for Slot {
     fn encode(&self, out: &mut Vec<u8>) {
         self.number().encode(out);

@@ -15,6 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ringhold_types::time::{Now, UnixTime};
 use ringhold_wire::resp::table::COMMANDS;
 
+use crate::commands::redirect_id;
+use crate::forward_frame::ticket;
+use crate::messaging::inbox::Inbox;
+use crate::session::messaging::{Tracking, TrackingMode};
+
 /// The state of a connection that is visible to other connections.
 #[derive(Debug)]
 pub struct ClientRecord {
@@ -27,6 +32,8 @@ pub struct ClientRecord {
     /// Time at which the client connected.
     pub connected_at: UnixTime,
     names: Mutex<Names>,
+    pub(crate) inbox: Inbox,
+    messaging: Mutex<MessagingFlags>,
     is_killed: AtomicBool,
     /// Time of the client's last request, in Unix milliseconds.
     last_active_ms: AtomicU64,
@@ -112,6 +119,14 @@ pub struct Unsent {
     pub chunks: usize,
 }
 
+/// A client's subscriptions and tracking options, for `CLIENT LIST`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MessagingFlags {
+    /// The numbers of channels, patterns and shard channels.
+    pub(crate) subscriptions: [usize; 3],
+    pub(crate) tracking: Option<Tracking>,
+}
+
 /// The names that a client has set for itself.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
@@ -190,6 +205,8 @@ impl ClientRecord {
             local_address,
             connected_at,
             names: Mutex::default(),
+            inbox: Inbox::default(),
+            messaging: Mutex::default(),
             is_killed: AtomicBool::new(false),
             last_active_ms: AtomicU64::new(connected_at.as_millis()),
             command: AtomicU16::new(u16::MAX),
@@ -293,6 +310,29 @@ impl ClientRecord {
         self.is_killed.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn mark_killed(&self) {
+        self.is_killed.store(true, Ordering::Relaxed);
+    }
+
+    /// Explains why the broker has disconnected the client, if it has.
+    #[must_use]
+    pub fn disconnect_reason(&self) -> Option<&'static str> {
+        self.inbox.disconnect_reason()
+    }
+
+    /// Records which connection of which worker the broker must wake for this client.
+    pub fn attach(&self, worker: usize, connection: usize) {
+        self.inbox.set_address(ticket(worker, connection, 0));
+    }
+
+    pub(crate) fn set_messaging(&self, flags: MessagingFlags) {
+        *lock(&self.messaging) = flags;
+    }
+
+    pub(crate) fn is_subscribed(&self) -> bool {
+        lock(&self.messaging).subscriptions != [0; 3]
+    }
+
     /// Returns a copy of the client's names.
     #[must_use]
     pub fn names(&self) -> Names {
@@ -332,18 +372,23 @@ impl ClientRecord {
         let queued = self.queued.load(Ordering::Relaxed);
         let mut flags = String::new();
         flags.extend(self.is_monitor.load(Ordering::Relaxed).then_some('O'));
+        flags.extend(self.is_subscribed().then_some('P'));
         flags.extend((queued >= 0).then_some('x'));
         flags.extend(self.is_waiting().then_some('b'));
+        let MessagingFlags { subscriptions: [sub, psub, ssub], tracking } = *lock(&self.messaging);
+        flags
+            .extend(tracking.map(|it| if it.mode == TrackingMode::Broadcast { "tB" } else { "t" }));
+        let redirect = redirect_id(tracking);
         flags.extend(self.is_no_evict.load(Ordering::Relaxed).then_some('e'));
         flags.extend(self.is_no_touch.load(Ordering::Relaxed).then_some('T'));
         let held = |part: &AtomicUsize| part.load(Ordering::Relaxed);
         let (output, chunks) = (held(&self.buffers.output), held(&self.buffers.output_chunks));
         let command = COMMANDS.get(usize::from(self.command.load(Ordering::Relaxed)));
-        let sub = usize::from(self.subcommand.load(Ordering::Relaxed));
-        let command = command.map(|command| command.subcommands.get(sub).unwrap_or(command));
+        let sub_idx = usize::from(self.subcommand.load(Ordering::Relaxed));
+        let command = command.map(|command| command.subcommands.get(sub_idx).unwrap_or(command));
         let written = write!(
             line,
-            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub=0 psub=0 ssub=0 multi={queued} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs=0 rbp=0 obl={} oll={} omem={} tot-mem={} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={queued} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs=0 rbp=0 obl={} oll={} omem={} tot-mem={} events={} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
             self.id,
             self.address,
             self.local_address,
@@ -360,7 +405,7 @@ impl ClientRecord {
             held(&self.buffers.queue),
             output + held(&self.buffers.output_large),
             chunks,
-            output,
+            output + self.inbox.backlog().1,
             self.memory_len(),
             if chunks > 0 { "rw" } else { "r" },
             command.map_or("NULL", |command| command.name),
@@ -454,9 +499,8 @@ impl Clients {
         }
     }
 
-    /// Unblocks client `id`. Returns whether the client exists and was blocked.
-    pub(crate) fn unblock(&self, id: u64, is_error: bool) -> bool {
-        lock(&self.all).get(&id).is_some_and(|record| record.unblock(is_error))
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<ClientRecord>> {
+        lock(&self.all).get(&id).cloned()
     }
 
     /// Returns the number of clients.
@@ -470,8 +514,7 @@ impl Clients {
     pub fn kill(&self, mut is_match: impl FnMut(&ClientRecord) -> bool) -> usize {
         let mut all = lock(&self.all);
         let matching = all.extract_if(.., |_, record| is_match(record));
-        let count =
-            matching.map(|(_, record)| record.is_killed.store(true, Ordering::Relaxed)).count();
+        let count = matching.map(|(_, record)| record.mark_killed()).count();
         drop(all);
         if count > 0 {
             self.kills.fetch_add(1, Ordering::Release);

@@ -7,6 +7,7 @@
 
 mod acl;
 mod atomic;
+pub(crate) mod blocking;
 mod client;
 pub(crate) mod cluster;
 pub(crate) mod collection;
@@ -20,6 +21,7 @@ mod deferral;
 mod diagnostics;
 mod elements;
 mod entry;
+mod event_names;
 mod expire;
 mod field_ttls;
 pub(crate) mod gather;
@@ -37,9 +39,11 @@ mod lcs;
 mod lists;
 mod load;
 mod object;
+mod observed;
 mod ops;
 mod options;
 mod pairs;
+mod pubsub;
 mod ranges;
 mod reports;
 mod rewrite_limit;
@@ -51,6 +55,7 @@ mod sorted_sets;
 mod strings;
 mod timing;
 mod traces;
+mod tracking;
 mod transactions;
 mod versions;
 mod wall_time;
@@ -91,11 +96,13 @@ pub use load::{load_report, load_text};
 pub(crate) use pairs::{Pairs, SlotPairs};
 pub(crate) use rewrite_limit::replicated_len_max;
 pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
+pub(crate) use tracking::redirect_id;
 pub use transactions::unwatch_all;
 pub(crate) use transactions::{detach_watched, finish_forwarded};
 
 /// Maximum number of bytes of client input that an error message quotes, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
+pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// The shards, node state and time with which a batch of requests is executed.
 pub(crate) struct BatchContext<'a, C: ShardLocks> {
@@ -268,6 +275,13 @@ fn admit<C: ShardLocks>(
         }
         check_keys(sub, call.args)?;
     }
+    if call.session.is_in_subscribed_mode() && !id.is_allowed_while_subscribed() {
+        return Err(Failure::owned(format!(
+            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+             are allowed in this context",
+            id.resolve(call.args.get(1)).name
+        )));
+    }
     check_keys(command, call.args)?;
     if call.session.is_cluster_view {
         check_slots(command, call)?;
@@ -366,9 +380,8 @@ pub(crate) fn write_wait_reply(
     match ended {
         Unblocked::No | Unblocked::AsTimedOut => reply.integer(backups),
         Unblocked::WithError => {
-            let text = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-            counts.error(text);
-            reply.error(text);
+            counts.error(UNBLOCKED);
+            reply.error(UNBLOCKED);
         }
     }
     if !is_reply_enabled {

@@ -16,6 +16,7 @@
 mod access;
 mod backpressure;
 mod backup_read;
+mod blocking;
 mod decode;
 mod execute;
 mod forward;
@@ -26,6 +27,7 @@ mod keyless;
 mod latency;
 mod layout;
 mod measure;
+mod messaging;
 mod monitor;
 mod multi_step;
 mod pacing;

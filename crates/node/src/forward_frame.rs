@@ -18,6 +18,7 @@ use ringhold_cluster::replication::Ticket;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 
 use crate::buffer_budget::FREE_LEN_MAX;
+use crate::messaging::is_link_frame;
 
 /// Bit offsets of the connection index and the worker index within a ticket.
 const CONNECTION_SHIFT: u32 = 32;
@@ -291,6 +292,9 @@ pub fn long_reply_len(frame: &[u8]) -> usize {
 /// client's request order.
 #[must_use]
 pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
+    if is_link_frame(frame) {
+        return (from.node.0 as usize).checked_rem(workers);
+    }
     let (&tag, rest) = frame.split_first()?;
     let requester = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
     match tag {

@@ -18,6 +18,7 @@ use ringhold_types::time::Instant;
 use crate::forward_frame::{self, Frame};
 use crate::membership::controller::Destination;
 use crate::membership::peers::{Frames, PeerOutput, Peers};
+use crate::messaging::{check_link_frame, is_link_frame};
 use crate::shard::content_types::{ContentTypes, OwnedContentType};
 use crate::shard::effect::{self, Effect, Writer};
 use crate::shard::invalidation::Invalidations;
@@ -31,6 +32,9 @@ use crate::shard::invalidation::Invalidations;
 pub fn forwarded(bytes: &[u8]) -> bool {
     let worker = forward_frame::worker_for(Member::default(), bytes, 4);
     assert!(worker.is_none_or(|worker| worker <= 4), "the worker index is in range");
+    if is_link_frame(bytes) {
+        return check_link_frame(bytes);
+    }
     let Ok(frame) = Frame::from_bytes(bytes) else { return false };
     assert_eq!(Frame::from_bytes(&frame.to_bytes()), Ok(frame));
     assert_eq!(
@@ -96,6 +100,7 @@ pub fn effects(bytes: &[u8]) -> bool {
             Effect::Remove { namespace, key } => {
                 writer.change(namespace, &Change::Expire { key }, Default::default(), &types);
             }
+            Effect::Receipt { id, reply } => writer.receipt(id, reply),
             Effect::Lease { namespace, hash, grant } => writer.lease(namespace, hash, grant),
             Effect::Clear { namespace } => {
                 writer.change(namespace, &Change::Clear, Default::default(), &types);

@@ -1,9 +1,12 @@
 //! The state of a client connection: negotiated options, unexecuted input and pending replies.
 
+pub(crate) mod blocked;
 pub(crate) mod http;
 pub mod large_value;
+pub(crate) mod messaging;
 pub(crate) mod partial;
 pub(crate) mod pending;
+mod pushes;
 pub(crate) mod queue;
 pub(crate) mod reply_queue;
 pub mod resp;
@@ -461,6 +464,12 @@ impl Session {
         }
     }
 
+    /// Returns whether the connection has any messaging state.
+    #[inline]
+    pub(crate) fn uses_messaging(&self) -> bool {
+        matches!(&self.protocol, ProtocolState::Resp(resp) if resp.messaging.is_some())
+    }
+
     /// Returns whether the client has sent `MONITOR`.
     #[must_use]
     pub fn is_monitor(&self) -> bool {
@@ -486,6 +495,7 @@ impl Session {
         self.release_priority(&node.buffer_budget, 0);
         if let ProtocolState::Resp(resp) = &mut self.protocol {
             unwatch_all(resp, &mut Access::each(shards));
+            resp.end_messaging(&node.broker);
         }
     }
 }

@@ -14,6 +14,8 @@ pub mod content_types;
 pub(crate) mod effect;
 pub(crate) mod fill_leases;
 pub mod invalidation;
+pub(crate) mod observer;
+pub(crate) mod receipts;
 mod removals;
 mod replicated;
 pub(crate) mod slot_walk;
@@ -39,8 +41,11 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Now, UnixTime};
 
 use crate::diagnostics::Cause;
+use crate::messaging::KeyId;
 use crate::shard::fill_leases::{Claim, Grant, LeaseLost, Leases};
 use crate::shard::invalidation::ChangeMarks;
+use crate::shard::observer::Observer;
+use crate::shard::receipts::Receipts;
 use crate::shard::watch::Watches;
 use removals::Removals;
 use replicated::Replication;
@@ -54,6 +59,12 @@ pub struct Key<'a> {
     pub bytes: &'a [u8],
     /// The key's slot and hash.
     pub at: KeyHash,
+}
+
+impl Key<'_> {
+    pub(crate) fn id(&self) -> KeyId {
+        KeyId { namespace: self.namespace, hash: self.at.hash }
+    }
 }
 
 /// One shard of the store and the state of its slots.
@@ -83,6 +94,8 @@ struct ShardLog {
     seed: HashSeed,
     watches: Watches,
     leases: Leases,
+    observer: Observer,
+    receipts: Receipts,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
     marks: Option<Box<ChangeMarks>>,
     /// The id of the latest transfer of a collection in chunks.
@@ -112,8 +125,8 @@ pub struct Removed {
 }
 
 impl ShardLog {
-    /// Reports a change to near caches, `WATCH` and fill leases. Most shards have none of them, so
-    /// the write path pays one branch for all observers.
+    /// Reports a change to near caches, `WATCH`, fill leases and the broker. Most shards have none
+    /// of them, so the write path pays one branch for all observers.
     #[inline(never)]
     fn notify_observers(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         if let Some(marks) = &mut self.marks {
@@ -125,6 +138,7 @@ impl ShardLog {
         if !self.leases.is_empty() {
             self.end_leases(namespace, slot, change);
         }
+        self.notify_broker(namespace, slot, change);
     }
 }
 
@@ -159,7 +173,11 @@ impl Log for ShardLog {
             Change::Delete { key } => self.note_removal(namespace, slot, key, Cause::Deleted),
             Change::Put { .. } | Change::Edit { .. } | Change::Touch { .. } | Change::Clear => {}
         }
-        if self.marks.is_some() | !self.watches.is_empty() | !self.leases.is_empty() {
+        if self.marks.is_some()
+            | !self.watches.is_empty()
+            | !self.leases.is_empty()
+            | self.observer.active_broker().is_some()
+        {
             self.notify_observers(namespace, slot, &change);
         }
         version
@@ -262,6 +280,8 @@ impl ShardState {
                 seed,
                 watches: Watches::default(),
                 leases: Leases::new(Arc::clone(budget)),
+                observer: Observer::default(),
+                receipts: Receipts::default(),
                 marks: None,
                 last_transfer_id: 0,
                 mode: OrderingMode::Standalone,
@@ -556,6 +576,7 @@ impl ShardState {
     /// Removes all entries and fill leases of a namespace from this shard.
     pub(crate) fn drop_namespace(&mut self, namespace: NamespaceId) {
         self.log.leases.end_namespace(namespace);
+        self.log.observer.active_broker().inspect(|broker| broker.slot_cleared());
         if let Some(marks) = &mut self.log.marks {
             marks.mark_all();
         }
@@ -658,6 +679,7 @@ impl ShardState {
         self.log.begin(now);
         self.log.leases.tick(now);
         self.log.watches.tick(now.instant);
+        self.log.receipts.tick(self.limit_divisor, &self.store, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
         let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);
         let field_count = self.sweep_fields(now, items_max);

@@ -17,6 +17,7 @@ use crate::buffer_budget::BufferBudget;
 use crate::client_registry::Clients;
 use crate::layout::Layouts;
 use crate::load::Load;
+use crate::messaging::Broker;
 use crate::namespaces::Namespaces;
 use crate::script::Scripts;
 use crate::shard::content_types::ContentTypes;
@@ -63,6 +64,8 @@ pub struct NodeState {
     pub tunables: Tunables,
     /// The Lua scripts.
     pub scripts: Scripts,
+    /// Subscriptions, tracked keys and blocked commands.
+    pub broker: Arc<Broker>,
     /// The RESP clients.
     pub clients: Clients,
     /// Limit on the memory that connections use for buffering.

@@ -141,6 +141,7 @@ impl World {
             namespaces: crate::namespaces::Namespaces::default(),
             content_types: Arc::default(),
             tunables: Tunables::new(0, 1),
+            broker: Arc::default(),
             clients: Clients::default(),
             scripts: Default::default(),
             buffer_budget: BufferBudget::default(),

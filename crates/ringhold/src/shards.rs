@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold_cluster::map::view::View;
 use ringhold_node::forward_frame::SizeClass;
+use ringhold_node::messaging::Broker;
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
@@ -51,6 +52,14 @@ impl Shards {
             is_routed: AtomicBool::new(false),
             outbox: SharedOutbox::default(),
         }
+    }
+
+    /// Makes the shards report to `broker`, and the outbox deliver its outputs.
+    #[must_use]
+    pub(crate) fn with_broker(mut self, broker: &Arc<Broker>) -> Self {
+        self.shards.iter().for_each(|shard| shard.0.write().set_broker(broker));
+        self.outbox.broker = Arc::clone(broker);
+        self
     }
 
     /// Routes requests by `view` from now on. `prepare` runs while no batch is in progress, so a

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ringhold_node::messaging::client_id;
 use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 
@@ -100,7 +101,9 @@ impl Shared {
             return None;
         }
         self.node.stats.add(worker, Counter::Connections, 1);
-        Some(self.client_id_next.fetch_add(1, Ordering::Relaxed))
+        let number = self.client_id_next.fetch_add(1, Ordering::Relaxed);
+        let view = self.shards.is_routed().then(|| self.node.latest_view.get()).flatten();
+        Some(view.map_or(number, |view| client_id(view.me.node, number)))
     }
 
     /// Returns whether the connection limit is reached.

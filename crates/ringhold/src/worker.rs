@@ -9,6 +9,7 @@ pub(crate) mod event_loop;
 mod forwarded;
 pub(crate) mod listen;
 pub(crate) mod mailbox;
+mod messaging;
 mod peer_readers;
 mod read_ahead;
 pub(crate) mod slow_client;

@@ -14,6 +14,7 @@ pub(crate) mod invariants;
 pub mod journal;
 pub(crate) mod map_changes;
 pub mod memory;
+mod messaging;
 pub mod node;
 pub(crate) mod operator;
 pub(crate) mod replicas;
@@ -368,6 +369,9 @@ impl Cluster {
             };
             world.add_host(HostKind::Client, Box::new(factory));
         }
+        if mix.values == Values::Messaging {
+            messaging::add_clients(world, mix, &self.conditions);
+        }
         if self.variant == Variant::Single {
             votes::add_client(world, mix, clients + probes, Rc::clone(&self.conditions));
         }
@@ -622,6 +626,7 @@ impl System for Cluster {
         self.conditions.is_voting.set(self.votes_until.is_some_and(|until| world.now() < until));
         self.faults.takeover.sample(world);
         self.check_invalid_replicas(world)?;
+        self.sample_messaging(world, is_calm)?;
         self.invariants.sample(world, is_calm)
     }
 
@@ -636,6 +641,10 @@ impl System for Cluster {
             self.healthy_at.set(Some(world.now()));
         }
         is_healed
+    }
+
+    fn needs_more_time(&self, world: &World) -> bool {
+        self.awaits_messaging_checks(world)
     }
 
     fn preferred_victim(&self, world: &World) -> Option<HostId> {
@@ -680,6 +689,7 @@ impl System for Cluster {
         replicas::compare(&nodes(world).collect::<Vec<_>>(), map, world.history().layout)?;
         self.votes_until.map_or(Ok(()), |until| votes::check_progress(world, until))?;
         balance::check(&map.balancing)?;
+        self.check_messaging(world)?;
         let doomed = &self.faults.takeover.resettable;
         let reset = Slot::all()
             .find(|&slot| map.slot(slot).generation.0 > 1 + u64::from(doomed.contains(slot)));

@@ -70,9 +70,11 @@ pub fn flags(overrides: &Overrides) -> String {
     if let Some(duration_ms) = overrides.duration_ms {
         write!(flags, " --duration-ms {duration_ms}").expect("writing to a string cannot fail");
     }
-    if overrides.values == Values::Collections {
-        flags.push_str(" --values collections");
-    }
+    flags.push_str(match overrides.values {
+        Values::Strings => "",
+        Values::Collections => " --values collections",
+        Values::Messaging => " --values messaging",
+    });
     if let Some(clients) = overrides.clients {
         write!(flags, " --clients {clients}").expect("writing to a string cannot fail");
     }

@@ -125,6 +125,10 @@ fn drive(
         let until = world.now().after(HEAL_POLL);
         advance(world, system, injector, until)?;
     }
+    let deadline = world.now().after(mix.heal_max);
+    while system.needs_more_time(world) && world.now() < deadline {
+        advance(world, system, injector, world.now().after(HEAL_POLL))?;
+    }
     let before = world.history().done_count();
     let until = world.now().after(PROGRESS);
     advance(world, system, injector, until)?;

@@ -29,6 +29,8 @@ pub enum Values {
     Strings,
     /// Hashes, sets, sorted sets and lists, through commands and scripts.
     Collections,
+    /// Strings, and in addition blocking queues, pub/sub and client tracking.
+    Messaging,
 }
 
 /// The ranges from which the mixes of a system are drawn.

@@ -25,6 +25,12 @@ pub trait System {
     /// redundancy.
     fn is_healed(&self, world: &World) -> bool;
 
+    /// Returns whether the healed system must keep running for its checks to complete.
+    fn needs_more_time(&self, world: &World) -> bool {
+        let _: &World = world;
+        false
+    }
+
     /// Returns the node whose failure would matter most now. Half of all faults target it.
     fn preferred_victim(&self, world: &World) -> Option<HostId> {
         let _: &World = world;

@@ -108,6 +108,12 @@ impl Map {
         self.layouts.iter().flat_map(|all| all.iter()).map(|(&id, record)| (id, record))
     }
 
+    /// Returns whether every namespace has the same layout in both maps.
+    #[must_use]
+    pub fn has_layouts_of(&self, other: &Self) -> bool {
+        self.layouts().chain(other.layouts()).all(|(id, _)| self.home(id) == other.home(id))
+    }
+
     /// Returns the layout record of a namespace, if it has one.
     #[must_use]
     pub fn layout(&self, namespace: NamespaceId) -> Option<&LayoutRecord> {

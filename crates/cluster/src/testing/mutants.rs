@@ -112,6 +112,22 @@ rules! {
     InvalidateOnChange,
     /// A slot that a member starts serving is invalidated in near caches.
     InvalidateOnServe,
+    /// A repeated blocking pop gets the reply of its first execution.
+    Receipts,
+    /// A blocked command registers again when its slot gets another primary.
+    WakeOnMove,
+    /// A woken waiter that does not pop passes the wake-up to the next one.
+    PassWakeUp,
+    /// Tracking clients drop everything when a slot gets another primary.
+    InvalidateOnMove,
+    /// The messages of an operation wait for its commit.
+    MessageGate,
+    /// A message waits for the earlier writes of its connection.
+    PublishOrder,
+    /// A link between brokers resends the chunks that were lost.
+    LinkResend,
+    /// A member whose subscriptions may have changed gets every message.
+    InterestLease,
 }
 
 #[cfg(ringhold_mutants)]

@@ -15,7 +15,7 @@ const GROUPED_MAX: usize = 10;
 const GROUPING_MS: u64 = 60_000;
 /// Bytes of a key that are kept.
 const OBJECT_LEN_MAX: usize = 256;
-const REASONS: [&str; 4] = ["auth", "command", "database", "key"];
+const REASONS: [&str; 5] = ["auth", "channel", "command", "database", "key"];
 
 /// What was refused, and to whom.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,12 +62,13 @@ impl Denials {
 
 impl Denial<'_> {
     fn reason_and_object(self, node: &NodeState) -> (&'static str, String) {
+        let text =
+            |name: &[u8]| String::from_utf8_lossy(&name[..name.len().min(OBJECT_LEN_MAX)]).into();
         match self {
             Self::Command(permission) => ("command", permission.name().to_owned()),
             Self::Namespace(id) => ("database", node.namespaces.name_of(id)),
-            Self::Key(key) => {
-                ("key", String::from_utf8_lossy(&key[..key.len().min(OBJECT_LEN_MAX)]).into())
-            }
+            Self::Key(key) => ("key", text(key)),
+            Self::Channel(name) => ("channel", text(name)),
         }
     }
 

@@ -186,6 +186,7 @@ impl RespSession {
             denial.record(user, context, &self.record.address, node);
             return Err(match denial {
                 Denial::Key(_) => Failure::text("NOPERM No permissions to access a key"),
+                Denial::Channel(_) => Failure::text("NOPERM No permissions to access a channel"),
                 Denial::Command(_) | Denial::Namespace(_) => {
                     Failure::owned(format!("NOPERM {}", denial.message(user, node)))
                 }

@@ -10,6 +10,7 @@ use crate::args::Args;
 use crate::commands::gather::{sort_has_patterns, sort_store_idx};
 use crate::commands::{copy_options, parse_database};
 use crate::glob::Pattern;
+use crate::messaging::CHANNEL_LEN_MAX;
 
 /// What a request does with a key, or what a key pattern allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +36,10 @@ pub enum Target<'a> {
     Key(NamespaceId, &'a [u8], KeyAccess),
     /// Any key of a namespace.
     AllKeys(NamespaceId, KeyAccess),
+    /// One pub/sub channel.
+    Channel(&'a [u8]),
+    /// The channels that match a pattern. A rule must have the same pattern, or allow all channels.
+    ChannelPattern(&'a [u8]),
 }
 
 /// The reason why a request is refused.
@@ -46,6 +51,8 @@ pub enum Denial<'a> {
     Namespace(NamespaceId),
     /// The user may not use this key in this way.
     Key(&'a [u8]),
+    /// The user may not use this channel.
+    Channel(&'a [u8]),
 }
 
 type Verdict<'a> = Result<(), Denial<'a>>;
@@ -133,8 +140,18 @@ impl User {
     }
 
     fn check_target<'a>(&self, selector: &Selector, target: Target<'a>) -> Verdict<'a> {
-        let (Target::Namespace(id) | Target::Key(id, ..) | Target::AllKeys(id, _)) = target else {
-            return Ok(());
+        let id = match target {
+            Target::Namespace(id) | Target::Key(id, ..) | Target::AllKeys(id, _) => id,
+            Target::Nothing => return Ok(()),
+            Target::Channel(name) => {
+                return selector.check_channel(name, |rule| {
+                    name.len() <= CHANNEL_LEN_MAX
+                        && Pattern::new(rule).is_ok_and(|it| it.matches(name))
+                });
+            }
+            Target::ChannelPattern(text) => {
+                return selector.check_channel(text, |rule| rule == text);
+            }
         };
         let listed = selector.namespaces.as_ref();
         if self.bound.as_ref().is_some_and(|bound| bound.id != Some(id))
@@ -145,14 +162,22 @@ impl User {
         match target {
             Target::Key(_, key, access) if !selector.has_key(key, access) => Err(Denial::Key(key)),
             Target::AllKeys(_, access) if !selector.has_all_keys(access) => Err(Denial::Key(b"*")),
-            Target::Nothing | Target::Namespace(_) | Target::Key(..) | Target::AllKeys(..) => {
-                Ok(())
-            }
+            Target::Nothing
+            | Target::Namespace(_)
+            | Target::Channel(_)
+            | Target::ChannelPattern(_)
+            | Target::Key(..)
+            | Target::AllKeys(..) => Ok(()),
         }
     }
 }
 
 impl Selector {
+    fn check_channel<'a>(&self, name: &'a [u8], allows: impl Fn(&[u8]) -> bool) -> Verdict<'a> {
+        let is_allowed = self.channels.iter().any(|rule| rule == "*" || allows(rule.as_bytes()));
+        if is_allowed { Ok(()) } else { Err(Denial::Channel(name)) }
+    }
+
     pub(super) fn has_all_keys(&self, access: KeyAccess) -> bool {
         self.keys.iter().any(|(allowed, pattern)| allowed.covers(access) && pattern == "*")
     }
@@ -186,6 +211,13 @@ fn each_target<'a>(
         CommandId::Select => check_other(parse_database(args.get(1)).ok()),
         CommandId::Move => check_other(parse_database(args.get(2)).ok()),
         CommandId::Copy => check_other(copy_options(args, namespace).ok().map(|(id, _)| id)),
+        CommandId::Publish | CommandId::SPublish => check(Target::Channel(args.get(1))),
+        CommandId::Subscribe | CommandId::SSubscribe => {
+            args.from(1).values().map(Target::Channel).try_for_each(check)
+        }
+        CommandId::PSubscribe => {
+            args.from(1).values().map(Target::ChannelPattern).try_for_each(check)
+        }
         CommandId::FlushDb => check(Target::AllKeys(namespace, KeyAccess::Write)),
         CommandId::FlushAll => (0..DATABASES)
             .try_for_each(|id| check(Target::AllKeys(NamespaceId(id), KeyAccess::Write))),

@@ -58,7 +58,7 @@ pub struct User {
 pub(crate) struct Selector {
     pub(super) commands: CommandSet,
     pub(super) keys: Vec<(KeyAccess, String)>,
-    channels: Vec<String>,
+    pub(super) channels: Vec<String>,
     /// `None` allows all.
     pub(super) namespaces: Option<Vec<NamespaceName>>,
 }

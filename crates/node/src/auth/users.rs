@@ -159,7 +159,8 @@ impl Users {
 
     /// Returns a number that starts at 1 and grows with each change. Read it before the users.
     #[inline]
-    pub(crate) fn generation(&self) -> u64 {
+    #[must_use]
+    pub fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 

@@ -1,10 +1,12 @@
 //! The rules for a command that is sent on its own, over HTTP or by the Rust client.
 
-use ringhold_wire::resp::table::{Command, CommandId, Group, find};
+use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, find};
 
 use super::Effect;
 use super::problem::{ErrorClass, classify};
+use crate::commands::blocking::Request;
 use crate::number::parse_i64;
+use crate::session::queue::Queue;
 
 /// The problem code of a script that failed, and whose earlier writes remain.
 pub const SCRIPT_ERROR: &str = "script-error";
@@ -12,8 +14,8 @@ pub const SCRIPT_ERROR: &str = "script-error";
 pub const NEEDS_CONNECTION: &str = "needs-connection";
 /// The explanation of [`NEEDS_CONNECTION`].
 pub const NEEDS_CONNECTION_DETAIL: &str = "this command changes the state of a RESP connection: \
-     name a namespace instead of SELECT, and send a script or a whole transaction instead of MULTI \
-     and WATCH";
+     name a namespace instead of SELECT, send a script or a whole transaction instead of MULTI \
+     and WATCH, and use /v1/channels instead of SUBSCRIBE";
 
 /// The starts of the errors that come from routing a script, and not from running it.
 const ROUTING_ERRORS: [&str; 10] = [
@@ -47,10 +49,24 @@ impl CommandRules {
         let id = find(name);
         let row = id.map(|id| id.resolve(first));
         let needs_connection = matches!(id, Some(Auth | Hello | Monitor | Quit | Reset | Select))
-            || id == Some(Client) && first.eq_ignore_ascii_case(b"reply")
+            || id == Some(Client)
+                && row
+                    .is_some_and(|it| matches!(it.short_name(), "reply" | "tracking" | "caching"))
+            || row.is_some_and(|row| row.name.ends_with("subscribe"))
             || row.is_some_and(|row| row.group == Group::Transactions);
         let is_script = row.is_some_and(|row| row.name.starts_with("eval"));
         Self { row, needs_connection, is_script }
+    }
+
+    /// Returns whether the command may wait for data. `args` start with its name.
+    #[must_use]
+    pub fn may_block(self, args: &[&[u8]]) -> bool {
+        self.row.is_some_and(|row| {
+            row.flags.has(Flags::BLOCKING)
+                && Queue::of(row.id, args)
+                    .iter()
+                    .any(|(id, args)| Request::parse(id, args).is_some())
+        })
     }
 
     /// Returns whether the command may change stored data.

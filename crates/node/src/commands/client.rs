@@ -7,7 +7,7 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::CommandId;
 
 use super::connection::valid_name;
-use super::{Call, CommandResult};
+use super::{Call, CommandResult, tracking};
 use crate::client_registry::ClientRecord;
 use crate::error::Failure;
 use crate::number;
@@ -19,8 +19,7 @@ const PAUSE_MAX_MILLIS: i64 = 24 * 60 * 60 * 1000;
 
 const NO_SUCH_CLIENT: Failure = Failure::text("ERR No such client");
 
-/// `CLIENT GETNAME | ID | INFO | KILL | LIST | NO-EVICT | NO-TOUCH | PAUSE | REPLY | SETINFO |
-/// SETNAME | UNBLOCK | UNPAUSE | HELP`
+/// `CLIENT subcommand [argument …]`
 pub(super) fn client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
@@ -61,6 +60,13 @@ pub(super) fn client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
             call.reply().ok();
         }
         b"unblock" => unblock(call)?,
+        b"tracking" => tracking::tracking(call)?,
+        b"caching" => tracking::caching(call)?,
+        b"trackinginfo" => tracking::info(call),
+        b"getredir" => {
+            let id = tracking::redirect_id(call.session.tracking());
+            call.reply().integer(id);
+        }
         _ => super::command::help(call, CommandId::Client),
     }
     Ok(())
@@ -107,13 +113,16 @@ fn setinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
-/// Parses the client type in argument `idx` and returns whether it is `normal`. The other Redis
-/// client types are accepted, but no client has them.
-fn is_type_normal<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failure> {
+/// Returns whether a client has some type.
+type TypeFilter = fn(&ClientRecord) -> bool;
+
+/// Parses the client type in argument `idx`. No client has one of the replication types.
+fn client_type<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<TypeFilter, Failure> {
     let arg = call.args.get(idx).to_ascii_lowercase();
     match arg.as_slice() {
-        b"normal" => Ok(true),
-        b"master" | b"replica" | b"slave" | b"pubsub" => Ok(false),
+        b"normal" => Ok(|record| !record.is_subscribed()),
+        b"pubsub" => Ok(ClientRecord::is_subscribed),
+        b"master" | b"replica" | b"slave" => Ok(|_| false),
         _ => {
             let arg = String::from_utf8_lossy(&arg).into_owned();
             Err(Failure::owned(format!("ERR Unknown client type '{arg}'")))
@@ -138,10 +147,10 @@ fn age_s<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failu
 /// `CLIENT LIST [TYPE type] [ID id …]`
 fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let mut ids = None;
-    let mut is_shown = true;
+    let mut is_shown: TypeFilter = |_| true;
     if call.args.len() > 2 {
         if call.args.is(2, "type") && call.args.len() == 4 {
-            is_shown = is_type_normal(call, 3)?;
+            is_shown = client_type(call, 3)?;
         } else if call.args.is(2, "id") && call.args.len() > 3 {
             let invalid = |_| Failure::text("ERR Invalid client ID");
             let requested: Result<Vec<u64>, _> =
@@ -157,7 +166,8 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     call.publish_record();
     let mut text = String::new();
     call.node.clients.each(|record| {
-        if is_shown && ids.as_ref().is_none_or(|ids| ids.binary_search(&record.id).is_ok()) {
+        if is_shown(record) && ids.as_ref().is_none_or(|ids| ids.binary_search(&record.id).is_ok())
+        {
             record.describe(call.now, &mut text);
             text.push('\n');
         }
@@ -175,7 +185,7 @@ struct KillFilter {
     user: Option<String>,
     age_s_min: Option<u64>,
     skips_me: bool,
-    matches_none: bool,
+    has_type: Option<TypeFilter>,
 }
 
 impl KillFilter {
@@ -190,7 +200,7 @@ impl KillFilter {
                 b"id" => filters.id = Some(client_id(call, idx + 1)?),
                 b"addr" => filters.address = Some(text(idx + 1)),
                 b"laddr" => filters.local_address = Some(text(idx + 1)),
-                b"type" => filters.matches_none |= !is_type_normal(call, idx + 1)?,
+                b"type" => filters.has_type = Some(client_type(call, idx + 1)?),
                 b"user" if call.node.users.get(call.args.get(idx + 1)).is_some() => {
                     filters.user = Some(text(idx + 1));
                 }
@@ -208,7 +218,7 @@ impl KillFilter {
     }
 
     fn matches(&self, record: &ClientRecord, me: u64, now: ringhold_types::time::Now) -> bool {
-        !self.matches_none
+        self.has_type.is_none_or(|has_type| has_type(record))
             && self.id.is_none_or(|id| record.id == id)
             && self.address.as_ref().is_none_or(|address| **address == *record.address)
             && self.local_address.as_ref().is_none_or(|address| **address == *record.local_address)
@@ -299,7 +309,8 @@ fn unblock<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         return Err(Failure::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
     let id = u64::try_from(call.integer(2)?);
-    let is_unblocked = id.is_ok_and(|id| call.node.clients.unblock(id, is_error));
+    let record = id.ok().and_then(|id| call.node.clients.get(id)).filter(|it| it.unblock(is_error));
+    let is_unblocked = record.map(|it| call.node.broker.wake_client(&it)).is_some();
     call.reply().integer(i64::from(is_unblocked));
     Ok(())
 }

@@ -32,6 +32,9 @@ pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
     if internal::is_step(CommandId::Cluster, call.args) {
         return internal::run(call);
     }
+    if call.args.is(1, "as-client") {
+        return super::observed::as_client(call);
+    }
     if call.args.is(1, "as-user") {
         super::acl::as_user(call);
         return Ok(());

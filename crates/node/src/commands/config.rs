@@ -101,7 +101,19 @@ const SETTINGS: &[Setting] = &[
             Ok(())
         }),
     },
-    fixed("notify-keyspace-events", |_| String::new()),
+    Setting {
+        name: EVENTS,
+        get: |node| node.broker.events().to_string(),
+        set: Some(|node, text| {
+            let classes = text.parse()?;
+            if classes != node.broker.events() {
+                super::layout::require_upgrade(EVENTS, node)
+                    .map_err(|it| it.0.replacen("ERR ", "", 1))?;
+                node.broker.set_events(classes);
+            }
+            Ok(())
+        }),
+    },
     fixed("port", |node| node.resp_port.to_string()),
     fixed("proto-max-bulk-len", |node| node.geometry.value_len_max.to_string()),
     fixed("replica-read-only", |_| "yes".to_owned()),
@@ -141,6 +153,8 @@ const SETTINGS: &[Setting] = &[
 const INT_MAX: u64 = i32::MAX as u64;
 
 const POLICY: &str = "maxmemory-policy";
+/// The only setting whose value is case-sensitive.
+const EVENTS: &str = "notify-keyspace-events";
 
 /// Returns the Redis name of the eviction policy: `noeviction` if no database evicts.
 pub(super) fn policy(node: &NodeState) -> &'static str {
@@ -288,7 +302,11 @@ fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
                 "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
             ))
         })?;
-        let value = arg(idx + 1);
+        let value = if name == EVENTS {
+            String::from_utf8_lossy(call.args.get(idx + 1)).into()
+        } else {
+            arg(idx + 1)
+        };
         if names.contains(&setting.name) {
             return Err(set_failure(setting, "duplicate parameter"));
         }

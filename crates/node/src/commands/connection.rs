@@ -14,7 +14,7 @@ use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
 /// The Redis version that the node reports and whose behavior clients can rely on.
-pub(crate) const REDIS_VERSION: &str = "7.2.5";
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// Maximum length of a connection name, in bytes.
 const NAME_LEN_MAX: usize = 256;
@@ -26,6 +26,11 @@ const WRONG_PASSWORD: Failure =
 pub(super) fn ping<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let message = call.args.get(1);
     match call.args.len() {
+        1 | 2 if call.session.is_in_subscribed_mode() => {
+            call.reply().array(2);
+            call.reply().bulk(b"pong");
+            call.reply().bulk(message);
+        }
         1 => call.reply().simple("PONG"),
         2 => call.reply().bulk(message),
         _ => return Err(Failure::text("ERR wrong number of arguments for 'ping' command")),
@@ -49,6 +54,7 @@ pub(super) fn quit<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 /// `RESET`: restores the connection's initial state, except for its ID and library information.
 pub(super) fn reset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     unwatch_all(call.session, call.access);
+    call.session.end_messaging(&call.node.broker);
     call.session.reset();
     call.session.refresh_user(call.node);
     call.reply().simple("RESET");

@@ -147,6 +147,22 @@ fn try_move<C: ShardLocks>(
     target: Key<'_>,
     call: &mut Call<'_, '_, C>,
 ) -> CommandResult {
+    let mute = |call: &mut Call<'_, '_, C>, namespace| {
+        for key in [source, target] {
+            call.access.write(key.at.slot, |shard, _| shard.mute_events(namespace));
+        }
+    };
+    mute(call, Some(source.namespace));
+    let moved = move_value(source, target, call);
+    mute(call, None);
+    moved
+}
+
+fn move_value<C: ShardLocks>(
+    source: Key<'_>,
+    target: Key<'_>,
+    call: &mut Call<'_, '_, C>,
+) -> CommandResult {
     let shards = call.access.shards();
     let has_trees = call.access.read(source.at.slot, |shard| {
         matches!(shard.peek(source, call.now), Lookup::Hit(entry) if entry.trees().is_some())

@@ -2,6 +2,7 @@
 //! random elements and pops from one of several keys.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use ringhold_store::collection::{Element, Kind, View};
 use ringhold_types::prng::Prng;
@@ -227,35 +228,57 @@ pub(super) fn pop(
 
 /// `LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]`
 fn pop_from_first(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
-    let (id, ends, shape) = if kind == Kind::List {
-        (CommandId::LMPop, ["left", "right"], Shape::Names)
-    } else {
-        (CommandId::ZMPop, ["min", "max"], Shape::NestedPairs)
-    };
-    let args = call.args();
-    let keys = 2..args.count(1, 1).ok_or(NO_KEYS)?.saturating_add(2);
-    let (end, options) = (args.end(keys.end, ends)?, args.from(keys.end).from(1));
-    let has_count = options.len() > 1 && options.is(0, "count");
-    let count = if has_count { options.count(1, 1) } else { Some(1) };
-    let count = count.ok_or(Failure::text("ERR count should be greater than 0"))?;
-    if options.len() != 2 * usize::from(has_count) {
-        return Err(Failure::SYNTAX);
+    let id = if kind == Kind::List { CommandId::LMPop } else { CommandId::ZMPop };
+    MultiPop::parse(id, call.args())?.run(call)
+}
+
+/// A pop from the first of several keys that exists.
+pub(super) struct MultiPop {
+    id: CommandId,
+    kind: Kind,
+    keys: Range<usize>,
+    end: End,
+    count: usize,
+}
+
+impl MultiPop {
+    pub(super) fn parse(id: CommandId, args: Args<'_>) -> Result<Self, Failure> {
+        let (kind, ends) = if matches!(id, CommandId::LMPop | CommandId::BLMPop) {
+            (Kind::List, ["left", "right"])
+        } else {
+            (Kind::SortedSet, ["min", "max"])
+        };
+        let first = id.command().keys[0].first + 1;
+        let keys = first..args.count(first - 1, 1).ok_or(NO_KEYS)?.saturating_add(first);
+        let (end, options) = (args.end(keys.end, ends)?, args.from(keys.end).from(1));
+        let has_count = options.len() > 1 && options.is(0, "count");
+        let count = if has_count { options.count(1, 1) } else { Some(1) };
+        let count = count.ok_or(Failure::text("ERR count should be greater than 0"))?;
+        if options.len() != 2 * usize::from(has_count) {
+            return Err(Failure::SYNTAX);
+        }
+        Ok(Self { id, kind, keys, end, count })
     }
-    call.with_keys_locked(id, &mut |call| {
-        for idx in keys.clone() {
-            let lengths = call.edit(idx, kind, &mut |view, task| {
-                if view.is_empty() {
+
+    pub(super) fn run(self, call: &mut dyn CollectionCall<'_>) -> CommandResult {
+        let (Self { id, kind, keys, end, count }, args) = (self, call.args());
+        let shape = if kind == Kind::List { Shape::Names } else { Shape::NestedPairs };
+        call.with_keys_locked(id, &mut |call| {
+            for idx in keys.clone() {
+                let lengths = call.edit(idx, kind, &mut |view, task| {
+                    if view.is_empty() {
+                        return Ok(());
+                    }
+                    task.reply().array(2);
+                    task.bulk(args.get(idx))?;
+                    pop(view, end, count, shape, task)
+                })?;
+                if lengths.before > 0 {
                     return Ok(());
                 }
-                task.reply().array(2);
-                task.bulk(args.get(idx))?;
-                pop(view, end, count, shape, task)
-            })?;
-            if lengths.before > 0 {
-                return Ok(());
             }
-        }
-        call.encoder().null_array();
-        Ok(())
-    })
+            call.encoder().null_array();
+            Ok(())
+        })
+    }
 }

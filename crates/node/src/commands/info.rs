@@ -118,16 +118,18 @@ fn clients<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("ringhold_connections", call.node.connections());
     lines.add("cluster_connections", 0);
     lines.add("maxclients", call.node.tunables.connections_max.load(Relaxed));
-    let (mut blocked, mut timed) = (0, 0);
+    let (mut blocked, mut timed, mut subscribed) = (0, 0, 0);
     call.node.clients.each(|record| {
         blocked += u32::from(record.is_waiting());
         timed += u32::from(record.is_wait_timed());
+        subscribed += u32::from(record.is_subscribed());
     });
     let (input_max, output_max) = call.node.clients.buffers_max();
     lines.add("client_recent_max_input_buffer", input_max);
     lines.add("client_recent_max_output_buffer", output_max);
     lines.add("blocked_clients", blocked);
-    lines.add("tracking_clients", 0);
+    lines.add("tracking_clients", call.node.broker.census().tracking_clients);
+    lines.add("pubsub_clients", subscribed);
     lines.add("clients_in_timeout_table", timed);
     lines.add("total_watched_keys", watched);
 }
@@ -242,14 +244,20 @@ fn stats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("keyspace_hits", stats.total(Counter::Hits));
     lines.add("keyspace_misses", stats.total(Counter::Misses));
     lines.add("total_error_replies", stats.total(Counter::Errors));
+    let census = call.node.broker.census();
+    for (field, count) in ["pubsub_channels", "pubsub_patterns", "pubsubshard_channels"]
+        .into_iter()
+        .zip(census.topics)
+    {
+        lines.add(field, count);
+    }
+    lines.add("tracking_total_keys", census.tracked_keys);
+    lines.add("tracking_total_prefixes", census.tracked_prefixes);
+    lines.add("client_output_buffer_limit_disconnections", census.slow_disconnects);
     for field in [
         "sync_full",
         "sync_partial_ok",
         "sync_partial_err",
-        "pubsub_channels",
-        "pubsub_patterns",
-        "pubsubshard_channels",
-        "tracking_total_keys",
         "current_eviction_exceeded_time",
         "latest_fork_usec",
         "migrate_cached_sockets",

@@ -69,9 +69,16 @@ const COMPUTED: Version = Version(1);
 /// The expected header of an unconditional import. It is too short to be a real one.
 pub(crate) const ANY_HEADER: &[u8] = b"*";
 
-/// Returns the header with which to import a computed collection.
-pub(crate) fn header_for_result(kind: Kind) -> Vec<u8> {
-    Header { version: COMPUTED, kind: kind as u8, ..Header::default() }.to_bytes()
+/// Returns the header with which to import the collection that command `id` has computed. A
+/// collection has no content type, so that field names the command for keyspace notifications.
+pub(crate) fn header_for_result(kind: Kind, id: CommandId) -> Vec<u8> {
+    Header {
+        version: COMPUTED,
+        kind: kind as u8,
+        content_type: id.command().name.into(),
+        ..Header::default()
+    }
+    .to_bytes()
 }
 
 /// Returns the type of the collection that an exported header describes, if it is one.
@@ -82,6 +89,17 @@ pub(crate) fn kind_of_header(exported: &[u8]) -> Option<Kind> {
 /// Returns an exported header, marked for the import of a rename.
 pub(crate) fn header_for_rename(exported: &[u8]) -> Option<Vec<u8>> {
     Header::from_bytes(exported).ok().map(|header| Header { version: MOVED, ..header }.to_bytes())
+}
+
+/// Returns the command that an import with this header is a step of.
+pub(super) fn importing_command(header: &[u8]) -> Option<CommandId> {
+    let header = Header::from_bytes(header).ok()?;
+    match header.version {
+        MOVED => Some(CommandId::Rename),
+        COMPUTED => ringhold_wire::resp::table::find(&header.content_type)
+            .filter(|id| *id != CommandId::Cluster),
+        _ => Some(CommandId::Copy),
+    }
 }
 
 /// Returns whether a command is a `CLUSTER KEY-…` subcommand.

@@ -102,21 +102,26 @@ fn check<C: ShardLocks>(
     locator: Locator<'_>,
     call: &Call<'_, '_, C>,
 ) -> CommandResult {
-    let layouts = call.node.layouts();
-    if !layouts.is_gate(Gate::Open) && is_gated(id.command()) {
-        if layouts.is_gate(Gate::Closed) {
-            return Err(upgrade_needed(id));
-        }
-        layouts.want_gate();
+    if !call.node.layouts().is_gate(Gate::Open) && is_gated(id.command()) {
+        require_upgrade(id.command().name, call.node)?;
     }
-    if needs_single(id, args, locator) { call.span_slots(locator.namespace) } else { Ok(()) }
+    // A cluster runs a blocking pop on one key at a time.
+    let is_divisible = || call.session.blocked().is_some() && !super::blocking::is_move(id);
+    if needs_single(id, args, locator) && !is_divisible() {
+        call.span_slots(locator.namespace)
+    } else {
+        Ok(())
+    }
 }
 
-#[cold]
-fn upgrade_needed(id: CommandId) -> Failure {
-    Failure::owned(format!(
-        "ERR '{}' is unavailable while a node of the cluster runs an older release: upgrade or \
-         remove that node",
-        id.command().name
-    ))
+/// Asks for the [`Gate`] to open, or fails if an older member keeps it closed to the feature `name`.
+pub(super) fn require_upgrade(name: &str, node: &NodeState) -> CommandResult {
+    if !node.layouts().is_gate(Gate::Closed) {
+        node.layouts().want_gate();
+        return Ok(());
+    }
+    Err(Failure::owned(format!(
+        "ERR '{name}' is unavailable while a node of the cluster runs an older release: upgrade or \
+         remove that node"
+    )))
 }

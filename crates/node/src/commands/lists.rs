@@ -8,7 +8,7 @@ use super::collection::{CollectionCall, Shape, Task};
 use super::{CommandResult, elements};
 use crate::error::Failure;
 
-const ENDS: [&str; 2] = ["left", "right"];
+pub(super) const ENDS: [&str; 2] = ["left", "right"];
 
 /// What a push does if the key is missing.
 #[derive(Clone, Copy, PartialEq, Eq)]

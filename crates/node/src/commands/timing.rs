@@ -3,7 +3,7 @@
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::{CommandId, Flags, ReturnsValue, Traits};
 
-use super::{Call, CommandResult, run};
+use super::{Call, CommandResult, observed, run};
 use crate::error::Failure;
 use crate::shard::access::ShardLocks;
 use crate::stats::CallId;
@@ -21,7 +21,8 @@ pub(super) fn run_timed<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>
     let is_sampled_only = !timings.is_tracing && takes_constant_time(id, call.args.len());
     let weight = if is_sampled_only { timings.weight_of(id) } else { 1 };
     let start = (weight > 0).then(|| call.node.telemetry.now());
-    let result = run(id, call);
+    let is_observed = call.node.broker.is_observing() || call.session.messaging.is_some();
+    let result = if is_observed { observed::run(id, call) } else { run(id, call) };
     if let Some(start) = start.filter(|_| !result.as_ref().is_err_and(Failure::is_deferred)) {
         record(id, call.node.telemetry.now().since(start), weight, call);
     }

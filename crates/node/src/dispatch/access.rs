@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
@@ -60,19 +60,27 @@ impl RequestBatch {
         batch: BatchContext<'_, C>,
         ctx: Option<RouteContext<'_, C>>,
     ) -> RouteOutcome {
-        let (kind, reply_start) = (&self.requests[idx].kind, self.output.bytes.len());
+        let (kind, from) = (&self.requests[idx].kind, self.output.position());
+        let is_messaging = session.uses_messaging()
+            || matches!(kind, RequestKind::Resp { command: Some(id), .. } if id.command().traits.has(Traits::MESSAGING));
         let is_audited = matches!(kind, RequestKind::Resp { command: Some(id), .. } if audit::may_be_audited(*id));
         let is_inspected = is_audited || self.is_inspected(session);
-        let outcome =
-            match (is_inspected.then(|| self.inspect(idx, session, batch, ctx)).flatten(), ctx) {
-                (Some(outcome), _) => outcome,
-                (None, None) => self.execute_standalone(idx, session, batch),
-                (None, Some(ctx)) => self.execute_routed(idx, read, session, ctx),
-            };
+        let mut outcome = is_inspected.then(|| self.inspect(idx, session, batch, ctx)).flatten();
+        if is_messaging && outcome.is_none() {
+            outcome = self.before_messaging(idx, read.connection, session, batch, ctx);
+        }
+        let outcome = match (outcome, ctx) {
+            (Some(outcome), _) => outcome,
+            (None, None) => self.execute_standalone(idx, session, batch),
+            (None, Some(ctx)) => self.execute_routed(idx, read, session, ctx),
+        };
         if outcome == RouteOutcome::Done && !session.is_deferred {
             session.is_request_shown = false;
             if is_audited {
-                self.audit(idx, reply_start, session, batch.node);
+                self.audit(idx, from.bytes, session, batch.node);
+            }
+            if session.uses_messaging() {
+                self.after_messaging(idx, read.connection, from, session, batch);
             }
         }
         outcome

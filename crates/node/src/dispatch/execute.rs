@@ -57,12 +57,15 @@ impl RequestBatch {
         self.output.set_time(node.clock.wall(now));
         self.is_awaiting_users = node.users.is_awaiting_map();
         // Tracing takes every request off the fast paths, so that it can be held.
-        self.counts.timings.is_tracing = node.telemetry.is_tracing() || self.is_awaiting_users;
+        self.counts.timings.is_tracing = node.telemetry.is_tracing()
+            || self.is_awaiting_users
+            || node.broker.active_events().needs_general_path();
         self.users_generation = node.users.generation();
         let reads = std::mem::take(&mut self.reads);
         let routes = shards.routes();
         let ctx = routes.as_deref().map(|view| RouteContext { shards, node, now, view });
-        if ctx.is_some() {
+        if let Some(view) = &*routes {
+            node.broker.follow(view, now.instant);
             self.undelivered.begin_batch(sessions);
         }
         if !node.layouts().is_all_plain() {
@@ -96,6 +99,9 @@ impl RequestBatch {
                 block.release();
             }
             self.save_leftover(session, read, consumed, batch);
+            if session.is_signaled() {
+                self.push_after_requests(from, session, node);
+            }
             if let Some(ctx) = ctx {
                 if session.forwarded.is_some() {
                     self.limit_peer_reply(read.connection, session, ctx);
@@ -141,6 +147,9 @@ impl RequestBatch {
         let BatchContext { shards, node, now } = batch;
         let (out_len_max, work_max) = self.limits(session, node);
         let mut consumed = read.decoded;
+        if session.is_signaled() && !self.push_before_requests(read, session, node) {
+            return read.bytes.start;
+        }
         if session.has_wait() && !self.end_wait(session, node, now) {
             session.is_paused = true;
             return read.bytes.start;

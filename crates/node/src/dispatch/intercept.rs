@@ -34,6 +34,10 @@ pub(crate) struct Interception {
 }
 
 impl Interception {
+    pub(super) fn into_reply(self) -> Option<Vec<u8>> {
+        self.reply
+    }
+
     /// Returns whether the request may have changed data.
     pub(crate) fn is_transaction(&self) -> bool {
         self.transaction.is_some()
@@ -127,12 +131,24 @@ impl RequestBatch {
         };
         let mut parts = Scatter::new(requests.into_iter().map(part).collect(), Merge::Each);
         parts.deadline = Some(ctx.now.instant.after(broadcast::TIMEOUT));
+        self.send_intercepted(parts, connection, session);
+        Some(RouteOutcome::Held)
+    }
+
+    /// Forwards `parts` for a connection without pending replies, and intercepts their reply.
+    pub(super) fn send_intercepted(
+        &mut self,
+        mut parts: Scatter,
+        connection: usize,
+        session: &mut Session,
+    ) {
         let first = self.take_tickets(parts.tickets());
         parts.set_tickets(ticket(self.worker, connection, first));
         self.released_end = self.output.position();
         self.wait(self.released_end, first, Dependency::Peers(Box::new(parts)));
-        resp.interception = Some(Box::new(Interception { transaction: None, reply: None }));
-        Some(RouteOutcome::Held)
+        if let ProtocolState::Resp(resp) = &mut session.protocol {
+            resp.interception = Some(Box::new(Interception { transaction: None, reply: None }));
+        }
     }
 
     /// Forwards the `EXEC` at `idx` without its local commands. Returns `None` if the request is
@@ -150,13 +166,16 @@ impl RequestBatch {
         let locator = Locator::of(ctx.node, resp);
         let queue = resp.queue.as_deref_mut().filter(|_| !resp.is_cluster_view)?;
         scripts::add_sources(queue, locator);
-        if !locator.through(queue).any(|(id, args, locator)| is_local(id, args, locator)) {
+        if !locator
+            .through(queue)
+            .any(|(id, args, locator)| is_local(id, args, locator, footprint.scope))
+        {
             return None;
         }
         if has_pending {
             return Some(RouteOutcome::Held);
         }
-        let local = LocalCommands::take_from(queue, locator);
+        let local = LocalCommands::take_from(queue, locator, footprint.scope);
         // The reply shows whether the transaction was executed, so it is needed in every mode.
         let transaction = Some((local, std::mem::replace(&mut resp.reply_mode, ReplyMode::On)));
         resp.interception = Some(Box::new(Interception { transaction, reply: None }));
@@ -170,7 +189,7 @@ impl RequestBatch {
         Some(RouteOutcome::Held)
     }
 
-    fn has_pending_replies(&self, session: &Session) -> bool {
+    pub(super) fn has_pending_replies(&self, session: &Session) -> bool {
         session.reply_queue.is_some() || !self.waiting.is_empty()
     }
 

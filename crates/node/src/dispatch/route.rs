@@ -358,6 +358,11 @@ impl RequestBatch {
         access.begin_steps(slots.iter().copied());
         self.execute_one(idx, session, &mut access, node, now);
         access.end_steps();
+        if session.uses_messaging()
+            && self.hold_messages((read.connection, session), from, slots, &mut access, ctx)
+        {
+            return Ok(());
+        }
         let step = if let [slot] = slots { Some(*slot) } else { None };
         if let Some(slot) = step {
             let is_short = self.output.inserts.len() == from.inserts
@@ -528,7 +533,7 @@ impl RequestBatch {
 
     /// Marks the reply to a plain write, which starts at `from`, as pending. Merges it with the
     /// preceding write replies if possible.
-    fn wait_for_write(&mut self, from: OutputPosition, first: u32) {
+    pub(super) fn wait_for_write(&mut self, from: OutputPosition, first: u32) {
         let OutputPosition { bytes: end, inserts } = self.output.position();
         if end == from.bytes {
             // The client has turned replies off.

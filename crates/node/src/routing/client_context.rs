@@ -1,5 +1,6 @@
 //! The state of a client's connection that travels with each forwarded request.
 
+use ringhold_cluster::codec::Encode;
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
@@ -7,6 +8,7 @@ use ringhold_wire::resp::table::CommandId;
 use crate::args::Args;
 use crate::commands::parse_database;
 use crate::forward_frame::{ClientProtocol, ForwardedRequest, Frame, ticket};
+use crate::routing::split::encode_args;
 use crate::session::{ProtocolState, Session};
 
 /// Commands that turn on `CLIENT NO-TOUCH` in the peer's session without producing a reply.
@@ -58,12 +60,18 @@ impl ClientContext {
 
     /// Like [`Self::frame`], for a part of the current request of `session`.
     pub(crate) fn frame_for(self, session: &Session, bytes: &[u8], wants_lease: bool) -> Vec<u8> {
-        if let ProtocolState::Resp(resp) = &session.protocol
-            && let Some(prefix) = resp.login.forwarded_prefix()
-        {
-            return self.frame(&[&prefix, bytes].concat(), false);
+        let ProtocolState::Resp(resp) = &session.protocol else {
+            return self.frame(bytes, wants_lease);
+        };
+        let mut prefix = resp.login.forwarded_prefix().unwrap_or_default();
+        if let Some(caller) = resp.caller() {
+            prefix.extend(encode_args(&[b"CLUSTER", b"AS-CLIENT", &caller.to_bytes()]));
         }
-        self.frame(bytes, wants_lease)
+        if prefix.is_empty() {
+            self.frame(bytes, wants_lease)
+        } else {
+            self.frame(&[&prefix, bytes].concat(), false)
+        }
     }
 
     /// Builds the frame that forwards the request `bytes`, optionally asking for a hot-key lease.

@@ -31,17 +31,21 @@ pub(crate) struct LocalCommands {
     pub(crate) queue: Queue,
 }
 
-/// Returns whether a queued command must run on the client's node.
-pub(crate) fn is_local(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
-    !split::runs_on_any_node(id) && split::scope(id, args, locator) == Scope::Session
+/// Returns whether a command of a transaction on `scope` must run on the client's node.
+///
+/// A transaction on one slot publishes on its primary, so that messages are in commit order.
+pub(crate) fn is_local(id: CommandId, args: Args<'_>, locator: Locator<'_>, scope: &Scope) -> bool {
+    !(id.publishes() && matches!(scope, Scope::Slot(_)))
+        && !split::runs_on_any_node(id)
+        && split::scope(id, args, locator) == Scope::Session
 }
 
 impl LocalCommands {
     /// Takes the local commands out of `queue`, and leaves the transaction to forward.
-    pub(crate) fn take_from(queue: &mut Queue, locator: Locator<'_>) -> Self {
+    pub(crate) fn take_from(queue: &mut Queue, locator: Locator<'_>, scope: &Scope) -> Self {
         let (all, mut local) = (std::mem::take(queue), Self::default());
         for (id, args, locator) in locator.through(&all) {
-            if !is_local(id, args, locator) {
+            if !is_local(id, args, locator, scope) {
                 queue.push_unchecked(id, args);
                 local.places.push(Place::Remote);
                 continue;

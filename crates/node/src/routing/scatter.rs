@@ -125,6 +125,11 @@ impl Part {
         Self { frame, to, is_write, may_be_applied: false, state }
     }
 
+    /// Keeps a new part from being sent before `time`, if there is one.
+    pub(crate) fn delayed(self, time: Option<Instant>) -> Self {
+        Self { state: State::Unsent(MapIdx(0), time.unwrap_or_default()), ..self }
+    }
+
     /// Returns whether the part has never been sent.
     fn is_new(&self) -> bool {
         matches!(self.state, State::Unsent(MapIdx(0), Instant(0)))

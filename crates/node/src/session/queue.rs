@@ -31,6 +31,21 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
+    /// Creates a queue with one command.
+    pub(crate) fn of(id: CommandId, argv: &[&[u8]]) -> Self {
+        let mut end = 0;
+        let args = argv.iter().map(|arg| {
+            end += arg.len();
+            end - arg.len()..end
+        });
+        Self {
+            bytes: argv.concat(),
+            args: args.collect(),
+            commands: vec![(id, 0..argv.len())],
+            ..Self::default()
+        }
+    }
+
     /// Queues a command. Returns false if the transaction would exceed [`QUEUE_LEN_MAX`].
     #[must_use]
     pub(crate) fn push(&mut self, id: CommandId, args: Args<'_>) -> bool {

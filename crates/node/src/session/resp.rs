@@ -17,6 +17,7 @@ use crate::commands::keyspace::KeysProgress;
 use crate::dispatch::intercept::Interception;
 use crate::routing::broadcast::BroadcastResult;
 use crate::session::large_value::value_awaited;
+use crate::session::messaging::Messaging;
 use crate::session::queue::Queue;
 use crate::shard::watch::Token;
 use crate::telemetry::monitor::Subscription;
@@ -67,6 +68,7 @@ pub struct RespSession {
     pub(crate) interception: Option<Box<Interception>>,
     /// The other nodes' replies for the next request, if they were asked.
     pub(crate) broadcast: Option<Box<BroadcastResult>>,
+    pub(crate) messaging: Option<Box<Messaging>>,
     /// Set after `MONITOR`.
     pub(crate) monitor: Option<Subscription>,
     /// Remembers the decoding progress within an incomplete command.
@@ -137,6 +139,7 @@ impl RespSession {
             listing: None,
             interception: None,
             broadcast: None,
+            messaging: None,
             monitor: None,
             decoder: Decoder::new(),
             repeat: PrefixCache::new(),
@@ -204,6 +207,7 @@ impl RespSession {
             && self.queue.is_none()
             && self.reply_mode == ReplyMode::On
             && !self.is_no_touch
+            && self.messaging.is_none()
     }
 
     /// Returns the current decoding limits. An authenticated client may send arguments of up to

@@ -135,7 +135,10 @@ impl ShardState {
         }
         let count = expired.delta().edit_count();
         if count > 0 {
+            // The expiry is not an effect of the running command.
+            let capture = self.replace_capture(None);
             let edited = self.edit_collection(key, expired.delta(), now);
+            self.replace_capture(capture);
             assert!(edited.is_ok(), "removing fields needs no memory");
             if let Lookup::Miss = self.peek(key, now) {
                 self.log.with_removals(|it, now| {

@@ -21,6 +21,8 @@
 //!                                               write a collection that is not packed
 //!         | 10 namespace key version previous kind delta
 //!                                               edit one that has version `previous`
+//!         | 16 0 member client waiter number reply
+//!                                               record the reply to a blocking pop
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
@@ -46,6 +48,7 @@ use smallvec::SmallVec;
 
 use crate::shard::content_types::{self, ContentTypes};
 use crate::shard::fill_leases::Grant;
+use crate::shard::receipts::ReceiptId;
 pub(crate) use collection::{Base, CollectionEffect};
 
 /// Highest version accepted from another member, so that a faulty peer cannot exhaust the version
@@ -60,6 +63,7 @@ const LEASE: u8 = 5;
 const REMOVE: u8 = 6;
 const PUT_PLAIN: u8 = 7;
 const RESERVE: u8 = 8;
+const RECEIPT: u8 = 16;
 const CREATE: u8 = 9;
 const EDIT: u8 = 10;
 
@@ -169,6 +173,13 @@ impl Writer {
         grant.end.as_millis().encode(&mut self.buffer.bytes);
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         grant.ttl.map(millis).encode(&mut self.buffer.bytes);
+    }
+
+    /// Appends the receipt of a blocking pop.
+    pub(crate) fn receipt(&mut self, id: ReceiptId, reply: &[u8]) {
+        self.begin(RECEIPT, NamespaceId::DEFAULT);
+        id.encode(&mut self.buffer.bytes);
+        encode_bytes(reply, &mut self.buffer.bytes);
     }
 
     /// Appends a size hint: the following entries are part of a total of `entries`.
@@ -333,6 +344,8 @@ pub(crate) enum Effect<'a> {
         hash: u64,
         grant: Grant,
     },
+    /// Records the reply to a blocking pop.
+    Receipt { id: ReceiptId, reply: &'a [u8] },
     /// Removes all entries of the slot in one namespace.
     Clear { namespace: NamespaceId },
     /// A size hint for the transfer that the following entries belong to. It only affects the size
@@ -354,7 +367,10 @@ impl Effect<'_> {
             | Self::Touch { namespace, key, .. }
             | Self::Delete { namespace, key }
             | Self::Remove { namespace, key } => Some((*namespace, key)),
-            Self::Clear { .. } | Self::Lease { .. } | Self::Reserve { .. } => None,
+            Self::Clear { .. }
+            | Self::Lease { .. }
+            | Self::Receipt { .. }
+            | Self::Reserve { .. } => None,
         }
     }
 }
@@ -489,6 +505,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         REMOVE => Effect::Remove { namespace, key: bytes(reader, "key", KEY_LEN_MAX)? },
         RESERVE => Effect::Reserve { namespace, entries: u64::decode(reader)? },
         CLEAR => Effect::Clear { namespace },
+        RECEIPT => Effect::Receipt { id: ReceiptId::decode(reader)?, reply: reader.bytes()? },
         LEASE => Effect::Lease {
             namespace,
             hash: u64::decode(reader)?,

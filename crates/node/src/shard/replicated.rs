@@ -43,6 +43,7 @@ use super::{OrderingMode, ShardState};
 use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::Writer;
 use crate::shard::fill_leases::Grant;
+use crate::shard::receipts::ReceiptId;
 
 /// Uncommitted operations may use at most 1/n of the memory limit.
 const LOG_MEMORY_DIVISOR: u64 = 16;
@@ -210,6 +211,13 @@ impl Replication {
         }
     }
 
+    /// Appends the receipt of a blocking pop to its slot's replication log.
+    pub(super) fn append_receipt(&mut self, slot: Slot, id: ReceiptId, reply: &[u8], stamp: Stamp) {
+        if self.replicas.has_followers(slot) {
+            self.record(slot, None, stamp, |writer, _| writer.receipt(id, reply));
+        }
+    }
+
     /// Adds a change to the current step's operation, or appends it as a separate operation. In the
     /// first case, returns the step and the offset of the change.
     fn record(
@@ -362,6 +370,10 @@ impl ShardState {
         step.and_then(|step| step.writer.as_ref()).map_or(0, |writer| writer.len())
     }
 
+    pub(super) fn has_open_step(&self) -> bool {
+        self.replication().is_some_and(|it| !it.steps.is_empty())
+    }
+
     /// Ends all steps and appends their changes to the replication logs.
     pub(crate) fn end_steps(&mut self) {
         let Some(replication) = self.replication_mut() else { return };
@@ -452,6 +464,9 @@ impl ShardState {
         let len = replication.replicas.logs_len() as u64;
         if len != replication.log_len {
             self.store.update_charge(mem::replace(&mut replication.log_len, len), len);
+        }
+        if self.log.observer.has_messages() {
+            self.flush_messages(now);
         }
     }
 

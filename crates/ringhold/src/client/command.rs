@@ -125,6 +125,10 @@ impl Client {
         if rules.needs_connection {
             return Err(invalid(NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL));
         }
+        if rules.may_block(&args) {
+            let detail = "a blocking command would stall a shared connection: use a Redis client";
+            return Err(invalid(NEEDS_CONNECTION, detail));
+        }
         let op = Op::Command { args: &args, is_script: rules.is_script };
         let (key, effect) = (rules.keys(&args).next(), rules.effect());
         let near = self.inner.near.as_ref().filter(|_| rules.is_write());

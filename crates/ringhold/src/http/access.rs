@@ -68,7 +68,10 @@ fn permission_for(resource: Resource<'_>, method: &Method) -> Option<Permission>
     Some(match resource {
         Resource::Live | Resource::Ready | Resource::LandingPage => return None,
         // Each operation is checked when it is executed.
-        Resource::Key { .. } | Resource::Batch | Resource::Commands { .. } => return None,
+        Resource::Key { .. }
+        | Resource::Batch
+        | Resource::Commands { .. }
+        | Resource::Channel(_) => return None,
         Resource::Keys { .. } if is_read => command(CommandId::Scan),
         Resource::Keys { .. } => command(CommandId::FlushDb),
         Resource::Report(Report::SlowLog) => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod balancer;
 pub(crate) mod batch;
+mod channels;
 pub(crate) mod cluster;
 pub(crate) mod cluster_change;
 pub(crate) mod cluster_keys;

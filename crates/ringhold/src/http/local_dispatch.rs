@@ -5,6 +5,7 @@
 //! The behavior of the key routes is therefore defined in one place.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, Waker};
@@ -175,7 +176,7 @@ impl LocalWorker {
         // Reset the batch now, so that it does not keep this response's values alive until the next
         // request.
         self.batch.begin();
-        if shared.shards.is_routed() {
+        if shared.shards.is_routed() || shared.node.broker.is_due() {
             shared.shards.outbox.deliver();
         }
         len
@@ -196,6 +197,9 @@ impl LocalWorker {
                             it.on_peer_reply(number, map, outcome, buffer_budget)
                         });
                     }
+                }
+                Mail::Woken(addresses) => {
+                    addresses.into_iter().for_each(|it| self.notify(it, |_, _| true))
                 }
                 Mail::Unsent { ticket } => self.notify(ticket, Session::on_send_failed),
                 Mail::Lost { to } => self.notify_all(|session| session.on_peer_lost(to)),
@@ -308,7 +312,9 @@ impl LocalDispatcher {
     /// Feeds one request, given in two parts, to `session`, and executes it as far as possible
     /// without waiting.
     pub(crate) fn serve(self: &Arc<Self>, session: Session, parts: [&[u8]; 2]) -> RequestHandle {
+        let record = session.record().cloned();
         let idx = self.worker.lock().requests.insert(session);
+        record.inspect(|record| record.attach(self.shared.workers, idx));
         let handle = RequestHandle { local: Arc::clone(self), idx };
         parts.into_iter().for_each(|part| handle.feed(part));
         handle
@@ -373,6 +379,33 @@ impl RequestHandle {
         is_running
     }
 
+    /// Waits for an event of a subscribed session, and runs the session. Returns false if it has
+    /// been closed, or if `canceled` completes first.
+    pub(super) async fn await_pushes(&self, canceled: impl Future<Output = ()>) -> bool {
+        let mut canceled = pin!(canceled);
+        let is_open = poll_fn(|context| {
+            if canceled.as_mut().poll(context).is_ready() {
+                return Poll::Ready(false);
+            }
+            let mut worker = self.local.worker.lock();
+            let entry = worker.requests.entry(self.idx);
+            let Some(entry) = entry.filter(|it| it.session.disposition() == Disposition::Open)
+            else {
+                return Poll::Ready(false);
+            };
+            if entry.is_notified || entry.session.has_pushes() {
+                return Poll::Ready(true);
+            }
+            entry.waker = Some(context.waker().clone());
+            Poll::Pending
+        })
+        .await;
+        if is_open {
+            self.local.worker.lock().run_batch(self.idx, &[], &self.local.shared);
+        }
+        is_open
+    }
+
     /// Takes the output produced so far.
     pub(crate) fn take(&self) -> RequestOutput {
         let mut worker = self.local.worker.lock();
@@ -394,10 +427,14 @@ impl RequestHandle {
             if entry.has_work() {
                 return true;
             }
-            entry
-                .session
-                .next_poll_at()
-                .map_or(CHECK_INTERVAL, |at| at.since(now).min(CHECK_INTERVAL))
+            let session = &entry.session;
+            if session.is_asleep() {
+                session.sleep_deadline().map_or(Duration::MAX, |at| at.since(now))
+            } else {
+                session
+                    .next_poll_at()
+                    .map_or(CHECK_INTERVAL, |at| at.since(now).min(CHECK_INTERVAL))
+            }
         };
         let notified = poll_fn(|context| {
             let mut worker = self.local.worker.lock();

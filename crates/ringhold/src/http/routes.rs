@@ -270,6 +270,7 @@ impl State {
             Resource::Sizing if is_read => self.sizing().await,
             Resource::Batch if is_post => self.batch(parts, body).await,
             Resource::Commands { namespace } => self.run_command(namespace, parts, body).await,
+            Resource::Channel(name) => self.channel(name, parts, query, body).await,
             Resource::Operations if is_read => self.all_operations().await,
             Resource::Operation(id) if is_read || parts.method == Method::DELETE => {
                 self.operation(id, parts).await

@@ -301,6 +301,7 @@ pub(super) fn state(
         ),
         content_types: Arc::default(),
         tunables: Tunables::new(idle_ms, settings.connections_max),
+        broker: Arc::default(),
         clients: Clients::default(),
         scripts: Scripts::new(super::scripts::HOOKS),
         buffer_budget: BufferBudget::new(settings.in_flight_len_max),
@@ -320,7 +321,7 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
         .map(|idx| ShardState::new(idx, geometry, seed, budget).with_diagnostics())
         .collect();
     Shared {
-        shards: Shards::new(shard_states),
+        shards: Shards::new(shard_states).with_broker(&node.broker),
         node,
         status: MemberStatus::default(),
         memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),

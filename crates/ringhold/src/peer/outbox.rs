@@ -23,6 +23,7 @@ use ringhold_cluster::map::view::Leases;
 use ringhold_cluster::replication::{Event, Outbox, Release, Ticket};
 use ringhold_node::forward_frame::{self, SizeClass};
 use ringhold_node::membership::peers::{Channel, Frames, Lane};
+use ringhold_node::messaging::{Broker, Outputs};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
@@ -101,6 +102,7 @@ struct WorkerNotifications {
 /// The outbox shared by all threads of a node.
 #[derive(Debug, Default)]
 pub(crate) struct SharedOutbox {
+    pub(crate) broker: Arc<Broker>,
     outgoing: Mutex<Outgoing>,
     notifications: Mutex<WorkerNotifications>,
     /// Whether anything has been queued since the last [`SharedOutbox::deliver`].
@@ -271,6 +273,9 @@ impl SharedOutbox {
     /// Workers call this soon after each batch, and the cluster thread after its own work. The
     /// caller must not hold a shard lock.
     pub(crate) fn deliver(&self) {
+        if self.broker.is_due() {
+            self.flush_broker(None);
+        }
         self.is_due.store(false, Ordering::Release);
         let notifications = mem::take(&mut *self.notifications.lock());
         if notifications.is_ready {
@@ -294,6 +299,31 @@ impl SharedOutbox {
         if !self.outgoing.lock().is_empty() {
             self.wake_cluster();
         }
+    }
+
+    /// Queues the broker's frames and notifies the workers. Returns the tickets of the worker
+    /// `caller` instead, which avoids a wakeup.
+    #[inline(never)]
+    pub(crate) fn flush_broker(&self, caller: Option<usize>) -> Outputs {
+        let mut outputs = self.broker.flush(|mut outputs| {
+            outputs.frames.drain(..).for_each(|(to, frame)| self.send_request(to, frame));
+            outputs
+        });
+        for (idx, worker) in self.workers.get().into_iter().flatten().enumerate() {
+            let is_own =
+                |it: &mut Ticket| forward_frame::worker_of(*it) == idx && caller != Some(idx);
+            let woken = Vec::from_iter(outputs.woken.extract_if(.., is_own));
+            if !woken.is_empty() {
+                worker.put(Mail::Woken(woken));
+            }
+            let released = Vec::from_iter(
+                outputs.released.extract_if(.., is_own).map(|it| (it, Release::Done)),
+            );
+            if !released.is_empty() {
+                worker.put(Mail::Released(released));
+            }
+        }
+        outputs
     }
 
     /// Takes the released replies of `worker`. The worker calls this itself, which avoids a wakeup.

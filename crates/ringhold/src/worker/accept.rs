@@ -109,6 +109,10 @@ impl Worker {
             }
         };
         let idx = self.connections.insert(Connection::new(stream, session, now.instant));
+        self.connections
+            .get(idx)
+            .and_then(|it| it.session.record())
+            .inspect(|it| it.attach(self.idx, idx));
         let token = self.token_of(idx);
         let registered = self
             .connections

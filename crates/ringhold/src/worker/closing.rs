@@ -107,6 +107,9 @@ impl Worker {
             return self.enqueue(idx);
         }
         if let Some(mut connection) = self.connections.remove(idx) {
+            if let Some(deadline) = connection.sleep_deadline {
+                self.sleep_deadlines.remove(&(deadline, idx));
+            }
             if connection.linger.is_none() {
                 release_resources(&mut connection, &self.shared);
             }

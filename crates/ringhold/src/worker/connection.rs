@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use mio::net::{TcpStream, UnixStream};
 use mio::{Interest, Registry, Token};
-use ringhold_node::buffer_budget::BufferBudget;
+use ringhold_node::buffer_budget::{BufferBudget, FREE_LEN_MAX};
 use ringhold_node::client_registry::{Clients, Unsent as UnsentLens};
 use ringhold_node::output::{Insert, Output};
 use ringhold_node::session::Session;
@@ -197,6 +197,8 @@ pub(crate) struct Connection {
     pub(crate) over_budget_since: Option<Instant>,
     /// When the connection must be served again even if no event arrives.
     pub(crate) wake_at: Option<Instant>,
+    /// The connection's entry among its worker's timeouts of blocked commands.
+    pub(crate) sleep_deadline: Option<Instant>,
     /// Whether the last read was skipped because the buffer budget is full.
     pub(crate) is_read_deferred: bool,
     /// Whether the socket may have unread data. Edge-triggered readiness is reported only once.
@@ -248,6 +250,7 @@ impl Connection {
             stalled_since: None,
             over_budget_since: None,
             wake_at: None,
+            sleep_deadline: None,
             is_read_deferred: false,
             is_readable: true,
             is_eof_pending: false,
@@ -319,7 +322,12 @@ impl Connection {
         }
         let idle = now.since(self.active_at);
         let is_mid_request = !self.session.is_between_requests();
-        if (is_mid_request || self.is_blocked()) && idle > stall_max {
+        // A subscriber that does not read is limited by its inbox instead.
+        if (is_mid_request
+            || self.is_blocked()
+                && !(self.session.is_subscribed() && self.unsent_len <= FREE_LEN_MAX))
+            && idle > stall_max
+        {
             return true;
         }
         let partial =
@@ -330,7 +338,9 @@ impl Connection {
                 }
             });
         self.request_rate.is_too_slow(now, partial, self.active_at, stall_max)
-            || idle_max.is_some_and(|most| idle > most) && !self.session.is_monitor()
+            || idle_max.is_some_and(|most| idle > most)
+                && !self.session.is_monitor()
+                && !self.session.is_subscribed()
     }
 
     /// Charges the unsent output to `buffer_budget` and publishes the connection's buffer usage to

@@ -148,6 +148,8 @@ pub(crate) struct Worker {
     paused: BTreeSet<usize>,
     /// The earliest deadline of those blocked commands, if any has one.
     wait_end: Option<Instant>,
+    /// The timeouts of blocking commands. Some of these commands may have ended.
+    pub(super) sleep_deadlines: BTreeSet<(Instant, usize)>,
     /// Lingering connections with their deadlines, earliest first. Some may already be closed.
     pub(super) lingering: VecDeque<(Instant, usize)>,
     /// Connections that may not have authenticated yet, oldest first.
@@ -195,6 +197,7 @@ impl Worker {
             accepts_due: Vec::new(),
             paused: BTreeSet::new(),
             wait_end: None,
+            sleep_deadlines: BTreeSet::new(),
             lingering: VecDeque::new(),
             unauthenticated: VecDeque::new(),
             kills_seen: 0,
@@ -253,6 +256,8 @@ impl Worker {
             }
             self.take_events(&events, now);
             self.read_peers(now);
+            self.end_sleeps(now);
+            self.flush_broker();
             self.serve_ready(now);
             if self.wait_end.is_some_and(|end| end <= now.instant) {
                 self.end_waits(now);
@@ -263,6 +268,7 @@ impl Worker {
             if now.instant >= self.next_tick {
                 self.tick(now);
             }
+            self.flush_broker();
             let shards = &self.shared.shards;
             if shards.is_routed() && (!self.partly_released.is_empty() || shards.outbox.is_due()) {
                 self.coalescing_since.get_or_insert(now.instant);
@@ -276,6 +282,7 @@ impl Worker {
 
     fn time_to_tick(&mut self) -> Duration {
         let next = self.wait_end.map_or(self.next_tick, |end| end.min(self.next_tick));
+        let next = self.sleep_deadlines.first().map_or(next, |(end, _)| next.min(*end));
         next.since(self.clock.now().instant)
     }
 
@@ -329,7 +336,11 @@ impl Worker {
                 Mail::CloseListeners => self.close_listeners(now),
                 Mail::Drain => self.drain(now),
                 Mail::Released(released) => self.release(released),
-                Mail::Retry => self.retry_waiting(),
+                Mail::Woken(addresses) => self.wake_clients(&addresses),
+                Mail::Retry => {
+                    self.update_broker(now);
+                    self.retry_waiting();
+                }
                 Mail::ReplicationReader(reader) => self.add_replication_reader(*reader),
                 Mail::RequestReader(reader) => self.add_request_reader(reader),
                 Mail::Request { from, frame } => self.take_request(from, &frame, now),
@@ -402,6 +413,10 @@ impl Worker {
             return self.settle(idx, now);
         }
         let is_paused = connection.session.is_paused();
+        if connection.is_eof_pending && connection.session.is_between_attempts() {
+            // An element that it popped now would be lost.
+            return self.close(idx);
+        }
         // Replies that have arrived are sent even while a later command is blocked.
         if is_paused && !awaits_replies && connection.session.is_waiting(&self.shared.node, now) {
             if connection.is_eof_pending {
@@ -517,6 +532,9 @@ impl Worker {
                 }
             }
             connection.charge(&self.shared.node.buffer_budget, &self.shared.node.clients);
+            if connection.session.has_pushes() {
+                self.send_pushes(idx);
+            }
             self.settle(idx, now);
         }
     }
@@ -539,7 +557,13 @@ impl Worker {
         }
         let Some(connection) = self.connections.get(idx) else { return };
         match connection.session.disposition() {
-            Disposition::Open if connection.session.is_paused() => self.keep_waiting(idx),
+            Disposition::Open if connection.session.is_paused() => {
+                if connection.session.is_asleep() {
+                    self.sleep(idx)
+                } else {
+                    self.keep_waiting(idx)
+                }
+            }
             Disposition::Close | Disposition::HandOver if connection.session.awaits_replies() => {}
             Disposition::Close if connection.rejection.is_some() => self.reject_commands(idx, now),
             Disposition::Close => self.linger(idx, now),
@@ -729,6 +753,8 @@ impl Worker {
             self.accept(listener, now);
         }
         if self.idx == 0 {
+            self.update_broker(now);
+            self.shared.node.broker.tick(self.shared.node.users.generation(), now.instant);
             self.shared.node.stats.sample(now.instant);
             let budget = &self.shared.node.budget;
             memory::expect(budget.limit());

@@ -6,6 +6,7 @@ use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::dispatch::Sessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::forward_frame::{Frame, PEER_SESSION_FIRST, connection_and_number_of};
+use ringhold_node::messaging::is_link_frame;
 use ringhold_node::session::{Progress, Session};
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
@@ -33,6 +34,11 @@ impl Sessions for AllSessions<'_> {
 impl Worker {
     /// Handles a forwarded request or a reply from another member.
     pub(super) fn take_request(&mut self, from: Member, frame: &[u8], now: Now) {
+        if is_link_frame(frame) {
+            self.update_broker(now);
+            let node = &self.shared.node;
+            return node.broker.receive(from, frame, &node.clients, now.instant);
+        }
         match Frame::from_bytes(frame) {
             Ok(Frame::ForwardedRequest(request)) => {
                 let idx = self.peer_sessions.admit(from, &request, now);

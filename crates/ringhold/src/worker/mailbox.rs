@@ -22,6 +22,8 @@ pub(crate) enum Mail {
     Drain,
     /// The outcomes of replies that were waiting for a commit.
     Released(Vec<(Ticket, Release)>),
+    /// Connections that the broker has pushes or a wake-up for.
+    Woken(Vec<Ticket>),
     /// The state of some slot has changed, so held requests can be retried.
     Retry,
     /// A replication connection for this worker to read.

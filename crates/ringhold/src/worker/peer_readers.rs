@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mio::event::Event;
 use mio::{Registry, Token};
 use ringhold_node::membership;
+use ringhold_node::messaging::is_link_frame;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::time::Now;
 
@@ -179,6 +180,8 @@ impl Worker {
                     // Go through the mailbox to keep the order: the cluster thread may have queued
                     // earlier frames there.
                     Some(own) if Arc::ptr_eq(own, &self.mailbox) => own.put_own(mail),
+                    // Any worker can run the broker, and a link restores the order itself.
+                    Some(_) if is_link_frame(frame) => self.mailbox.put_own(mail),
                     Some(other) => other.put(mail),
                     None => {}
                 }

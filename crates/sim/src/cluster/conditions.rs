@@ -13,6 +13,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 
+use super::messaging::Ledger;
 use crate::history::Layout;
 use crate::time::SECOND;
 use crate::world::World;
@@ -46,6 +47,8 @@ pub struct Conditions {
     pub settings: Cell<Option<Settings>>,
     /// The nodes' rebuild delay, unless it is the usual one of simulated nodes.
     pub rebuild_delay: Cell<Option<Duration>>,
+    /// The observations of the messaging clients, if the run has them.
+    pub(super) ledger: RefCell<Ledger>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
 }

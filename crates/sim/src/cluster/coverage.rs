@@ -171,3 +171,16 @@ pub const MINIMUMS_SINGLE: &[Minimum] = &[
 /// Requirements for `--values collections`.
 pub const MINIMUMS_COLLECTIONS: &[Minimum] =
     &[minimum("collection.chunked", 50), minimum("collection.edited-in-transfer", 10)];
+
+/// Requirements for `--values messaging`.
+pub const MINIMUMS_MESSAGING: &[Minimum] = &[
+    minimum("messaging.calm", 100),
+    minimum("messaging.popped", 100),
+    minimum("messaging.received", 100),
+    minimum("messaging.invalidated", 100),
+    minimum("messaging.invalidated-all", 50),
+    minimum("blocking.in-doubt", 25),
+    minimum("blocking.replayed", 10),
+    minimum("link.down", 25),
+    minimum("link.resent", 25),
+];

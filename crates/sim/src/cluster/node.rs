@@ -191,6 +191,7 @@ impl Node {
         );
         shards.journal = (config.ack == AckMode::Relaxed).then(RefCell::default);
         let worker = Worker::new(&memory, content_types);
+        shards.set_broker(&worker.node().broker);
         if config.conditions.layout.get() == Layout::Single {
             shards.drive_layouts(Rc::clone(worker.node()));
         }
@@ -244,6 +245,11 @@ impl Node {
         self.machine.are_all_links_direct()
     }
 
+    /// Returns whether a connection with this client name is open.
+    pub(super) fn has_client(&self, name: &str) -> bool {
+        self.worker.has_client(name)
+    }
+
     /// Returns the node's shards.
     #[must_use]
     pub fn shards(&self) -> &Shards {
@@ -286,7 +292,10 @@ impl Node {
 
     /// Serves clients and sends the shards' messages until no work remains.
     fn run_until_idle(&mut self, now: Now, out: &mut Outputs) {
-        while self.worker.has_ready_sessions() || !self.shards.outbox.get_mut().is_empty() {
+        while self.worker.has_ready_sessions()
+            || self.worker.node().broker.is_due()
+            || !self.shards.outbox.get_mut().is_empty()
+        {
             self.worker.serve(now, &self.shards, out);
             let outbox = self.shards.outbox.get_mut();
             let messages = std::mem::take(&mut outbox.messages);
@@ -440,6 +449,7 @@ impl Node {
         }
         if self.ticks.is_multiple_of(TICKS_PER_RECLAIM) {
             self.shards.reclaim(now, RECLAIMED_MAX);
+            self.worker.node().broker.tick(0, now.instant);
         }
         self.worker.tick(now);
         self.step_machine(now, MemberInput::Tick, out);

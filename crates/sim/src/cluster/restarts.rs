@@ -351,6 +351,7 @@ impl System for Restarts {
     }
 
     fn at_end(&mut self, world: &World) -> Result<(), Anomaly> {
+        self.cluster.check_message_order()?;
         nodes(world).for_each(Node::check_invariants);
         self.cluster.check_invalid_replicas(world)?;
         let map = newest_map(world).expect("the cluster is healthy");

@@ -282,7 +282,7 @@ impl System for Rolling {
         }
         (self.cluster.design, self.cluster.mode) = (Some(design), Some(mix.mode));
         let fill_percent = match mix.values {
-            Values::Strings => pick(&mut prng, &FILL_PERCENTS),
+            Values::Strings | Values::Messaging => pick(&mut prng, &FILL_PERCENTS),
             Values::Collections => pick(&mut prng, &FILL_PERCENTS_COLLECTIONS),
         };
         let capacity = memory::LIMIT * u64::from(mix.nodes) / u64::from(replicas);

@@ -16,6 +16,7 @@ use ringhold_node::dispatch::prefetch;
 use ringhold_node::forward_frame::SizeClass;
 use ringhold_node::membership::peers::Frames;
 use ringhold_node::membership::{self, ShardAccess};
+use ringhold_node::messaging::Broker;
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_node::shard::content_types::ContentTypes;
@@ -123,6 +124,10 @@ impl Shards {
             shards.enable_replication(&view, |idx| Replicas::new(Arc::clone(&view), idx, count));
         }
         shards
+    }
+
+    pub(crate) fn set_broker(&self, broker: &Arc<Broker>) {
+        self.states.iter().for_each(|shard| shard.borrow_mut().set_broker(broker));
     }
 
     /// Returns the shards for a node that bootstraps, to replace these unused ones.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
-use ringhold_cluster::replication::Ticket;
+use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::auth::Users;
 use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::{ClientRecord, Clients};
@@ -18,6 +18,7 @@ use ringhold_node::forward_frame::{
     Frame, PEER_SESSION_FIRST, connection_and_number_of, ticket_of,
 };
 use ringhold_node::load::Load;
+use ringhold_node::messaging::is_link_frame;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::{Disposition, Progress, Session};
 use ringhold_node::shard::access::{Access, ShardLocks as _};
@@ -133,6 +134,7 @@ impl Worker {
             namespaces: Namespaces::default(),
             content_types,
             tunables: Tunables::new(0, usize::MAX),
+            broker: Arc::default(),
             clients: Clients::default(),
             scripts: Default::default(),
             buffer_budget: BufferBudget::default(),
@@ -175,6 +177,13 @@ impl Worker {
             slab[idx] = connection;
         }
         self.connections.numbers.insert(conn, idx);
+        self.session(idx).and_then(|it| it.record()).inspect(|record| record.attach(0, idx));
+    }
+
+    pub(crate) fn has_client(&self, name: &str) -> bool {
+        let mut records =
+            self.connections.slab.iter().flatten().filter_map(|it| it.session.record());
+        records.any(|record| *record.names().name == *name)
     }
 
     /// Buffers bytes from a client. Returns false if `conn` is not a client connection.
@@ -253,7 +262,11 @@ impl Worker {
     pub(crate) fn tick(&mut self, now: Now) {
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };
-            if session.next_poll_at().is_some_and(|at| at <= now.instant) {
+            if session
+                .next_poll_at()
+                .or_else(|| session.sleep_deadline())
+                .is_some_and(|at| at <= now.instant)
+            {
                 self.enqueue(idx);
             } else if session.is_paused() || session.awaits_replies() {
                 self.waiting.insert(idx);
@@ -268,8 +281,10 @@ impl Worker {
         {
             self.node.latest_view.set(Arc::clone(view));
         }
+        shards.routes().iter().for_each(|view| self.node.broker.follow(view, now.instant));
         loop {
             self.drain_outbox(now, shards, out);
+            self.flush_broker(shards);
             if self.ready.is_empty() {
                 return;
             }
@@ -292,6 +307,20 @@ impl Worker {
         }
     }
 
+    fn flush_broker(&mut self, shards: &Shards) {
+        if !self.node.broker.is_due() {
+            return;
+        }
+        let outputs = self.node.broker.flush(|outputs| outputs);
+        shards.outbox.borrow_mut().requests.extend(outputs.frames);
+        outputs.woken.into_iter().for_each(|address| self.with_session(address, |_, _| true));
+        for ticket in outputs.released {
+            self.with_session(ticket, |it, number| {
+                it.on_release(number, Release::Done) != Progress::Nothing
+            });
+        }
+    }
+
     fn drain_outbox(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
         let mut outbox = shards.outbox.borrow_mut();
         let (released, received) =
@@ -304,6 +333,10 @@ impl Worker {
             });
         }
         for (from, frame) in received {
+            if is_link_frame(&frame) {
+                self.node.broker.receive(from, &frame, &self.node.clients, now.instant);
+                continue;
+            }
             match Frame::from_bytes(&frame).expect("members send valid frames") {
                 Frame::ForwardedRequest(request) => {
                     out.cover("cluster.forwarded");
@@ -383,7 +416,9 @@ impl Worker {
             self.waiting.insert(idx);
         }
         match session.disposition() {
-            Disposition::Open if !session.is_paused() && has_more => self.enqueue(idx),
+            Disposition::Open if !session.is_paused() && has_more || session.has_pushes() => {
+                self.enqueue(idx)
+            }
             Disposition::Open => {}
             Disposition::Close | Disposition::HandOver if session.awaits_replies() => {}
             Disposition::Close | Disposition::HandOver => {

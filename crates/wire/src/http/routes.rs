@@ -1,6 +1,7 @@
 //! The route table of the HTTP API, shared by the workers' fast path, the control plane and
 //! `/openapi.json`.
 
+mod channels;
 mod cluster;
 mod diagnostics;
 mod monitoring;
@@ -61,6 +62,8 @@ pub enum Resource<'p> {
     Locate(&'p str),
     /// The reason why a percent-encoded key is missing.
     Explain(&'p str),
+    /// A pub/sub channel, percent-encoded.
+    Channel(&'p str),
     /// Hit-ratio estimates for other memory sizes.
     Sizing,
     /// All running and recent operations.
@@ -116,6 +119,9 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
     }
     if let Some(key) = path.strip_prefix("/v1/cluster/explain/") {
         return (!key.is_empty()).then_some(Resource::Explain(key));
+    }
+    if let Some(channel) = path.strip_prefix("/v1/channels/") {
+        return (!channel.is_empty()).then_some(Resource::Channel(channel));
     }
     match path {
         "/v1/keys" => Some(Resource::Keys { namespace: None }),
@@ -600,9 +606,12 @@ const NAMESPACE_KEYS_ROUTES: [Route; 2] = keys_routes!("/v1/ns/{ns}/keys", "Of",
 /// returned.
 pub fn matching(path: &str) -> impl Iterator<Item = &'static Route> {
     let is_match = |template: &str| {
-        // A key is the rest of the path.
-        let count =
-            if template.ends_with("{key}") { template.split('/').count() } else { usize::MAX };
+        // A key or a channel is the rest of the path.
+        let count = if template.ends_with("{key}") || template.ends_with("{channel}") {
+            template.split('/').count()
+        } else {
+            usize::MAX
+        };
         let mut given = path.splitn(count, '/');
         let all_match = template.split('/').all(|named| {
             let is_variable = named.starts_with('{') && named.ends_with('}');
@@ -620,6 +629,7 @@ pub fn all() -> impl Iterator<Item = &'static Route> {
         .chain(&KEYS_ROUTES)
         .chain(&NAMESPACE_KEY_ROUTES)
         .chain(&NAMESPACE_KEYS_ROUTES)
+        .chain(&channels::ROUTES)
         .chain(&diagnostics::ROUTES)
         .chain(&cluster::ROUTES)
         .chain(&OTHER_ROUTES)

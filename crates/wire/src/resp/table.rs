@@ -8,6 +8,7 @@ mod collection_rows;
 mod execution;
 mod flags;
 mod lookup;
+mod messaging_rows;
 #[macro_use]
 mod rows;
 mod shorthand;
@@ -22,7 +23,8 @@ pub use lookup::find;
 )]
 use shorthand::*;
 use subcommands::{
-    ACL, CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, LATENCY, MEMORY, OBJECT, SCRIPT, SLOWLOG,
+    ACL, CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, LATENCY, MEMORY, OBJECT, PUBSUB, SCRIPT,
+    SLOWLOG,
 };
 
 /// The positions of a command's keys among its arguments, and how the keys are accessed.
@@ -204,6 +206,7 @@ impl Command {
             has(Flags::ADMIN_CATEGORY, "@admin"),
             has(Flags::CONNECTION_CATEGORY, "@connection"),
             has(Flags::DANGEROUS, "@dangerous"),
+            has(Flags::BLOCKING, "@blocking").filter(|_| !self.keys.is_empty()),
             Some(if self.flags.has(Flags::FAST) { "@fast" } else { "@slow" }),
         ]
         .into_iter()
@@ -272,6 +275,18 @@ impl CommandId {
     #[must_use]
     pub const fn runs_script(self) -> bool {
         matches!(self, Self::Eval | Self::EvalRo | Self::EvalSha | Self::EvalShaRo)
+    }
+
+    /// Returns whether the command publishes a message.
+    #[must_use]
+    pub const fn publishes(self) -> bool {
+        matches!(self, Self::Publish | Self::SPublish)
+    }
+
+    /// Returns whether a RESP2 client may send the command while it has subscriptions.
+    #[must_use]
+    pub fn is_allowed_while_subscribed(self) -> bool {
+        self.command().flags.has(SUBSCRIBE) || matches!(self, Self::Ping | Self::Quit | Self::Reset)
     }
 
     /// For a command that takes the digest of a script, returns the one that takes its source.

@@ -136,7 +136,7 @@ impl Rules {
         if audit::may_be_audited(id) {
             audit::record_command(id, call.args, &call.out.bytes, call.session, call.node);
         }
-        self.has_written |= command.is_write();
+        self.has_written |= command.is_write() && !id.publishes();
         if call.out.inserts.is_empty() { Ok(()) } else { flatten(call.out) }
     }
 

@@ -169,7 +169,7 @@ impl Gathering {
             return Next::Reply(reply);
         };
         let expected = self.sources.get(key).map_or(ANY_HEADER, |source| &source.header);
-        let (header, result) = (header_for_result(kind), task.delta());
+        let (header, result) = (header_for_result(kind, id), task.delta());
         let import = [b"CLUSTER", &b"KEY-IMPORT"[..], key, expected, &header, result.bytes()];
         let request = Request::write(Slot::of_key(key), self.namespace, &import);
         self.sources.values_mut().for_each(|source| *source = Fetched::default());

@@ -79,6 +79,11 @@ impl ReplicaStore<'_, '_> {
         let next = next.filter(|it| self.step_at(slot, it % (1 << POSITION_BITS), clock).is_some());
         if next.is_none() {
             self.emit_leases(slot, clock, emit);
+            for (id, reply) in self.log.receipts.of_slot(slot) {
+                let mut writer = Writer::new(clock);
+                writer.receipt(id, reply);
+                emit(writer.finish());
+            }
         }
         next
     }

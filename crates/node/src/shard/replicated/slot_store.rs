@@ -198,6 +198,10 @@ impl ReplicaStore<'_, '_> {
                 return self.change_collection(slot, clock, effect, holding);
             }
             Effect::Reserve { .. } => return Ok(()),
+            Effect::Receipt { id, reply } => {
+                self.log.receipts.insert(slot, id, reply, self.shard, self.log.now);
+                return Ok(());
+            }
             Effect::Lease { namespace, hash, grant } => {
                 // If there is no capacity, the lease counts as ended after a failover to this
                 // member, and its holder requests a new one.
@@ -230,6 +234,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Remove { .. }
             | Effect::Clear { .. }
             | Effect::Lease { .. }
+            | Effect::Receipt { .. }
             | Effect::Collection(_)
             | Effect::Reserve { .. } => return self.remove(target, change),
         };
@@ -295,6 +300,7 @@ impl SlotStore for ReplicaStore<'_, '_> {
         namespaces.into_iter().for_each(|namespace| self.shard.clear(namespace, slot, self.log));
         self.log.with_removals(|removals, now| removals.note_sync(slot, now));
         self.log.leases.invalidate_slot(slot);
+        self.log.receipts.clear(slot, self.shard);
         self.clocks.release(slot);
     }
 

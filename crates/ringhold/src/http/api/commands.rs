@@ -3,6 +3,7 @@
 //! The body is translated to RESP while it is parsed, and runs in a session of its own.
 
 use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -100,7 +101,15 @@ impl State {
             let detail = format!("executed, but the reply exceeds {limit}: request less at a time");
             return self.unreported(&request, &detail);
         };
-        self.result_of(&request, &replies)
+        if replies.is_empty() { self.session_ended() } else { self.result_of(&request, &replies) }
+    }
+
+    /// Builds the error for a waiting command whose session was closed.
+    pub(super) fn session_ended(&self) -> Reply {
+        if !self.shared.node.process.is_draining.load(Relaxed) {
+            return self.access_problem(AccessError::Unauthorized);
+        }
+        self.problem(503, "not-served", "the node is shutting down: retry on another node")
     }
 
     /// Refuses a user who was deleted during the upload, or who may not open a transaction.

@@ -49,13 +49,7 @@ impl State {
         self.shared.status.notices_after(&mut notices);
         let user = Arc::clone(&principal(parts).user);
         drop(tokio::spawn(Arc::clone(self).stream_events(user, begin, notices, sender)));
-        let mut reply = Reply::new(ResponseBody::streamed(receiver));
-        let headers = reply.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        // nginx would otherwise hold the events back until its buffer is full.
-        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-        reply
+        event_stream(receiver)
     }
 
     /// Sends events until the client disconnects or the node shuts down. Skips the first `notices`
@@ -85,6 +79,11 @@ impl State {
         }
     }
 
+    /// Returns an interval that is short enough for the idle timeout not to close a stream.
+    pub(super) fn keep_alive_interval(&self) -> Duration {
+        self.shared.idle_timeout().map_or(KEEP_ALIVE_INTERVAL, |it| KEEP_ALIVE_INTERVAL.min(it / 3))
+    }
+
     /// Waits for a map newer than `idx`, a notice, or the keep-alive interval. Returns the text to
     /// send (empty for a new map), or `None` if the stream should end.
     async fn await_event(
@@ -93,9 +92,7 @@ impl State {
         notices: &mut u64,
         sender: &mpsc::Sender<Bytes>,
     ) -> Option<String> {
-        // Send keep-alives often enough that the idle timeout does not close the connection.
-        let wait_max = self.shared.idle_timeout().map_or(KEEP_ALIVE_INTERVAL, |idle| idle / 3);
-        let deadline = Instant::now() + wait_max.min(KEEP_ALIVE_INTERVAL);
+        let deadline = Instant::now() + self.keep_alive_interval();
         while !self.shared.node.process.is_draining.load(Relaxed) && !sender.is_closed() {
             let text = self.shared.status.notices_after(notices);
             if !text.is_empty() {
@@ -111,4 +108,15 @@ impl State {
         }
         None
     }
+}
+
+/// Returns a response whose body is the server-sent events from `receiver`.
+pub(super) fn event_stream(receiver: mpsc::Receiver<Bytes>) -> Reply {
+    let mut reply = Reply::new(ResponseBody::streamed(receiver));
+    let headers = reply.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // nginx would otherwise hold the events back until its buffer is full.
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    reply
 }

@@ -51,6 +51,7 @@ const COUNTERS: [(Counter, &str, &str); 11] = [
 pub(crate) fn reply(shared: &Shared, now: Now, headers: &HeaderMap) -> Reply {
     let mut out = Families::default();
     requests(&shared.node, &mut out);
+    messaging(&shared.node, &mut out);
     storage(shared, &mut out);
     process(&shared.node, now, &mut out);
     replication(shared, &mut out);
@@ -79,6 +80,42 @@ fn quality(accept: &str, media_type: &str) -> f32 {
         Some(parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0))
     };
     accept.split(',').filter_map(weight_of).fold(0.0, f32::max)
+}
+
+fn messaging(node: &NodeState, out: &mut Families) {
+    let census = node.broker.census();
+    out.counter(
+        "published_messages",
+        "Messages and keyspace notifications published on this node.",
+    )
+    .set(census.published);
+    out.counter("slow_subscribers", "Clients disconnected because they read pushes too slowly.")
+        .set(census.slow_disconnects);
+    for (name, help, value) in [
+        (
+            "push_backlog_bytes",
+            "Memory of the pushes that clients have not read.",
+            census.backlog_len,
+        ),
+        (
+            "channels",
+            "Channels and patterns with subscribers on this node.",
+            census.topics.iter().sum(),
+        ),
+        (
+            "blocked_clients",
+            "Clients of this node that wait for an element.",
+            census.blocked_clients,
+        ),
+        (
+            "tracking_clients",
+            "Clients of this node that use CLIENT TRACKING.",
+            census.tracking_clients,
+        ),
+        ("tracked_keys", "Keys of this node that tracking clients have read.", census.tracked_keys),
+    ] {
+        out.gauge(name, help).set(value as u64);
+    }
 }
 
 fn requests(node: &NodeState, out: &mut Families) {

@@ -241,6 +241,7 @@ fn commands() -> Map<String, Value> {
             "type": "object", "required": ["member", "score"],
             "properties": { "member": of("ByteString"), "score": { "anyOf": [{ "type": "number" }, { "enum": ["inf", "-inf"] }] } },
         },
+        "Published": only("receivers", json!({ "type": "integer" })),
         "CommandResult": only("result", of("CommandReply")),
         "CommandReply": { "anyOf": [
             of("ByteString"),

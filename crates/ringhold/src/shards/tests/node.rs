@@ -68,6 +68,7 @@ impl World {
             namespaces: Namespaces::default(),
             content_types: Arc::default(),
             tunables: Tunables::new(0, 1),
+            broker: Arc::default(),
             clients: Clients::default(),
             scripts: Default::default(),
             buffer_budget: BufferBudget::default(),

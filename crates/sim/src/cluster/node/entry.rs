@@ -153,6 +153,7 @@ impl Node {
                 out.cover("restart.bootstrapped");
                 let cluster = ClusterId::new(now, identity.announced.nonce);
                 self.shards = self.shards.standalone(&self.memory);
+                self.shards.set_broker(&self.worker.node().broker);
                 Origin::Bootstrap(BootstrapParams { cluster, ..bootstrap })
             }
         };

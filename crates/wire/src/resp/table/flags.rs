@@ -36,7 +36,7 @@ impl Flags {
     /// The command may modify data.
     pub(crate) const WRITE: Self = Self(1);
     /// The command only reads data.
-    pub(crate) const READONLY: Self = Self(1 << 1);
+    pub const READONLY: Self = Self(1 << 1);
     /// The command may increase memory use.
     pub const DENYOOM: Self = Self(1 << 2);
     /// The command is administrative.
@@ -46,7 +46,7 @@ impl Flags {
     /// The command is not allowed in scripts.
     pub const NOSCRIPT: Self = Self(1 << 5);
     /// The command may block the client.
-    pub(crate) const BLOCKING: Self = Self(1 << 6);
+    pub const BLOCKING: Self = Self(1 << 6);
     /// The command is allowed while data is loading.
     pub(crate) const LOADING: Self = Self(1 << 7);
     /// The command is allowed on a replica that has lost its primary.
@@ -124,6 +124,8 @@ pub enum Group {
     Generic,
     /// `MULTI`, `EXEC` and related commands.
     Transactions,
+    /// Publish and subscribe.
+    PubSub,
     /// Lua scripts.
     Scripting,
     /// Server information and configuration.
@@ -145,6 +147,7 @@ impl Group {
             Self::List => "list",
             Self::Generic => "generic",
             Self::Transactions => "transactions",
+            Self::PubSub => "pubsub",
             Self::Scripting => "scripting",
             Self::Server => "server",
             Self::Cluster => "cluster",
@@ -162,6 +165,7 @@ impl Group {
             Self::List => Some("@list"),
             Self::Generic => Some("@keyspace"),
             Self::Transactions => Some("@transaction"),
+            Self::PubSub => Some("@pubsub"),
             Self::Scripting => Some("@scripting"),
             Self::Server | Self::Cluster => None,
         }

@@ -11,7 +11,7 @@
 /// rows, so a command cannot exist without a handler.
 #[rustfmt::skip]
 #[macro_export]
-macro_rules! command_rows { ($consumer:ident) => { $crate::with_collection_rows! { $consumer
+macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! { $consumer
     Get => strings::get {
         name: "get", arity: 2, group: Group::String, since: "1.0.0", flags: RF, keys: READ,
         syntax: "key", summary: "Reads the string stored under a key.",
@@ -336,7 +336,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_collection_rows!
     Exec => transactions::exec {
         name: "exec", arity: 1, group: Group::Transactions, since: "1.2.0",
         flags: SERVER.and(Flags::SKIP_SLOWLOG),
-        traits: Traits::NOT_QUEUED.and(Traits::BUDGETS_REPLY).and(Traits::CROSS_DATABASE),
+        traits: Traits::NOT_QUEUED.and(Traits::BUDGETS_REPLY).and(Traits::CROSS_DATABASE).and(Traits::MESSAGING),
         complexity: "The sum of the commands in the transaction",
         summary: "Runs the queued transaction.",
     }

@@ -43,6 +43,8 @@ pub(super) const SCRIPT_CHANGE: &[KeySpec] =
     &[KeySpec { is_counted: true, ..spec(2, -1, 1, &["RW", "access", "update"]) }];
 pub(super) const READ_COUNTED: &[KeySpec] = &[counted(1, &["RO", "access"])];
 pub(super) const TAKE_COUNTED: &[KeySpec] = &[counted(1, &["RW", "access", "delete"])];
+pub(super) const TAKE_ANY: &[KeySpec] = &[spec(1, -2, 1, &["RW", "access", "delete"])];
+pub(super) const TAKE_ANY_COUNTED: &[KeySpec] = &[counted(2, &["RW", "access", "delete"])];
 pub(super) const MOVE_ELEMENT: &[KeySpec] =
     &[spec(1, 0, 1, &["RW", "access", "delete"]), spec(2, 0, 1, &["RW", "insert"])];
 const DESTINATION: KeySpec = spec(1, 0, 1, &["OW", "update"]);
@@ -77,6 +79,8 @@ pub(super) const ADMIN_IN_SCRIPTS: Flags = LS.and(Flags::ADMIN).and(Flags::DANGE
 pub(super) const SCRIPTING: Flags = Flags::NOSCRIPT.and(Flags::STALE);
 pub(super) const EVAL: Flags =
     SCRIPTING.and(Flags::SKIP_MONITOR).and(Flags::NO_MANDATORY_KEYS).and(Flags::MOVABLE_KEYS);
+pub(super) const SUBSCRIBE: Flags = SERVER.and(Flags::PUBSUB);
+pub(super) const PUBLISH: Flags = LSF.and(Flags::PUBSUB).and(Flags::MAY_WRITE);
 pub(super) const DANGER: Flags = Flags::DANGEROUS;
 
 pub(super) const GATHER: Routing = Routing::MultiStep(Steps::Gather);
@@ -121,6 +125,8 @@ pub(super) const O_DATABASE: &str = "O(N) where N is the number of keys in the d
 pub(super) const O_SCRIPT: &str = "That of the script";
 pub(super) const O_CLIENTS: &str = "O(N) where N is the number of connections";
 pub(super) const O_COMMANDS: &str = "O(N) where N is the number of commands";
+pub(super) const O_CHANNELS: &str = "O(N) where N is the number of channels";
+pub(super) const O_RECEIVERS: &str = "O(N + M) for N receivers and M subscribed patterns";
 pub(super) const O_NODES: &str = "O(N) where N is the number of nodes";
 pub(super) const O_SLOTS: &str = "O(N) where N is the number of slots";
 

@@ -21,8 +21,17 @@ macro_rules! subcommands {
 pub(super) const CLIENT: &[Command] = subcommands! {
     Client in Connection:
     {
+        name: "client|caching", arity: 3, since: "6.0.0", flags: SERVER,
+        syntax: "<YES|NO>",
+        summary: "Decides whether the next command is tracked.",
+    }
+    {
         name: "client|getname", arity: 2, since: "2.6.9", flags: SERVER,
         summary: "Returns the name of the connection.",
+    }
+    {
+        name: "client|getredir", arity: 2, since: "6.0.0", flags: SERVER,
+        summary: "Returns the ID of the client that gets the invalidations.",
     }
     {
         name: "client|help", arity: 2, since: "5.0.0", flags: LS,
@@ -73,6 +82,15 @@ pub(super) const CLIENT: &[Command] = subcommands! {
     {
         name: "client|setname", arity: 3, since: "2.6.9", flags: SERVER,
         syntax: "connection-name", summary: "Names the connection.",
+    }
+    {
+        name: "client|tracking", arity: -3, since: "6.0.0", flags: SERVER,
+        syntax: "<ON|OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+        summary: "Turns invalidations for a client-side cache on or off.",
+    }
+    {
+        name: "client|trackinginfo", arity: 2, since: "6.2.0", flags: SERVER,
+        summary: "Reports the tracking options of the connection.",
     }
     {
         name: "client|unblock", arity: -3, since: "5.0.0", flags: ADMIN,
@@ -220,6 +238,11 @@ pub(super) const HOTKEYS: &[Command] = subcommands! {
 pub(super) const CLUSTER: &[Command] = subcommands! {
     Cluster in Cluster:
     {
+        name: "cluster|as-client", arity: 3, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
+        syntax: "caller",
+        summary: "Internal: names the tracking or blocked client of a forwarded request.",
+    }
+    {
         name: "cluster|as-user", arity: 4, since: "8.2.0", flags: ADMIN, traits: Traits::INTERNAL,
         syntax: "username rules",
         summary: "Internal: applies a user's rules to the scripts of a forwarded request.",
@@ -360,6 +383,38 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     {
         name: "cluster|slots", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
         complexity: O_SLOTS, summary: "Lists the slot ranges and their primaries.",
+    }
+};
+
+pub(super) const PUBSUB: &[Command] = subcommands! {
+    PubSub in PubSub:
+    {
+        name: "pubsub|channels", arity: -2, since: "2.8.0", flags: LS.and(Flags::PUBSUB),
+        syntax: "[pattern]",
+        summary: "Lists the channels that have subscribers.",
+    }
+    {
+        name: "pubsub|help", arity: 2, since: "6.2.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "pubsub|numpat", arity: 2, since: "2.8.0", flags: LS.and(Flags::PUBSUB),
+        summary: "Counts the subscribed patterns.",
+    }
+    {
+        name: "pubsub|numsub", arity: -2, since: "2.8.0", flags: LS.and(Flags::PUBSUB),
+        syntax: "[channel [channel ...]]",
+        summary: "Counts the subscribers of channels.",
+    }
+    {
+        name: "pubsub|shardchannels", arity: -2, since: "7.0.0", flags: LS.and(Flags::PUBSUB),
+        syntax: "[pattern]",
+        summary: "Lists the shard channels that have subscribers.",
+    }
+    {
+        name: "pubsub|shardnumsub", arity: -2, since: "7.0.0", flags: LS.and(Flags::PUBSUB),
+        syntax: "[shardchannel [shardchannel ...]]",
+        summary: "Counts the subscribers of shard channels.",
     }
 };
 

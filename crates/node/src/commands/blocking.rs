@@ -1,0 +1,252 @@
+//! The blocking pops, and their attempts on a primary.
+//!
+//! A handler never waits: it pops, or replies as if the timeout had passed. That is all that
+//! happens inside a transaction or a script. Otherwise the client's node runs the command as a
+//! series of [attempts](crate::session::blocked).
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_store::collection::Kind;
+use ringhold_store::entry::Lookup;
+use ringhold_wire::resp::table::{CommandId, Group};
+
+use super::collection::CollectionCall;
+use super::collection::arguments::End;
+use super::{Call, CommandResult, elements, fault_text, lists};
+use crate::args::Args;
+use crate::error::{Failure, Fault};
+use crate::messaging::caller::{Attempt, BLOCKED};
+use crate::messaging::waiters::Line;
+use crate::score;
+use crate::session::blocked::Blocked;
+use crate::shard::Key;
+use crate::shard::access::ShardLocks;
+use crate::shard::receipts::ReceiptId;
+
+/// Maximum number of keys that one command can wait for.
+const KEYS_MAX: usize = 4096;
+/// A longer timeout, in seconds, never ends.
+const TIMEOUT_MAX_S: f64 = 1e9;
+
+/// The parts of a blocking command that its node needs.
+#[derive(Debug)]
+pub(crate) struct Request<'a> {
+    pub(crate) id: CommandId,
+    pub(crate) args: Args<'a>,
+    /// The indices of the keys that it waits for.
+    pub(crate) keys: Range<usize>,
+    /// `None` is no limit.
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl<'a> Request<'a> {
+    /// Returns `None` if the command cannot block. Its first attempt reports any other mistake.
+    pub(crate) fn parse(id: CommandId, args: Args<'a>) -> Option<Self> {
+        let last = args.len() - 1;
+        let (keys, timeout_idx) =
+            if id == CommandId::Wait || !id.command().accepts_arity(args.len()) {
+                return None;
+            } else if matches!(id, CommandId::BLMPop | CommandId::BZMPop) {
+                (3..args.count(2, 1)?.checked_add(3).filter(|end| *end <= last)?, 1)
+            } else if is_move(id) {
+                (1..2, last)
+            } else {
+                (1..last, last)
+            };
+        Some(Self { id, args, keys, timeout: timeout(args.get(timeout_idx)).ok().flatten() })
+    }
+
+    pub(crate) fn is_move(&self) -> bool {
+        is_move(self.id)
+    }
+
+    /// Fails if the command waits for too many keys.
+    pub(crate) fn check_key_count(&self) -> CommandResult {
+        if self.keys.len() > KEYS_MAX {
+            return Err(Failure::owned(format!(
+                "ERR a command can wait for at most {KEYS_MAX} keys"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the arguments of the current attempt.
+    pub(crate) fn argv<'b>(&'b self, blocked: &'b Blocked) -> Vec<&'b [u8]> {
+        let Some(key) = blocked.key else { return self.args.values().collect() };
+        let idxs = (0..self.keys.start)
+            .chain([self.keys.start + key])
+            .chain(self.keys.end..self.args.len());
+        let mut argv = Vec::from_iter(idxs.map(|idx| self.args.get(idx)));
+        if matches!(self.id, CommandId::BLMPop | CommandId::BZMPop) {
+            argv[2] = b"1";
+        }
+        argv
+    }
+
+    fn kind(&self) -> Kind {
+        if self.id.command().group == Group::List { Kind::List } else { Kind::SortedSet }
+    }
+}
+
+pub(super) fn is_move(id: CommandId) -> bool {
+    matches!(id, CommandId::BLMove | CommandId::BRPopLPush)
+}
+
+/// Parses a timeout in seconds.
+fn timeout(arg: &[u8]) -> Result<Option<Duration>, Failure> {
+    let seconds =
+        score::parse(arg).ok_or(Failure::text("ERR timeout is not a float or out of range"))?;
+    let millis = (seconds * 1000.0).ceil();
+    if millis < 0.0 {
+        return Err(Failure::NEGATIVE_TIMEOUT);
+    } else if millis >= i64::MAX as f64 {
+        return Err(Failure::text("ERR timeout is out of range"));
+    }
+    Ok((millis > 0.0 && seconds < TIMEOUT_MAX_S).then(|| Duration::from_secs_f64(millis / 1000.0)))
+}
+
+/// `BLPOP key [key …] timeout`
+pub(super) fn blpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    pop(call, Kind::List, End::Front)
+}
+
+/// `BRPOP key [key …] timeout`
+pub(super) fn brpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    pop(call, Kind::List, End::Back)
+}
+
+/// `BZPOPMIN key [key …] timeout`
+pub(super) fn bzpopmin(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    pop(call, Kind::SortedSet, End::Front)
+}
+
+/// `BZPOPMAX key [key …] timeout`
+pub(super) fn bzpopmax(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    pop(call, Kind::SortedSet, End::Back)
+}
+
+fn pop(call: &mut dyn CollectionCall<'_>, kind: Kind, end: End) -> CommandResult {
+    let args = call.args();
+    timeout(args.get(args.len() - 1))?;
+    for idx in 1..args.len() - 1 {
+        let lengths = call.edit(idx, kind, &mut |view, task| {
+            let ranks = end.ranks(0..view.len(), 0..1);
+            let Some(element) = end.iter(view, ranks.clone()).next() else { return Ok(()) };
+            task.reply().array(if kind == Kind::List { 2 } else { 3 });
+            task.bulk(args.get(idx))?;
+            task.bulk(element.name)?;
+            if kind == Kind::SortedSet {
+                task.score(Some(element.score))?;
+            }
+            task.remove_ranks(view, ranks)
+        })?;
+        if lengths.before > 0 {
+            return Ok(());
+        }
+    }
+    call.encoder().null_array();
+    Ok(())
+}
+
+/// `BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]`
+pub(super) fn blmpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    let pop = elements::MultiPop::parse(CommandId::BLMPop, call.args())?;
+    timeout(call.args().get(1)).and_then(|_| pop.run(call))
+}
+
+/// `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`
+pub(super) fn bzmpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    let pop = elements::MultiPop::parse(CommandId::BZMPop, call.args())?;
+    timeout(call.args().get(1)).and_then(|_| pop.run(call))
+}
+
+/// `BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout`
+pub(super) fn blmove(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    (3..5).try_for_each(|idx| call.args().end(idx, lists::ENDS).map(drop))?;
+    timeout(call.args().get(5)).and_then(|_| lists::lmove(call))
+}
+
+/// `BRPOPLPUSH source destination timeout`
+pub(super) fn brpoplpush(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+    timeout(call.args().get(3)).and_then(|_| lists::rpoplpush(call))
+}
+
+/// Executes an attempt of `client` at most once. The shards of its keys are locked.
+pub(super) fn run_attempt<C: ShardLocks>(
+    id: CommandId,
+    (client, attempt): (u64, Attempt),
+    call: &mut Call<'_, '_, C>,
+) -> CommandResult {
+    let request = Request::parse(id, call.args).ok_or(Failure::SYNTAX)?;
+    let (slot, start) = (call.key(request.keys.start).at.slot, call.out.bytes.len());
+    let member = call.session.messaging().caller_member;
+    let Some(member) = member.filter(|_| id.command().is_write() && !without(Rule::Receipts))
+    else {
+        return pop_or_register(&request, attempt, call).map(drop);
+    };
+    let receipt = ReceiptId { member, client, attempt: attempt.id };
+    if let Some(reply) = call.access.held(slot).and_then(|shard| shard.receipt(slot, receipt)) {
+        mark("blocking.replayed");
+        call.out.bytes.extend_from_slice(reply);
+        return Ok(());
+    }
+    // The receipt of an empty repetition keeps the original from popping if it arrives late.
+    if pop_or_register(&request, attempt, call)? || attempt.is_repeated {
+        let (reply, now) = (&call.out.bytes[start..], call.now);
+        call.access.write(slot, |shard, _| shard.add_receipt(slot, receipt, reply, now));
+    }
+    Ok(())
+}
+
+/// Returns whether the command was served.
+fn pop_or_register<C: ShardLocks>(
+    request: &Request<'_>,
+    attempt: Attempt,
+    call: &mut Call<'_, '_, C>,
+) -> Result<bool, Failure> {
+    let (start, kind) = (call.out.bytes.len(), request.kind() as u8);
+    let party = call.session.messaging().party(attempt.id.waiter);
+    let keys = Vec::from_iter(request.keys.clone().map(|idx| call.key(idx)));
+    let is_other = |call: &Call<'_, '_, C>, key| call.kind_of(key).is_some_and(|it| it != kind);
+    let is_pointless = attempt.has_slept
+        && keys.iter().any(|key| is_other(call, *key))
+        && keys.iter().all(|key| call.kind_of(*key) != Some(kind));
+    let result = if is_pointless { Ok(()) } else { super::run(request.id, call) };
+    if result.is_err()
+        || !matches!(&call.out.bytes[start..], b"" | b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+    {
+        let empty = keys.iter().filter(|key| call.kind_of(**key).is_none());
+        call.node.broker.remove_waiter(
+            party,
+            &BTreeSet::from_iter(empty.map(Key::id)),
+            call.now.instant,
+        );
+        return result.map(|()| true);
+    }
+    if !call.node.broker.add_waiter(
+        party,
+        attempt.since_us,
+        Line::Pop(kind),
+        keys.iter().map(Key::id),
+    ) {
+        return Err(Failure::text(fault_text(Fault::NotServed)));
+    }
+    call.out.bytes.truncate(start);
+    call.out.bytes.extend_from_slice(BLOCKED.as_bytes());
+    call.out.bytes.extend_from_slice(b"\r\n");
+    Ok(false)
+}
+
+impl<C: ShardLocks> Call<'_, '_, C> {
+    /// Returns the kind of the value at `key`, or `None` if there is none.
+    pub(super) fn kind_of(&self, key: Key<'_>) -> Option<u8> {
+        self.access.read(key.at.slot, |shard| match shard.peek(key, self.now) {
+            Lookup::Hit(entry) => Some(entry.kind()),
+            Lookup::Miss | Lookup::Expired => None,
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! Runs a command whose reads are tracked, whose writes are announced, or that may block.
+//!
+//! The shards of its keys stay locked throughout. No change can then fall between a read and its
+//! registration, and the events of a key are in the order of its changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringhold_cluster::codec::Decode;
+use ringhold_wire::resp::table::{CommandId, Flags};
+
+use super::atomic::LockScope;
+use super::{Call, CommandResult, blocking, event_names};
+use crate::error::Failure;
+use crate::messaging::caller::Caller;
+use crate::messaging::events::EventClasses;
+use crate::shard::Key;
+use crate::shard::access::ShardLocks;
+use crate::shard::observer::{Capture, KeyOutcome};
+
+/// `CLUSTER AS-CLIENT caller`, which has no reply.
+pub(super) fn as_client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let caller = Caller::from_bytes(call.args.get(2)).map_err(|_| Failure::SYNTAX)?;
+    call.session.messaging().caller = Some(caller);
+    Ok(())
+}
+
+#[inline(never)]
+pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
+    let (command, classes) = (id.resolve(call.args.get(1)), call.node.broker.active_events());
+    let caller = call.session.caller().unwrap_or_default();
+    let is_read = command.flags.has(Flags::READONLY) || command.name == "cluster|key-export";
+    let is_captured =
+        command.is_write() && (classes != EventClasses::default() || caller.skips_own_writes);
+    let is_observed = is_captured
+        || caller.attempt.is_some()
+        || is_read && (caller.tracks_reads || classes.has(b'm'));
+    // The commands that a script calls are observed one by one.
+    if !is_observed || command.keys.is_empty() || id.runs_script() {
+        return super::run(id, call);
+    }
+    let has_patterns = matches!(id, CommandId::Sort | CommandId::SortRo);
+    let scope = if has_patterns { LockScope::AllShards } else { LockScope::Command(id) };
+    call.atomically(scope, |call| {
+        let keys = call.observed_keys(id);
+        let missing = keys.iter().filter(|(_, key)| call.kind_of(*key).is_none());
+        let mut missing = BTreeSet::from_iter(missing.map(|(_, key)| key.id()));
+        let party = call.session.messaging.as_ref().map(|it| it.party(caller.client));
+        if is_captured {
+            let capture = Capture {
+                skipped: party.filter(|_| caller.skips_own_writes),
+                ..Capture::default()
+            };
+            for (_, key) in &keys {
+                call.access.write(key.at.slot, |it, _| {
+                    it.replace_capture(Some(Box::new(capture.clone())))
+                });
+            }
+        }
+        let start = call.out.bytes.len();
+        let result = match caller.attempt {
+            Some(attempt) => blocking::run_attempt(id, (caller.client, attempt), call),
+            None => super::run(id, call),
+        };
+        let mut outcomes = BTreeMap::new();
+        let unix_ms = call.wall_time().unix_ms();
+        for (idx, key) in keys {
+            if let Some(reader) = party.filter(|_| is_read && caller.tracks_reads) {
+                call.node.broker.track(reader, key.id(), key.bytes, call.now.instant);
+            }
+            let facts = event_names::Facts {
+                id,
+                args: call.args,
+                idx,
+                unix_ms,
+                reply: &call.out.bytes[start..],
+            };
+            call.access.write(key.at.slot, |shard, _| {
+                outcomes.extend(shard.replace_capture(None).into_iter().flat_map(|it| it.outcomes));
+                let was_missing = missing.remove(&key.id());
+                let is_announced = result.is_ok() && !was_missing && facts.announces_no_change();
+                let outcome = outcomes
+                    .get(&key.id())
+                    .copied()
+                    .or(is_announced.then_some(KeyOutcome::Written { has_ttl: false }));
+                match outcome {
+                    Some(KeyOutcome::Written { .. }) if was_missing || facts.recreates_key() => {
+                        shard.announce((b'n', "new"), key)
+                    }
+                    None if was_missing && is_read => shard.announce((b'm', "keymiss"), key),
+                    Some(_) | None => {}
+                }
+                outcome
+                    .into_iter()
+                    .flat_map(|it| facts.events(it))
+                    .for_each(|it| shard.announce(it, key));
+            });
+            if !facts.announces_repeated_keys() {
+                outcomes.remove(&key.id());
+            }
+        }
+        result
+    })
+}
+
+impl<'a, C: ShardLocks> Call<'a, '_, C> {
+    /// Returns the keys of the command with their indices, in the order of their events. The
+    /// destination of `MOVE` has index 2.
+    fn observed_keys(&self, id: CommandId) -> Vec<(usize, Key<'a>)> {
+        let idxs = self.args.key_idxs(id.resolve(self.args.get(1)));
+        let mut keys = Vec::from_iter(idxs.map(|idx| (idx, self.key(idx))));
+        if let Some((namespace, idx)) = self.locator().foreign_key(id, self.args) {
+            keys.retain(|(idx, _)| *idx != 2);
+            keys.push((2, self.key_in(namespace, self.args.get(idx))));
+        }
+        if event_names::moves_list_element(id) {
+            keys.reverse();
+        }
+        keys
+    }
+}

@@ -1,0 +1,188 @@
+//! The pub/sub commands. Every node knows all subscriptions, so none of them is forwarded.
+
+use std::sync::Arc;
+
+use ringhold_wire::resp::table::CommandId;
+
+use super::{Call, CommandResult};
+use crate::error::Failure;
+use crate::glob::Pattern;
+use crate::limits::REPLY_LEN_MAX;
+use crate::messaging::{CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, TopicKind};
+use crate::shard::access::ShardLocks;
+
+/// Maximum memory for the messages of one script or transaction, in bytes.
+const UNPUBLISHED_LEN_MAX: usize = 32 << 20;
+/// Memory of such a message apart from its channel and payload, in bytes.
+const MESSAGE_OVERHEAD_LEN: usize = 96;
+
+pub(super) const TOO_MANY_SUBSCRIPTIONS: Failure = Failure::text(
+    "ERR the subscriptions on this node would exceed 256 MiB: unsubscribe, or use another node",
+);
+
+/// Defines handlers that pass their name and a kind of topic to a shared function.
+macro_rules! topic_handlers {
+    ($($name:ident = $shared:ident($kind:ident);)*) => {$(
+        pub(super) fn $name<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+            $shared(call, stringify!($name), TopicKind::$kind)
+        }
+    )*};
+}
+
+topic_handlers! {
+    subscribe = add(Channel);
+    psubscribe = add(Pattern);
+    ssubscribe = add(ShardChannel);
+    unsubscribe = remove(Channel);
+    punsubscribe = remove(Pattern);
+    sunsubscribe = remove(ShardChannel);
+}
+
+pub(super) fn check_name(kind: TopicKind, name: &[u8]) -> CommandResult {
+    if kind == TopicKind::Pattern {
+        Pattern::new(name)?;
+    } else if name.len() > CHANNEL_LEN_MAX {
+        let len = name.len();
+        return Err(Failure::owned(format!(
+            "ERR name of {len} bytes exceeds the limit of {CHANNEL_LEN_MAX} bytes"
+        )));
+    }
+    Ok(())
+}
+
+/// `SUBSCRIBE channel [channel …]`
+fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, verb: &str, kind: TopicKind) -> CommandResult {
+    let (names, broker) = (call.args.from(1), &call.node.broker);
+    names.values().try_for_each(|name| check_name(kind, name))?;
+    if !broker.can_subscribe(names.values()) {
+        return Err(TOO_MANY_SUBSCRIPTIONS);
+    }
+    for name in names.values() {
+        call.session.subscribe(kind, name, broker, call.now.instant);
+        confirm(call, verb, kind, Some(name));
+    }
+    call.session.confirm_subscriptions(broker);
+    Ok(())
+}
+
+/// `UNSUBSCRIBE [channel …]`
+#[expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
+fn remove<C: ShardLocks>(call: &mut Call<'_, '_, C>, verb: &str, kind: TopicKind) -> CommandResult {
+    let mut names = Vec::from_iter(call.args.from(1).values().map(Arc::from));
+    if names.is_empty() {
+        names.extend(call.session.messaging().names(kind).iter().cloned());
+    }
+    if names.is_empty() {
+        confirm(call, verb, kind, None);
+    }
+    for name in names {
+        call.session.unsubscribe(kind, &name, &call.node.broker);
+        confirm(call, verb, kind, Some(&name));
+    }
+    call.session.confirm_subscriptions(&call.node.broker);
+    Ok(())
+}
+
+fn confirm<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    verb: &str,
+    kind: TopicKind,
+    name: Option<&[u8]>,
+) {
+    let [channels, patterns, shard_channels] =
+        TopicKind::PUBSUB.map(|kind| call.session.messaging().names(kind).len());
+    let mut reply = call.reply();
+    reply.push(3);
+    reply.bulk(verb.as_bytes());
+    match name {
+        Some(name) => reply.bulk(name),
+        None => reply.null(),
+    }
+    reply.unsigned(if kind == TopicKind::ShardChannel {
+        shard_channels
+    } else {
+        channels + patterns
+    } as u64);
+}
+
+/// `PUBLISH channel message`
+pub(super) fn publish<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    send(call, MessageKind::Plain)
+}
+
+/// `SPUBLISH shardchannel message`
+pub(super) fn spublish<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    send(call, MessageKind::Shard)
+}
+
+fn send<C: ShardLocks>(call: &mut Call<'_, '_, C>, kind: MessageKind) -> CommandResult {
+    let (channel, payload, broker) = (call.args.get(1), call.args.get(2), &call.node.broker);
+    check_name(TopicKind::Channel, channel)?;
+    if payload.len() > MESSAGE_LEN_MAX {
+        return Err(Failure::text(
+            "ERR the message exceeds 16 MiB: store it under a key and publish the key",
+        ));
+    }
+    let len = channel.len() + payload.len() + MESSAGE_OVERHEAD_LEN;
+    let message = Message { kind, channel: channel.into(), payload: payload.into() };
+    let messaging = call.session.messaging();
+    let count = if call.access.is_replicated() {
+        if messaging.unpublished_len + len > UNPUBLISHED_LEN_MAX {
+            return Err(Failure::text(
+                "ERR a script or transaction can publish at most 32 MiB: split it",
+            ));
+        }
+        let count = broker.receiver_count(&message);
+        messaging.unpublished_len += len;
+        messaging.unpublished.push(message);
+        count
+    } else {
+        broker.publish(message, &mut messaging.awaited, call.now.instant)
+    };
+    call.access.record_copy(len);
+    call.access.record_visits(count.min(u32::MAX.into()));
+    call.reply().unsigned(count);
+    Ok(())
+}
+
+/// `PUBSUB CHANNELS | NUMPAT | NUMSUB | SHARDCHANNELS | SHARDNUMSUB | HELP`
+pub(super) fn pubsub<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let (args, broker, reach) = (call.args, &call.node.broker, call.session.reach());
+    let sub = args.get(1).to_ascii_lowercase();
+    let (sub, kind) = sub
+        .strip_prefix(b"shard")
+        .map_or((&*sub, TopicKind::Channel), |it| (it, TopicKind::ShardChannel));
+    match sub {
+        b"channels" if args.len() > 3 => {
+            return Err(Failure::owned(format!(
+                "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
+                args.get(1).escape_ascii()
+            )));
+        }
+        b"channels" => {
+            let pattern = Pattern::new(if args.len() == 3 { args.get(2) } else { b"*" })?;
+            let mut names = broker.topic_names(kind, reach);
+            call.access.record_visits(names.len() as u64);
+            names.retain(|name| pattern.matches(name));
+            if names.iter().map(|name| name.len()).sum::<usize>() > REPLY_LEN_MAX {
+                return Err(Failure::text(
+                    "ERR the reply would exceed 64 MiB: use a narrower pattern",
+                ));
+            }
+            call.reply().array(names.len());
+            names.iter().for_each(|name| call.reply().bulk(name));
+        }
+        b"numsub" => {
+            call.reply().array(2 * (args.len() - 2));
+            for name in args.from(2).values() {
+                call.reply().bulk(name);
+                call.reply().unsigned(broker.subscriber_count(kind, name, reach));
+            }
+        }
+        b"numpat" => {
+            call.reply().unsigned(broker.topic_names(TopicKind::Pattern, reach).len() as u64)
+        }
+        _ => super::command::help(call, CommandId::PubSub),
+    }
+    Ok(())
+}

@@ -1,0 +1,232 @@
+//! Drives a [`Blocked`] command.
+//!
+//! The request stays on hold at the head of the connection's input, and is routed again after each
+//! event. It is therefore authorized again, and follows changes of the layout. In a cluster, every
+//! attempt is an [intercepted](super::intercept) forwarded request, even if this member is the
+//! primary, so that one path handles all failures.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::encode::Encoder;
+
+use super::RequestBatch;
+use super::route::{RouteContext, RouteOutcome};
+use crate::client_registry::Unblocked;
+use crate::commands::blocking::Request;
+use crate::commands::{self, BatchContext, cluster};
+use crate::layout::Gate;
+use crate::layout::locator::Locator;
+use crate::messaging::Sleeper;
+use crate::messaging::caller::{Attempt, AttemptId, Caller};
+use crate::routing::client_context::ClientContext;
+use crate::routing::merge::Merge;
+use crate::routing::multi_step::error;
+use crate::routing::split::encode_command;
+use crate::session::blocked::{Blocked, Next};
+use crate::session::queue::Queue;
+use crate::session::reply_queue::{Part, RETRY_INTERVAL, Route, Scatter};
+use crate::session::resp::{ReplyMode, RespSession};
+use crate::session::{Disposition, ProtocolState, Session};
+use crate::shard::access::{Access, ShardLocks};
+use crate::state::NodeState;
+
+impl RequestBatch {
+    /// Starts or continues request `idx` of a client. Returns `None` if it does not block.
+    pub(super) fn execute_blocking<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        connection: usize,
+        session: &mut Session,
+        batch: BatchContext<'_, C>,
+        ctx: Option<RouteContext<'_, C>>,
+    ) -> Option<RouteOutcome> {
+        let (id, args) = self.command_of(idx)?;
+        let (request, is_clustered) = (Request::parse(id, args)?, ctx.is_some());
+        if self.has_pending_replies(session) {
+            return Some(RouteOutcome::Held);
+        }
+        let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
+        let locator = Locator::of(batch.node, resp);
+        let is_split = is_clustered && locator.spans_slots(id, args);
+        let mut next = if let Some(reply) = resp.interception.take().and_then(|it| it.into_reply())
+        {
+            blocked_of(resp).on_reply(reply, batch.now.instant)
+        } else if is_clustered && is_refused(&request, resp, locator) {
+            return None;
+        } else if resp.blocked().is_some() {
+            Next::Sleep
+        } else if let Err(failure) = request.check_key_count() {
+            Next::Reply(error(&failure.0))
+        } else {
+            begin(&request, resp, batch).begin_round(is_split);
+            Next::Attempt
+        };
+        loop {
+            let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
+            next = match (next, ctx) {
+                (Next::Attempt, None) => self.attempt_here(idx, resp, batch),
+                (Next::Attempt, Some(ctx)) => {
+                    match self.send_attempt(idx, connection, session, ctx) {
+                        Ok(()) => return Some(RouteOutcome::Held),
+                        Err(redirect) => Next::Reply(redirect),
+                    }
+                }
+                // Clients reconnect after a close, whereas few expect a timeout that is early.
+                (Next::Sleep, _) if batch.node.process.is_draining.load(Relaxed) => {
+                    session.disposition = Disposition::Close;
+                    return Some(RouteOutcome::Done);
+                }
+                (Next::Sleep, _) => match wake(resp, is_split, batch) {
+                    Some(next) => next,
+                    None => {
+                        session.end_hold();
+                        return Some(RouteOutcome::Held);
+                    }
+                },
+                (Next::Fail(fault), _) => Next::Reply(error(commands::fault_text(fault))),
+                (Next::Reply(reply), _) => {
+                    match resp.reply_mode {
+                        ReplyMode::On => self.output.bytes.extend_from_slice(&reply),
+                        ReplyMode::SkipNext => resp.reply_mode = ReplyMode::On,
+                        ReplyMode::Off => {}
+                    }
+                    return Some(RouteOutcome::Done);
+                }
+            };
+        }
+    }
+
+    /// Returns the arguments of the current attempt and its slot, and marks the caller with it.
+    fn prepare_attempt(
+        &self,
+        idx: usize,
+        resp: &mut RespSession,
+        node: &NodeState,
+    ) -> (Queue, Slot) {
+        let (id, args) = self.command_of(idx).expect("the request is a command");
+        let request = Request::parse(id, args).expect("the command blocks");
+        let (locator, client) = (Locator::of(node, resp), resp.record.id);
+        let blocked = blocked_of(resp);
+        let slot = locator.key(args.get(request.keys.start + blocked.key.unwrap_or(0))).slot;
+        let (command, attempt) = (Queue::of(id, &request.argv(blocked)), Some(blocked.attempt));
+        resp.messaging().caller =
+            Some(Caller { client, attempt, ..resp.caller().unwrap_or_default() });
+        (resp.command, resp.subcommand) = (id as u16, u8::MAX);
+        (command, slot)
+    }
+
+    fn attempt_here<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        resp: &mut RespSession,
+        BatchContext { shards, node, now }: BatchContext<'_, C>,
+    ) -> Next {
+        let (command, _) = self.prepare_attempt(idx, resp, node);
+        let (id, args) = command.iter().next().expect("an attempt is one command");
+        let (start, mode) =
+            (self.output.bytes.len(), std::mem::replace(&mut resp.reply_mode, ReplyMode::On));
+        let call = commands::Call {
+            node,
+            session: resp,
+            access: &mut Access::each(shards),
+            now,
+            args,
+            large: &mut [],
+            may_exceed_budget: true,
+            counts: &mut self.counts,
+            out: &mut self.output,
+        };
+        let result = commands::command(Some(id), call);
+        assert!(result.is_ok(), "a command that may exceed the budget is not deferred");
+        resp.reply_mode = mode;
+        let reply = self.output.bytes.split_off(start);
+        // There is no failover to wait for, so every error is final.
+        if reply.starts_with(b"-") {
+            Next::Reply(reply)
+        } else {
+            blocked_of(resp).on_reply(reply, now.instant)
+        }
+    }
+
+    /// Fails with the `MOVED` reply if the client must go to another node itself.
+    fn send_attempt<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        connection: usize,
+        session: &mut Session,
+        ctx: RouteContext<'_, C>,
+    ) -> Result<(), Vec<u8>> {
+        let ProtocolState::Resp(resp) = &mut session.protocol else { return Ok(()) };
+        let (command, slot) = self.prepare_attempt(idx, resp, ctx.node);
+        let is_redirected =
+            resp.is_cluster_view && ctx.view.map.slot(slot).primary != Some(ctx.view.me);
+        let blocked = blocked_of(resp);
+        if is_redirected && !blocked.attempt.is_repeated {
+            let named = self.slot_for_client(idx).unwrap_or(slot);
+            return Err(error(&cluster::moved(&ctx.view.map, slot, named).0));
+        }
+        let not_before = blocked.failing_since.map(|_| ctx.now.instant.after(RETRY_INTERVAL));
+        let (id, args) = command.iter().next().expect("an attempt is one command");
+        let bytes = encode_command(args);
+        let frame = ClientContext::of(session).frame_for(session, &bytes, false);
+        let part = Part::new(frame, Route::Slot(slot), id.command().is_write()).delayed(not_before);
+        self.send_intercepted(Scatter::new(vec![part], Merge::One), connection, session);
+        Ok(())
+    }
+}
+
+fn blocked_of(resp: &mut RespSession) -> &mut Blocked {
+    resp.messaging().blocked.as_mut().expect("a command is blocked")
+}
+
+/// Returns whether ordinary routing must reject the command.
+fn is_refused(request: &Request<'_>, resp: &RespSession, locator: Locator<'_>) -> bool {
+    let must_be_atomic = request.is_move() || resp.is_cluster_view;
+    locator.node.layouts().is_gate(Gate::Closed)
+        || must_be_atomic && locator.spans_slots(request.id, request.args)
+}
+
+fn begin<'s, C: ShardLocks>(
+    request: &Request<'_>,
+    resp: &'s mut RespSession,
+    BatchContext { node, now, .. }: BatchContext<'_, C>,
+) -> &'s mut Blocked {
+    resp.record.inbox.set_woken(false);
+    resp.record.begin_wait(request.timeout.is_some());
+    let waiter = node.broker.add_sleeper(Sleeper {
+        record: Arc::clone(&resp.record),
+        namespace: resp.namespace,
+        slots: request.keys.clone().map(|idx| Slot::of_key(request.args.get(idx))).collect(),
+    });
+    let attempt = Attempt {
+        id: AttemptId { waiter, number: 0 },
+        since_us: now.unix_micros,
+        ..Attempt::default()
+    };
+    let deadline = request.timeout.map(|timeout| now.instant.after(timeout));
+    resp.messaging().blocked.insert(Box::new(Blocked::new(attempt, deadline, request.keys.len())))
+}
+
+/// Returns how a sleeping command continues, or `None` if it sleeps on.
+fn wake<C: ShardLocks>(
+    resp: &mut RespSession,
+    is_split: bool,
+    batch: BatchContext<'_, C>,
+) -> Option<Next> {
+    if resp.record.is_unblocked() || blocked_of(resp).is_expired(batch.now.instant) {
+        let mut reply = Vec::new();
+        let mut encoder = Encoder::new(&mut reply, resp.protocol);
+        match resp.record.end_wait() {
+            Unblocked::WithError => encoder.error(commands::UNBLOCKED),
+            Unblocked::No | Unblocked::AsTimedOut => encoder.null_array(),
+        }
+        return Some(Next::Reply(reply));
+    }
+    resp.record.inbox.is_woken().then(|| {
+        resp.record.inbox.set_woken(false);
+        blocked_of(resp).begin_round(is_split);
+        Next::Attempt
+    })
+}

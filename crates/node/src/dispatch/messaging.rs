@@ -1,0 +1,167 @@
+//! The steps around a request that uses [messaging](crate::messaging), and the output of pushes.
+
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::{CommandId, Flags};
+
+use super::route::{RouteContext, RouteOutcome};
+use super::{ConnectionInput, RequestBatch};
+use crate::commands::BatchContext;
+use crate::forward_frame::ticket;
+use crate::output::OutputPosition;
+use crate::session::reply_queue::Dependency;
+use crate::session::{ProtocolState, Session};
+use crate::shard::access::{Access, ShardLocks};
+use crate::shard::observer::HeldMessages;
+use crate::state::NodeState;
+
+/// Output bytes of a batch above which pushes are left to [`Session::continue_pushes`].
+const OUTPUT_LEN_MAX: usize = 4 << 20;
+
+impl RequestBatch {
+    /// Writes the pushes that precede the requests of `read`. Returns whether those may execute.
+    #[inline(never)]
+    pub(super) fn push_before_requests(
+        &mut self,
+        read: &ConnectionInput,
+        session: &mut Session,
+        node: &NodeState,
+    ) -> bool {
+        if self.write_pushes(session, node) {
+            return true;
+        }
+        if !read.requests.is_empty() {
+            // A full reply queue must drain first.
+            (session.has_work, session.is_paused) = (session.has_pushes(), !session.has_pushes());
+        }
+        false
+    }
+
+    /// Writes the pushes that the requests have caused, so that a client gets the invalidation for
+    /// its own write together with the reply.
+    #[inline(never)]
+    pub(super) fn push_after_requests(
+        &mut self,
+        from: OutputPosition,
+        session: &mut Session,
+        node: &NodeState,
+    ) {
+        if self.waiting.is_empty() && self.output.bytes.len() < from.bytes + 1024 {
+            self.write_pushes(session, node);
+        }
+    }
+
+    fn write_pushes(&mut self, session: &mut Session, node: &NodeState) -> bool {
+        session
+            .write_pushes(node, Some(&mut self.output.bytes).filter(|it| it.len() < OUTPUT_LEN_MAX))
+    }
+
+    /// Prepares request `idx`, and runs it if it blocks. Returns `None` if it is routed as usual.
+    #[inline(never)]
+    pub(super) fn before_messaging<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        connection: usize,
+        session: &mut Session,
+        batch: BatchContext<'_, C>,
+        ctx: Option<RouteContext<'_, C>>,
+    ) -> Option<RouteOutcome> {
+        // The later steps of an earlier command still need its caller.
+        if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier()) {
+            return Some(RouteOutcome::Held);
+        }
+        let has_pending = self.has_pending_replies(session);
+        let (id, _) = self.command_of(idx).filter(|_| session.forwarded.is_none())?;
+        let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
+        resp.set_caller(Some(id));
+        if resp.is_in_subscribed_mode() && !id.is_allowed_while_subscribed() {
+            self.execute_one(idx, session, &mut Access::each(batch.shards), batch.node, batch.now);
+            return Some(RouteOutcome::Done);
+        }
+        if id.command().flags.has(Flags::BLOCKING) && resp.is_authenticated && resp.queue.is_none()
+        {
+            let may_attempt = ctx.is_some() || !self.is_frozen(idx, session, batch.node);
+            return may_attempt
+                .then(|| self.execute_blocking(idx, connection, session, batch, ctx))?;
+        }
+        let is_after_publish = resp.command == id as u16
+            && id.publishes()
+            && !session.reply_queue.as_ref().is_some_and(|it| it.has_forwarded());
+        let ctx =
+            ctx.filter(|_| self.runs_any(idx, session, batch.node, |id, _, _| id.publishes()))?;
+        // A subscriber must find the data that the connection wrote before it published.
+        if has_pending && !is_after_publish && !without(Rule::PublishOrder) {
+            return Some(RouteOutcome::Held);
+        }
+        let has_begun = session.has_begun_next_command();
+        (!has_begun && (ctx.node.broker.is_congested() || !ctx.view.map.is_alive(ctx.view.me)))
+            .then(|| self.hold_for_map(idx, session, ctx))
+    }
+
+    /// Finishes request `idx`, whose reply starts at `from`.
+    #[inline(never)]
+    pub(super) fn after_messaging<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        connection: usize,
+        from: OutputPosition,
+        session: &mut Session,
+        BatchContext { node, now, .. }: BatchContext<'_, C>,
+    ) {
+        session.end_hold();
+        let id = self.command_of(idx).map(|(id, _)| id);
+        let ProtocolState::Resp(resp) = &mut session.protocol else { return };
+        resp.end_blocking(&node.broker);
+        let keeps_caching = resp.queue.is_some() || id == Some(CommandId::Client);
+        let messaging = resp.messaging();
+        messaging.tracking.iter_mut().for_each(|it| it.is_caching_given &= keeps_caching);
+        if messaging.caller.is_some() {
+            messaging.caller_member = session.forwarded.map(|origin| origin.from);
+        }
+        for message in std::mem::take(&mut messaging.unpublished) {
+            node.broker.publish(message, &mut messaging.awaited, now.instant);
+        }
+        messaging.unpublished_len = 0;
+        let awaited = std::mem::take(&mut messaging.awaited);
+        let is_pending = self.waiting.last().is_some_and(|last| last.bytes.end > from.bytes);
+        if !awaited.is_empty() && !is_pending && from.inserts == self.output.inserts.len() {
+            let number = self.take_tickets(1);
+            node.broker.release_after(&awaited, ticket(self.worker, connection, number));
+            self.wait_for_write(from, number);
+        }
+        resp.messaging.take_if(|it| it.is_unused());
+    }
+
+    /// Makes the messages of a script or a transaction wait for its commit in all `slots`, and its
+    /// reply, which starts at `from`, for their delivery. Returns false if there are no messages.
+    #[inline(never)]
+    pub(super) fn hold_messages<C: ShardLocks>(
+        &mut self,
+        (connection, session): (usize, &mut Session),
+        from: OutputPosition,
+        slots: &[Slot],
+        access: &mut Access<'_, C>,
+        ctx: RouteContext<'_, C>,
+    ) -> bool {
+        let ProtocolState::Resp(resp) = &mut session.protocol else { return false };
+        let messages = std::mem::take(&mut resp.messaging().unpublished);
+        if messages.is_empty() {
+            return false;
+        }
+        let remaining = u32::try_from(slots.len() + 1).expect("there are 16384 slots");
+        let first = self.take_tickets(remaining);
+        let nth_ticket = |number| ticket(self.worker, connection, first.wrapping_add(number));
+        let held = HeldMessages::new(messages, Some(nth_ticket(0)));
+        for (number, &slot) in (1..).zip(slots) {
+            self.dirty.insert(ctx.shards.shard_of(slot));
+            access.write(slot, |shard, _| {
+                shard.hold_messages(slot, std::sync::Arc::clone(&held));
+                let last = shard.replicas().expect("the shard is replicated").last(slot);
+                shard.wait(slot, last, nth_ticket(number), true);
+            });
+        }
+        held.release(&ctx.node.broker, ctx.now);
+        self.wait(from, first, Dependency::Commits { remaining, is_write: true, retry: None });
+        true
+    }
+}

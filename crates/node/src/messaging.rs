@@ -1,0 +1,124 @@
+//! Everything that reaches a client without a request: pub/sub messages, keyspace notifications,
+//! tracking invalidations, and the wake-ups of blocking commands. See docs/design/messaging.md.
+//!
+//! Each node has one [`Broker`]. Sessions and shards report to it, and it puts the results in the
+//! inboxes of local clients or on its links to the brokers of other members.
+//!
+//! Lock order: shards, the broker, the client registry, an inbox.
+
+mod broker;
+pub(crate) mod caller;
+pub mod events;
+pub(crate) mod inbox;
+mod key_filter;
+mod link;
+mod readers;
+mod record;
+#[cfg(test)]
+mod tests;
+mod topics;
+pub(crate) mod waiters;
+
+use std::sync::Arc;
+
+use ringhold_cluster::codec::{encoded_enum, encoded_struct};
+use ringhold_types::id::{Member, NamespaceId, NodeId};
+use ringhold_types::limits::KEY_LEN_MAX;
+use smallvec::SmallVec;
+
+pub use broker::{Broker, Census, Outputs};
+pub(crate) use broker::{KeyChange, Redirect, Sleeper};
+#[cfg(feature = "membership")]
+pub(crate) use link::check_link_frame;
+pub use link::is_link_frame;
+pub(crate) use topics::{Reach, Subscriber};
+
+/// Maximum length of a channel, in bytes. It allows the keyspace channel of any key.
+pub(crate) const CHANNEL_LEN_MAX: usize = KEY_LEN_MAX + 32;
+/// Maximum length of a published message, in bytes.
+pub const MESSAGE_LEN_MAX: usize = 16 << 20;
+const _: () = assert!(MESSAGE_LEN_MAX < inbox::INBOX_LEN_MAX, "an inbox can hold any message");
+/// The bits of a client ID from this one up identify the client's node.
+const CLIENT_NODE_SHIFT: u32 = 40;
+/// Number of values for those bits. It keeps IDs below 2^53, so that JavaScript reads them exactly.
+const CLIENT_NODES: u64 = (1 << 13) - 1;
+
+/// The members that must acknowledge a command's records before its reply is sent.
+pub(crate) type Awaited = SmallVec<[Member; 2]>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TopicKind {
+    Channel,
+    Pattern,
+    ShardChannel,
+    /// The changes to all keys with a prefix, for `CLIENT TRACKING ON BCAST`.
+    Prefix,
+    /// The clearing of a database, which every tracking client subscribes to. Its name is empty.
+    Tracking,
+}
+
+impl TopicKind {
+    pub(crate) const PUBSUB: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Channel, Self::Pattern, Self::ShardChannel, Self::Prefix, Self::Tracking];
+}
+
+encoded_enum!(TopicKind, "topic" {
+    0 => Channel, 1 => Pattern, 2 => ShardChannel, 3 => Prefix, 4 => Tracking
+});
+
+/// Something that a client can subscribe to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Topic {
+    pub(crate) kind: TopicKind,
+    pub(crate) name: Arc<[u8]>,
+}
+
+encoded_struct!(Topic { kind, name });
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MessageKind {
+    Plain,
+    Shard,
+    /// A keyspace notification.
+    Event,
+}
+
+encoded_enum!(MessageKind, "message" { 0 => Plain, 1 => Shard, 2 => Event });
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) kind: MessageKind,
+    pub(crate) channel: Arc<[u8]>,
+    pub(crate) payload: Arc<[u8]>,
+}
+
+encoded_struct!(Message { kind, channel, payload });
+
+/// Identifies a key in any layout. A collision only causes a spurious wake-up or invalidation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyId {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) hash: u64,
+}
+
+/// A client or a blocked command on any node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Party {
+    /// `None` for this node.
+    pub(crate) member: Option<Member>,
+    /// The client ID or the waiter ID.
+    pub(crate) id: u64,
+}
+
+/// Returns the ID of the client with the given `number` on `node`. IDs name their node so that
+/// `CLIENT TRACKING ON REDIRECT` works behind a load balancer.
+#[must_use]
+pub fn client_id(node: NodeId, number: u64) -> u64 {
+    (u64::from(node.0) % CLIENT_NODES + 1) << CLIENT_NODE_SHIFT | number
+}
+
+/// Returns whether `node` has issued the client ID `id`.
+fn is_client_of(node: NodeId, id: u64) -> bool {
+    (client_id(node, 0) ^ id) >> CLIENT_NODE_SHIFT == 0
+}

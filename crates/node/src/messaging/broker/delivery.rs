@@ -1,0 +1,75 @@
+//! Puts pushes in the inboxes of local clients, and disconnects those that fall behind.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_cluster::replication::Ticket;
+
+use crate::client_registry::ClientRecord;
+use crate::messaging::inbox::{Disconnect, INBOXES_LEN_MAX, Push, SharedPush};
+
+#[derive(Debug, Default)]
+pub(super) struct Delivery {
+    pub(super) woken: Vec<Ticket>,
+    /// The clients whose inboxes may hold pushes, by ID.
+    recipients: BTreeMap<u64, Arc<ClientRecord>>,
+    total_len: Arc<AtomicUsize>,
+    pub(super) slow_disconnects: u64,
+}
+
+impl Delivery {
+    pub(super) fn total_len(&self) -> usize {
+        self.total_len.load(Relaxed)
+    }
+
+    pub(super) fn push<'r>(
+        &mut self,
+        push: Push,
+        to: impl IntoIterator<Item = &'r Arc<ClientRecord>>,
+    ) {
+        let push = SharedPush::new(push, &self.total_len);
+        for record in to {
+            if record.inbox.add(&push) {
+                self.signal(record);
+            } else {
+                self.disconnect(record, Disconnect::TooSlow);
+            }
+        }
+        drop(push);
+        while self.total_len() > INBOXES_LEN_MAX {
+            let backlogs = self.recipients.values().map(|it| (it.inbox.backlog().1, it));
+            let Some((1.., slowest)) = backlogs.max_by_key(|(len, _)| *len) else { return };
+            self.disconnect(&Arc::clone(slowest), Disconnect::TooSlow);
+        }
+    }
+
+    /// Makes the client's session look at its inbox.
+    pub(super) fn signal(&mut self, record: &Arc<ClientRecord>) {
+        if record.inbox.signal() {
+            self.woken.push(record.inbox.address());
+            self.recipients.entry(record.id).or_insert_with(|| Arc::clone(record));
+        }
+    }
+
+    /// Makes the client's blocked command try again.
+    pub(super) fn wake(&mut self, record: &ClientRecord) {
+        record.inbox.set_woken(true);
+        self.woken.push(record.inbox.address());
+    }
+
+    pub(super) fn disconnect(&mut self, record: &ClientRecord, reason: Disconnect) {
+        record.inbox.close(reason);
+        if !record.is_killed() {
+            record.mark_killed();
+            self.slow_disconnects += u64::from(reason == Disconnect::TooSlow);
+            self.woken.push(record.inbox.address());
+        }
+    }
+
+    /// Forgets the clients that have caught up or are gone.
+    pub(super) fn tick(&mut self) {
+        self.recipients.retain(|_, it| it.inbox.is_signaled() && Arc::strong_count(it) > 1);
+    }
+}

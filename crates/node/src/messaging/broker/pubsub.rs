@@ -1,0 +1,131 @@
+//! Subscriptions and published messages.
+
+use std::sync::Arc;
+
+use ringhold_types::time::Instant;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::encode::Encoder;
+
+use super::{Broker, State};
+use crate::messaging::events::EventClasses;
+use crate::messaging::inbox::Push;
+use crate::messaging::record::Record;
+use crate::messaging::{Awaited, Message, MessageKind, Reach, Subscriber, Topic, TopicKind};
+
+impl Broker {
+    /// Returns whether this node's clients may add subscriptions with these names.
+    pub(crate) fn can_subscribe<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> bool {
+        self.lock().topics.has_capacity(names)
+    }
+
+    pub(crate) fn subscribe(&self, topic: Topic, subscriber: Subscriber, now: Instant) {
+        let mut state = self.lock_at(now);
+        let count = state.topics.subscribe(&topic, subscriber);
+        state.send_to_all(&Record::Interest { topic, count });
+    }
+
+    pub(crate) fn unsubscribe(&self, topic: Topic, client: u64) {
+        let mut state = self.lock();
+        let count = state.topics.unsubscribe(&topic, client);
+        state.send_to_all(&Record::Interest { topic, count });
+    }
+
+    /// Sends a message to its subscribers and returns their number. Adds their members to
+    /// `awaited`.
+    pub(crate) fn publish(&self, message: Message, awaited: &mut Awaited, now: Instant) -> u64 {
+        let state = &mut *self.lock_at(now);
+        let mut targets = Awaited::new();
+        let count = state.deliver(&message, Reach::Node, &mut targets);
+        for (member, link) in &state.links {
+            let is_interested = targets.contains(member);
+            if !is_interested && !link.knows_interest(state.now) {
+                targets.push(*member);
+            }
+            if (is_interested || !link.has_synced()) && !awaited.contains(member) {
+                awaited.push(*member);
+            }
+        }
+        let record = Record::Publish { message };
+        targets.into_iter().for_each(|member| state.send(member, &record));
+        state.published += 1;
+        count
+    }
+
+    /// Returns the number of subscribers that `message` would reach now.
+    pub(crate) fn receiver_count(&self, message: &Message) -> u64 {
+        let state = self.lock();
+        let counts = state.topics.matching(message).map(|(_, it)| it.count(Reach::Cluster));
+        counts.fold(0, u64::saturating_add)
+    }
+
+    pub(crate) fn subscriber_count(&self, kind: TopicKind, name: &[u8], reach: Reach) -> u64 {
+        self.lock().topics.of(kind).get(name).map_or(0, |audience| audience.count(reach))
+    }
+
+    /// Returns the names of the topics of `kind` that have subscribers.
+    pub(crate) fn topic_names(&self, kind: TopicKind, reach: Reach) -> Vec<Arc<[u8]>> {
+        let state = self.lock();
+        let topics = state.topics.of(kind).iter().filter(|(_, it)| it.count(reach) > 0);
+        topics.map(|(name, _)| Arc::clone(name)).collect()
+    }
+
+    /// Returns the value of `notify-keyspace-events`.
+    pub(crate) fn events(&self) -> EventClasses {
+        self.lock().events.1
+    }
+
+    /// Sets the value of `notify-keyspace-events` that applies until any member changes it.
+    pub fn preset_events(&self, classes: EventClasses) {
+        self.lock().events = (0, classes);
+    }
+
+    /// Changes `notify-keyspace-events` on all members, including those that join later.
+    pub(crate) fn set_events(&self, classes: EventClasses) {
+        let mut state = self.lock();
+        let version = state.events.0.saturating_add(1);
+        state.events = (version, classes);
+        state.send_to_all(&Record::Events { version, classes: classes.0 });
+    }
+}
+
+impl State {
+    /// Delivers a message that originates within `origin` to the local subscribers. Returns the
+    /// number of subscribers in the cluster, and adds the members that have some to `members`.
+    pub(super) fn deliver(
+        &mut self,
+        message: &Message,
+        origin: Reach,
+        members: &mut Awaited,
+    ) -> u64 {
+        let is_for_all = origin == Reach::Node || message.kind != MessageKind::Event;
+        let mut count = 0u64;
+        for (topic, audience) in self.topics.matching(message) {
+            count = count.saturating_add(audience.count(Reach::Cluster));
+            for (member, _) in &audience.remote {
+                if !members.contains(member) {
+                    members.push(*member);
+                }
+            }
+            if audience.local.iter().any(|it| !it.record.is_killed()) {
+                let to =
+                    audience.local.iter().filter(|it| is_for_all || it.reach == Reach::Cluster);
+                let push = Push::Message { encoded: encode(&topic, message), topic };
+                self.delivery.push(push, to.map(|it| &it.record));
+            }
+        }
+        count
+    }
+}
+
+fn encode(topic: &Topic, Message { channel, payload, kind }: &Message) -> Vec<u8> {
+    let items: &[&[u8]] = match (topic.kind, kind) {
+        (TopicKind::Pattern, _) => &[b"pmessage", &topic.name, channel, payload],
+        (_, MessageKind::Shard) => &[b"smessage", channel, payload],
+        _ => &[b"message", channel, payload],
+    };
+    let mut bytes = Vec::with_capacity(items.iter().map(|item| item.len() + 16).sum());
+    let mut encoder = Encoder::new(&mut bytes, Protocol::Two);
+    encoder.array(items.len());
+    items.iter().for_each(|item| encoder.bulk(item));
+    bytes
+}

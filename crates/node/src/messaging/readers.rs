@@ -1,0 +1,89 @@
+//! The tracking clients, on any node, that have read each key of this primary.
+//!
+//! A key leaves the table when it changes. The table is bounded, and a key that is evicted from it
+//! is invalidated as if it had changed. That also removes clients that have disconnected.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::key_filter::KeyFilter;
+use super::{KeyId, Party};
+
+/// Maximum memory of the table, in bytes.
+const TABLE_LEN_MAX: usize = 64 << 20;
+/// Memory of an entry apart from its key and its readers, in bytes.
+const ENTRY_OVERHEAD_LEN: usize = 128;
+
+#[derive(Debug)]
+pub(super) struct Tracked {
+    pub(super) key: Arc<[u8]>,
+    /// Sorted.
+    pub(super) readers: Vec<Party>,
+}
+
+impl Tracked {
+    fn len(&self) -> usize {
+        ENTRY_OVERHEAD_LEN + self.key.len() + self.readers.capacity() * size_of::<Party>()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Readers {
+    keys: BTreeMap<KeyId, Tracked>,
+    len: usize,
+    /// The last evicted key. Eviction goes around in hash order, so every key gets its turn.
+    hand: Option<KeyId>,
+    filter: KeyFilter,
+}
+
+impl Readers {
+    pub(super) fn new(filter: KeyFilter) -> Self {
+        Self { keys: BTreeMap::new(), len: 0, hand: None, filter }
+    }
+
+    pub(super) fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Removes and returns the entry of another key with the same hash as `key`.
+    pub(super) fn take_collision(&mut self, id: KeyId, key: &[u8]) -> Option<Tracked> {
+        if *self.keys.get(&id)?.key == *key { None } else { self.take(id) }
+    }
+
+    pub(super) fn add(&mut self, id: KeyId, key: &[u8], reader: Party) {
+        let tracked = self.keys.entry(id).or_insert_with(|| {
+            let tracked = Tracked { key: key.into(), readers: Vec::with_capacity(1) };
+            self.filter.add(id);
+            self.len += tracked.len();
+            tracked
+        });
+        if let Err(idx) = tracked.readers.binary_search(&reader) {
+            self.len -= tracked.len();
+            tracked.readers.insert(idx, reader);
+            self.len += tracked.len();
+        }
+    }
+
+    pub(super) fn take(&mut self, id: KeyId) -> Option<Tracked> {
+        let tracked = self.keys.remove(&id)?;
+        self.filter.remove(id);
+        self.len -= tracked.len();
+        Some(tracked)
+    }
+
+    /// Removes and returns an entry if the table is over its limit.
+    pub(super) fn evict(&mut self) -> Option<(KeyId, Tracked)> {
+        if self.len <= TABLE_LEN_MAX {
+            return None;
+        }
+        let next = self.hand.and_then(|hand| self.keys.range(hand..).next());
+        let id = *next.or_else(|| self.keys.first_key_value())?.0;
+        self.hand = Some(id);
+        Some((id, self.take(id)?))
+    }
+
+    pub(super) fn clear(&mut self) {
+        std::mem::take(&mut self.keys).into_keys().for_each(|id| self.filter.remove(id));
+        self.len = 0;
+    }
+}

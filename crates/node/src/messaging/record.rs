@@ -1,0 +1,74 @@
+//! The records that brokers exchange over their [links](super::link).
+
+use std::sync::Arc;
+
+use ringhold_cluster::codec::encoded_enum;
+use ringhold_types::id::NamespaceId;
+
+use super::{Message, Topic};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Record {
+    /// Has no effect. Its acknowledgment shows that the link works.
+    Ping,
+    /// The sender now has `count` subscribers to `topic`.
+    Interest {
+        topic: Topic,
+        count: u64,
+    },
+    Publish {
+        message: Message,
+    },
+    /// The `notify-keyspace-events` setting. The highest version wins.
+    Events {
+        version: u64,
+        classes: u16,
+    },
+    /// A blocked command of the recipient should make another attempt.
+    Wake {
+        waiter: u64,
+    },
+    /// A blocked command of the sender has ended.
+    Cancel {
+        waiter: u64,
+    },
+    /// A key has changed that `client` has read.
+    Invalidate {
+        client: u64,
+        namespace: NamespaceId,
+        key: Arc<[u8]>,
+    },
+    /// A key with a tracked prefix has changed. The client `writer` is not notified.
+    Broadcast {
+        writer: Option<u64>,
+        namespace: NamespaceId,
+        key: Arc<[u8]>,
+    },
+    /// A database was cleared.
+    InvalidateAll,
+    /// The sender's client `source` passes an invalidation to the recipient's client `target`.
+    Redirect {
+        source: u64,
+        target: u64,
+        key: Option<Arc<[u8]>>,
+    },
+    /// The reply to a `Redirect` whose target is gone.
+    RedirectBroken {
+        source: u64,
+        target: u64,
+    },
+}
+
+encoded_enum!(Record, "record" {
+    0 => Ping,
+    1 => Interest { topic, count },
+    2 => Publish { message },
+    3 => Events { version, classes },
+    4 => Wake { waiter },
+    5 => Cancel { waiter },
+    6 => Invalidate { client, namespace, key },
+    7 => Broadcast { writer, namespace, key },
+    8 => InvalidateAll,
+    9 => Redirect { source, target, key },
+    10 => RedirectBroken { source, target }
+});

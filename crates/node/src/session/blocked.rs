@@ -1,0 +1,107 @@
+//! A blocking command on its client's node.
+//!
+//! The command runs as *rounds* of short attempts, one for each key, or one for all keys if they
+//! share a slot. No request ever waits on a primary.
+//!
+//! ```text
+//!            ┌─ empty, more keys ─┐   ┌─ no reply: the same attempt again ─┐
+//!            ▼                    │   ▼                                    │
+//!   start ─▶ attempt ─────────────┴───┴────────────────────────────────────┴─▶ reply
+//!            ▲        │ all keys empty                                          ▲
+//!      woken └─ asleep ◀┘ ──────────────────── timeout ─────────────────────────┘
+//! ```
+
+use std::time::Duration;
+
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_types::time::Instant;
+
+use crate::error::Fault;
+use crate::messaging::caller::{Attempt, BLOCKED};
+use crate::shard::receipts::RECEIPT_TTL;
+
+/// How long attempts may keep failing before the client gets the error.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+const _: () =
+    assert!(2 * RETRY_TIME_MAX.as_secs() <= RECEIPT_TTL.as_secs(), "receipts outlive retries");
+
+#[derive(Debug)]
+pub(crate) struct Blocked {
+    /// The current attempt.
+    pub(crate) attempt: Attempt,
+    pub(crate) deadline: Option<Instant>,
+    /// The position, among the keys, of the only key of the current attempt. `None` for all keys.
+    pub(crate) key: Option<usize>,
+    key_count: usize,
+    /// Whether the command is between two rounds.
+    pub(crate) is_asleep: bool,
+    /// Whether a primary may have the command among its waiters.
+    pub(crate) may_be_registered: bool,
+    /// When the current attempt first failed.
+    pub(crate) failing_since: Option<Instant>,
+}
+
+/// What follows an attempt.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    Attempt,
+    Sleep,
+    Reply(Vec<u8>),
+    Fail(Fault),
+}
+
+impl Blocked {
+    pub(crate) fn new(attempt: Attempt, deadline: Option<Instant>, key_count: usize) -> Self {
+        let (key, is_asleep, may_be_registered, failing_since) = Default::default();
+        Self { attempt, deadline, key, key_count, is_asleep, may_be_registered, failing_since }
+    }
+
+    pub(crate) fn is_expired(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= now)
+    }
+
+    pub(crate) fn begin_round(&mut self, is_split: bool) {
+        (self.is_asleep, self.key) = (false, is_split.then_some(0));
+    }
+
+    pub(crate) fn on_reply(&mut self, reply: Vec<u8>, now: Instant) -> Next {
+        if let Some(fault) = Fault::from_reply(&reply) {
+            return self.on_fault(fault, reply, now);
+        }
+        self.failing_since = None;
+        self.attempt.id.number += 1;
+        let was_repeated = std::mem::take(&mut self.attempt.is_repeated);
+        if !reply.starts_with(BLOCKED.as_bytes()) {
+            // The primary that has served all keys has removed the waiter itself.
+            self.may_be_registered &= self.key.is_some() || was_repeated;
+            return Next::Reply(reply);
+        }
+        self.may_be_registered = true;
+        match &mut self.key {
+            // The reply may have come from a receipt, which registers nothing.
+            _ if was_repeated => Next::Attempt,
+            Some(key) if *key + 1 < self.key_count => {
+                *key += 1;
+                Next::Attempt
+            }
+            Some(_) | None => {
+                (self.is_asleep, self.attempt.has_slept) = (true, true);
+                Next::Sleep
+            }
+        }
+    }
+
+    /// An attempt in doubt may have popped, so it is repeated even after the client's timeout.
+    fn on_fault(&mut self, fault: Fault, reply: Vec<u8>, now: Instant) -> Next {
+        let has_given_up = now.since(*self.failing_since.get_or_insert(now)) >= RETRY_TIME_MAX;
+        if fault == Fault::InDoubt {
+            mark("blocking.in-doubt");
+            (self.attempt.is_repeated, self.may_be_registered) = (true, true);
+        }
+        match self.attempt.is_repeated {
+            true if has_given_up => Next::Fail(Fault::InDoubt),
+            false if has_given_up || self.is_expired(now) => Next::Reply(reply),
+            true | false => Next::Attempt,
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Moves pushes from a client's inbox to its output.
+//!
+//! Pushes are written in *rounds*. A round covers those that were waiting when it began, and the
+//! connection executes no request until it ends. So a reply never overtakes an earlier message or
+//! splits a long one, and a stream of messages cannot keep a request from running.
+//!
+//! A push also goes behind all pending replies, so that an invalidation never overtakes the value.
+
+use ringhold_types::time::Instant;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::table::CommandId;
+
+use super::messaging::TrackingMode;
+use super::resp::RespSession;
+use super::{Disposition, ProtocolState, Session};
+use crate::auth::{KeyAccess, Permission, Target};
+use crate::buffer_budget::FREE_LEN_MAX;
+use crate::messaging::inbox::{Entry, Invalidation, Push};
+use crate::state::NodeState;
+
+/// Bytes that one call writes. If the socket refuses them, they fit the connection's own allowance.
+const CHUNK_LEN: usize = FREE_LEN_MAX - 1024;
+
+/// The progress of a round.
+#[derive(Debug, Default)]
+pub(super) struct Feed {
+    /// Pushes that the round has yet to take from the inbox.
+    left: usize,
+    /// A message of which only this many bytes are written.
+    partial: Option<(Entry, usize)>,
+    /// Whether requests have waited for the round, and so run before the next one.
+    has_delayed_requests: bool,
+}
+
+impl Feed {
+    pub(super) fn is_idle(&self) -> bool {
+        self.left == 0 && self.partial.is_none()
+    }
+}
+
+impl Session {
+    /// Returns whether the client may have pushes.
+    #[inline]
+    pub(crate) fn is_signaled(&self) -> bool {
+        matches!(&self.protocol, ProtocolState::Resp(resp) if resp.record.inbox.is_signaled())
+    }
+
+    /// Returns whether the session has pushes that a batch can write now.
+    #[inline]
+    #[must_use]
+    pub fn has_pushes(&self) -> bool {
+        self.is_signaled() && self.may_push()
+    }
+
+    fn may_push(&self) -> bool {
+        self.disposition == Disposition::Open
+            && self.reply_queue.as_ref().is_none_or(|it| !it.is_full() && !it.must_complete())
+            && matches!(&self.protocol, ProtocolState::Resp(it) if it.interception.is_none())
+    }
+
+    /// Returns whether the client waits for pushes, so that silence does not make it idle.
+    #[must_use]
+    pub fn is_subscribed(&self) -> bool {
+        let ProtocolState::Resp(resp) = &self.protocol else { return false };
+        resp.messaging.as_ref().is_some_and(|it| it.is_subscribed())
+    }
+
+    /// Returns whether a blocking command has found nothing and has no attempt in flight. If the
+    /// client has disconnected, the session must end before it pops.
+    #[must_use]
+    pub fn is_between_attempts(&self) -> bool {
+        matches!(&self.protocol, ProtocolState::Resp(it) if it.blocked().is_some_and(|it| it.is_asleep))
+    }
+
+    /// Returns whether a blocked command needs no batch until the broker wakes it or until
+    /// [`Self::sleep_deadline`].
+    #[must_use]
+    pub fn is_asleep(&self) -> bool {
+        self.is_between_attempts() && self.record().is_some_and(|it| !it.inbox.is_woken())
+    }
+
+    /// Returns when the blocked command times out.
+    #[must_use]
+    pub fn sleep_deadline(&self) -> Option<Instant> {
+        let ProtocolState::Resp(resp) = &self.protocol else { return None };
+        resp.blocked().filter(|it| it.is_asleep)?.deadline
+    }
+
+    /// Appends the next bytes of the current round to `out`, outside a batch. The caller must have
+    /// sent all earlier output.
+    pub fn continue_pushes(&mut self, node: &NodeState, out: &mut Vec<u8>) {
+        if self.reply_queue.is_none()
+            && self.may_push()
+            && let ProtocolState::Resp(resp) = &mut self.protocol
+        {
+            resp.write_pushes(node, out, CHUNK_LEN);
+        }
+    }
+
+    /// Starts or continues a round. Returns whether the connection may execute requests.
+    pub(crate) fn write_pushes(&mut self, node: &NodeState, out: Option<&mut Vec<u8>>) -> bool {
+        let may_push = self.may_push();
+        let ProtocolState::Resp(resp) = &mut self.protocol else { return true };
+        if may_push && resp.login.change.is_none() {
+            let generation = node.users.generation();
+            if !(resp.refresh_user(node) && resp.may_stay_subscribed(generation)) {
+                self.disposition = Disposition::Close;
+                return true;
+            }
+        }
+        let feed = &mut resp.messaging.get_or_insert_default().feed;
+        if may_push && feed.is_idle() && !feed.has_delayed_requests {
+            feed.left = resp.record.inbox.backlog().0;
+        }
+        if let Some(out) = out.filter(|_| may_push) {
+            resp.write_pushes(node, out, out.len() + CHUNK_LEN);
+        }
+        let feed = &mut resp.messaging().feed;
+        feed.has_delayed_requests = !feed.is_idle();
+        feed.is_idle()
+    }
+}
+
+impl RespSession {
+    fn write_pushes(&mut self, node: &NodeState, out: &mut Vec<u8>, len_max: usize) {
+        let mut feed = std::mem::take(&mut self.messaging().feed);
+        while out.len() < len_max && !feed.is_idle() {
+            let (entry, from) = match feed.partial.take() {
+                Some(partial) => partial,
+                None => {
+                    feed.left -= 1;
+                    let Some(entry) = self.record.inbox.pop() else { continue };
+                    (entry, 0)
+                }
+            };
+            match entry.push() {
+                Push::Message { topic, encoded }
+                    if self.messaging().names(topic.kind).contains(&topic.name) =>
+                {
+                    let (start, to) = (out.len(), encoded.len().min(from + len_max - out.len()));
+                    out.extend_from_slice(&encoded[from..to]);
+                    if from == 0 && self.protocol == Protocol::Three {
+                        out[start] = b'>';
+                    }
+                    feed.partial = (to < encoded.len()).then_some((entry, to));
+                }
+                Push::Message { .. } => {}
+                Push::Invalidation(key) => self.route_invalidation(key, node, out),
+                Push::Redirected(key) => self.write_invalidation(key, out),
+                Push::RedirectBroken(target) => self.break_redirect(*target, out),
+            }
+        }
+        if feed.is_idle() && !feed.has_delayed_requests {
+            self.record.inbox.settle();
+        }
+        self.messaging().feed = feed;
+    }
+
+    fn route_invalidation(&self, key: &Invalidation, node: &NodeState, out: &mut Vec<u8>) {
+        let Some(tracking) = self.tracking() else { return };
+        // A broadcast covers keys that the client has not read, and whose names it may not know.
+        if let (TrackingMode::Broadcast, Some((namespace, key)), Some(user)) =
+            (tracking.mode, key, self.login.user())
+        {
+            let target = Target::Key(*namespace, key, KeyAccess::Inspect);
+            if user.check(Permission::of(CommandId::Client, b"tracking"), target).is_err() {
+                return;
+            }
+        }
+        match tracking.redirect {
+            Some(to)
+                if !node.broker.redirect(self.record.id, to.target, key.clone(), &node.clients) =>
+            {
+                // Only a lost connection can still make the client drop its cache.
+                node.clients.kill(|it| it.id == self.record.id);
+            }
+            None if self.protocol == Protocol::Three => self.write_invalidation(key, out),
+            Some(_) | None => {}
+        }
+    }
+
+    fn write_invalidation(&self, key: &Invalidation, out: &mut Vec<u8>) {
+        let mut push = Encoder::new(out, self.protocol);
+        if self.protocol == Protocol::Three {
+            push.push(2);
+            push.bulk(b"invalidate");
+        } else if self.is_in_subscribed_mode() {
+            push.push(3);
+            push.bulk(b"message");
+            push.bulk(b"__redis__:invalidate");
+        } else {
+            return;
+        }
+        let Some((_, key)) = key else { return push.null() };
+        push.array(1);
+        push.bulk(key);
+    }
+
+    fn break_redirect(&mut self, target: u64, out: &mut Vec<u8>) {
+        let redirect = self.messaging().tracking.as_mut().and_then(|it| it.redirect.as_mut());
+        let Some(redirect) = redirect.filter(|it| it.target.id == target) else { return };
+        redirect.is_broken = true;
+        if self.protocol == Protocol::Three {
+            let mut push = Encoder::new(out, self.protocol);
+            push.push(2);
+            push.bulk(b"tracking-redir-broken");
+            push.unsigned(target);
+        }
+    }
+}

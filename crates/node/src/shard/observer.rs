@@ -1,0 +1,247 @@
+//! Reports the changes that a primary executes to the node's [`Broker`].
+//!
+//! Wake-ups and invalidations leave at once. Messages wait for the commit, like replies, because a
+//! subscriber must never hear of a write that a failover then loses.
+//!
+//! A change does not say which command made it. A RESP command therefore *captures* its changes and
+//! names their events itself. All other changes get the names of the string commands.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_cluster::replication::{self, Release, Ticket};
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_store::entry::Change;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
+
+use super::{Key, OrderingMode, ShardLog, ShardState};
+use crate::messaging::events::{DEL, EXPIRE, Event, PERSIST, SET};
+use crate::messaging::waiters::Line;
+use crate::messaging::{Awaited, Broker, KeyChange, KeyId, Message, Party};
+
+/// The high bits of the tickets with which messages wait for a commit. No connection has them.
+const TICKET_BASE: u64 = !(u32::MAX as u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Observer {
+    broker: Option<Arc<Broker>>,
+    pub(super) capture: Option<Box<Capture>>,
+    /// Events whose operations may not be in the log yet.
+    staged: Vec<(Slot, Vec<Message>)>,
+    /// Messages that wait for a commit, by ticket.
+    uncommitted: BTreeMap<u64, Arc<HeldMessages>>,
+    ticket_next: u32,
+    /// The namespace whose entries are only moving to other slots.
+    muted: Option<NamespaceId>,
+}
+
+/// The running command, and what it has done to each key of a shard.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Capture {
+    /// The client, if it does not want invalidations for its own writes.
+    pub(crate) skipped: Option<Party>,
+    /// Whether the command cannot end the wait of a stream's readers.
+    pub(crate) is_quiet: bool,
+    pub(crate) outcomes: BTreeMap<KeyId, KeyOutcome>,
+}
+
+/// The last change to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyOutcome {
+    Written { has_ttl: bool },
+    Touched { has_ttl: bool },
+    Deleted,
+}
+
+impl KeyOutcome {
+    /// Returns the events of a string command with this outcome.
+    pub(crate) fn events(self) -> &'static [Event] {
+        match self {
+            Self::Written { has_ttl: false } => &[SET],
+            Self::Written { has_ttl: true } => &[SET, EXPIRE],
+            Self::Touched { has_ttl: false } => &[PERSIST],
+            Self::Touched { has_ttl: true } => &[EXPIRE],
+            Self::Deleted => &[DEL],
+        }
+    }
+}
+
+/// Messages that are published once every slot that holds them has committed.
+#[derive(Debug)]
+pub(crate) struct HeldMessages {
+    messages: Vec<Message>,
+    /// The reply that waits for their delivery.
+    reply: Option<Ticket>,
+    is_in_doubt: AtomicBool,
+}
+
+impl HeldMessages {
+    pub(crate) fn new(messages: Vec<Message>, reply: Option<Ticket>) -> Arc<Self> {
+        Arc::new(Self { messages, reply, is_in_doubt: AtomicBool::new(false) })
+    }
+
+    /// Gives up one reference. The last one publishes the messages.
+    pub(crate) fn release(self: Arc<Self>, broker: &Broker, now: Now) {
+        let Some(Self { messages, reply, is_in_doubt }) = Arc::into_inner(self) else { return };
+        let mut awaited = Awaited::new();
+        if !is_in_doubt.into_inner() {
+            for message in messages {
+                broker.publish(message, &mut awaited, now.instant);
+            }
+        }
+        reply.into_iter().for_each(|ticket| broker.release_after(&awaited, ticket));
+    }
+}
+
+impl Observer {
+    #[inline]
+    pub(super) fn active_broker(&self) -> Option<&Broker> {
+        self.broker.as_deref().filter(|broker| broker.is_observing())
+    }
+
+    #[inline]
+    pub(super) fn has_messages(&self) -> bool {
+        !self.staged.is_empty() || !self.uncommitted.is_empty()
+    }
+}
+
+impl ShardLog {
+    pub(super) fn notify_broker(
+        &mut self,
+        namespace: NamespaceId,
+        slot: Slot,
+        change: &Change<'_>,
+    ) {
+        let Some(broker) = self.observer.broker.as_deref().filter(|it| it.is_observing()) else {
+            return;
+        };
+        let (key, outcome, kind) = match *change {
+            Change::Put { key, kind, deadlines, .. } => {
+                (key, KeyOutcome::Written { has_ttl: deadlines.hard.is_some() }, Some(kind))
+            }
+            Change::Edit { key, delta, .. } => {
+                (key, KeyOutcome::Written { has_ttl: false }, Some(delta.kind() as u8))
+            }
+            Change::Touch { key, deadlines } => {
+                (key, KeyOutcome::Touched { has_ttl: deadlines.hard.is_some() }, None)
+            }
+            Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
+                (key, KeyOutcome::Deleted, None)
+            }
+            Change::Clear => return broker.slot_cleared(),
+        };
+        let is_removal = matches!(change, Change::Expire { .. } | Change::Evict { .. });
+        let capture = self.observer.capture.as_deref_mut().filter(|_| !is_removal);
+        let (skipped, is_quiet) =
+            capture.as_ref().map_or((None, false), |it| (it.skipped, it.is_quiet));
+        let affects = &|line| match line {
+            Line::Pop(wanted) => kind == Some(wanted),
+            // A group's readers get an error if the stream is gone.
+            Line::Group(_) => !is_quiet,
+            Line::Read => !is_quiet && kind.is_some(),
+        };
+        let id = KeyId { namespace, hash: self.seed.hash(key) };
+        broker.key_changed(KeyChange { id, key, affects, skipped }, self.now.instant);
+        let events: &[Event] = match (change, capture) {
+            (_, Some(capture)) => {
+                capture.outcomes.insert(id, outcome);
+                &[]
+            }
+            (Change::Expire { .. }, _) => &[(b'x', "expired")],
+            (Change::Evict { .. }, _) => &[(b'e', "evicted")],
+            // No command has captured the edit, so it is the expiry of fields.
+            (Change::Edit { .. }, _) => &[(b'h', "hexpired")],
+            _ => outcome.events(),
+        };
+        events.iter().for_each(|event| self.announce(*event, namespace, slot, key));
+    }
+
+    fn announce(&mut self, event: Event, namespace: NamespaceId, slot: Slot, key: &[u8]) {
+        let Observer { broker: Some(broker), staged, muted, .. } = &mut self.observer else {
+            return;
+        };
+        if *muted == Some(namespace) && matches!(event, SET | EXPIRE | DEL) {
+            return;
+        }
+        for message in broker.active_events().messages(event, namespace, key) {
+            // A miss is no operation, so nothing would flush the shard.
+            if matches!(self.mode, OrderingMode::Standalone) || event.0 == b'm' {
+                broker.publish(message, &mut Awaited::new(), self.now.instant);
+            } else if let Some((_, messages)) = staged.last_mut().filter(|it| it.0 == slot) {
+                messages.push(message);
+            } else {
+                staged.push((slot, vec![message]));
+            }
+        }
+    }
+}
+
+impl ShardState {
+    /// Makes the shard report its changes to `broker`.
+    pub fn set_broker(&mut self, broker: &Arc<Broker>) {
+        self.log.observer.broker = Some(Arc::clone(broker));
+    }
+
+    /// Suppresses the events for the writes of a layout conversion, or ends that.
+    pub(crate) fn mute_events(&mut self, namespace: Option<NamespaceId>) {
+        self.log.observer.muted = namespace;
+    }
+
+    /// Starts or ends a capture, and returns the previous one.
+    pub(crate) fn replace_capture(
+        &mut self,
+        capture: Option<Box<Capture>>,
+    ) -> Option<Box<Capture>> {
+        std::mem::replace(&mut self.log.observer.capture, capture)
+    }
+
+    /// Publishes a keyspace notification once the changes so far are committed.
+    pub(crate) fn announce(&mut self, event: Event, key: Key<'_>) {
+        self.log.announce(event, key.namespace, key.at.slot, key.bytes);
+    }
+
+    /// Holds `messages` until the operations of `slot` are committed. No step may be open.
+    pub(crate) fn hold_messages(&mut self, slot: Slot, messages: Arc<HeldMessages>) {
+        self.hold_staged();
+        let Some(replicas) = self.replicas() else { return };
+        let gate =
+            if without(Rule::MessageGate) { replicas.commit(slot) } else { replicas.last(slot) };
+        let observer = &mut self.log.observer;
+        observer.ticket_next = observer.ticket_next.wrapping_add(1);
+        let ticket = TICKET_BASE | u64::from(observer.ticket_next);
+        observer.uncommitted.insert(ticket, messages);
+        self.wait(slot, gate, Ticket(ticket), true);
+    }
+
+    fn hold_staged(&mut self) {
+        for (slot, messages) in std::mem::take(&mut self.log.observer.staged) {
+            self.hold_messages(slot, HeldMessages::new(messages, None));
+        }
+    }
+
+    /// Publishes the committed messages, and takes their releases out of the outbox.
+    #[inline(never)]
+    pub(super) fn flush_messages(&mut self, now: Now) {
+        if !self.has_open_step() {
+            self.hold_staged();
+        }
+        let Some(outbox) = self.outbox() else { return };
+        let is_own = |event: &mut replication::Event| matches!(event, replication::Event::Release { ticket, .. } if ticket.0 >= TICKET_BASE);
+        let events = Vec::from_iter(outbox.events.extract_if(.., is_own));
+        let Observer { broker: Some(broker), uncommitted, .. } = &mut self.log.observer else {
+            return;
+        };
+        for event in events {
+            if let replication::Event::Release { ticket, release } = event
+                && let Some(held) = uncommitted.remove(&ticket.0)
+            {
+                held.is_in_doubt.fetch_or(release != Release::Done, Relaxed);
+                held.release(broker, now);
+            }
+        }
+    }
+}
