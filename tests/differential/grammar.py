@@ -9,6 +9,7 @@ import re
 TTL = "[EXAT future]"
 COMBINE = "[WEIGHTS (score)] [AGGREGATE SUM|MIN|MAX]"
 SORT = "[LIMIT int int] [ASC|DESC]"
+ADD = "XADD key next F name; XADD key next (name value)"
 ANY_TYPE = """SET key value; DEL key; TYPE key; EXPIREAT key future; EXPIRETIME key; RENAME key key
     COPY key key REPLACE; GET key; MGET (key); SADD key (name)"""
 FAMILIES = {
@@ -55,6 +56,26 @@ FAMILIES = {
     "scripts": """EVAL script 1 key HSET name value; EVAL script 1 key ZADD score name
         EVAL|EVAL_RO script 1 key HGET|ZSCORE|SISMEMBER|RPUSH|SADD name
         EVAL script 1 key LRANGE|ZRANGE int int [WITHSCORES]; EVAL script 1 key LPOP|ZPOPMIN [1]""",
+    "streams": f"""{ADD}; {ADD}; {ADD}; XADD key [NOMKSTREAM] id|edge|9-* F value
+        XADD key MAXLEN [=] int next F name; XADD key MINID id|999 [LIMIT int] next F name
+        XTRIM key MAXLEN [=] int; XTRIM key MINID id; XTRIM key MAXLEN ~ 999 LIMIT int
+        XDEL key (id); XDEL key id id id id id id; XLEN key; XINFO STREAM key
+        XRANGE|XREVRANGE key id|edge|- id|edge|+ [COUNT int]; XREVRANGE key + id [COUNT int]
+        XSETID key id|next [ENTRIESADDED int] [MAXDELETEDID id]; XREAD STREAMS MISSING [edge|>]
+        XREAD [COUNT int] [NOACK] STREAMS key id|$|+; XREAD [COUNT 2] STREAMS key key id|+ id|$
+        XREAD COUNT 1 STREAMS {{t}}a b {{t}}b a id id id id""",
+    "stream-groups": f"""{ADD}; {ADD}; {ADD}; XDEL key (id); XTRIM key MAXLEN int
+        XGROUP CREATE key group 0 MKSTREAM; XGROUP CREATE key group 0 MKSTREAM
+        XGROUP CREATE|SETID key group id|$|0 [MKSTREAM] [ENTRIESREAD int]; XGROUP DESTROY key H
+        XGROUP CREATECONSUMER|DELCONSUMER key group consumer; XACK key group (id)
+        XREADGROUP GROUP group consumer [COUNT int] [NOACK] STREAMS key >
+        XREADGROUP GROUP group consumer [COUNT int] STREAMS key >|id|0
+        XREADGROUP GROUP group consumer [COUNT 1] STREAMS key key > >|0; XPENDING key group
+        XPENDING key group [IDLE idle] -|id|edge +|id int [consumer]
+        XCLAIM key group consumer idle (id) [IDLE 9999999] [RETRYCOUNT int] [FORCE] [JUSTID]
+        XCLAIM key group consumer 0 (id) [TIME int] [LASTID id]
+        XAUTOCLAIM key group consumer idle -|id [COUNT int] [JUSTID]
+        XINFO GROUPS key; XINFO CONSUMERS key group; XINFO STREAM key FULL [COUNT int]""",
 }
 SCORES = ["0", "1", "2", "-3", "0.5", "-1.25", "1e3", "7", "4", "100", "inf", "-inf"]
 CALL = "redis.pcall(ARGV[1], KEYS[1], unpack(ARGV, 2))"
@@ -72,6 +93,10 @@ WORDS = {
     "pattern": ["*", "1*", "?", "*[2-4]*"],
     "weight": ["{t}w0", "{t}w1", "{t}w2", "{t}w-1"],
     "reference": ["{t}w*", "{t}w*->F"],
+    "edge": ["0", "(0-0", "(3", "(5-1", "7", "(-", "1-", "x", f"{2**64 - 1}-{2**64 - 1}", str(2**64)],
+    "group": ["G", "G", "G", "H"],
+    "consumer": ["c", "cc", "streams", ""],
+    "idle": ["0", "0", "-1", "5000000"],
     "script": [f"return {CALL}", f"redis.setresp(3) return {{{CALL}}}"],
 }
 INVALID = ["", "x", "1.5.", "nan"]
@@ -92,6 +117,11 @@ class Generator:
         count, padding = (100, 37) if self.is_large else (5, 0)
         names = [str(n) + "." * (n * n * padding % 700) for n in range(count)]
         self.words = {**WORDS, "name": [*names, "", "m"]}
+        self.id_count = 0
+        if family.startswith("stream") and rng.random() < 0.7:
+            # A stream needs many commands on one key to reach its rarer states.
+            self.templates = own * 20 + ["RENAME key key", "COPY key key REPLACE"] * 4
+            self.words["key"] = ["a"] * 6 + ["b"]
 
     def command(self):
         text = self.rng.choice(self.templates)
@@ -104,6 +134,10 @@ class Generator:
         return " ".join([str(count)] * len(match[1]) + [match[2]] * count)
 
     def word(self, word):
+        if word in ("next", "id"):
+            self.id_count += word == "next"
+            number = self.id_count if word == "next" else self.rng.randint(0, self.id_count + 1)
+            return f"{number // 2}-{number % 2}"
         if word in ("int", "score", "bound", "lex") and self.rng.random() < 0.01:
             return self.rng.choice(INVALID)
         return self.rng.choice(self.words[word]) if word in self.words else word
@@ -113,4 +147,5 @@ class Generator:
         for key in WORDS["key"]:
             commands += [["HGETALL", key], ["SMEMBERS", key], ["LRANGE", key, "0", "-1"]]
             commands += [["ZRANGE", key, "0", "-1", "WITHSCORES"], ["PEXPIRETIME", key]]
+            commands += [["XINFO", "STREAM", key, "FULL", "COUNT", "0"]]
         return commands

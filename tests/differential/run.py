@@ -19,6 +19,7 @@ from grammar import FAMILIES, Generator
 
 UNORDERED = {"HKEYS", "HVALS", "HGETALL", "HRANDFIELD", "HSCAN", "SMEMBERS", "SINTER", "SUNION"}
 UNORDERED |= {"SDIFF", "SPOP", "SRANDMEMBER", "SSCAN", "ZRANDMEMBER", "ZSCAN"}
+TIMES = {"idle", "inactive", "seen-time", "active-time"}
 TIMEOUT_SECS = 60
 
 
@@ -47,8 +48,22 @@ class Client:
         return kind, rest
 
 
+def stream_state(reply, name):
+    """Removes the times and the internal sizes from a reply that is the value of field `name`."""
+    kind, content = reply
+    if not isinstance(content, list):
+        is_volatile = (name in TIMES and content != "-1") or name.startswith("radix-tree")
+        return kind, None if is_volatile else content
+    if name == "pending":
+        return kind, [(row_kind, row[:-2], row[-2][0], row[-1]) for row_kind, row in content]
+    names = ["", *(text if it == "string" else "" for it, text in content)]
+    return kind, list(map(stream_state, content, names))
+
+
 def normalized(words, reply):
     """Removes what may differ: the order of sets, and the sign of a zero score."""
+    if words[0] == "XINFO" or (words[0] == "XPENDING" and words[3:]):
+        return stream_state(reply, "pending" if words[0] == "XPENDING" else "")
     kind, content = reply
     if not isinstance(content, list):
         return kind, "0" if content == "-0" else content
@@ -129,6 +144,7 @@ def main():
     parser.add_argument("--valkey", default="valkey-server")
     parser.add_argument("--seeds", type=int, default=20, help="sequences per family")
     parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--family", action="append", choices=FAMILIES, help="default: all")
     args = parser.parse_args()
     seeds, results = range(args.first_seed, args.first_seed + args.seeds), []
     for count in (1, 3):
@@ -137,7 +153,7 @@ def main():
             client, peer = servers.ringhold(args.ringhold, "n0")
             for number in range(1, count):
                 servers.ringhold(args.ringhold, f"n{number}", "--join", peer)
-            for family in FAMILIES:
+            for family in args.family or FAMILIES:
                 found = [difference(family, seed, reference, client) for seed in seeds]
                 for text in list(filter(None, found))[:3]:
                     print(f"{count} node(s), {text}", flush=True)

@@ -133,6 +133,7 @@ pub(crate) fn text() -> String {
         (Group::Set, "Sets"),
         (Group::SortedSet, "Sorted sets"),
         (Group::List, "Lists"),
+        (Group::Stream, "Streams"),
         (Group::Generic, "Keys"),
         (Group::Transactions, "Transactions"),
         (Group::Scripting, "Scripts"),

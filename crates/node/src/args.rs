@@ -55,10 +55,14 @@ impl<'a> Args<'a> {
     ///
     /// All key extraction in this crate goes through this method.
     pub(crate) fn key_idxs(self, command: &Command) -> impl Iterator<Item = usize> {
-        let stored = if command.id == CommandId::Sort { sort_store_idx(self) } else { None };
+        let after_keyword = if command.id == CommandId::Sort {
+            sort_store_idx(self).map_or(0..0, |idx| idx..idx + 1)
+        } else {
+            command.stream_key_idxs(self.len(), |idx, keyword| self.is(idx, keyword))
+        };
         command
             .key_idxs(self.len(), move |idx| usize::try_from(parse_i64(self.get(idx))?).ok())
-            .chain(stored)
+            .chain(after_keyword)
     }
 
     /// Returns the arguments that are keys of `command`, in order.

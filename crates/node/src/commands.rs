@@ -48,6 +48,7 @@ mod server;
 mod sets;
 mod sorted_ranges;
 mod sorted_sets;
+pub(crate) mod streams;
 mod strings;
 mod timing;
 mod traces;

@@ -215,6 +215,11 @@ impl Layouts {
 pub(crate) fn is_gated(command: &Command) -> bool {
     matches!(
         command.group,
-        Group::Hash | Group::Set | Group::SortedSet | Group::List | Group::Scripting
+        Group::Hash
+            | Group::Set
+            | Group::SortedSet
+            | Group::List
+            | Group::Stream
+            | Group::Scripting
     ) || matches!(command.name, "sort" | "sort_ro")
 }

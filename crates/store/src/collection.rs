@@ -1,14 +1,16 @@
-//! Hashes, sets, sorted sets and lists (docs/design/collections.md).
+//! Hashes, sets, sorted sets, lists and streams (docs/design/collections.md).
 //!
 //! A small collection is [packed] into its log item. A larger one is a [`Collection`] of one or two
 //! counted B+ [trees](tree). Commands read both through a [`View`] and change both with a
 //! [`Delta`].
 //!
 //! Invariant: `by_order` has exactly one record for each element with a score or a deadline.
+//! A stream keeps its [ordered] elements there instead.
 
 mod delta;
 mod element;
 mod leaf;
+mod ordered;
 mod packed;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ use crate::hash::HashSeed;
 use delta::Edit;
 pub use delta::{Delta, DeltaWriter};
 pub use element::{Element, Kind};
+pub use ordered::Splice;
 pub use packed::{PACKED_LEN_MAX, is_valid_packed};
 pub use transfer::Chunk;
 use transfer::TransferCursor;
@@ -48,7 +51,7 @@ pub struct Collection {
     seed: HashSeed,
     /// Records of a hash and an element, ordered by hash and name.
     by_name: NameIndex,
-    /// Records of a score or deadline and a name, in byte order.
+    /// Records of a score or deadline and a name, in byte order. Or the elements of a stream.
     by_order: Tree<8>,
     /// The elements of a list.
     by_position: Tree<0>,
@@ -88,7 +91,8 @@ impl Collection {
     #[inline]
     #[must_use]
     pub fn charge(&self) -> u64 {
-        let cursors = (self.cursors.capacity() * size_of::<TransferCursor>()) as u64;
+        let names: usize = self.cursors.iter().map(TransferCursor::names_len).sum();
+        let cursors = (self.cursors.capacity() * size_of::<TransferCursor>() + names) as u64;
         let trees = self.by_name.root().charge() + self.by_order.root().charge();
         FIXED_CHARGE + cursors + trees + self.by_position.root().charge()
     }
@@ -103,6 +107,9 @@ impl Collection {
     /// replica in [transfer] holds only a prefix.
     pub(crate) fn apply(&mut self, delta: Delta<'_>, garbage: &mut Garbage) {
         assert!(delta.kind() == self.kind, "a delta has the type of its collection");
+        if self.kind == Kind::Stream {
+            return delta.edits().for_each(|edit| self.edit_ordered(&edit, garbage));
+        }
         for edit in delta.edits() {
             self.cursors.iter_mut().for_each(|cursor| cursor.follow(&edit));
             let (len, list) = (self.by_position.count(), &mut self.by_position);
@@ -113,6 +120,7 @@ impl Collection {
                 Edit::Insert(idx, _) if idx > len => {}
                 Edit::Insert(idx, element) => list.insert(idx, [element, &[]]),
                 Edit::RemoveRange(it) => list.remove(it.start.min(len)..it.end.min(len), garbage),
+                Edit::Splice(_) | Edit::RemoveSpan(_) => unreachable!("only streams have these"),
             }
         }
     }
@@ -130,6 +138,9 @@ impl Collection {
         self.by_order.check_invariants();
         self.by_position.check_invariants();
         let view = self.view(UnixTime(0));
+        if self.kind == Kind::Stream {
+            return assert!(view.iter().is_sorted_by(|a, b| a.name < b.name), "names ascend");
+        }
         let mut ordered_count = 0;
         for element in view.iter().take(self.by_name.count()) {
             assert_eq!(view.get(element.name), Some(element), "an element is found by its name");
@@ -143,7 +154,7 @@ impl Collection {
     fn ranked(&self) -> &Node {
         match self.kind {
             Kind::Hash | Kind::Set => self.by_name.root(),
-            Kind::SortedSet => self.by_order.root(),
+            Kind::SortedSet | Kind::Stream => self.by_order.root(),
             Kind::List => self.by_position.root(),
         }
     }

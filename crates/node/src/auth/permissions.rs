@@ -189,6 +189,9 @@ fn each_target<'a>(
         CommandId::FlushDb => check(Target::AllKeys(namespace, KeyAccess::Write)),
         CommandId::FlushAll => (0..DATABASES)
             .try_for_each(|id| check(Target::AllKeys(NamespaceId(id), KeyAccess::Write))),
+        CommandId::XRead | CommandId::XReadGroup => args
+            .keys(command)
+            .try_for_each(|key| check(Target::Key(namespace, key, KeyAccess::Read))),
         CommandId::Sort | CommandId::SortRo => {
             if sort_has_patterns(args) {
                 check(Target::AllKeys(namespace, KeyAccess::Read))?;

@@ -69,7 +69,10 @@ impl CommandRules {
     /// Returns the keys among `args`, which start with the command's name.
     pub fn keys<'a>(self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
         let number_at = move |idx: usize| usize::try_from(parse_i64(args.get(idx)?)?).ok();
-        let idxs = self.row.into_iter().flat_map(move |row| row.key_idxs(args.len(), number_at));
+        let is = move |idx: usize, word: &str| args[idx].eq_ignore_ascii_case(word.as_bytes());
+        let idxs = self.row.into_iter().flat_map(move |row| {
+            row.key_idxs(args.len(), number_at).chain(row.stream_key_idxs(args.len(), is))
+        });
         idxs.filter_map(|idx| args.get(idx).copied())
     }
 }

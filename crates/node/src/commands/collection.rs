@@ -243,7 +243,11 @@ impl Editor<'_> {
             let deadlines = entry.map_or_else(|| self.default_deadlines(), |it| it.deadlines());
             let (built, count) = view.with_delta(delta, &self.node.hash_seed);
             // Removing elements must work in full memory.
-            let source = if delta.adds() { Source::Kept } else { Source::Removed };
+            let source = if delta.adds() && !delta.may_use_headroom() {
+                Source::Kept
+            } else {
+                Source::Removed
+            };
             self.store((count > 0).then(|| NewCollection::new(kind, built)), deadlines, source)?;
             Some(count)
         } else if delta.adds() && view.stored_len() + delta.edit_count() > ELEMENTS_MAX {

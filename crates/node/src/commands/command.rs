@@ -116,7 +116,7 @@ fn describe(command: &Command, reply: &mut Encoder<'_>) {
 fn key_positions(keys: &[KeySpec]) -> [i64; 3] {
     let signed = |position: usize| i64::try_from(position).unwrap_or(0);
     match (keys.first(), keys.iter().rfind(|spec| !spec.is_counted)) {
-        (Some(first), Some(last)) if !first.is_counted => {
+        (Some(first), Some(last)) if !first.is_counted && !first.follows_streams => {
             let end = if last.last < 0 {
                 i64::from(last.last)
             } else {
@@ -145,10 +145,17 @@ fn describe_keys(spec: &KeySpec, reply: &mut Encoder<'_>) {
     reply.bulk(b"begin_search");
     reply.map(2);
     reply.bulk(b"type");
-    reply.bulk(b"index");
+    reply.bulk(if spec.follows_streams { b"keyword" } else { b"index" });
     reply.bulk(b"spec");
-    reply.map(1);
-    field(reply, "index", signed(spec.first));
+    if spec.follows_streams {
+        reply.map(2);
+        reply.bulk(b"keyword");
+        reply.bulk(b"STREAMS");
+        field(reply, "startfrom", signed(spec.first));
+    } else {
+        reply.map(1);
+        field(reply, "index", signed(spec.first));
+    }
     reply.bulk(b"find_keys");
     reply.map(2);
     reply.bulk(b"type");
@@ -162,7 +169,7 @@ fn describe_keys(spec: &KeySpec, reply: &mut Encoder<'_>) {
     }
     field(reply, "lastkey", i64::from(spec.last));
     field(reply, "keystep", signed(spec.step));
-    field(reply, "limit", 0);
+    field(reply, "limit", if spec.follows_streams { 2 } else { 0 });
 }
 
 fn docs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {

@@ -53,7 +53,7 @@ fn count_present<C: ShardLocks>(call: &mut Call<'_, '_, C>, usage: Usage) -> Com
 }
 
 /// Names of the value types, indexed by their number in the store.
-const KINDS: [&str; 5] = ["string", "hash", "set", "zset", "list"];
+const KINDS: [&str; 6] = ["string", "hash", "set", "zset", "list", "stream"];
 
 /// Returns the name of a value type, as `TYPE` reports it.
 pub(super) fn kind_name(kind: u8) -> &'static str {

@@ -89,6 +89,7 @@ fn encoding(entry: &EntryRef<'_>) -> &'static str {
 fn collection_encoding(view: View<'_>) -> &'static str {
     match (view.kind(), view.is_packed()) {
         (Kind::Set, true) if view.iter().all(|it| number::parse_i64(it.name).is_some()) => "intset",
+        (Kind::Stream, _) => "stream",
         (_, true) => "listpack",
         (Kind::Hash | Kind::Set, false) => "hashtable",
         (Kind::SortedSet, false) => "skiplist",

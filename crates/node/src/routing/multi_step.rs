@@ -13,6 +13,7 @@ mod conditional;
 mod copy;
 mod exec;
 mod gather;
+mod streams;
 mod watch;
 
 use ringhold_types::id::{Member, NamespaceId};
@@ -91,6 +92,8 @@ pub(crate) enum MultiStepCommand {
     Conditional(conditional::Conditional),
     /// A command that combines collections.
     Gather(Box<gather::Gathering>),
+    /// `XREAD` or `XREADGROUP`.
+    Streams(Box<streams::Reading>),
     /// `WATCH`.
     Watch(watch::Watching),
 }
@@ -101,9 +104,9 @@ impl MultiStepCommand {
     pub(crate) fn is_needed(id: CommandId, slots: &[Slot], session: &RespSession) -> bool {
         match id.command().routing {
             Routing::MultiStep(Steps::Watch) => true,
-            Routing::MultiStep(Steps::Transfer | Steps::ConditionalSet | Steps::Gather) => {
-                slots.len() > 1
-            }
+            Routing::MultiStep(
+                Steps::Transfer | Steps::ConditionalSet | Steps::Gather | Steps::ReadStreams,
+            ) => slots.len() > 1,
             // A key has different slots in databases of different layouts.
             Routing::Single if id == CommandId::Move => slots.len() > 1,
             Routing::Single
@@ -150,6 +153,9 @@ impl MultiStepCommand {
         if routing == Routing::MultiStep(Steps::Gather) {
             return Ok(gather::begin(id, args, session, locator));
         }
+        if routing == Routing::MultiStep(Steps::ReadStreams) {
+            return streams::begin(id, args, session);
+        }
         copy::begin(id, args, namespace, locator)
     }
 
@@ -161,6 +167,7 @@ impl MultiStepCommand {
             Self::Copy(copying) => copying.advance(&replies.pop().unwrap_or_default()),
             Self::Gather(gathering) => gathering.advance(&replies.pop().unwrap_or_default()),
             Self::Conditional(conditional) => conditional.advance(&replies),
+            Self::Streams(reading) => reading.advance(&replies),
             Self::Watch(watching) => watching.advance(&replies, session),
         }
     }
@@ -179,6 +186,7 @@ impl MultiStepCommand {
             Self::Gather(gathering) => gathering.buffered_len(),
             Self::Copy(copying) => copying.buffered_len(),
             Self::Conditional(conditional) => conditional.buffered_len(),
+            Self::Streams(reading) => reading.buffered_len(),
             Self::Watch(watching) => watching.buffered_len(),
         }
     }

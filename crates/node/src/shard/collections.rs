@@ -96,7 +96,7 @@ impl ShardState {
         now: Now,
     ) -> Result<Option<usize>, UpdateError> {
         self.log.begin(now);
-        if delta.adds() && self.would_overfill_backup(key, now) {
+        if delta.adds() && !delta.may_use_headroom() && self.would_overfill_backup(key, now) {
             return Err(UpdateError::Full { retry: false });
         }
         let target = self.target_of(key, now);

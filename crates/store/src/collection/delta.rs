@@ -9,6 +9,9 @@
 //!       | 2 length name             remove by name
 //!       | 3 index length element    insert into a list
 //!       | 4 index count             remove a range of a list
+//!       | 5 length name offset count length bytes
+//!                                   replace a part of a value in a stream
+//!       | 6 length name length name remove a half-open range of names from a stream
 //! ```
 
 use alloc::vec::Vec;
@@ -17,11 +20,14 @@ use core::ops::Range;
 
 use super::element::{Element, Kind, put_varint, take_varint};
 use super::leaf::PAGE_LEN;
+use super::ordered::Splice;
 
 const PUT: u8 = 1;
 const REMOVE: u8 = 2;
 const INSERT: u8 = 3;
 const REMOVE_RANGE: u8 = 4;
+const SPLICE: u8 = 5;
+const REMOVE_SPAN: u8 = 6;
 
 /// Bytes that a tree stores per element besides its encoding: the hash and the start.
 const RECORD_OVERHEAD: u64 = 6;
@@ -37,6 +43,8 @@ pub(super) enum Edit<'a> {
     Remove(&'a [u8]),
     Insert(usize, &'a [u8]),
     RemoveRange(Range<usize>),
+    Splice(Splice<'a>),
+    RemoveSpan(Range<&'a [u8]>),
 }
 
 /// Totals over the edits of a delta.
@@ -45,6 +53,8 @@ struct Totals {
     edit_count: usize,
     added_count: usize,
     has_deadline: bool,
+    /// Not encoded, because only the primary admits a delta.
+    may_use_headroom: bool,
 }
 
 /// A valid, encoded delta.
@@ -67,6 +77,10 @@ impl<'a> Delta<'a> {
                     totals.added_count += 1;
                 }
                 (Edit::Remove(_), false) | (Edit::RemoveRange(_), true) => {}
+                (Edit::RemoveSpan(_), _) if kind == Kind::Stream => {}
+                (Edit::Splice(splice), _) if kind == Kind::Stream => {
+                    totals.added_count += usize::from(splice.grows());
+                }
                 _ => return None,
             }
             totals.edit_count += 1;
@@ -96,6 +110,12 @@ impl<'a> Delta<'a> {
     #[must_use]
     pub fn adds(&self) -> bool {
         self.totals.added_count > 0
+    }
+
+    /// Returns whether [`DeltaWriter::allow_headroom`] was called.
+    #[must_use]
+    pub fn may_use_headroom(&self) -> bool {
+        self.totals.may_use_headroom
     }
 
     /// Estimates the memory that the added elements take, in leaves that are half full.
@@ -137,6 +157,16 @@ fn take_edit<'a>(rest: &mut &'a [u8]) -> Option<Edit<'a>> {
             Some(Edit::Insert(number, rest.split_off(..len)?))
         }
         REMOVE_RANGE => Some(Edit::RemoveRange(number..number.checked_add(take_varint(rest)?)?)),
+        SPLICE => {
+            let name = rest.split_off(..number)?;
+            let (offset, removed_len, len) =
+                (take_varint(rest)?, take_varint(rest)?, take_varint(rest)?);
+            Some(Edit::Splice(Splice { name, offset, removed_len, bytes: rest.split_off(..len)? }))
+        }
+        REMOVE_SPAN => {
+            let (start, len) = (rest.split_off(..number)?, take_varint(rest)?);
+            Some(Edit::RemoveSpan(start..rest.split_off(..len)?))
+        }
         _ => None,
     }
 }
@@ -178,8 +208,7 @@ impl DeltaWriter {
     pub fn remove(&mut self, name: &[u8]) {
         assert!(self.kind != Kind::List, "list elements are removed by index");
         self.begin(REMOVE);
-        put_varint(name.len(), &mut self.bytes);
-        self.bytes.extend_from_slice(name);
+        self.string(name);
     }
 
     /// Inserts an element into a list.
@@ -198,6 +227,36 @@ impl DeltaWriter {
             put_varint(range.start, &mut self.bytes);
             put_varint(range.len(), &mut self.bytes);
         }
+    }
+
+    /// Replaces a part of a value in a stream.
+    pub fn splice(&mut self, splice: Splice<'_>) {
+        assert!(self.kind == Kind::Stream, "only streams are spliced");
+        self.begin(SPLICE);
+        self.string(splice.name);
+        put_varint(splice.offset, &mut self.bytes);
+        put_varint(splice.removed_len, &mut self.bytes);
+        self.string(splice.bytes);
+        self.totals.added_count += usize::from(splice.grows());
+    }
+
+    /// Removes the elements of a stream whose names are in `names`.
+    pub fn remove_span(&mut self, names: Range<&[u8]>) {
+        assert!(self.kind == Kind::Stream, "only streams are ordered by name");
+        self.begin(REMOVE_SPAN);
+        self.string(names.start);
+        self.string(names.end);
+    }
+
+    /// Lets the delta take some of the memory that is kept free of entries that may not be evicted.
+    /// Consumers need that to drain a stream that has filled the memory.
+    pub fn allow_headroom(&mut self) {
+        self.totals.may_use_headroom = true;
+    }
+
+    fn string(&mut self, bytes: &[u8]) {
+        put_varint(bytes.len(), &mut self.bytes);
+        self.bytes.extend_from_slice(bytes);
     }
 
     #[inline]

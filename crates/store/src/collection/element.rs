@@ -4,6 +4,7 @@
 //! set, list    name
 //! sorted set   score:8 name
 //! hash         varint(2 × name length + has deadline) name [deadline:8] value
+//! stream       name value name-length:2
 //! ```
 //!
 //! Scores and deadlines are big-endian and compare as bytes. The encoding is part of the peer
@@ -24,6 +25,9 @@ pub enum Kind {
     SortedSet = 3,
     /// A sequence.
     List = 4,
+    /// Names of 8 to 65,535 bytes with values, ordered by name. The caller lays a stream out in
+    /// them.
+    Stream = 5,
 }
 
 impl Kind {
@@ -31,7 +35,7 @@ impl Kind {
     #[inline]
     #[must_use]
     pub fn of(number: u8) -> Option<Self> {
-        [Self::Hash, Self::Set, Self::SortedSet, Self::List]
+        [Self::Hash, Self::Set, Self::SortedSet, Self::List, Self::Stream]
             .into_iter()
             .find(|it| *it as u8 == number)
     }
@@ -42,7 +46,7 @@ impl Kind {
 pub struct Element<'a> {
     /// The field, member or list element.
     pub name: &'a [u8],
-    /// The value of a hash field.
+    /// The value of a hash field or of a stream's element.
     pub value: &'a [u8],
     /// The score of a sorted set's member. Never NaN.
     pub score: f64,
@@ -68,6 +72,11 @@ impl<'a> Element<'a> {
                 let key = u64::from_be_bytes(*key);
                 let score = f64::from_bits(if key & SIGN == 0 { !key } else { key ^ SIGN });
                 (!score.is_nan()).then_some(Self { score, ..Self::named(name) })
+            }
+            Kind::Stream => {
+                let (rest, len) = bytes.split_last_chunk()?;
+                let (name, value) = rest.split_at_checked(u16::from_le_bytes(*len).into())?;
+                (name.len() >= size_of::<u64>()).then_some(Self { value, ..Self::named(name) })
             }
             Kind::Hash => {
                 let header = take_varint(&mut bytes)?;
@@ -96,6 +105,10 @@ impl<'a> Element<'a> {
             put_varint((header | 1).ilog2() as usize / 7 + 1 + len + self.value.len(), out);
             put_varint(header, out);
             [self.name, order_key, self.value].iter().for_each(|it| out.extend_from_slice(it));
+        } else if kind == Kind::Stream {
+            let name_len = u16::try_from(len).expect("the caller limits names").to_le_bytes();
+            put_varint(len + self.value.len() + name_len.len(), out);
+            [self.name, self.value, &name_len].iter().for_each(|it| out.extend_from_slice(it));
         } else {
             put_varint(len, out);
             [order_key, self.name].iter().for_each(|it| out.extend_from_slice(it));
@@ -108,7 +121,7 @@ impl<'a> Element<'a> {
         match kind {
             Kind::SortedSet => Some(score_key(self.score)),
             Kind::Hash => self.deadline.map(UnixTime::as_millis),
-            Kind::Set | Kind::List => None,
+            Kind::Set | Kind::List | Kind::Stream => None,
         }
     }
 }

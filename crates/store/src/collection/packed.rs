@@ -13,7 +13,9 @@ use alloc::vec::Vec;
 use super::delta::{Delta, Edit};
 use super::element::{Element, Kind};
 use super::leaf::{Leaf, Records, START_LEN};
+use super::ordered::Replacement;
 use super::tree::bisect;
+use super::view::View;
 
 /// Maximum length of a packed collection, in bytes.
 pub const PACKED_LEN_MAX: usize = 2048;
@@ -55,7 +57,16 @@ pub(super) fn apply(old: Records<'_>, delta: Delta<'_>) -> Option<(Vec<u8>, usiz
     let spare_len = delta.bytes().len().min(PACKED_LEN_MAX) + old.encoded_len() / 8 + TRAILER_LEN;
     let (kind, mut leaf) = (delta.kind(), Leaf::copy_of(old, spare_len));
     for edit in delta.edits() {
+        let replacement;
         let (idx, element) = match edit {
+            _ if kind == Kind::Stream => {
+                replacement = Replacement::of(&edit, View::of_records(kind, leaf.records()));
+                let Some(Replacement { removed, added }) = &replacement else { continue };
+                leaf.remove(removed.clone());
+                let Some(element) = added else { continue };
+                (removed.start, &**element)
+            }
+            Edit::Splice(_) | Edit::RemoveSpan(_) => unreachable!("only streams have these"),
             Edit::Put(element) => (vacate(kind, &mut leaf, element), element),
             Edit::Insert(idx, element) => (idx.min(leaf.count()), element),
             Edit::Remove(name) => {

@@ -4,6 +4,8 @@
 //! For a list, the receiver holds a prefix and applies only the edits that fall within it, and the
 //! sender moves its cursor by the same rule.
 
+use alloc::boxed::Box;
+
 use ringhold_types::time::UnixTime;
 
 use super::delta::Edit;
@@ -14,11 +16,14 @@ use super::{Collection, DeltaWriter, Kind};
 const CURSORS_MAX: usize = 8;
 
 /// The progress of one transfer through one collection.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct TransferCursor {
     id: u32,
     /// The next hash, or for a list the length of the receiver's prefix. `None` at the end.
     next: Option<usize>,
+    /// For a stream, the next name and the last one to send. Later names arrive as deltas, so a
+    /// fast producer cannot prolong the transfer.
+    names: [Box<[u8]>; 2],
 }
 
 /// The next step of a transfer.
@@ -33,13 +38,17 @@ pub enum Chunk {
 }
 
 impl TransferCursor {
+    pub(super) fn names_len(&self) -> usize {
+        self.names[0].len() + self.names[1].len()
+    }
+
     /// Applies a list edit to the length of the receiver's prefix.
     pub(super) fn follow(&mut self, edit: &Edit<'_>) {
         let Some(len) = &mut self.next else { return };
         match edit {
             Edit::Insert(idx, _) => *len += usize::from(*idx <= *len),
             Edit::RemoveRange(range) => *len -= range.end.min(*len).saturating_sub(range.start),
-            Edit::Put(_) | Edit::Remove(_) => {}
+            Edit::Put(_) | Edit::Remove(_) | Edit::Splice(_) | Edit::RemoveSpan(_) => {}
         }
     }
 }
@@ -51,7 +60,9 @@ impl Collection {
         if self.cursors.len() == CURSORS_MAX {
             self.cursors.remove(0);
         }
-        self.cursors.push(TransferCursor { id, next: Some(0) });
+        let last = self.view(UnixTime(0)).iter().next_back().filter(|_| self.kind == Kind::Stream);
+        let names = [Box::default(), last.unwrap_or_default().name.into()];
+        self.cursors.push(TransferCursor { id, next: Some(0), names });
     }
 
     /// Returns about `len` more bytes for transfer `id`.
@@ -70,6 +81,16 @@ impl Collection {
         };
         let next = if self.kind == Kind::List {
             view.range(from..usize::MAX).position(|it| !add(it)).map(|last| from + last + 1)
+        } else if self.kind == Kind::Stream {
+            let [first, last] = &self.cursors[idx].names;
+            let next: Option<Box<[u8]>> = {
+                let mut rest =
+                    view.range(view.rank_of(first)..usize::MAX).take_while(|it| *it.name <= **last);
+                rest.find(|it| !add(*it)).and_then(|_| rest.next()).map(|it| it.name.into())
+            };
+            let has_more = next.is_some();
+            self.cursors[idx].names[0] = next.unwrap_or_default();
+            has_more.then_some(0)
         } else {
             let next = view.scan(from as u64, |element| element.is_none_or(&mut add));
             next.map(|hash| usize::try_from(hash).expect("a hash has 32 bits"))

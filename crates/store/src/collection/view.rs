@@ -15,7 +15,7 @@ use crate::hash::HashSeed;
 /// A collection at one time. Hash fields that have expired by then are hidden.
 ///
 /// *Ranks* number the stored elements, hidden ones included: lists by position, sorted sets by
-/// score, and the others in an order that is the same on all replicas.
+/// score, streams by name, and the others in an order that is the same on all replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     kind: Kind,
@@ -68,8 +68,12 @@ impl<'a> View<'a> {
 
     #[inline]
     pub(crate) fn of_packed(kind: Kind, bytes: &'a [u8]) -> Self {
-        let storage = Storage::Packed(packed::records(bytes).unwrap_or_default());
-        Self { kind, storage, now: UnixTime(0) }
+        Self::of_records(kind, packed::records(bytes).unwrap_or_default())
+    }
+
+    #[inline]
+    pub(super) fn of_records(kind: Kind, records: Records<'a>) -> Self {
+        Self { kind, storage: Storage::Packed(records), now: UnixTime(0) }
     }
 
     /// Returns the type of the collection.
@@ -125,7 +129,7 @@ impl<'a> View<'a> {
         (0..self.expired_count()).map(move |rank| &cursor.get(rank)[size_of::<u64>()..])
     }
 
-    /// Returns the element with this name. Not for lists.
+    /// Returns the element with this name. Not for lists and streams.
     #[inline]
     #[must_use]
     pub fn get(&self, name: &[u8]) -> Option<Element<'a>> {
@@ -172,6 +176,19 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Counts the elements of a stream whose names are less than `name`. O(log n).
+    #[must_use]
+    pub fn rank_of(&self, name: &[u8]) -> usize {
+        let is_less = |record: &[u8]| Element::stored(Kind::Stream, record).name < name;
+        match self.storage {
+            Storage::Packed(it) => bisect(0..it.count(), |idx| is_less(it.get(idx))),
+            Storage::Trees(it) => {
+                let key = core::array::from_fn(|idx| name.get(idx).copied().unwrap_or(0));
+                it.by_order.search(u64::from_be_bytes(key), is_less).0
+            }
+        }
+    }
+
     /// Counts the leading elements that satisfy `is_counted`, by binary search. O(log² n).
     pub fn count_leading(&self, is_counted: impl Fn(Element<'_>) -> bool) -> usize {
         bisect(0..self.stored_len(), |rank| self.at(rank).is_some_and(&is_counted))
@@ -181,7 +198,7 @@ impl<'a> View<'a> {
     /// is passed as `None`. Returns the cursor at which to resume, or `None` at the end.
     ///
     /// Elements with the same hash are visited together, and so are all of a packed collection. Not
-    /// for lists.
+    /// for lists and streams.
     pub fn scan(
         &self,
         cursor: u64,

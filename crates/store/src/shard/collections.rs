@@ -64,7 +64,9 @@ impl Shard {
         // Count the use first, so that eviction sees it.
         self.stores[found.store_idx].tables[table_idx].set(found.idx, found.table_entry.with_hit());
         if reserved > 0 {
-            self.admit_growth(target, deadline, reserved)?;
+            let allowance =
+                if delta.may_use_headroom() { self.normal.budget.headroom() / 4 } else { 0 };
+            self.admit_growth(target, deadline, reserved, allowance)?;
             let (context, store) = (&self.normal, &self.stores[found.store_idx]);
             // Far from the limit, skip the shared counters: most edits allocate nothing.
             if context.budget.has_capacity(AMPLE_FACTOR * reserved)
@@ -140,16 +142,18 @@ impl Shard {
         due
     }
 
-    /// Refuses `bytes` more for an entry that may not be evicted, if they would take the headroom.
-    fn admit_growth(
+    /// Refuses `bytes` more for an entry that may not be evicted, if they would take more than
+    /// `allowance` bytes of the headroom.
+    pub(super) fn admit_growth(
         &self,
         target: Target<'_>,
         deadline: Option<UnixTime>,
         bytes: u64,
+        allowance: u64,
     ) -> Result<(), UpdateError> {
         let budget = &self.normal.budget;
         let fits = self.eviction(target.ns).applies_to(deadline)
-            || budget.can_commit(bytes, budget.headroom());
+            || budget.can_commit(bytes, budget.headroom().saturating_sub(allowance));
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }
 

@@ -11,6 +11,7 @@ mod lookup;
 #[macro_use]
 mod rows;
 mod shorthand;
+mod stream_rows;
 mod subcommands;
 
 pub use execution::{Combine, ReturnsValue, Routing, Steps, Streamed, Traits};
@@ -21,6 +22,7 @@ pub use lookup::find;
     expect(clippy::wildcard_imports, reason = "the module exists to be imported whole")
 )]
 use shorthand::*;
+use stream_rows::{READ_GROUP_STREAMS, READ_STREAMS, XGROUP, XINFO};
 use subcommands::{
     ACL, CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, LATENCY, MEMORY, OBJECT, SCRIPT, SLOWLOG,
 };
@@ -37,6 +39,9 @@ pub struct KeySpec {
     pub step: usize,
     /// Whether argument `first` is instead the number of keys, which follow it.
     pub is_counted: bool,
+    /// Whether the keys instead follow the keyword `STREAMS`, which is at `first` or later. Only
+    /// [`Command::stream_key_idxs`] finds such keys.
+    pub follows_streams: bool,
     /// The Redis key flags, such as `RO` or `update`.
     pub access: &'static [&'static str],
     /// The note that Redis attaches to this specification.
@@ -58,7 +63,7 @@ impl KeySpec {
         }
         let last = usize::from(self.last.unsigned_abs());
         let end = if self.last < 0 {
-            count.saturating_sub(last)
+            if self.follows_streams { 0 } else { count.saturating_sub(last) }
         } else {
             self.first.saturating_add(last).min(count.saturating_sub(1))
         };
@@ -205,6 +210,7 @@ impl Command {
             has(Flags::CONNECTION_CATEGORY, "@connection"),
             has(Flags::DANGEROUS, "@dangerous"),
             Some(if self.flags.has(Flags::FAST) { "@fast" } else { "@slow" }),
+            has(Flags::BLOCKING, "@blocking").filter(|_| !self.keys.is_empty()),
         ]
         .into_iter()
         .flatten()
@@ -253,11 +259,22 @@ const _: () = {
     let mut rest = COMMANDS;
     while let [command, others @ ..] = rest {
         command.check();
-        if let [first_key, ..] = command.keys {
-            assert!(first_key.first == 1 || first_key.is_counted, "the first key follows the name");
-        }
         rest = others;
     }
+};
+
+/// Whether argument 1 of each command is a key.
+#[expect(clippy::indexing_slicing, reason = "evaluated at compile time")]
+static IS_KEYED: [bool; COMMANDS.len()] = {
+    let (mut all, mut idx) = ([false; COMMANDS.len()], 0);
+    while idx < all.len() {
+        all[idx] = matches!(
+            COMMANDS[idx].keys,
+            [KeySpec { first: 1, is_counted: false, follows_streams: false, .. }, ..]
+        );
+        idx += 1;
+    }
+    all
 };
 
 impl CommandId {
@@ -265,7 +282,8 @@ impl CommandId {
     #[inline]
     #[must_use]
     pub fn is_keyed(self) -> bool {
-        matches!(self.command().keys, [KeySpec { is_counted: false, .. }, ..])
+        #[expect(clippy::indexing_slicing, reason = "there is a row per id")]
+        IS_KEYED[self as usize]
     }
 
     /// Returns whether the command runs a script.

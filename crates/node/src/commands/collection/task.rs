@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, View};
+use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, Splice, View};
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
@@ -208,6 +208,23 @@ impl<'o> Task<'o> {
         Ok(())
     }
 
+    pub(crate) fn splice(&mut self, splice: Splice<'_>) -> CommandResult {
+        self.admit_edit(splice.name.len() + splice.bytes.len())?;
+        self.edits.splice(splice);
+        Ok(())
+    }
+
+    pub(crate) fn remove_span(&mut self, names: Range<&[u8]>) -> CommandResult {
+        self.admit_edit(names.start.len() + names.end.len())?;
+        self.edits.remove_span(names);
+        Ok(())
+    }
+
+    /// See [`DeltaWriter::allow_headroom`].
+    pub(crate) fn allow_headroom(&mut self) {
+        self.edits.allow_headroom();
+    }
+
     /// Removes the elements at `ranks` of `view`. This takes constant work for a list, and for all
     /// elements.
     pub(crate) fn remove_ranks(&mut self, view: View<'_>, ranks: Range<usize>) -> CommandResult {
@@ -244,6 +261,24 @@ impl<'o> Task<'o> {
     #[inline]
     pub(crate) fn reply(&mut self) -> Encoder<'_> {
         Encoder::new(self.out, self.protocol)
+    }
+
+    /// Replies with an array of unknown length. `write` replies with each of `items`.
+    pub(crate) fn array_of<T>(
+        &mut self,
+        items: impl Iterator<Item = T>,
+        mut write: impl FnMut(T, &mut Self) -> CommandResult,
+    ) -> CommandResult {
+        let (start, mut count) = (self.out.len(), 0);
+        for item in items {
+            self.visit(1)?;
+            write(item, self)?;
+            count += 1;
+        }
+        let items_len = self.out.len() - start;
+        self.reply().array(count);
+        self.out[start..].rotate_left(items_len);
+        Ok(())
     }
 
     /// Replies with a count or a rank.
@@ -336,7 +371,7 @@ impl<'o> Task<'o> {
 
 #[inline]
 fn weight(view: View<'_>) -> u64 {
-    if view.kind() == Kind::List {
+    if matches!(view.kind(), Kind::List | Kind::Stream) {
         1
     } else {
         (view.stored_len() / WEIGHT_STEP).clamp(1, WEIGHT_MAX) as u64

@@ -16,6 +16,7 @@ use super::response::{ResponseWriter, to_u64};
 use crate::args::Args;
 use crate::client_registry::ClientRecord;
 use crate::commands::keys::kind_name;
+use crate::commands::streams::Stream;
 use crate::commands::{Call, run};
 use crate::json::write_bytes;
 use crate::limits::COLLECTION_HEADER;
@@ -99,15 +100,16 @@ impl<C: ShardLocks> Reader<'_, '_, C> {
             Kind::Set => CommandId::SCard,
             Kind::SortedSet => CommandId::ZCard,
             Kind::List => CommandId::LLen,
+            Kind::Stream => CommandId::XLen,
         };
-        let Item::Integer(length @ 1..) = self.run(id, &[])?.next()? else { return None };
-        length.try_into().ok()
+        let Item::Integer(length) = self.run(id, &[])?.next()? else { return None };
+        length.try_into().ok().filter(|length| *length > 0 || kind == Kind::Stream)
     }
 
     fn page(&mut self, kind: Kind, length: u64, request: &Request<'_>) -> Option<String> {
         let name = kind_name(kind as u8);
         let mut json = format!("{{\"type\":\"{name}\",\"length\":{length},\"elements\":[");
-        let is_scanned = matches!(kind, Kind::Hash | Kind::Set);
+        let is_scanned = matches!(kind, Kind::Hash | Kind::Set | Kind::Stream);
         let mut next = Some(request.cursor).filter(|idx| is_scanned || *idx < length);
         for _ in 0..request.limit.unwrap_or(ELEMENTS_DEFAULT) {
             let Some(cursor) = next.filter(|_| json.len() < PAGE_LEN) else { break };
@@ -117,6 +119,10 @@ impl<C: ShardLocks> Reader<'_, '_, C> {
                 Kind::Set => (CommandId::SScan, &[at, "COUNT", "1"]),
                 Kind::SortedSet => (CommandId::ZRange, &[at, at, "WITHSCORES"]),
                 Kind::List => (CommandId::LRange, &[at, at]),
+                Kind::Stream => {
+                    next = self.write_stream_entry(cursor, &mut json);
+                    continue;
+                }
             };
             let bytes_of = |item| if let Item::Bulk(bytes) = item { Some(bytes) } else { None };
             let mut strings = self.run(id, options)?.filter_map(bytes_of);
@@ -129,6 +135,23 @@ impl<C: ShardLocks> Reader<'_, '_, C> {
         let next = next.map_or_else(|| "null".to_owned(), |next| format!("\"{next}\""));
         json.extend(["],\"next\":", &next, "}\n"]);
         Some(json)
+    }
+
+    /// Appends the first entry from `cursor` on to an open JSON array. Returns the next cursor.
+    fn write_stream_entry(&self, cursor: u64, json: &mut String) -> Option<u64> {
+        let (namespace, bytes) = (self.session.namespace, self.key);
+        let key = Key { namespace, bytes, at: self.node.locate(namespace, bytes) };
+        self.access.read(key.at.slot, |shard| {
+            let Lookup::Hit(stored) = shard.peek(key, self.now) else { return None };
+            let stream = Stream::of(stored.collection(self.now.unix())?);
+            let mut entries = stream.entries_from_cursor(cursor);
+            let (_, entry) = entries.next()?;
+            json.push_str(if json.ends_with('[') { "" } else { "," });
+            json.extend(["{\"id\":\"", &entry.id.to_string(), "\",\"fields\":["]);
+            write_elements(Kind::Hash, entry.fields().flatten(), json);
+            json.push_str("]}");
+            entries.next().map(|(cursor, _)| cursor)
+        })
     }
 
     /// Runs a command with the key and `options`. Returns its reply, or `None` if it fails.
@@ -163,7 +186,7 @@ fn write_elements<'a>(kind: Kind, mut strings: impl Iterator<Item = &'a [u8]>, j
         let (opening, middle) = match kind {
             Kind::Hash => ("{\"field\":", ",\"value\":"),
             Kind::SortedSet => ("{\"member\":", ",\"score\":"),
-            Kind::Set | Kind::List => {
+            Kind::Set | Kind::List | Kind::Stream => {
                 write_bytes(first, json);
                 continue;
             }

@@ -65,7 +65,7 @@ pub(super) fn begin(
     }
     let mut written = BTreeSet::new();
     for (id, args) in queue.iter().filter(|(id, _)| id.command().is_write()) {
-        written.extend(args.keys(id.command()));
+        written.extend(args.keys(id.resolve(args.get(1))));
     }
     let (mut shares, mut deciding) = (Vec::new(), None);
     for watched in session.watched.values() {

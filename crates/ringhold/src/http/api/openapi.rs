@@ -227,9 +227,9 @@ fn commands() -> Map<String, Value> {
             "type": "object",
             "required": ["type", "length", "elements", "next"],
             "properties": {
-                "type": { "enum": ["hash", "set", "zset", "list"] },
+                "type": { "enum": ["hash", "set", "zset", "list", "stream"] },
                 "length": { "type": "integer", "description": "elements in the whole collection" },
-                "elements": { "type": "array", "items": { "anyOf": [of("ByteString"), of("HashField"), of("ScoredMember")] } },
+                "elements": { "type": "array", "items": { "anyOf": [of("ByteString"), of("HashField"), of("ScoredMember"), of("StreamEntry")] } },
                 "next": { "type": ["string", "null"] },
             },
         },
@@ -240,6 +240,10 @@ fn commands() -> Map<String, Value> {
         "ScoredMember": {
             "type": "object", "required": ["member", "score"],
             "properties": { "member": of("ByteString"), "score": { "anyOf": [{ "type": "number" }, { "enum": ["inf", "-inf"] }] } },
+        },
+        "StreamEntry": {
+            "type": "object", "required": ["id", "fields"],
+            "properties": { "id": { "type": "string" }, "fields": { "type": "array", "items": of("HashField") } },
         },
         "CommandResult": only("result", of("CommandReply")),
         "CommandReply": { "anyOf": [

@@ -3,7 +3,7 @@
 /// Passes the given rows and those of the collection commands to the macro `$consumer`.
 #[doc(hidden)]
 #[macro_export]
-macro_rules! with_collection_rows { ($consumer:ident $($rows:tt)*) => { $consumer! {
+macro_rules! with_collection_rows { ($consumer:ident $($rows:tt)*) => { $crate::with_stream_rows! { $consumer
     $($rows)*
     HSet => hashes::hset {
         name: "hset", arity: -4, group: Group::Hash, since: "2.0.0", flags: WMF, keys: UPDATE,

@@ -55,6 +55,8 @@ pub enum Steps {
     ConditionalSet,
     /// Reads several collections, and may store a result.
     Gather,
+    /// Reads several streams, after checking that all have the consumer group.
+    ReadStreams,
     /// Registers a watch with the primary of each key.
     Watch,
 }

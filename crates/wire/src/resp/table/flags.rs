@@ -120,6 +120,8 @@ pub enum Group {
     SortedSet,
     /// Commands on lists.
     List,
+    /// Commands on streams.
+    Stream,
     /// Commands on keys of any type.
     Generic,
     /// `MULTI`, `EXEC` and related commands.
@@ -143,6 +145,7 @@ impl Group {
             Self::Set => "set",
             Self::SortedSet => "sorted-set",
             Self::List => "list",
+            Self::Stream => "stream",
             Self::Generic => "generic",
             Self::Transactions => "transactions",
             Self::Scripting => "scripting",
@@ -160,6 +163,7 @@ impl Group {
             Self::Set => Some("@set"),
             Self::SortedSet => Some("@sortedset"),
             Self::List => Some("@list"),
+            Self::Stream => Some("@stream"),
             Self::Generic => Some("@keyspace"),
             Self::Transactions => Some("@transaction"),
             Self::Scripting => Some("@scripting"),

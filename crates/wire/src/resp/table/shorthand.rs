@@ -2,8 +2,13 @@
 
 use super::{Flags, KeySpec, Routing, Steps};
 
-const fn spec(first: usize, last: i8, step: usize, access: &'static [&'static str]) -> KeySpec {
-    KeySpec { first, last, step, is_counted: false, access, notes: None }
+pub(super) const fn spec(
+    first: usize,
+    last: i8,
+    step: usize,
+    access: &'static [&'static str],
+) -> KeySpec {
+    KeySpec { first, last, step, is_counted: false, follows_streams: false, access, notes: None }
 }
 
 const fn counted(first: usize, access: &'static [&'static str]) -> KeySpec {

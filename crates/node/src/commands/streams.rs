@@ -1,0 +1,57 @@
+//! Streams and their consumer groups (docs/design/collections.md).
+//!
+//! The store keeps a stream as an ordered map. [`records`] defines the layout in that map,
+//! [`stream`], [`block`] and [`group`] read and edit it, and the other modules have the handlers.
+
+mod block;
+mod claim;
+mod entries;
+mod group;
+mod id;
+mod info;
+mod manage;
+mod pending;
+pub(crate) mod read;
+mod records;
+mod stream;
+
+use std::borrow::Cow;
+
+use super::ECHO_LEN_MAX;
+use crate::args::Args;
+use crate::error::Failure;
+pub(super) use claim::{xautoclaim, xclaim};
+pub(super) use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
+pub(super) use info::xinfo;
+pub(super) use manage::xgroup;
+pub(super) use pending::{xack, xpending};
+pub(super) use read::xread;
+pub(super) use stream::Stream;
+
+const NO_KEY: Failure = Failure::text("ERR no such key");
+
+/// Returns an argument as an error message quotes it.
+fn echo(arg: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&arg[..arg.len().min(ECHO_LEN_MAX)])
+}
+
+/// Returns the error for a missing key or group.
+fn no_key_or_group(key: &[u8], group: &[u8]) -> Failure {
+    let (key, group) = (echo(key), echo(group));
+    Failure::owned(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
+}
+
+/// Returns the error for a missing group in a subcommand.
+fn no_group(args: Args<'_>) -> Failure {
+    let (key, group) = (echo(args.get(2)), echo(args.get(3)));
+    Failure::owned(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+}
+
+/// Returns the error for invalid options of a subcommand.
+fn bad_options(args: Args<'_>) -> Failure {
+    Failure::owned(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
+        echo(args.get(1)),
+        echo(args.get(0)).to_uppercase()
+    ))
+}
