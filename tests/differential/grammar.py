@@ -76,6 +76,16 @@ FAMILIES = {
         XCLAIM key group consumer 0 (id) [TIME int] [LASTID id]
         XAUTOCLAIM key group consumer idle -|id [COUNT int] [JUSTID]
         XINFO GROUPS key; XINFO CONSUMERS key group; XINFO STREAM key FULL [COUNT int]""",
+    "bitmaps": """SETBIT key bit 0|1|1|1|2; GETBIT key bit; SET key value|ones; STRLEN key
+        APPEND key value|ones; SETRANGE key offset|9000|65535 value|ones; BITCOUNT key [int]
+        BITCOUNT key int|bit int|bit [BIT|BYTE]; BITPOS key 0|1|int [int]
+        BITPOS key 0|1 int|bit int|bit [BIT|BYTE]; BITOP AND|OR|XOR|NOT|X key (key)
+        BITFIELD|BITFIELD_RO key (GET encoding bit) [SET encoding bit int]
+        BITFIELD key (OVERFLOW WRAP|SAT|FAIL INCRBY encoding bit int|huge)
+        BITFIELD key [OVERFLOW SAT|FAIL|X] (SET encoding bit int|4000000000)""",
+    "hyperloglog": """PFADD key (name); PFADD key [value]; PFADD key batch; PFCOUNT key; DEL key
+        PFCOUNT (key); PFMERGE (key); GETRANGE key 16 -1; GETRANGE key 0 7
+        SET BAD sketch; PFCOUNT [key] BAD; PFMERGE key BAD""",
 }
 SCORES = ["0", "1", "2", "-3", "0.5", "-1.25", "1e3", "7", "4", "100", "inf", "-inf"]
 CALL = "redis.pcall(ARGV[1], KEYS[1], unpack(ARGV, 2))"
@@ -97,6 +107,15 @@ WORDS = {
     "group": ["G", "G", "G", "H"],
     "consumer": ["c", "cc", "streams", ""],
     "idle": ["0", "0", "-1", "5000000"],
+    "bit": ["0", "1", "7", "8", "13", "63", "100", "#0", "#3", "-1", "80000", "524285", str(2**32)],
+    "ones": ["\xff", "\xff" * 20],
+    "encoding": ["u1", "i1", "u4", "i5", "u8", "i8", "i16", "u31", "u63", "i63", "i64", "i64", "u64"],
+    "huge": [str(2**63 - 1), str(-(2**63)), str(2**62)],
+    "sketch": [
+        f"HYLL{encoding}" + "\0" * 10 + f"\x80{runs}"
+        for encoding in "\0\1\1\1\2"
+        for runs in ("", "\x7f\xff", "\x7f\xfe", "\x7f\xfe\xfc", "\x7f\xfe\x83", "\x7f\xff" * 9)
+    ],
     "script": [f"return {CALL}", f"redis.setresp(3) return {{{CALL}}}"],
 }
 INVALID = ["", "x", "1.5.", "nan"]
@@ -118,6 +137,9 @@ class Generator:
         names = [str(n) + "." * (n * n * padding % 700) for n in range(count)]
         self.words = {**WORDS, "name": [*names, "", "m"]}
         self.id_count = 0
+        if family == "hyperloglog":
+            # Only Valkey's PFCOUNT writes its result into the header.
+            self.templates = [it for it in self.templates if not it.startswith(("GET ", "MGET "))]
         if family.startswith("stream") and rng.random() < 0.7:
             # A stream needs many commands on one key to reach its rarer states.
             self.templates = own * 20 + ["RENAME key key", "COPY key key REPLACE"] * 4
@@ -125,6 +147,9 @@ class Generator:
 
     def command(self):
         text = self.rng.choice(self.templates)
+        if "batch" in text:
+            start, count = self.rng.randrange(10**6), self.rng.choice([50, 50, 400, 2000])
+            text = text.replace("batch", " ".join(map(str, range(start, start + count))))
         text = re.sub(r"\[(.*?)\]", lambda match: match[1] * self.rng.randint(0, 1), text)
         text = re.sub(r"(#?)\((.*?)\)", self.repeat, text)
         return [self.word(self.rng.choice(word.split("|"))) for word in text.split()]

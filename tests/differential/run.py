@@ -138,6 +138,15 @@ def difference(family, seed, reference, client):
     return None
 
 
+def exchange_sketch(count, source, target):
+    """Moves a HyperLogLog with a cached count between servers, and describes any difference."""
+    fill = [["DEL", "h"], ["PFADD", "h", *map(str, range(count))], ["PFCOUNT", "h"], ["GET", "h"]]
+    target.pipeline([["SET", "h", source.pipeline(fill)[-1][1]]])
+    use = [["PFCOUNT", "h"], ["PFADD", "h", "0"], ["PFADD", "h", *"abcdefgh"], ["PFCOUNT", "h"]]
+    one, other = source.pipeline(use), target.pipeline(use)
+    return None if one == other else f"sketch of {count}: {one} became {other}"
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("ringhold", help="path of the ringhold binary")
@@ -158,6 +167,11 @@ def main():
                 for text in list(filter(None, found))[:3]:
                     print(f"{count} node(s), {text}", flush=True)
                 results += found
+            for size in (100, 20_000):
+                for pair in ((reference, client), (client, reference)):
+                    results.append(exchange_sketch(size, *pair))
+                    if results[-1]:
+                        print(f"{count} node(s), {results[-1]}", flush=True)
     passed = results.count(None)
     print(f"differential: {passed} passed, {len(results) - passed} failed")
     return int(passed < len(results))

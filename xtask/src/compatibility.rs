@@ -134,6 +134,8 @@ pub(crate) fn text() -> String {
         (Group::SortedSet, "Sorted sets"),
         (Group::List, "Lists"),
         (Group::Stream, "Streams"),
+        (Group::Bitmap, "Bitmaps"),
+        (Group::HyperLogLog, "HyperLogLog"),
         (Group::Generic, "Keys"),
         (Group::Transactions, "Transactions"),
         (Group::Scripting, "Scripts"),

@@ -7,6 +7,8 @@
 
 mod acl;
 mod atomic;
+mod bitfields;
+mod bitmaps;
 mod client;
 pub(crate) mod cluster;
 pub(crate) mod collection;
@@ -26,6 +28,7 @@ pub(crate) mod gather;
 mod hashes;
 mod hotkeys;
 pub mod http;
+mod hyperloglog;
 mod info;
 mod internal;
 mod key_counts;
@@ -49,6 +52,7 @@ mod sets;
 mod sorted_ranges;
 mod sorted_sets;
 pub(crate) mod streams;
+mod string_call;
 mod strings;
 mod timing;
 mod traces;

@@ -70,6 +70,7 @@ pub fn effects(bytes: &[u8]) -> bool {
         let own_type: OwnedContentType;
         match *effect {
             Effect::Collection(effect) => writer.collection(&effect),
+            Effect::Patch(effect) => writer.patch(&effect),
             Effect::Reserve { namespace, entries } => writer.reserve(namespace, entries),
             Effect::Put {
                 namespace,

@@ -220,6 +220,8 @@ pub(crate) fn is_gated(command: &Command) -> bool {
             | Group::SortedSet
             | Group::List
             | Group::Stream
+            | Group::Bitmap
+            | Group::HyperLogLog
             | Group::Scripting
     ) || matches!(command.name, "sort" | "sort_ro")
 }

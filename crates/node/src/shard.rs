@@ -14,6 +14,7 @@ pub mod content_types;
 pub(crate) mod effect;
 pub(crate) mod fill_leases;
 pub mod invalidation;
+mod patches;
 mod removals;
 mod replicated;
 pub(crate) mod slot_walk;

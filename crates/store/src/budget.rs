@@ -460,12 +460,16 @@ impl Budget {
         self.backups.fetch_sub(1, Relaxed);
     }
 
+    /// Returns whether the values that only readers hold are within their share of memory.
+    pub(crate) fn may_pin_more(&self) -> bool {
+        self.pinned.load(Relaxed) <= self.limit() / PINNED_DIVISOR
+    }
+
     /// Registers `bytes` of an incoming value. Returns false if all incoming values together would
     /// exceed `max`, or if readers pin too much memory.
     pub(crate) fn begin_writing(&self, bytes: u64, max: u64) -> bool {
         let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= max);
-        self.pinned.load(Relaxed) <= self.limit() / PINNED_DIVISOR
-            && self.writing.fetch_update(Relaxed, Relaxed, raised).is_ok()
+        self.may_pin_more() && self.writing.fetch_update(Relaxed, Relaxed, raised).is_ok()
     }
 
     /// Registers `bytes` of a replicated value that has already arrived and only needs to be

@@ -9,16 +9,20 @@
 //! Invariant: all pages of a value, allocated or not, are charged to the budget from the creation
 //! of its [`LargeWriter`] until its last `Arc` is dropped. If more data arrives than was announced,
 //! [`Shard::grow_large`](crate::shard::Shard::grow_large) charges the difference before it extends
-//! the writer.
+//! the writer. A page that two versions of a value share after a [`Patch`] is charged once.
+
+mod page;
+mod patch;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec;
 use alloc::vec::Vec;
 use core::mem;
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::budget::Budget;
+use page::Page;
+pub use patch::Patch;
 
 /// Page size, in bytes.
 pub(crate) const PAGE_LEN: usize = 64 * 1024;
@@ -29,9 +33,9 @@ const WASTE_DIVISOR: usize = 12;
 /// Any other last page is rounded up to a multiple of this many bytes.
 const FINE_STEP: usize = 32;
 /// Bytes charged per value for its `Arc` and allocator overhead.
-const FIXED_CHARGE: u64 = 128;
+const FIXED_CHARGE: u64 = 112;
 /// Bytes charged per page for metadata.
-const PAGE_CHARGE: u64 = 32;
+const PAGE_CHARGE: u64 = 48;
 
 /// Returns the total size of the pages of a value of `len` bytes. It never decreases with `len`.
 fn capacity_of(len: usize) -> usize {
@@ -125,7 +129,7 @@ impl Drop for Charge {
 /// A complete large value.
 #[derive(Debug)]
 pub struct Large {
-    pages: Vec<Box<[u8]>>,
+    pages: Vec<Page>,
     len: usize,
     /// Whether the store has removed the value, so that only readers keep it alive.
     orphan: AtomicBool,
@@ -137,8 +141,8 @@ const _: () = assert!(
     "the fixed charge covers the value and its two reference counts"
 );
 const _: () = assert!(
-    size_of::<Box<[u8]>>() as u64 <= PAGE_CHARGE,
-    "the page charge covers the page pointer"
+    (size_of::<Page>() + size_of::<Box<[u8]>>() + 2 * size_of::<usize>()) as u64 <= PAGE_CHARGE,
+    "the page charge covers the pointers and reference counts of a shared page"
 );
 
 impl Large {
@@ -180,9 +184,7 @@ impl Large {
         let page_len = page_len(len, idx);
         let page = &mut self.pages[idx];
         if page.len() != page_len {
-            let mut bytes = mem::take(page).into_vec();
-            bytes.resize(page_len, 0);
-            *page = bytes.into_boxed_slice();
+            page.resize(page_len);
         }
     }
 
@@ -196,8 +198,13 @@ impl Large {
 
 impl Drop for Large {
     fn drop(&mut self) {
+        // Another version inherits the charge for the pages that it shares.
+        let shared: u64 = self.pages.drain(..).map(Page::release).sum();
+        self.charge.bytes -= shared;
         if self.orphan.load(Relaxed) {
             self.charge.budget.unpin(self.charge.bytes);
+        } else if shared > 0 {
+            self.charge.budget.pin(self.charge.shard, shared);
         }
     }
 }
@@ -232,6 +239,11 @@ impl LargeWriter {
         self.len() == 0
     }
 
+    /// Iterates over a completely received value in chunks.
+    pub fn chunks(&self) -> impl Iterator<Item = &[u8]> {
+        self.value.iter().flat_map(Large::chunks)
+    }
+
     /// Returns the number of bytes that have not been written yet.
     #[must_use]
     pub(crate) fn remaining(&self) -> usize {
@@ -248,9 +260,7 @@ impl LargeWriter {
         let page_start = page_idx * PAGE_LEN;
         if self.filled < value.len && page_idx == value.pages.len() {
             let len = page_len(value.len, page_idx);
-            // Allocate zeroed memory: the block allocator serves only zeroed requests from huge
-            // pages (docs/design/engine.md).
-            value.pages.push(vec![0; len].into_boxed_slice());
+            value.pages.push(Page::zeroed(len));
         }
         let end = (value.len - page_start).min(PAGE_LEN);
         let page = value.pages.get_mut(page_idx);
@@ -362,7 +372,8 @@ impl LargeWriter {
     /// Completes the value and moves its charge from the incoming total to its shard.
     pub(crate) fn finish(mut self) -> Arc<Large> {
         assert!(self.remaining() == 0, "a value is complete when it is stored");
-        let value = self.value.take().expect("a writer is finished once");
+        let mut value = self.value.take().expect("a writer is finished once");
+        value.share_pages(0);
         value.charge.budget.commit_pages(value.charge.shard, value.charge.bytes);
         Arc::new(value)
     }

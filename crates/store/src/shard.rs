@@ -8,6 +8,7 @@ mod backup_memory;
 mod collections;
 mod headroom;
 mod ops;
+mod patches;
 mod probe;
 mod sampling;
 #[cfg(test)]
@@ -39,6 +40,7 @@ use crate::ttl_stats::TtlStats;
 pub use backup_memory::UsageByRole;
 pub use collections::DueHash;
 pub use ops::Target;
+pub use patches::PatchLog;
 use probe::prefetch_item;
 pub use probe::{Probe, Search};
 

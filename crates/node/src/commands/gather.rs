@@ -1,11 +1,12 @@
 //! Commands that read several collections and write at most one: the set operations, `ZRANGESTORE`
-//! and `SORT`.
+//! and `SORT`. Those on [`strings`] work the same way.
 //!
 //! [`compute`] is a function of its [`Sources`]. A node that serves all keys runs it on the locked
 //! shards. Otherwise the client's node fetches the sources ([`crate::routing::multi_step`]).
 
 mod set_operations;
 mod sort;
+pub(crate) mod strings;
 
 use std::borrow::Cow;
 
@@ -29,6 +30,9 @@ pub(crate) trait Sources {
     /// Returns the collection at one of the command's keys, or `None` if the key is missing.
     fn collection(&self, key: &[u8]) -> Result<Option<View<'_>>, Failure>;
 
+    /// Like [`Sources::collection`], for a string.
+    fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure>;
+
     /// Returns the string, or the `field` of the hash, at a key that a `SORT` pattern produced.
     fn follow(&self, key: &[u8], field: Option<&[u8]>) -> Result<Option<Cow<'_, [u8]>>, Failure>;
 
@@ -41,7 +45,13 @@ pub(crate) trait Sources {
 
 /// Returns the index of the key that receives the result, if the command stores it.
 pub(crate) fn destination_idx(id: CommandId, args: Args<'_>) -> Option<usize> {
-    if id == CommandId::Sort { sort_store_idx(args) } else { id.command().is_write().then_some(1) }
+    if id == CommandId::Sort {
+        sort_store_idx(args)
+    } else if id == CommandId::BitOp {
+        Some(2)
+    } else {
+        id.command().is_write().then_some(1)
+    }
 }
 
 /// Returns the type of the command's result.
@@ -73,12 +83,16 @@ pub(crate) fn compute(
 pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let id = find(call.args.get(0)).expect("the command was found by this name");
     // Only a standalone node lets patterns reach other slots, and only it has no locks by now.
-    let has_patterns = result_kind(id) == Kind::List && sort::has_patterns(call.args);
+    let has_patterns =
+        matches!(id, CommandId::Sort | CommandId::SortRo) && sort::has_patterns(call.args);
     let scope = if has_patterns { LockScope::AllShards } else { LockScope::Command(id) };
     call.atomically(scope, |call| {
         for key in call.args.keys(id.command()) {
             let (key, now) = (call.key_of(key), call.now);
             call.access.write(key.at.slot, |shard, _| shard.remove_if_expired(key, now));
+        }
+        if strings::are_sources_of(id) {
+            return strings::run(id, call);
         }
         let destination = destination_idx(id, call.args).map(|idx| call.key(idx));
         let mut out = std::mem::take(&mut call.out.bytes);
@@ -113,6 +127,13 @@ impl<C: ShardLocks> Call<'_, '_, C> {
 }
 
 impl<C: ShardLocks> Sources for Call<'_, '_, C> {
+    fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure> {
+        match self.locked_entry(self.key_of(key))? {
+            Some((_, Some(_))) => Err(Failure::WRONG_TYPE),
+            found => Ok(found.map(|(entry, _)| entry.value())),
+        }
+    }
+
     fn collection(&self, key: &[u8]) -> Result<Option<View<'_>>, Failure> {
         self.locked_entry(self.key_of(key))?
             .map(|(_, view)| view.ok_or(Failure::WRONG_TYPE))

@@ -64,14 +64,14 @@ impl Header {
 
 /// The version in the header of an import whose source is deleted next. No entry has it.
 const MOVED: Version = Version(0);
-/// The version in the header of a computed collection, which gets its namespace's default TTL.
+/// The version in the header of a computed value, which gets its namespace's default TTL.
 const COMPUTED: Version = Version(1);
 /// The expected header of an unconditional import. It is too short to be a real one.
 pub(crate) const ANY_HEADER: &[u8] = b"*";
 
-/// Returns the header with which to import a computed collection.
-pub(crate) fn header_for_result(kind: Kind) -> Vec<u8> {
-    Header { version: COMPUTED, kind: kind as u8, ..Header::default() }.to_bytes()
+/// Returns the header with which to import a computed value. An empty one deletes the key.
+pub(crate) fn header_for_result(kind: u8) -> Vec<u8> {
+    Header { version: COMPUTED, kind, ..Header::default() }.to_bytes()
 }
 
 /// Returns the type of the collection that an exported header describes, if it is one.
@@ -133,7 +133,11 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let contents =
         Kind::of(kind).map(|it| Delta::parse(it, value).ok_or(Failure::SYNTAX)).transpose()?;
     let source = if version == MOVED { Source::Removed } else { Source::Kept };
-    let deadlines = Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) };
+    let deadlines = if version == COMPUTED {
+        call.with_editor(target.key, |editor| editor.default_deadlines())
+    } else {
+        Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) }
+    };
     let content_type = node.content_types.intern_text(&content_type);
     let mut unexpected = None;
     entry::edit(call.access, target, |old, clock| {
@@ -142,7 +146,7 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         if unexpected.is_some() || contents.is_some() {
             return Decision::Keep;
         }
-        if deadlines.is_expired(clock) {
+        if deadlines.is_expired(clock) || version == COMPUTED && value.is_empty() {
             return Decision::Delete;
         }
         let (value, content_type) = (Value::Bytes(value), content_type.borrow());
@@ -153,11 +157,7 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         return Ok(());
     }
     if let Some(contents) = contents {
-        call.with_editor(target.key, |editor| {
-            let deadlines =
-                if version == COMPUTED { editor.default_deadlines() } else { deadlines };
-            editor.replace(contents, deadlines, source)
-        })?;
+        call.with_editor(target.key, |editor| editor.replace(contents, deadlines, source))?;
     }
     call.reply().integer(1);
     Ok(())

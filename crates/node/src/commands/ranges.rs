@@ -1,5 +1,7 @@
 //! String commands that read, append to and overwrite parts of values.
 //!
+//! A write patches the stored string where it can. Otherwise it replaces the whole value.
+//!
 //! A large result is written into pages piece by piece and never assembled in one buffer. If the
 //! new data was itself [streamed into pages](crate::session::large_value), those pages become the
 //! new value, and the rest is written around the data in them.
@@ -7,17 +9,19 @@
 use std::sync::Arc;
 
 use ringhold_store::entry::{Lookup, Outcome, UpdateError, Value, ValueRef};
-use ringhold_store::large::{Arrival, Large, LargeWriter};
+use ringhold_store::large::{Arrival, Large, LargeWriter, Patch};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::encode::Encoder;
 
+use super::collection::CollectionCall as _;
 use super::entry::{EntryError, Usage, ValueType};
 use super::ops::put_as;
 use super::options::Expiry;
 use super::{Call, CommandResult};
 use crate::args::LargeArg;
 use crate::error::Failure;
+use crate::layout::Gate;
 use crate::number;
 use crate::shard::access::{Access, ShardLocks, with_eviction};
 use crate::shard::content_types::OwnedContentType;
@@ -57,7 +61,7 @@ pub(super) fn getrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
 }
 
 /// Resolves `start` and `end` against a value of `len` bytes, as Redis does.
-fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
+pub(super) fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
     let signed = i64::try_from(len).unwrap_or(i64::MAX);
     if start < 0 && end < 0 && start > end {
         return 0..0;
@@ -73,7 +77,10 @@ fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
 /// `APPEND key value`
 pub(super) fn append<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let new = segment_of_arg(call, 2)?;
-    let len = compose(call, |old| vec![Segment::Old(0, old), new])?;
+    let len = match patch(call, None, new)? {
+        Some(len) => len,
+        None => compose(call, |old| vec![Segment::Old(0, old), new])?,
+    };
     call.reply().integer(i64::try_from(len).unwrap_or(i64::MAX));
     Ok(())
 }
@@ -90,6 +97,9 @@ pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
     if offset.saturating_add(new.len()) > call.node.geometry.value_len_max {
         return Err(TOO_LONG);
     }
+    if let Some(len) = patch(call, Some(offset), new)? {
+        return call.reply_count(len);
+    }
     let len = compose(call, |old| {
         let end = offset + new.len();
         vec![
@@ -103,7 +113,44 @@ pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
     Ok(())
 }
 
-const TOO_LONG: Failure = Failure::text("ERR string exceeds maximum allowed size (--max-value)");
+/// Writes `new` into the stored string, at `offset` or else at its end, and returns the new length.
+/// Returns `None` if the caller must write a whole value instead.
+fn patch<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    offset: Option<usize>,
+    new: Segment<'_>,
+) -> Result<Option<usize>, Failure> {
+    // These commands do not ask for the gate to open, which would lock older releases out.
+    if !call.node.layouts().is_gate(Gate::Open) && !call.access.is_standalone() {
+        return Ok(None);
+    }
+    let (key, now) = (call.key(1), call.now);
+    let streamed = call.large.first().and_then(|large| large.writer.as_ref());
+    let mut copied = 0;
+    let len = call.access.write(key.at.slot, |shard, shards| {
+        let Lookup::Hit(entry) = shard.peek(key, now) else { return Ok(None) };
+        let old_len = entry.value().len();
+        let start = offset.unwrap_or(old_len);
+        let growth = (start + new.len()).saturating_sub(old_len);
+        let is_in_place = growth == 0 || matches!(entry.value(), ValueRef::Large(_));
+        if !is_in_place || new.len() >= old_len {
+            return Ok(None);
+        }
+        let mut spans = if let Segment::New(bytes) = new { vec![(start, bytes)] } else { vec![] };
+        for chunk in streamed.into_iter().flat_map(LargeWriter::chunks) {
+            spans.push((spans.last().map_or(start, |(at, bytes)| at + bytes.len()), chunk));
+        }
+        copied = growth.max(new.len());
+        let patch = Patch { growth, spans: &spans };
+        let patched = with_eviction(shards, shard, now, |shard| shard.patch(key, patch, now));
+        patched.map(|is_patched| is_patched.then_some(old_len + growth))
+    });
+    call.access.record_copy(copied);
+    len.map_err(|error| failure_of(error.into()))
+}
+
+pub(super) const TOO_LONG: Failure =
+    Failure::text("ERR string exceeds maximum allowed size (--max-value)");
 
 /// A segment of a new value.
 #[derive(Clone, Copy, Debug)]
@@ -151,7 +198,7 @@ fn segment_of_arg<'a, C: ShardLocks>(
         .map_err(|error| failure_of(error.into()))
 }
 
-fn failure_of(error: EntryError) -> Failure {
+pub(super) fn failure_of(error: EntryError) -> Failure {
     if matches!(error, EntryError::Store(UpdateError::TooLarge { .. })) {
         TOO_LONG
     } else {

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::size::ByteSize;
-use ringhold_wire::resp::table::{CommandId, Traits};
+use ringhold_wire::resp::table::{CommandId, Group, Traits};
 
-use super::{Call, CommandResult};
+use super::{Call, CommandResult, bitfields, hyperloglog};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::layout::locator::Locator;
@@ -52,7 +52,7 @@ pub(super) fn check<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> Com
         } else if rewrites((id, args)) {
             estimate.add_rewrite(id, args, namespace, call);
         } else if id.command().is_write() {
-            let longest = (0..args.len()).map(|idx| args.get(idx).len()).max().unwrap_or(0);
+            let longest = estimate.written_len(id, args, namespace, call).unwrap_or(0);
             args.keys(id.command()).for_each(|key| estimate.raise(key, longest));
         }
     }
@@ -91,6 +91,24 @@ impl<'q> Estimate<'q> {
     ) -> usize {
         let stored_len = inspect(key, namespace, call, |value| value.len()).unwrap_or(0);
         self.value_lens.get(key).map_or(stored_len, |len| stored_len.max(*len))
+    }
+
+    /// Returns the length that a write other than a rewrite can give its keys.
+    fn written_len<C: ShardLocks>(
+        &self,
+        id: CommandId,
+        args: Args<'_>,
+        namespace: NamespaceId,
+        call: &Call<'_, '_, C>,
+    ) -> Option<usize> {
+        match (id, id.command().group) {
+            (CommandId::BitOp, _) => {
+                args.from(3).values().map(|key| self.len_of(key, namespace, call)).max()
+            }
+            (_, Group::Bitmap) => bitfields::written_len(id, args),
+            (_, Group::HyperLogLog) => Some(hyperloglog::DENSE_LEN),
+            _ => args.values().map(<[u8]>::len).max(),
+        }
     }
 
     /// Adds a command that derives the value of its last key from that of its first.

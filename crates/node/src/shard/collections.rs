@@ -162,7 +162,7 @@ impl ShardState {
     }
 
     /// Returns whether `key` cannot be evicted and one of its backups is short of memory.
-    fn would_overfill_backup(&self, key: Key<'_>, now: Now) -> bool {
+    pub(super) fn would_overfill_backup(&self, key: Key<'_>, now: Now) -> bool {
         let OrderingMode::Replicated(replication) = &self.log.mode else { return false };
         let eviction = self.store.eviction(key.namespace);
         eviction != Eviction::All
@@ -170,7 +170,7 @@ impl ShardState {
             && matches!(self.peek(key, now), Lookup::Hit(it) if !eviction.applies_to(it.deadlines().hard))
     }
 
-    fn target_of<'k>(&self, key: Key<'k>, now: Now) -> Target<'k> {
+    pub(super) fn target_of<'k>(&self, key: Key<'k>, now: Now) -> Target<'k> {
         let now = self.clock(key.at.slot, now);
         Target { ns: key.namespace, key: key.bytes, key_hash: key.at, now }
     }

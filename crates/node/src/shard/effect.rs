@@ -21,12 +21,15 @@
 //!                                               write a collection that is not packed
 //!         | 10 namespace key version previous kind delta
 //!                                               edit one that has version `previous`
+//!         | 11 namespace key version previous growth spans
+//!                                               patch a string that has version `previous`
 //! ```
 //!
 //! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
 //! key length (2), value length (4) and version (8).
 
 mod collection;
+mod patch;
 #[cfg(test)]
 mod tests;
 
@@ -47,6 +50,7 @@ use smallvec::SmallVec;
 use crate::shard::content_types::{self, ContentTypes};
 use crate::shard::fill_leases::Grant;
 pub(crate) use collection::{Base, CollectionEffect};
+pub(crate) use patch::{PatchEffect, encode_spans};
 
 /// Highest version accepted from another member, so that a faulty peer cannot exhaust the version
 /// space.
@@ -62,6 +66,7 @@ const PUT_PLAIN: u8 = 7;
 const RESERVE: u8 = 8;
 const CREATE: u8 = 9;
 const EDIT: u8 = 10;
+const PATCH: u8 = 11;
 
 /// Capacity to reserve for further changes once an operation turns out to have more than one.
 const PART_CHANGES_TYPICAL: usize = 63;
@@ -320,6 +325,8 @@ pub(crate) enum Effect<'a> {
     },
     /// Creates or edits a collection that is not packed.
     Collection(CollectionEffect<'a>),
+    /// Changes parts of a string.
+    Patch(PatchEffect<'a>),
     /// Sets an entry's deadlines.
     Touch { namespace: NamespaceId, key: &'a [u8], deadlines: Deadlines },
     /// A client deleted the key, whether or not it had an entry.
@@ -351,6 +358,7 @@ impl Effect<'_> {
         match self {
             Self::Put { namespace, key, .. }
             | Self::Collection(CollectionEffect { namespace, key, .. })
+            | Self::Patch(PatchEffect { namespace, key, .. })
             | Self::Touch { namespace, key, .. }
             | Self::Delete { namespace, key }
             | Self::Remove { namespace, key } => Some((*namespace, key)),
@@ -400,7 +408,13 @@ pub(crate) fn write_count(bytes: &[u8]) -> usize {
     let changes = iter::from_fn(|| (!reader.is_empty()).then(|| effect(&mut reader).ok())?);
     changes
         .filter(|it| {
-            matches!(it, Effect::Put { .. } | Effect::Collection(_) | Effect::Touch { .. })
+            matches!(
+                it,
+                Effect::Put { .. }
+                    | Effect::Collection(_)
+                    | Effect::Patch(_)
+                    | Effect::Touch { .. }
+            )
         })
         .count()
 }
@@ -417,7 +431,7 @@ pub(crate) fn first_key(bytes: &[u8], seed: HashSeed) -> Option<(NamespaceId, u6
         return Some((namespace, seed.hash(key)));
     }
     let namespace = NamespaceId::decode(&mut reader).ok()?;
-    let has_key = matches!(tag, PUT | TOUCH | DELETE | REMOVE | CREATE | EDIT);
+    let has_key = matches!(tag, PUT | TOUCH | DELETE | REMOVE | CREATE | EDIT | PATCH);
     let key = has_key.then(|| reader.bytes().ok())??;
     Some((namespace, seed.hash(key)))
 }
@@ -480,6 +494,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
             value: bytes(reader, "value", VALUE_LEN_CEILING)?,
         },
         CREATE | EDIT => Effect::Collection(collection::decode(tag, namespace, reader)?),
+        PATCH => Effect::Patch(patch::decode(namespace, reader)?),
         TOUCH => Effect::Touch {
             namespace,
             key: bytes(reader, "key", KEY_LEN_MAX)?,

@@ -8,6 +8,7 @@
 mod admission;
 mod clocks;
 mod memory;
+mod patches;
 mod scan;
 mod slot_store;
 mod step;

@@ -22,7 +22,11 @@ fn example<'a>(command: &Command, key: &'a str) -> (Vec<&'a str>, Vec<usize>) {
     let mut args: Vec<_> = command.name.split('|').collect();
     let count = usize::from(command.arity.unsigned_abs()) + usize::from(command.id.runs_script());
     args.resize(count, "1");
-    let idxs: Vec<_> = command.key_idxs(count, |_| Some(1)).collect();
+    let mut idxs: Vec<_> = command.key_idxs(count, |_| Some(1)).collect();
+    if command.keys.iter().any(|spec| spec.follows_streams) {
+        args[count - 3] = "STREAMS";
+        idxs.push(count - 2);
+    }
     idxs.iter().for_each(|&idx| args[idx] = key);
     assert_eq!(idxs.is_empty(), command.keys.is_empty(), "{args:?}");
     (args, idxs)

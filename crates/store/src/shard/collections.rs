@@ -74,7 +74,7 @@ impl Shard {
             {
                 reserved = 0;
             } else {
-                self.reserve_for_collection(target, reserved, log)?;
+                self.reserve_outside_log(target, reserved, log)?;
             }
         }
         if self.normal.work.evacuations != self.normal.work_at_call_start.evacuations {
@@ -158,7 +158,7 @@ impl Shard {
     }
 
     /// Charges `bytes` to the shard, evicting until they fit in memory and in the quota.
-    pub(super) fn reserve_for_collection(
+    pub(super) fn reserve_outside_log(
         &mut self,
         target: Target<'_>,
         bytes: u64,

@@ -193,7 +193,7 @@ impl Shard {
     ///
     /// A value must fit in the quota that remains after the directory and a few segments, and
     /// within the limit on incoming values.
-    fn value_len_max(&self, store_idx: Option<usize>) -> usize {
+    pub(super) fn value_len_max(&self, store_idx: Option<usize>) -> usize {
         let context = &self.normal;
         let own =
             NamespaceStore::fixed_charge(&context.geometry) + EVACUATIONS_MAX * context.seg_bytes();
@@ -473,7 +473,7 @@ impl Shard {
     ) -> Result<Version, UpdateError> {
         let charge = collection.as_deref().map_or(0, Collection::charge);
         self.admit(target, found, draft.deadlines, usize::try_from(charge).unwrap_or(usize::MAX))?;
-        self.reserve_for_collection(target, charge, log)?;
+        self.reserve_outside_log(target, charge, log)?;
         let take = &mut || LargeValue::Collection(collection.take().expect("a put has a value"));
         self.put_large(target, draft, charge, take, log)
             .inspect_err(|_| self.normal.release(charge))

@@ -4,6 +4,7 @@
 //! and `COMMAND` replies from the same row. Flags, key specifications and tips match Redis 7.2
 //! (`commands.def`), because clients route by them. The rows are in `rows` and `subcommands`.
 
+mod bit_rows;
 mod collection_rows;
 mod execution;
 mod flags;
@@ -14,6 +15,7 @@ mod shorthand;
 mod stream_rows;
 mod subcommands;
 
+use bit_rows::{MERGE, STORE_SECOND};
 pub use execution::{Combine, ReturnsValue, Routing, Steps, Streamed, Traits};
 pub use flags::{Flags, Group};
 pub use lookup::find;

@@ -51,6 +51,27 @@ pub(crate) struct Limits {
     pub(crate) operation_len_max: usize,
 }
 
+impl Limits {
+    /// Fails if the request may not do `work` more on strings.
+    pub(crate) fn admit_string_work(self, work: usize) -> CommandResult {
+        if self.work_before.saturating_add(work as u64) <= WORK_MAX {
+            return Ok(());
+        }
+        Err(Failure::text(
+            "ERR the command or transaction would process more than 1.28 GB: use fewer keys, \
+             smaller ranges or smaller transactions",
+        ))
+    }
+
+    #[cold]
+    pub(crate) fn operation_too_long(self) -> Failure {
+        Failure::owned(format!(
+            "ERR the command or transaction would write more than {}: split it into smaller ones",
+            ByteSize::from(self.operation_len_max)
+        ))
+    }
+}
+
 /// Collects the reply and the edits of a command.
 #[derive(Debug)]
 pub(crate) struct Task<'o> {
@@ -242,20 +263,12 @@ impl<'o> Task<'o> {
     #[inline]
     fn admit_edit(&mut self, len: usize) -> CommandResult {
         if self.operation_len + self.delta().bytes().len() + len > self.limits.operation_len_max {
-            return Err(self.operation_too_long());
+            return Err(self.limits.operation_too_long());
         }
         if self.delta().edit_count() == CHANGED_MAX {
             return Err(TOO_MUCH_WORK);
         }
         self.spend_on(1, self.change_work + len as u64)
-    }
-
-    #[cold]
-    fn operation_too_long(&self) -> Failure {
-        Failure::owned(format!(
-            "ERR the command or transaction would write more than {}: split it into smaller ones",
-            ByteSize::from(self.limits.operation_len_max)
-        ))
     }
 
     #[inline]

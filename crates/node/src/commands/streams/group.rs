@@ -124,7 +124,7 @@ impl<'a> Group<'a> {
 
     /// Moves the group past the next entry, `id`. `first_id` is that of `stream`.
     pub(super) fn advance(&mut self, id: StreamId, stream: &Stream<'_>, first_id: StreamId) {
-        let before = self.exact_read_count(stream, first_id).filter(|_| self.last_id >= first_id);
+        let before = self.exact_read_count(stream).filter(|_| self.last_id >= first_id);
         let counted = before.map(|count| count + 1);
         self.read_count = counted.or_else(|| stream.added_up_to(id, first_id));
         self.last_id = id;
@@ -134,14 +134,14 @@ impl<'a> Group<'a> {
     /// As in Valkey, it includes trimmed ones until the next delivery.
     pub(super) fn lag(&self, stream: &Stream<'_>) -> Option<i64> {
         let first_id = stream.first_id();
-        let counted = self.exact_read_count(stream, first_id).filter(|_| stream.added_count > 0);
+        let counted = self.exact_read_count(stream).filter(|_| stream.added_count > 0);
         let read_count = counted.or_else(|| stream.added_up_to(self.last_id, first_id))?;
         Some(stream.added_count.wrapping_sub(read_count).cast_signed())
     }
 
     /// Returns the read count, unless undelivered entries may have been deleted.
-    fn exact_read_count(&self, stream: &Stream<'_>, first_id: StreamId) -> Option<u64> {
-        self.read_count.filter(|_| !stream.has_gap_from(self.last_id, first_id))
+    fn exact_read_count(&self, stream: &Stream<'_>) -> Option<u64> {
+        self.read_count.filter(|_| !stream.has_gap_from(self.last_id))
     }
 
     /// Returns the number of consumers, and the consumers by name.

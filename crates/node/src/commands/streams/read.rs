@@ -15,7 +15,7 @@ use super::stream::Stream;
 use crate::args::Args;
 use crate::commands::atomic::LockScope;
 use crate::commands::collection::arguments::magnitude;
-use crate::commands::collection::{CHANGED_MAX, CollectionCall as _, Task};
+use crate::commands::collection::{CollectionCall as _, Task};
 use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
 use crate::limits::REPLY_LEN_MAX;
@@ -24,7 +24,7 @@ use crate::shard::access::ShardLocks;
 
 /// A delivery from one stream ends after this many entries or bytes, so that a consumer without
 /// `COUNT` works through a backlog that exceeds the limits of one command.
-const DELIVERED_MAX: usize = CHANGED_MAX / 5;
+const DELIVERED_MAX: usize = 10_000;
 const DELIVERED_LEN_MAX: usize = REPLY_LEN_MAX / 8;
 /// Maximum number of keys. A cluster repeats the names of the group and the consumer for each.
 const STREAMS_MAX: usize = 10_000;

@@ -187,10 +187,9 @@ impl<'a> Stream<'a> {
         Ok(blocks.next_back().or_else(|| (block.count > 0).then_some(block)))
     }
 
-    /// Returns whether `XDEL` may have left a gap at or after `id`. `first_id` is that of this
-    /// stream.
-    pub(super) fn has_gap_from(&self, id: StreamId, first_id: StreamId) -> bool {
-        self.len > 0 && self.deleted_id_max >= id.max(first_id)
+    /// Returns whether `XDEL` may have left a gap at or after `id`.
+    pub(super) fn has_gap_from(&self, id: StreamId) -> bool {
+        self.len > 0 && self.deleted_id_max >= id && self.deleted_id_max != StreamId::ZERO
     }
 
     /// Returns how many entries were ever added up to `id`, if the counters determine that.

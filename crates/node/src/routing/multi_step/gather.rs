@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use ringhold_store::collection::{Built, Delta, Kind, View};
+use ringhold_store::entry::{KIND_BYTES, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
@@ -55,13 +56,14 @@ struct Fetched {
     header: Vec<u8>,
     /// `None` for a string too.
     collection: Option<(Kind, Built)>,
+    string: Vec<u8>,
 }
 
 #[derive(Debug)]
 enum State {
     Reading(Vec<u8>),
-    /// Storing a result with this many elements.
-    Writing(usize),
+    /// Storing a result before sending this reply.
+    Writing(Vec<u8>),
 }
 
 pub(super) fn begin(
@@ -70,7 +72,8 @@ pub(super) fn begin(
     session: &RespSession,
     Locator { node, namespace, .. }: Locator<'_>,
 ) -> (MultiStepCommand, Next) {
-    let destination = gather::destination_idx(id, args);
+    // The destination of `PFMERGE` is always a source too.
+    let destination = gather::destination_idx(id, args).filter(|_| id != CommandId::PfMerge);
     let sources = args.key_idxs(id.command()).filter(|idx| Some(*idx) != destination);
     let mut gathering = Box::new(Gathering {
         command: Queue::default(),
@@ -83,7 +86,7 @@ pub(super) fn begin(
         fetched_count: 0,
         fetched_len: 0,
         attempts: 0,
-        state: State::Writing(0),
+        state: State::Writing(Vec::new()),
     });
     gathering.command.push_unchecked(id, args);
     let next = gathering.read_after(Bound::Unbounded);
@@ -100,7 +103,7 @@ impl Gathering {
     }
 
     pub(super) fn advance(&mut self, reply: &[u8]) -> Next {
-        match (std::mem::replace(&mut self.state, State::Writing(0)), head(reply)) {
+        match (std::mem::replace(&mut self.state, State::Writing(Vec::new())), head(reply)) {
             (State::Reading(key), first) => {
                 let fetched = if first == Some(Item::Null) {
                     Some(Fetched::default())
@@ -116,9 +119,7 @@ impl Gathering {
                 self.sources.insert(key.clone(), fetched);
                 self.read_after(Bound::Excluded(&key))
             }
-            (State::Writing(count), Some(Item::Integer(1))) => {
-                Next::Reply(format!(":{count}\r\n").into())
-            }
+            (State::Writing(reply), Some(Item::Integer(1))) => Next::Reply(reply),
             (State::Writing(_), Some(Item::Bulk(_))) if self.attempts == ATTEMPTS_MAX => {
                 Next::Reply(error(KEEPS_CHANGING))
             }
@@ -133,13 +134,16 @@ impl Gathering {
         let (Item::Bulk(header), Item::Bulk(value)) = (head(header)?, head(value)?) else {
             return None;
         };
-        let mut fetched = Fetched { header: header.to_vec(), collection: None };
+        let mut fetched = Fetched { header: header.to_vec(), ..Fetched::default() };
         if let Some(kind) = kind_of_header(header) {
             let (built, count) =
                 View::empty(kind).with_delta(Delta::parse(kind, value)?, &self.seed);
             self.fetched_count += count;
             self.fetched_len += value.len();
             fetched.collection = Some((kind, built));
+        } else {
+            self.fetched_len += value.len();
+            fetched.string = value.to_vec();
         }
         Some(fetched)
     }
@@ -148,7 +152,7 @@ impl Gathering {
     /// imply a sharded database, so a key alone determines its slot.
     fn read_after(&mut self, last: Bound<&[u8]>) -> Next {
         let Some((key, _)) = self.sources.range::<[u8], _>((last, Bound::Unbounded)).next() else {
-            return self.finish();
+            return self.finish().unwrap_or_else(|Failure(text)| Next::Reply(error(&text)));
         };
         self.state = State::Reading(key.clone());
         Next::Step(vec![Request::read(
@@ -158,29 +162,46 @@ impl Gathering {
         )])
     }
 
-    fn finish(&mut self) -> Next {
+    fn finish(&mut self) -> Result<Next, Failure> {
         let (id, args) = self.command.iter().next().expect("the command was saved");
-        let (kind, mut reply) = (gather::result_kind(id), Vec::new());
-        let mut task = Task::new(kind, &mut reply, self.protocol, self.limits);
-        if let Err(Failure(text)) = gather::compute(id, args, self, &mut task) {
-            return Next::Reply(error(&text));
-        }
-        let Some(key) = gather::destination_idx(id, args).map(|idx| args.get(idx)) else {
-            return Next::Reply(reply);
+        let (destination, mut reply) = (gather::destination_idx(id, args), Vec::new());
+        let (string, elements);
+        let (kind, value) = if gather::strings::are_sources_of(id) {
+            let computed = gather::strings::compute(id, args, self, self.limits)?;
+            (string, reply) = (computed.value, computed.reply);
+            (KIND_BYTES, &string[..])
+        } else {
+            let kind = gather::result_kind(id);
+            let mut task = Task::new(kind, &mut reply, self.protocol, self.limits);
+            gather::compute(id, args, self, &mut task)?;
+            if destination.is_some() {
+                task.count(task.delta().edit_count())?;
+            }
+            elements = task.into_edits();
+            (kind as u8, elements.delta().bytes())
         };
+        let Some(key) = destination.map(|idx| args.get(idx)) else { return Ok(Next::Reply(reply)) };
         let expected = self.sources.get(key).map_or(ANY_HEADER, |source| &source.header);
-        let (header, result) = (header_for_result(kind), task.delta());
-        let import = [b"CLUSTER", &b"KEY-IMPORT"[..], key, expected, &header, result.bytes()];
+        let keeps_ttl = id == CommandId::PfMerge && !expected.is_empty();
+        let header = if keeps_ttl { expected } else { &header_for_result(kind) };
+        let import = [b"CLUSTER", &b"KEY-IMPORT"[..], key, expected, header, value];
         let request = Request::write(Slot::of_key(key), self.namespace, &import);
         self.sources.values_mut().for_each(|source| *source = Fetched::default());
         (self.fetched_count, self.fetched_len) = (0, 0);
         self.attempts += 1;
-        self.state = State::Writing(result.edit_count());
-        Next::Step(vec![request])
+        self.state = State::Writing(reply);
+        Ok(Next::Step(vec![request]))
     }
 }
 
 impl Sources for Gathering {
+    fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure> {
+        match self.sources.get(key).filter(|source| !source.header.is_empty()) {
+            Some(Fetched { collection: Some(_), .. }) => Err(Failure::WRONG_TYPE),
+            found => Ok(found.map(|source| ValueRef::Bytes(&source.string))),
+        }
+    }
+
     fn collection(&self, key: &[u8]) -> Result<Option<View<'_>>, Failure> {
         match self.sources.get(key).filter(|source| !source.header.is_empty()) {
             None => Ok(None),

@@ -25,7 +25,7 @@ use crate::shard::{OrderingMode, ShardLog};
 
 /// How much of its slot a replica holds.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Holding {
+pub(super) enum Holding {
     Everything,
     /// Only what a transfer has sent so far.
     Part,
@@ -56,6 +56,9 @@ impl ReplicaStore<'_, '_> {
         for change in changes {
             if let Effect::Collection(effect) = change {
                 growth += effect.delta.growth();
+            } else if let Effect::Patch(effect) = change {
+                growth += self.patch_bytes_needed(slot, effect);
+                written = written.max(usize::from(effect.growth > 0));
             }
             if let Effect::Put { namespace, .. }
             | Effect::Touch { namespace, .. }
@@ -123,6 +126,33 @@ impl ReplicaStore<'_, '_> {
         &mut self.log.versions[slot.index() >> self.log.shards_log2]
     }
 
+    /// Prepares a write of `target` that produces `version`.
+    pub(super) fn begin_write(&mut self, target: Target<'_>, version: Version) {
+        self.apply_as(version);
+        let last = self.version(target.key_hash.slot);
+        *last = version.max(*last);
+        self.log.leases.end(target.ns, target.key_hash.hash);
+    }
+
+    /// Checks that the entry has the version that a delta applies to. Returns false if the delta is
+    /// to be ignored.
+    pub(super) fn has_version(
+        &self,
+        target: Target<'_>,
+        previous: Version,
+        holding: Holding,
+    ) -> Result<bool, ApplyError> {
+        // The primary decides what has expired, so look at a time when nothing has.
+        match self.shard.peek(target.ns, target.key, target.key_hash, UnixTime(0)) {
+            Lookup::Hit(entry) if entry.version() == previous || without(Rule::DeltaVersion) => {
+                Ok(true)
+            }
+            // The scan has yet to reach the key.
+            Lookup::Miss if holding == Holding::Part => Ok(false),
+            Lookup::Hit(_) | Lookup::Miss | Lookup::Expired => Err(ApplyError::Malformed),
+        }
+    }
+
     /// Creates or edits a collection.
     #[inline(never)]
     fn change_collection(
@@ -134,9 +164,8 @@ impl ReplicaStore<'_, '_> {
     ) -> Result<(), ApplyError> {
         let CollectionEffect { namespace: ns, key, version, base, delta } = *effect;
         let key_hash = KeyHash { slot, hash: self.log.seed.hash(key) };
-        self.apply_as(version);
-        *self.version(slot) = version.max(*self.version(slot));
-        self.log.leases.end(ns, key_hash.hash);
+        let target = Target { ns, key, key_hash, now };
+        self.begin_write(target, version);
         let previous = match base {
             Base::Version(previous) => previous,
             Base::Empty(deadlines) => {
@@ -149,12 +178,8 @@ impl ReplicaStore<'_, '_> {
                 return stored.map(drop).map_err(|_| ApplyError::OutOfMemory);
             }
         };
-        // The primary decides what has expired, so look at a time when nothing has.
-        match self.shard.peek(ns, key, key_hash, UnixTime(0)) {
-            Lookup::Hit(entry) if entry.version() == previous || without(Rule::DeltaVersion) => {}
-            // The scan has yet to reach the key.
-            Lookup::Miss if holding == Holding::Part => return Ok(()),
-            Lookup::Hit(_) | Lookup::Miss | Lookup::Expired => return Err(ApplyError::Malformed),
+        if !self.has_version(target, previous, holding)? {
+            return Ok(());
         }
         let (nothing, mut delta) = (DeltaWriter::new(delta.kind()), delta);
         if holding == Holding::Part && version != previous {
@@ -163,7 +188,7 @@ impl ReplicaStore<'_, '_> {
                 delta = nothing.delta();
             }
         }
-        match self.shard.edit_collection(Target { ns, key, key_hash, now }, delta, self.log) {
+        match self.shard.edit_collection(target, delta, self.log) {
             Ok(Some(_)) => Ok(()),
             Ok(None) => Err(ApplyError::Malformed),
             Err(_) => Err(ApplyError::OutOfMemory),
@@ -197,6 +222,7 @@ impl ReplicaStore<'_, '_> {
             Effect::Collection(ref effect) => {
                 return self.change_collection(slot, clock, effect, holding);
             }
+            Effect::Patch(ref effect) => return self.apply_patch(slot, clock, effect, holding),
             Effect::Reserve { .. } => return Ok(()),
             Effect::Lease { namespace, hash, grant } => {
                 // If there is no capacity, the lease counts as ended after a failover to this
@@ -231,6 +257,7 @@ impl ReplicaStore<'_, '_> {
             | Effect::Clear { .. }
             | Effect::Lease { .. }
             | Effect::Collection(_)
+            | Effect::Patch(_)
             | Effect::Reserve { .. } => return self.remove(target, change),
         };
         self.shard

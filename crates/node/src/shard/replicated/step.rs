@@ -2,7 +2,8 @@
 //!
 //! A put carries the whole value, so a transaction that keeps rewriting a large value would produce
 //! an operation many times its own size. Only the last put of each key matters, because a backup
-//! applies the operation atomically. Once an operation is long, superseded puts are dropped.
+//! applies the operation atomically. Once an operation is long, superseded puts are dropped,
+//! together with the patches that build on them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,10 +30,13 @@ pub(super) struct Step {
     puts: Option<Box<Puts>>,
 }
 
+type TrackedKey = (NamespaceId, Box<[u8]>);
+
 /// The byte ranges of the tracked puts of an operation.
 #[derive(Debug, Default)]
 struct Puts {
-    latest: BTreeMap<(NamespaceId, Box<[u8]>), Range<usize>>,
+    /// Each key's last put, and the patches since.
+    latest: BTreeMap<TrackedKey, Vec<Range<usize>>>,
     superseded: Vec<Range<usize>>,
     superseded_len: usize,
 }
@@ -50,6 +54,15 @@ impl Step {
         }
     }
 
+    /// Like [`Step::note_put`], for a patch.
+    pub(super) fn note_patch(&mut self, namespace: NamespaceId, key: &[u8], start: usize) {
+        if let (Some(puts), Some(writer)) = (&mut self.puts, &self.writer)
+            && let Some(ranges) = puts.latest.get_mut(&(namespace, key.into()))
+        {
+            ranges.push(start..writer.len());
+        }
+    }
+
     /// Removes and returns the encoded changes, if there are any.
     pub(super) fn take_writer(&mut self) -> Option<Writer> {
         let mut writer = self.writer.take()?;
@@ -62,10 +75,11 @@ impl Step {
 
 impl Puts {
     #[cold]
-    fn add(&mut self, key: (NamespaceId, Box<[u8]>), start: usize, writer: &mut Writer) {
-        let Some(old) = self.latest.insert(key, start..writer.len()) else { return };
-        self.superseded_len += old.len();
-        self.superseded.push(old);
+    fn add(&mut self, key: TrackedKey, start: usize, writer: &mut Writer) {
+        let ranges = self.latest.entry(key).or_default();
+        self.superseded_len += ranges.iter().map(Range::len).sum::<usize>();
+        self.superseded.append(ranges);
+        ranges.push(start..writer.len());
         // Waiting for half of the bytes keeps the total cost linear.
         if self.superseded_len > writer.len() / 2 {
             self.compact(writer);
@@ -82,7 +96,7 @@ impl Puts {
         for gap in &gaps {
             removed_lens.push(removed_lens[removed_lens.len() - 1] + gap.len());
         }
-        for range in self.latest.values_mut() {
+        for range in self.latest.values_mut().flatten() {
             let shift = removed_lens[gaps.partition_point(|gap| gap.start < range.start)];
             *range = range.start - shift..range.end - shift;
         }

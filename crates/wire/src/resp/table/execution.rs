@@ -53,7 +53,7 @@ pub enum Steps {
     Transfer,
     /// Writes key-value pairs only if none of the keys exists, or only if all do.
     ConditionalSet,
-    /// Reads several collections, and may store a result.
+    /// Reads several collections or strings, and may store a result.
     Gather,
     /// Reads several streams, after checking that all have the consumer group.
     ReadStreams,

@@ -122,6 +122,10 @@ pub enum Group {
     List,
     /// Commands on streams.
     Stream,
+    /// Commands on the bits of strings.
+    Bitmap,
+    /// Commands on strings that count distinct elements.
+    HyperLogLog,
     /// Commands on keys of any type.
     Generic,
     /// `MULTI`, `EXEC` and related commands.
@@ -146,6 +150,8 @@ impl Group {
             Self::SortedSet => "sorted-set",
             Self::List => "list",
             Self::Stream => "stream",
+            Self::Bitmap => "bitmap",
+            Self::HyperLogLog => "hyperloglog",
             Self::Generic => "generic",
             Self::Transactions => "transactions",
             Self::Scripting => "scripting",
@@ -164,6 +170,8 @@ impl Group {
             Self::SortedSet => Some("@sortedset"),
             Self::List => Some("@list"),
             Self::Stream => Some("@stream"),
+            Self::Bitmap => Some("@bitmap"),
+            Self::HyperLogLog => Some("@hyperloglog"),
             Self::Generic => Some("@keyspace"),
             Self::Transactions => Some("@transaction"),
             Self::Scripting => Some("@scripting"),

@@ -104,7 +104,7 @@ pub(super) const XINFO: &[Command] = &[
 /// Passes the given rows and those of the stream commands to the macro `$consumer`.
 #[doc(hidden)]
 #[macro_export]
-macro_rules! with_stream_rows { ($consumer:ident $($rows:tt)*) => { $consumer! {
+macro_rules! with_stream_rows { ($consumer:ident $($rows:tt)*) => { $crate::with_bit_rows! { $consumer
     $($rows)*
     XAdd => streams::xadd {
         name: "xadd", arity: -5, group: Group::Stream, since: "5.0.0", flags: WMF, keys: UPDATE,
