@@ -40,8 +40,9 @@ A client that sends a request too slowly gets an error, and its connection is th
 - `MSET` becomes visible to other clients atomically. `MGET`, `DEL` and `EXISTS` process one key at
   a time. An `MSET` that runs out of memory partway returns `INDOUBT` with the number of keys
   written.
-- `APPEND` and `SETRANGE` rewrite the whole value. Their cost grows with its length, up to a few
-  milliseconds for 8 MiB.
+- `APPEND` and `SETRANGE` change a large value in place. In a cluster that still accepts nodes of an
+  [older release](design/layouts.md#mixed-releases) they rewrite it, which takes a few milliseconds
+  for 8 MiB.
 - `FLUSHDB`, `FLUSHALL` and `UNLINK` free memory shortly after they return, regardless of `SYNC` or
   `ASYNC`. `FLUSHALL` clears the 16 databases but no other namespace.
 - A `SCAN` cursor is a position (slot and hash) and is valid on every node. `COUNT` is exact, except

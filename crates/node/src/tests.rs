@@ -6,8 +6,10 @@ mod collections;
 mod commands;
 mod layouts;
 mod multi_step;
+mod patches;
 #[cfg(feature = "scripts")]
 mod scripts;
+mod streams;
 mod telemetry;
 mod value_types;
 mod versions;

@@ -133,6 +133,8 @@ pub struct Large {
     len: usize,
     /// Whether the store has removed the value, so that only readers keep it alive.
     orphan: AtomicBool,
+    /// Whether the value has been edited in place, so that eviction may [spare](crate::spare) it.
+    pub(crate) is_patched: bool,
     charge: Charge,
 }
 
@@ -223,7 +225,7 @@ impl LargeWriter {
     pub(crate) fn new(budget: Arc<Budget>, shard: usize, len: usize) -> Self {
         let charge = Charge { budget, shard, bytes: charge_of(len) };
         let pages = Vec::with_capacity(len.div_ceil(PAGE_LEN));
-        let value = Large { pages, len, orphan: AtomicBool::new(false), charge };
+        let value = Large { pages, len, orphan: AtomicBool::new(false), is_patched: false, charge };
         Self { value: Some(value), filled: 0 }
     }
 

@@ -548,6 +548,8 @@ impl NamespaceStore {
         context.release(key_charge);
         if let LargeValue::Collection(collection) = &large_entry.value {
             self.move_field_deadline(handle, collection.next_deadline(), None);
+        }
+        if !matches!(&large_entry.value, LargeValue::Pages(large) if !large.is_patched) {
             self.stop_sparing(context, handle);
         }
         context.discard(large_entry.value);

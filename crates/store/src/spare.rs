@@ -3,9 +3,11 @@
 //! An edited collection keeps its place in the log, and its shard is the fullest, so eviction
 //! reaches it several times for a single write. Frequencies cannot protect it against that. It is
 //! instead set aside for a period, during which the other entries share the remaining memory.
+//! The same applies to a string that has been patched.
 
 use ringhold_types::time::{Duration, UnixTime};
 
+use crate::handles::LargeValue;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::table::TableEntry;
 
@@ -36,8 +38,12 @@ impl NamespaceStore {
         now: UnixTime,
     ) -> bool {
         let found = self.entry(entry);
-        let Some(collection) = found.trees() else { return false };
-        let (handle, bytes) = (found.item.handle(), collection.charge());
+        let bytes = match found.large_entry.map(|it| &it.value) {
+            Some(LargeValue::Collection(collection)) => collection.charge(),
+            Some(LargeValue::Pages(large)) if large.is_patched => large.charge(),
+            Some(LargeValue::Pages(_)) | None => return false,
+        };
+        let handle = found.item.handle();
         let until = self.stop_sparing(context, handle).filter(|until| *until > now);
         let Some(until) = (entry.freq() > 0).then(|| now.after(PERIOD)).or(until) else {
             return false;

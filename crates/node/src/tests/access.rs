@@ -61,7 +61,7 @@ fn rules_allow_and_refuse_commands() {
             "FLUSHALL; CONFIG SET a b; ACL LIST; MONITOR",
         ),
         ("~a role=read-only", "GET a; CLIENT ID", "GET b; DEL a; EVAL return 0; CLIENT PAUSE 1"),
-        ("%R~* role=read-write -xadd -config|rewrite", "GET k", "SET k v"),
+        ("%R~* role=read-write -geoadd -config|rewrite", "GET k", "SET k v"),
         ("role=metrics", "INFO; SLOWLOG LEN", "GET k; SCAN 0; SLOWLOG GET; CONFIG SET a b"),
     ] {
         let world = &mut logged_in(rules);

@@ -10,7 +10,7 @@ use crate::shard::access::ShardLocks as _;
 
 const LIMIT: u64 = 16 << 20;
 
-fn small_node(quota: Option<u64>, eviction: Eviction) -> World {
+pub(super) fn small_node(quota: Option<u64>, eviction: Eviction) -> World {
     let world = World::resp();
     world.node.budget.set_limit(LIMIT).unwrap();
     for idx in 0..world.shards.count() {
@@ -23,12 +23,12 @@ fn small_node(quota: Option<u64>, eviction: Eviction) -> World {
     world
 }
 
-fn check_memory(world: &World) {
+pub(super) fn check_memory(world: &World) {
     assert!(world.node.budget.used() <= LIMIT);
     (0..world.shards.count()).for_each(|idx| world.shards.read(idx).check_invariants());
 }
 
-fn kilobyte() -> String {
+pub(super) fn kilobyte() -> String {
     format!("#{}", "x".repeat(990))
 }
 

@@ -405,7 +405,7 @@ fn server_commands_match_redis() {
         ("COMMAND GETKEYSANDFLAGS PING", "-ERR The command has no key arguments"),
         ("COMMAND GETKEYSANDFLAGS NOSUCH a", "-ERR Invalid command specified"),
         ("COMMAND GETKEYSANDFLAGS GET", "-ERR Invalid number of arguments specified for command"),
-        ("COMMAND COUNT", ":184"),
+        ("COMMAND COUNT", ":209"),
         (
             "COMMAND INFO role",
             "*1 *10 $4 role :1 *4 +noscript +loading +stale +fast :0 :0 :0 \
@@ -674,7 +674,7 @@ fn pipeline_of_expensive_commands_yields() {
         ("KEYS *\r\n", "*1\r\n$1\r\nk\r\n"),
         ("MULTI\r\nKEYS *\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*1\r\n*1\r\n$1\r\nk\r\n"),
         ("COPY k k2 REPLACE\r\nDEL k2\r\n", ":1\r\n:1\r\n"),
-        ("SETRANGE k 0 v\r\n", ":60000\r\n"),
+        ("SETRANGE k2 59999 v\r\nDEL k2\r\n", ":60000\r\n:1\r\n"),
     ] {
         let mut world = World::resp();
         world.check(&format!("SET k {value}\r\n"), "+OK\r\n");

@@ -282,3 +282,28 @@ fn oldest_detached_watch_is_evicted_at_the_limit() {
     assert_eq!(shard.watched(), count_max);
     assert!(shard.is_changed(all[0].0, all[0].1) && !shard.is_changed(all[1].0, all[1].1));
 }
+
+#[test]
+fn group_read_of_several_nodes_hides_no_delivered_entry() {
+    let destroy = Concurrent("XGROUP DESTROY b g");
+    for (events, expected, pending) in [
+        ([Normal, Normal], "*2 *2 a *1 *2 1-0 *2 f v *2 b *1 *2 2-0", ":1"),
+        ([destroy, Normal], "-NOGROUP No such key 'b'", ":0"),
+        ([Normal, destroy], "*1 *2 a *1 *2 1-0", ":1"),
+        ([Normal, Refused], "-TRYAGAIN", ":0"),
+        ([Normal, Lost], "-INDOUBT", ":1"),
+    ] {
+        let mut cluster =
+            Cluster::new("XADD a 1 f v; XADD b 2 f v; XGROUP CREATE a g 0; XGROUP CREATE b g 0");
+        let reply = cluster.run("XREADGROUP GROUP g c STREAMS a b > >", &events);
+        assert!(reply.starts_with(expected), "{reply}");
+        assert_eq!(cluster.run_concurrent("XACK a g 1"), pending, "{reply}");
+    }
+}
+
+#[test]
+fn merge_of_sketches_keeps_a_concurrent_addition_and_the_ttl() {
+    let mut cluster = Cluster::new("PFADD a x; PFADD b y; EXPIRE a 9");
+    assert_eq!(cluster.run("PFMERGE a b", &[Normal, Normal, Concurrent("PFADD a z")]), "+OK");
+    assert_eq!(cluster.run_concurrent("PFCOUNT a; TTL a"), ":3 :9");
+}

@@ -42,7 +42,8 @@ fn collections_are_read_in_pages() {
         serde_json::from_str(&send(http, line, "", body).2).expect("the response is JSON")
     };
     let script = "for i = 1, 1000 do redis.call('HSET', 'hash', i, 'v') redis.call('SADD', 'set', i) \
-         redis.call('ZADD', 'zset', i / 2, i) redis.call('RPUSH', 'list', i) end \
+         redis.call('ZADD', 'zset', i / 2, i) redis.call('RPUSH', 'list', i) \
+         redis.call('XADD', 'stream', i, 'f', 'v') end \
          redis.call('ZADD', 'odd', '-inf', '\\255', '1e300', '') \
          redis.call('RPUSH', 'long', string.rep('v', 300000), 'v')";
     let filled =
@@ -53,6 +54,7 @@ fn collections_are_read_in_pages() {
         ("set", json!("1")),
         ("zset", json!({ "member": "1", "score": 0.5 })),
         ("list", json!("1")),
+        ("stream", json!({ "id": "1-0", "fields": [{ "field": "f", "value": "v" }] })),
     ] {
         let (mut next, mut lens, mut all) = (json!("0"), Vec::new(), BTreeSet::new());
         while let Some(cursor) = next.as_str() {

@@ -3,6 +3,9 @@
 //! An edit depends on no other element than the ones that it names, and a splice of a missing
 //! element is ignored. Every element of a partly transferred replica is therefore current.
 
+#[cfg(test)]
+mod tests;
+
 use alloc::borrow::Cow;
 use core::ops::Range;
 

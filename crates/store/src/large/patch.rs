@@ -72,6 +72,7 @@ impl Large {
             *self = Arc::new(self.fork());
         }
         let value = Arc::get_mut(self).expect("a new version has no reader");
+        value.is_patched = true;
         if patch.growth > 0 {
             value.extend(value.len + patch.growth);
         }
@@ -103,6 +104,7 @@ impl Large {
             pages: self.pages.iter().map(Page::fork).collect(),
             len: self.len,
             orphan: AtomicBool::new(false),
+            is_patched: true,
             charge: Charge { budget: Arc::clone(&self.charge.budget), ..self.charge },
         }
     }

@@ -2,6 +2,7 @@
 
 use ringhold_cluster::replication::ApplyError;
 use ringhold_cluster::replication::message::Stamp;
+use ringhold_cluster::testing::coverage::mark;
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_store::hash::KeyHash;
 use ringhold_store::large::Patch;
@@ -67,6 +68,9 @@ impl ReplicaStore<'_, '_> {
         self.begin_write(target, version);
         if !self.has_version(target, previous, holding)? {
             return Ok(());
+        }
+        if holding == Holding::Part {
+            mark("string.patched-in-transfer");
         }
         let spans = &effect.decode_spans().map_err(|_| ApplyError::Malformed)?;
         match self.shard.patch(target, Patch { growth, spans }, self.log) {

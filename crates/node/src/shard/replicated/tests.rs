@@ -1,6 +1,7 @@
 //! Tests of shard replication.
 
 mod collections;
+mod patches;
 mod removals;
 
 use ringhold_cluster::map::command::{Batch, Command};

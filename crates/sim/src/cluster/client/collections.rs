@@ -1,4 +1,4 @@
-//! Encodes operations as commands on hashes, sets, sorted sets and lists.
+//! Encodes operations as commands on hashes, sets, sorted sets, lists, streams and patched strings.
 //!
 //! The operations keep their meaning, so the checkers apply unchanged. A counter is a hash field, a
 //! score or the length of a list. Any other key holds a numbered window of its latest values, which

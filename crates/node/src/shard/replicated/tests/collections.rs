@@ -7,14 +7,17 @@ use super::*;
 use crate::shard::collections::NewCollection;
 use crate::shard::effect::{Base, CollectionEffect};
 
-const KINDS: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
-const NOW: Now =
+const KINDS: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+pub(super) const NOW: Now =
     Now { instant: Instant(2_000_000_000), unix_micros: START.unix_micros + 2_000_000 };
 
 fn create(shard: &mut ShardState, key: Key<'_>, kind: Kind, count: u32) {
     let mut contents = DeltaWriter::new(kind);
     for number in 0..count {
-        contents.put(Element { score: number.into(), ..Element::named(&number.to_le_bytes()) });
+        contents.put(Element {
+            score: number.into(),
+            ..Element::named(&u64::from(number).to_le_bytes())
+        });
     }
     let trees = Collection::of(contents.delta(), &HashSeed::new(SEED));
     let mut new = NewCollection::new(kind, Built::Trees(trees));
@@ -24,10 +27,10 @@ fn create(shard: &mut ShardState, key: Key<'_>, kind: Kind, count: u32) {
 
 fn random_edit(kind: Kind, prng: &mut Prng) -> DeltaWriter {
     let mut delta = DeltaWriter::new(kind);
-    let [one, other] = [(); 2].map(|()| u32::try_from(prng.below(4000)).unwrap());
+    let [one, other] = [(); 2].map(|()| usize::try_from(prng.below(4000)).unwrap());
     if kind == Kind::List {
-        delta.insert(one as usize, b"new");
-        delta.remove_range(other as usize..other as usize + 2);
+        delta.insert(one, b"new");
+        delta.remove_range(other..other + 2);
     } else {
         delta.put(Element { value: b"v", ..Element::named(&(one * 3).to_le_bytes()) });
         delta.remove(&other.to_le_bytes());
@@ -69,7 +72,8 @@ fn edit_replicates_as_a_short_delta() {
 #[test]
 fn collections_are_transferred_in_chunks_while_they_are_edited() {
     let (mut source, mut target, prng) = (shard().0, shard().0, &mut Prng::new(2));
-    let keys = [key(0, b"{t}h"), key(0, b"{t}s"), key(3, b"{t}z"), key(3, b"{t}l")];
+    let keys =
+        [key(0, b"{t}h"), key(0, b"{t}s"), key(3, b"{t}z"), key(3, b"{t}l"), key(3, b"{t}x")];
     let (slot, mut cursor) = (keys[0].at.slot, Some(0));
     keys.iter().zip(KINDS).for_each(|(key, kind)| create(&mut source, *key, kind, 5000));
     while cursor.is_some() {
