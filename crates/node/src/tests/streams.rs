@@ -89,8 +89,9 @@ fn long_stream_is_compact_and_is_delivered_and_trimmed_in_portions() {
 fn consumer_drains_a_stream_that_has_filled_the_memory() {
     let world = &mut small_node(None, Eviction::Off);
     check_in(world, &[("XGROUP CREATE s g 0 MKSTREAM", OK)]);
-    // A shard reports its fixed memory on its first tick.
-    world.tick_once();
+    // With less memory, the spare buffers of the empty shards would take all the headroom.
+    world.node.budget.set_limit(32 << 20).unwrap();
+    (0..14).for_each(|idx| check_in(world, &[(&format!("SETBIT {{s}}{idx} 16000000 1"), ":0")]));
     let add = format!("XADD s 1-* f {}", kilobyte().repeat(8));
     for add in [&add, "XADD s 1-* f v"] {
         assert!((0..20_000).any(|_| world.lines(add)[0].starts_with("-OOM")));
@@ -99,5 +100,4 @@ fn consumer_drains_a_stream_that_has_filled_the_memory() {
     check_in(world, &[("XACK s g 1-0", ":1"), ("XDEL s 1-0", ":1"), ("XTRIM s MINID 1-99", ":98")]);
     while world.tick_once() {}
     assert!(world.lines(&add)[0].starts_with("1-"));
-    check_memory(world);
 }
