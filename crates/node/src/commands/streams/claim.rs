@@ -53,7 +53,7 @@ impl Options {
                 "FORCE" => self.is_forced = true,
                 "JUSTID" => self.is_just_id = true,
                 "IDLE" if idxs.next().is_some() => {
-                    self.delivered_ms = now_ms.checked_sub_signed(number()?)
+                    self.delivered_ms = now_ms.checked_sub_signed(number()?);
                 }
                 "TIME" if idxs.next().is_some() => {
                     let time = Some(number()?).filter(|time| *time >= 0);
@@ -61,10 +61,10 @@ impl Options {
                         time.map(|it| wall.to_deadline(it, task.clock).try_into().unwrap_or(0));
                 }
                 "RETRYCOUNT" if idxs.next().is_some() => {
-                    self.delivery_count = number()?.try_into().ok()
+                    self.delivery_count = number()?.try_into().ok();
                 }
                 "LASTID" if idxs.next().is_some() => {
-                    self.last_id = StreamId::parse(args.get(idx + 1))?
+                    self.last_id = StreamId::parse(args.get(idx + 1))?;
                 }
                 _ => {
                     let name = echo(args.get(idx));

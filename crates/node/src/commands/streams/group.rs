@@ -198,7 +198,7 @@ impl<'a> Group<'a> {
         self.pending_ranks(consumer, &StreamId::ALL).len()
     }
 
-    /// Iterates over the pending entries of one consumer, or of all. The former takes a lookup each.
+    /// Iterates over the pending entries of one consumer, or of all. The former takes lookups.
     pub(super) fn pending_in(
         self,
         consumer: Option<&[u8]>,
