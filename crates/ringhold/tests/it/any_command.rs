@@ -42,13 +42,14 @@ fn collections_are_read_in_pages() {
         serde_json::from_str(&send(http, line, "", body).2).expect("the response is JSON")
     };
     let script = "for i = 1, 1000 do redis.call('HSET', 'hash', i, 'v') redis.call('SADD', 'set', i) \
-         redis.call('ZADD', 'zset', i / 2, i) redis.call('RPUSH', 'list', i) \
-         redis.call('XADD', 'stream', i, 'f', 'v') end \
+         redis.call('ZADD', 'zset', i / 2, i) redis.call('RPUSH', 'list', i) end \
          redis.call('ZADD', 'odd', '-inf', '\\255', '1e300', '') \
          redis.call('RPUSH', 'long', string.rep('v', 300000), 'v')";
-    let filled =
-        request("POST /v1/commands", &json!({ "command": ["EVAL", script, 0] }).to_string());
-    assert_eq!(filled, json!({ "result": null }));
+    for script in [script, "for i = 1, 1000 do redis.call('XADD', 'stream', i, 'f', 'v') end"] {
+        let filled =
+            request("POST /v1/commands", &json!({ "command": ["EVAL", script, 0] }).to_string());
+        assert_eq!(filled, json!({ "result": null }));
+    }
     for (key, sample) in [
         ("hash", json!({ "field": "1", "value": "v" })),
         ("set", json!("1")),
