@@ -7,6 +7,8 @@
 
 mod acl;
 mod atomic;
+mod bitfields;
+mod bitmaps;
 pub(crate) mod blocking;
 mod client;
 pub(crate) mod cluster;
@@ -28,6 +30,7 @@ pub(crate) mod gather;
 mod hashes;
 mod hotkeys;
 pub mod http;
+mod hyperloglog;
 mod info;
 mod internal;
 mod key_counts;
@@ -52,6 +55,8 @@ mod server;
 mod sets;
 mod sorted_ranges;
 mod sorted_sets;
+pub(crate) mod streams;
+mod string_call;
 mod strings;
 mod timing;
 mod traces;

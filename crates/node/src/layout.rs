@@ -219,6 +219,9 @@ pub(crate) fn is_gated(command: &Command) -> bool {
             | Group::Set
             | Group::SortedSet
             | Group::List
+            | Group::Stream
+            | Group::Bitmap
+            | Group::HyperLogLog
             | Group::Scripting
             | Group::PubSub
     ) || matches!(command.name, "sort" | "sort_ro")

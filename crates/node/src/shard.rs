@@ -15,6 +15,7 @@ pub(crate) mod effect;
 pub(crate) mod fill_leases;
 pub mod invalidation;
 pub(crate) mod observer;
+mod patches;
 pub(crate) mod receipts;
 mod removals;
 mod replicated;

@@ -45,14 +45,17 @@ fn collections_are_read_in_pages() {
          redis.call('ZADD', 'zset', i / 2, i) redis.call('RPUSH', 'list', i) end \
          redis.call('ZADD', 'odd', '-inf', '\\255', '1e300', '') \
          redis.call('RPUSH', 'long', string.rep('v', 300000), 'v')";
-    let filled =
-        request("POST /v1/commands", &json!({ "command": ["EVAL", script, 0] }).to_string());
-    assert_eq!(filled, json!({ "result": null }));
+    for script in [script, "for i = 1, 1000 do redis.call('XADD', 'stream', i, 'f', 'v') end"] {
+        let filled =
+            request("POST /v1/commands", &json!({ "command": ["EVAL", script, 0] }).to_string());
+        assert_eq!(filled, json!({ "result": null }));
+    }
     for (key, sample) in [
         ("hash", json!({ "field": "1", "value": "v" })),
         ("set", json!("1")),
         ("zset", json!({ "member": "1", "score": 0.5 })),
         ("list", json!("1")),
+        ("stream", json!({ "id": "1-0", "fields": [{ "field": "f", "value": "v" }] })),
     ] {
         let (mut next, mut lens, mut all) = (json!("0"), Vec::new(), BTreeSet::new());
         while let Some(cursor) = next.as_str() {

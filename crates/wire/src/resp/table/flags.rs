@@ -120,6 +120,12 @@ pub enum Group {
     SortedSet,
     /// Commands on lists.
     List,
+    /// Commands on streams.
+    Stream,
+    /// Commands on the bits of strings.
+    Bitmap,
+    /// Commands on strings that count distinct elements.
+    HyperLogLog,
     /// Commands on keys of any type.
     Generic,
     /// `MULTI`, `EXEC` and related commands.
@@ -145,6 +151,9 @@ impl Group {
             Self::Set => "set",
             Self::SortedSet => "sorted-set",
             Self::List => "list",
+            Self::Stream => "stream",
+            Self::Bitmap => "bitmap",
+            Self::HyperLogLog => "hyperloglog",
             Self::Generic => "generic",
             Self::Transactions => "transactions",
             Self::PubSub => "pubsub",
@@ -163,6 +172,9 @@ impl Group {
             Self::Set => Some("@set"),
             Self::SortedSet => Some("@sortedset"),
             Self::List => Some("@list"),
+            Self::Stream => Some("@stream"),
+            Self::Bitmap => Some("@bitmap"),
+            Self::HyperLogLog => Some("@hyperloglog"),
             Self::Generic => Some("@keyspace"),
             Self::Transactions => Some("@transaction"),
             Self::PubSub => Some("@pubsub"),
