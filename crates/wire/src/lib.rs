@@ -1,4 +1,4 @@
-//! I/O-free codecs for the client protocols: RESP and HTTP/1.1.
+//! I/O-free codecs for the client protocols: RESP, HTTP/1.1 and, for servers only, memcached.
 //!
 //! The crate covers both sides: servers decode commands and requests, and clients decode replies
 //! and responses. Decoders are incremental and bounded. They take the unconsumed bytes, report how
@@ -17,4 +17,5 @@
 extern crate alloc;
 
 pub mod http;
+pub mod memcache;
 pub mod resp;

@@ -1,0 +1,167 @@
+//! Parses the command lines of the text protocol, except for reads.
+
+use core::ops::Range;
+
+use super::tokens::{Tokens, expiration, number};
+use super::{
+    Arithmetic, Delete, Expiration, Format, Invalid, KEY_LEN_MAX, MetaFormat, Mode, Operation,
+    Request, Store, meta,
+};
+
+const NO_REPLY: &[u8] = b"noreply";
+
+/// Parses the command `name`, whose arguments are `key` and `tokens`. Also returns the length of
+/// the value that follows the line, if there is one.
+#[inline(always)]
+pub(super) fn parse(
+    input: &[u8],
+    name: &[u8],
+    key: Range<usize>,
+    tokens: Tokens<'_>,
+) -> (Request, Option<u32>) {
+    let mut parser = Parser { tokens, format: Format::Line, value_len: None };
+    let operation = match (name, mode_of(name)) {
+        (_, Some(mode)) => parser.store(mode, name == b"cas"),
+        ([b'm', command @ (b'g' | b's' | b'd' | b'a' | b'e')], _) if !key.is_empty() => {
+            parser.meta(*command)
+        }
+        (b"delete", _) if !key.is_empty() => parser.delete(),
+        (b"incr" | b"decr", _) => parser.arithmetic(name == b"decr"),
+        (b"touch", _) => parser.touch(),
+        _ => {
+            parser.tokens = Tokens::of(input, key.start..parser.tokens.remaining().end);
+            parser.keyless(name)
+        }
+    };
+    let operation = match operation {
+        Ok(_) if key.len() > KEY_LEN_MAX => Operation::Invalid(Invalid::Syntax),
+        Ok(operation) => operation,
+        Err(invalid) => Operation::Invalid(invalid),
+    };
+    (Request { operation, key, value: 0..0, format: parser.format }, parser.value_len)
+}
+
+#[inline]
+fn mode_of(name: &[u8]) -> Option<Mode> {
+    match name {
+        b"set" | b"cas" => Some(Mode::Set),
+        b"add" => Some(Mode::Add),
+        b"replace" => Some(Mode::Replace),
+        b"append" => Some(Mode::Append),
+        b"prepend" => Some(Mode::Prepend),
+        _ => None,
+    }
+}
+
+/// The arguments of a command, and the results that matter even if it is invalid.
+struct Parser<'a> {
+    tokens: Tokens<'a>,
+    format: Format,
+    value_len: Option<u32>,
+}
+
+impl<'a> Parser<'a> {
+    #[inline]
+    fn required(&mut self) -> Result<&'a [u8], Invalid> {
+        self.tokens.next().ok_or(Invalid::Unknown)
+    }
+
+    fn optional(&mut self) -> Option<&'a [u8]> {
+        self.tokens.clone().next().filter(|token| *token != NO_REPLY)?;
+        self.tokens.next()
+    }
+
+    /// Consumes `noreply`. As in memcached, another token in its place is ignored.
+    #[inline]
+    fn finish(&mut self) -> Result<(), Invalid> {
+        let Some(last) = self.tokens.next() else { return Ok(()) };
+        if self.tokens.next().is_some() {
+            return Err(Invalid::Unknown);
+        }
+        if last == NO_REPLY {
+            self.format = Format::Silent;
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn store(&mut self, mode: Mode, has_cas: bool) -> Result<Operation, Invalid> {
+        let (flags, time, len) = (self.required()?, self.required()?, self.required()?);
+        let cas = has_cas.then(|| self.required()).transpose()?;
+        self.finish()?;
+        self.value_len = Some(number(len).ok_or(Invalid::Syntax)?);
+        Ok(Operation::Store(Store {
+            mode,
+            client_flags: number(flags).ok_or(Invalid::Syntax)?,
+            expiration: expiration(time).ok_or(Invalid::Syntax)?,
+            cas: cas.map(|cas| number(cas).ok_or(Invalid::Syntax)).transpose()?,
+            is_invalidating: false,
+        }))
+    }
+
+    fn meta(&mut self, command: u8) -> Result<Operation, Invalid> {
+        if command == b's' {
+            self.value_len = Some(self.tokens.next().and_then(number).ok_or(Invalid::Syntax)?);
+        }
+        let (operation, format) = meta::parse(command, self.tokens.clone()).ok_or(Invalid::Flag)?;
+        self.format = Format::Meta(format);
+        Ok(operation)
+    }
+
+    fn delete(&mut self) -> Result<Operation, Invalid> {
+        let delay = self.optional();
+        self.finish()?;
+        match delay.map(number::<u64>) {
+            None | Some(Some(0)) => Ok(Operation::Delete(Delete::default())),
+            Some(Some(_)) => Err(Invalid::Delay),
+            Some(None) => Err(Invalid::Syntax),
+        }
+    }
+
+    fn arithmetic(&mut self, is_decrement: bool) -> Result<Operation, Invalid> {
+        let delta = self.required()?;
+        self.finish()?;
+        let delta = number(delta).ok_or(Invalid::Delta)?;
+        Ok(Operation::Arithmetic(Arithmetic { delta, is_decrement, ..Arithmetic::default() }))
+    }
+
+    fn touch(&mut self) -> Result<Operation, Invalid> {
+        let time = self.required()?;
+        self.finish()?;
+        expiration(time).map(Operation::Touch).ok_or(Invalid::Expiration)
+    }
+
+    fn keyless(&mut self, name: &[u8]) -> Result<Operation, Invalid> {
+        match name {
+            b"mn" => {
+                self.format = Format::Meta(MetaFormat::default());
+                Ok(Operation::Noop)
+            }
+            b"flush_all" => {
+                let delay = self.optional();
+                self.finish()?;
+                match delay.map(expiration) {
+                    None | Some(Some(Expiration::Unset | Expiration::After(0))) => {
+                        Ok(Operation::Flush)
+                    }
+                    Some(Some(_)) => Err(Invalid::Delay),
+                    Some(None) => Err(Invalid::Expiration),
+                }
+            }
+            b"verbosity" => {
+                let level = self.optional();
+                self.finish()?;
+                level.map(|_| Operation::Noop).ok_or(Invalid::Unknown)
+            }
+            b"stats" => Ok(Operation::Stats),
+            b"version" => Ok(Operation::Version),
+            b"quit" => {
+                self.format = Format::Silent;
+                Ok(Operation::Quit)
+            }
+            // A web page can make a browser post commands to a local port.
+            _ if self.tokens.any(|token| token.starts_with(b"HTTP/")) => Err(Invalid::Framing),
+            _ => Err(Invalid::Unknown),
+        }
+    }
+}
