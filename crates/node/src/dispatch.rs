@@ -26,6 +26,7 @@ mod keyless;
 mod latency;
 mod layout;
 mod measure;
+mod memcache;
 mod monitor;
 mod multi_step;
 mod pacing;
@@ -45,6 +46,7 @@ use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 use ringhold_wire::http::decode::{Method, PlainRequest, Refusal};
+use ringhold_wire::memcache::encode::Envelope;
 use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::table::CommandId;
 
@@ -59,6 +61,7 @@ use crate::stats::{Counter, Counts};
 use decode::{close_after_last_request, decode_http, decode_resp};
 use hot_key_cache::HotKeyCache;
 use latency::LatencySamples;
+use memcache::MemcacheRequest;
 use peer_backpressure::Undelivered;
 use route::PendingOutput;
 
@@ -99,6 +102,9 @@ pub struct RequestBatch {
     /// The arguments of all RESP commands, as ranges of `input`.
     ranges: Vec<Range<usize>>,
     requests: Vec<Request>,
+    memcache: Vec<MemcacheRequest>,
+    /// Set while the request of a memcached client is routed, for its pending reply.
+    envelope: Option<Envelope>,
     reads: Vec<ConnectionInput>,
     output_ranges: Vec<OutputRange>,
     output: Output,
@@ -182,6 +188,15 @@ enum RequestKind {
     HandOver,
     /// The client waits for `100 Continue` before it sends the body.
     HttpContinue,
+    Memcache {
+        /// Index among the batch's memcached requests.
+        number: usize,
+        /// Slot and hash of the key, if the request may take a fast path.
+        key: Option<KeyHash>,
+        /// The session's namespace when the request was decoded.
+        namespace: NamespaceId,
+        is_write: bool,
+    },
 }
 
 impl Request {
@@ -197,7 +212,7 @@ impl Request {
     /// Returns the slot and hash of the first key.
     fn key(&self) -> Option<KeyHash> {
         match &self.kind {
-            RequestKind::Resp { key, .. } => *key,
+            RequestKind::Resp { key, .. } | RequestKind::Memcache { key, .. } => *key,
             RequestKind::Http { key, .. } => Some(*key),
             RequestKind::RespInvalid(_)
             | RequestKind::HttpRejected(_)
@@ -218,6 +233,9 @@ impl Request {
             RequestKind::Resp { key, namespace, command, .. } => {
                 let may_write = *command != Some(CommandId::Get);
                 key.map(|at| KeyLocation::new(*namespace, at, may_write))
+            }
+            RequestKind::Memcache { key, namespace, is_write, .. } => {
+                key.map(|at| KeyLocation::new(*namespace, at, *is_write))
             }
             RequestKind::Http { key, plain, .. } => {
                 let (namespace, may_write) = match plain {
@@ -266,6 +284,8 @@ impl RequestBatch {
             input_len: 0,
             ranges: Vec::new(),
             requests: Vec::new(),
+            memcache: Vec::new(),
+            envelope: None,
             reads: Vec::new(),
             output_ranges: Vec::new(),
             output: Output::default(),
@@ -293,6 +313,7 @@ impl RequestBatch {
         self.input_len = 0;
         self.ranges.clear();
         self.requests.clear();
+        self.memcache.clear();
         self.reads.clear();
         self.output_ranges.clear();
         self.output.clear();
@@ -354,6 +375,11 @@ impl RequestBatch {
         session.is_paused = false;
         let first = self.requests.len();
         let decoded = match &mut session.protocol {
+            ProtocolState::Resp(resp) if resp.memcache.is_some() => {
+                let (decoded, has_more) = self.decode_memcache(node, resp, start..end);
+                session.has_work = has_more;
+                decoded
+            }
             ProtocolState::Resp(resp) => {
                 let limits = resp.limits(VALUE_LEN_CEILING);
                 let decoded = decode_resp(self, node, resp, limits, start..end);

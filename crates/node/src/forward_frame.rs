@@ -75,9 +75,11 @@ pub enum ClientProtocol {
     Resp3,
     /// HTTP/1.1.
     Http,
+    /// Any of the memcached protocols. It needs feature version 2.
+    Memcache,
 }
 
-encoded_enum!(ClientProtocol, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http });
+encoded_enum!(ClientProtocol, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http, 5 => Memcache });
 
 /// A client request forwarded to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

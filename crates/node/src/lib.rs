@@ -33,6 +33,7 @@ pub mod load;
 mod long_double;
 #[cfg(feature = "membership")]
 pub mod membership;
+mod memcache;
 pub mod namespaces;
 pub mod number;
 pub mod output;

@@ -179,7 +179,7 @@ impl Session {
         Self { incoming, ..Self::http() }
     }
 
-    fn new(protocol: ProtocolState) -> Self {
+    pub(crate) fn new(protocol: ProtocolState) -> Self {
         Self {
             protocol,
             leftover: Vec::new(),
@@ -428,7 +428,7 @@ impl Session {
     /// Marks the connection for closing and appends an error, unless replies are turned off.
     pub fn abort_request(&mut self, node: &NodeState, out: &mut Output) {
         self.disposition = Disposition::Close;
-        let is_over_budget = self.awaits_budget();
+        let (is_over_budget, start) = (self.awaits_budget(), out.bytes.len());
         match &self.protocol {
             ProtocolState::Resp(resp) if resp.reply_mode != ReplyMode::On => {}
             ProtocolState::Resp(_) if is_over_budget => write_overloaded(out),
@@ -442,6 +442,7 @@ impl Session {
                 execute_http::write_refusal(&refusal, node, out);
             }
         }
+        self.translate_last_error(start, out);
     }
 
     /// Returns whether the requests come from a client of this node, and not from a node.

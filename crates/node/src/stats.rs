@@ -26,7 +26,9 @@ pub enum Counter {
     Commands,
     /// HTTP requests that received a response.
     Requests,
-    /// RESP commands that returned an error.
+    /// Memcached requests that were executed. Each key of a `get` counts as one.
+    MemcacheRequests,
+    /// RESP and memcached commands that returned an error.
     Errors,
     /// Keys that a read found.
     Hits,

@@ -5,6 +5,7 @@ mod collection_limits;
 mod collections;
 mod commands;
 mod layouts;
+mod memcache;
 mod multi_step;
 #[cfg(feature = "scripts")]
 mod scripts;

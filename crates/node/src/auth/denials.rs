@@ -21,7 +21,7 @@ const REASONS: [&str; 4] = ["auth", "command", "database", "key"];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
     pub(crate) reason: &'static str,
-    /// `toplevel`, `multi`, `lua` or `http`.
+    /// `toplevel`, `multi`, `lua`, `http` or `memcached`.
     pub(crate) context: &'static str,
     pub(crate) object: String,
     pub(crate) user: String,

@@ -131,7 +131,10 @@ impl RequestBatch {
     fn depends_on_users(&self, idx: usize) -> bool {
         match self.command_of(idx) {
             Some((id, _)) => !matches!(id, CommandId::Ping | CommandId::Info | CommandId::Quit),
-            None => matches!(self.requests[idx].kind, RequestKind::Http { .. }),
+            None => matches!(
+                self.requests[idx].kind,
+                RequestKind::Http { .. } | RequestKind::Memcache { .. }
+            ),
         }
     }
 

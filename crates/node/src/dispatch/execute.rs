@@ -37,10 +37,10 @@ use crate::stats::{CallId, Counter};
 
 /// Consecutive requests of one connection that may take the fast path.
 #[derive(Clone)]
-struct Run {
-    requests: Range<usize>,
+pub(super) struct Run {
+    pub(super) requests: Range<usize>,
     /// The output length in bytes above which the run stops.
-    out_len_max: usize,
+    pub(super) out_len_max: usize,
     /// Whether the node is part of a cluster.
     is_routed: bool,
 }
@@ -181,7 +181,11 @@ impl RequestBatch {
                 continue;
             }
             next = idx + 1;
-            if self.execute_general(idx, read, session, batch, ctx) == RouteOutcome::Held {
+            let outcome = match session.is_memcache() && session.forwarded.is_none() {
+                true => self.route_memcache(idx, read, session, batch, ctx),
+                false => self.execute_general(idx, read, session, batch, ctx),
+            };
+            if outcome == RouteOutcome::Held {
                 (consumed, session.is_paused) = (self.requests[idx].start, true);
                 break;
             }
@@ -209,6 +213,9 @@ impl RequestBatch {
         block: &mut Block<'_, C>,
         batch: BatchContext<'_, C>,
     ) -> usize {
+        if session.is_memcache() {
+            return self.execute_plain_memcache(run, connection, session, block, batch);
+        }
         let idx = run.requests.start;
         if self.is_inspected(session) {
             // In a cluster runs are short, so later requests would be checked many times.
@@ -305,6 +312,7 @@ impl RequestBatch {
         if is_interrupted {
             // Requests that were decoded but not executed will be decoded again.
             session.reset_decoder();
+            self.rewind_memcache(session, consumed);
         } else if !session.awaits_value()
             && !session.is_paused
             && !rest.is_empty()
@@ -332,6 +340,9 @@ impl RequestBatch {
 
     /// Returns whether `pause` applies to request `idx`.
     fn is_paused_by(&self, idx: usize, session: &Session, pause: Pause) -> bool {
+        if let RequestKind::Memcache { is_write, .. } = self.requests[idx].kind {
+            return session.forwarded.is_none() && (is_write || pause == Pause::All);
+        }
         let (
             RequestKind::Resp { command: Some(id), args, is_inline, .. },
             ProtocolState::Resp(resp),
@@ -577,6 +588,9 @@ impl RequestBatch {
                     session.disposition = Disposition::Close;
                 }
             }
+            (&RequestKind::Memcache { number, .. }, ProtocolState::Resp(resp)) => {
+                session.disposition = self.execute_memcache(number, resp, access, node, now);
+            }
             (RequestKind::RespInvalid(error), ProtocolState::Resp(_)) => {
                 commands::write_decode_error(*error, &mut self.counts, &mut self.output);
                 session.disposition = Disposition::Close;
@@ -611,7 +625,7 @@ impl RequestBatch {
                 | RequestKind::HandOver,
                 ProtocolState::Resp(_),
             )
-            | (RequestKind::HandOver, ProtocolState::Http(_)) => {
+            | (RequestKind::HandOver | RequestKind::Memcache { .. }, ProtocolState::Http(_)) => {
                 unreachable!("a session only has requests of its own protocol")
             }
         }
@@ -629,6 +643,7 @@ fn begin_streaming<C: ShardLocks>(
     BatchContext { shards, node, now }: BatchContext<'_, C>,
 ) -> Option<(StreamedValue, Vec<u8>)> {
     match &mut session.protocol {
+        ProtocolState::Resp(resp) if resp.memcache.is_some() => None,
         ProtocolState::Resp(resp) if resp.is_authenticated && resp.queue.is_none() => {
             let awaited = resp.decoder.pending_arg(rest, resp.limits(VALUE_LEN_CEILING))?;
             let (id, key) = value_awaited(rest, &awaited)?;

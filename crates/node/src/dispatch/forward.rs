@@ -14,7 +14,7 @@ use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::{self, cluster};
 use crate::error::Failure;
-use crate::forward_frame::ticket;
+use crate::forward_frame::{ClientProtocol, ticket};
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
@@ -153,7 +153,8 @@ impl RequestBatch {
         ) = (&self.requests[idx].kind, &mut session.protocol)
         else {
             let slot = scope.slots().first().copied().unwrap_or(Slot::MIN);
-            return whole(slot, with_escaped_key(self.bytes_of(idx, read)), Merge::One);
+            let (client, bytes) = self.forwarded_form(idx, read, client);
+            return Ok(SplitRequest { contexts: vec![client], ..whole(slot, bytes, Merge::One)? });
         };
         if let (Scope::Slot(slot), None, false) = (scope, &resp.queue, *is_inline) {
             // Forward the client's bytes unchanged.
@@ -184,6 +185,7 @@ impl RequestBatch {
         let is_kept = match &self.requests[idx].kind {
             RequestKind::Http { is_keep_alive, .. } => *is_keep_alive,
             RequestKind::Resp { .. }
+            | RequestKind::Memcache { .. }
             | RequestKind::RespInvalid(_)
             | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
@@ -195,6 +197,21 @@ impl RequestBatch {
     /// Returns the original bytes of request `idx`.
     fn bytes_of(&self, idx: usize, read: &ConnectionInput) -> &[u8] {
         &self.input[self.requests[idx].start..self.start_after(idx, read)]
+    }
+
+    /// Returns HTTP or memcached request `idx` in the form in which it is forwarded.
+    fn forwarded_form(
+        &self,
+        idx: usize,
+        read: &ConnectionInput,
+        client: ClientContext,
+    ) -> (ClientContext, Vec<u8>) {
+        let bytes = self.bytes_of(idx, read);
+        let RequestKind::Memcache { number, .. } = self.requests[idx].kind else {
+            return (client, with_escaped_key(bytes));
+        };
+        let bytes = self.exchange(number).detach_listed_key().unwrap_or_else(|| bytes.to_vec());
+        (ClientContext { protocol: ClientProtocol::Memcache, ..client }, bytes)
     }
 
     /// Returns the frame that forwards request `idx` unchanged. Returns `None` if the input buffer
@@ -211,8 +228,9 @@ impl RequestBatch {
             RequestKind::Resp { is_inline, command, .. } => {
                 !is_inline && *command != Some(CommandId::Exec)
             }
-            RequestKind::Http { .. } => {
-                return Some(client.frame(&with_escaped_key(self.bytes_of(idx, read)), false));
+            RequestKind::Http { .. } | RequestKind::Memcache { .. } => {
+                let (client, bytes) = self.forwarded_form(idx, read, client);
+                return Some(client.frame(&bytes, false));
             }
             RequestKind::RespInvalid(_)
             | RequestKind::HttpRejected(_)

@@ -170,7 +170,7 @@ impl RequestBatch {
         Some(RouteOutcome::Held)
     }
 
-    fn has_pending_replies(&self, session: &Session) -> bool {
+    pub(super) fn has_pending_replies(&self, session: &Session) -> bool {
         session.reply_queue.is_some() || !self.waiting.is_empty()
     }
 

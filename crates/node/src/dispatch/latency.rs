@@ -81,6 +81,12 @@ impl RequestBatch {
             | RequestKind::HandOver
             | RequestKind::HttpContinue => return None,
             RequestKind::Resp { command: Some(id), .. } => ("resp", id.command().group),
+            RequestKind::Memcache { number, .. } => self
+                .exchange(number)
+                .request
+                .operation
+                .is_keyed()
+                .then_some(("memcached", Group::String))?,
             RequestKind::Http { .. } => ("http", Group::String),
         };
         Some(RequestClass { protocol, family: group.name(), is_write })

@@ -72,6 +72,12 @@ impl RequestBatch {
         if let ProtocolState::Http(_) = session.protocol {
             return self.decoded_namespace(idx, node).is_some_and(|id| layouts.is_frozen(id));
         }
+        if let (&RequestKind::Memcache { number, .. }, ProtocolState::Resp(resp)) =
+            (&self.requests[idx].kind, &session.protocol)
+        {
+            return layouts.is_frozen(resp.namespace)
+                && self.memcache_scope(number, resp, node).0 != Scope::Session;
+        }
         self.runs_any(idx, session, node, |id, args, locator| {
             let uses_entries = id.command().routing == Routing::SameSlot
                 || id.resolve(args.get(1)).routing != Routing::AllNodes
@@ -177,7 +183,9 @@ impl RequestBatch {
     #[inline]
     fn decoded_namespace(&self, idx: usize, node: &NodeState) -> Option<NamespaceId> {
         match &self.requests[idx].kind {
-            RequestKind::Resp { namespace, .. } => Some(*namespace),
+            RequestKind::Resp { namespace, .. } | RequestKind::Memcache { namespace, .. } => {
+                Some(*namespace)
+            }
             RequestKind::Http { plain: Some(plain), .. } => Some(plain.namespace),
             RequestKind::Http { head, .. } => {
                 http::namespace_of(&Decoder::new().decode(&self.input[head.clone()]).ok()??, node)
@@ -197,12 +205,16 @@ impl Request {
         self.location = self.location.zip(slot).map(|(location, slot)| location.in_slot(slot));
         match (&mut self.kind, slot) {
             (
-                RequestKind::Resp { key: Some(at), .. } | RequestKind::Http { key: at, .. },
+                RequestKind::Resp { key: Some(at), .. }
+                | RequestKind::Memcache { key: Some(at), .. }
+                | RequestKind::Http { key: at, .. },
                 Some(slot),
             ) => {
                 at.slot = slot;
             }
-            (RequestKind::Resp { key, .. }, None) => *key = None,
+            (RequestKind::Resp { key, .. } | RequestKind::Memcache { key, .. }, None) => {
+                *key = None;
+            }
             _ => {}
         }
     }

@@ -11,6 +11,7 @@ use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::{BatchContext, http};
 use crate::load::{KEY_LEN_MAX, MEASURES, Measure, SampledKeys};
+use crate::memcache;
 use crate::session::{ProtocolState, Session};
 use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
@@ -144,6 +145,10 @@ impl RequestBatch {
                 {
                     add(namespace, &request.key);
                 }
+                1
+            }
+            (&RequestKind::Memcache { number, .. }, ProtocolState::Resp(resp)) => {
+                add(resp.namespace, &memcache::key_of(self.exchange(number)));
                 1
             }
             _ => 0,

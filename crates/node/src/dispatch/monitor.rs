@@ -33,6 +33,10 @@ impl RequestBatch {
             if resp.is_authenticated && !command.flags.has(Flags::ADMIN) {
                 feed.publish(wall, resp.namespace, &resp.record.address, redacted(id, args));
             }
+        } else if let (&RequestKind::Memcache { number, .. }, ProtocolState::Resp(resp)) =
+            (&self.requests[idx].kind, &session.protocol)
+        {
+            self.show_memcache(number, resp, node, wall);
         } else if let RequestKind::Http { head, access: Ok(()), .. } = &self.requests[idx].kind {
             let head = &self.input[head.clone()];
             let request = Decoder::new().decode(head).ok().flatten();

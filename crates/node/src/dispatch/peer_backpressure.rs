@@ -11,6 +11,7 @@
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::id::Member;
+use ringhold_wire::memcache::Operation;
 use ringhold_wire::resp::table::CommandId;
 
 use super::route::{Footprint, RouteContext};
@@ -111,6 +112,9 @@ impl RequestBatch {
             (RequestKind::Http { head, .. }, _) => {
                 let (head, verb) = (&self.input[head.clone()], b":fill-lease");
                 head.starts_with(b"POST ") && head.windows(verb.len()).any(|it| it == verb)
+            }
+            (&RequestKind::Memcache { number, .. }, _) => {
+                matches!(self.exchange(number).request.operation, Operation::Get(_))
             }
             _ => false,
         };

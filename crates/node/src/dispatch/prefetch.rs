@@ -226,6 +226,18 @@ impl<'c, C: ShardLocks> Block<'c, C> {
         self.locks.get(usize::from(*lock))?.finish(probe, key, now)
     }
 
+    /// Like [`Block::finish`], but also returns the request's shard.
+    #[inline(always)]
+    pub(crate) fn finish_with_shard(
+        &self,
+        LockedProbe { lock, probe }: &LockedProbe,
+        key: &[u8],
+        now: Now,
+    ) -> Option<(&ShardState, Lookup<'_>)> {
+        let shard = self.locks.get(usize::from(*lock))?;
+        Some((shard, shard.finish(probe, key, now)?))
+    }
+
     /// Returns the probe that was made for request `idx` when the block was opened. The locks need
     /// not be held.
     #[inline]

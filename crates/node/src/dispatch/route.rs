@@ -296,6 +296,9 @@ impl RequestBatch {
                     (None, id) => (split::scope(*id, args, locator), split::is_write(*id, args)),
                 }
             }
+            (&RequestKind::Memcache { number, .. }, ProtocolState::Resp(resp)) => {
+                self.memcache_scope(number, resp, node)
+            }
             // Reject an unauthorized request locally, because the primary treats forwarded requests
             // as authorized.
             (RequestKind::Http { access: Err(_), .. }, _) => (Scope::Session, false),
@@ -450,7 +453,10 @@ impl RequestBatch {
             // The next step of a multi-step command relies on this write, so it must be committed
             // even in a relaxed namespace.
             (RequestKind::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
-            (RequestKind::Resp { .. }, ProtocolState::Resp(resp)) => Some(resp.namespace),
+            (
+                RequestKind::Resp { .. } | RequestKind::Memcache { .. },
+                ProtocolState::Resp(resp),
+            ) => Some(resp.namespace),
             (RequestKind::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
             (RequestKind::Http { head, .. }, _) => {
                 let request = Decoder::new().decode(&self.input[head.clone()]).ok()??;
@@ -478,7 +484,7 @@ impl RequestBatch {
                     at: node.locate(resp.namespace, bytes),
                 })
             }
-            (RequestKind::Http { key, .. }, ProtocolState::Http(_)) => {
+            (RequestKind::Http { key, .. } | RequestKind::Memcache { key: Some(key), .. }, _) => {
                 Some(Key { namespace: NamespaceId::DEFAULT, bytes: &[], at: *key })
             }
             _ => None,
@@ -522,6 +528,7 @@ impl RequestBatch {
                 dependency: waits,
                 is_suppressed,
                 is_head: false,
+                envelope: self.envelope,
             },
         });
     }
@@ -647,6 +654,7 @@ impl RequestBatch {
             RequestKind::Http { plain: Some(plain), .. } => plain.method == Method::Head,
             RequestKind::Http { head, .. } => self.input[head.clone()].starts_with(b"HEAD "),
             RequestKind::Resp { .. }
+            | RequestKind::Memcache { .. }
             | RequestKind::RespInvalid(_)
             | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
@@ -689,6 +697,9 @@ impl RequestBatch {
             let is_led = ctx.view.has_leader(ctx.now.instant);
             let (before, from) = (queue.peer_replies_len(), self.output.position());
             queue.drain_ready(&SessionFormatter::of(session, ctx.node, is_led), &mut self.output);
+            if let (Some(error), Some(state)) = (queue.list_error.take(), session.memcache_mut()) {
+                state.list_error.get_or_insert(error);
+            }
             // If the session took priority for a peer's reply, that reply may now have been
             // released.
             session.is_served |= queue.peer_replies_len() < before || queue.is_empty();

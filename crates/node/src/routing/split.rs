@@ -139,7 +139,7 @@ pub(crate) struct SplitRequest {
     pub(crate) merge: Merge,
     /// For a transaction, the kind of each part.
     pub(crate) kinds: Vec<Kind>,
-    /// For a transaction, the connection's options for each part.
+    /// The options for each part, if they may differ from those of the connection.
     pub(crate) contexts: Vec<ClientContext>,
     /// For `EVALSHA`, its script.
     pub(crate) script: Option<Arc<Script>>,

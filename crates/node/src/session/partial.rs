@@ -4,6 +4,7 @@
 //! request is therefore copied a constant number of times, however slowly the request arrives.
 
 use crate::limits::COMMAND_LEN_MAX;
+use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 
 /// Requests shorter than this many bytes are decoded again after every read, which is cheaper than
@@ -18,6 +19,7 @@ pub(crate) fn missing_len(session: &mut Session, rest: &[u8], value_len_max: usi
         return 0;
     }
     match &mut session.protocol {
+        ProtocolState::Resp(RespSession { memcache: Some(state), .. }) => state.missing_len,
         ProtocolState::Resp(resp) => {
             let missing = resp.decoder.missing_len(rest, resp.limits(value_len_max));
             // One byte over the limit is enough to reject the command.

@@ -34,6 +34,11 @@ impl Session {
     ) -> Self {
         let protocol_state = match request.protocol {
             ClientProtocol::Http => ProtocolState::Http(HttpSession::new(HttpAccess::Trusted)),
+            ClientProtocol::Memcache => {
+                let mut resp = RespSession::new(record);
+                (resp.namespace, resp.memcache) = (request.namespace, Some(Box::default()));
+                ProtocolState::Resp(resp)
+            }
             language @ (ClientProtocol::Resp2 | ClientProtocol::Resp3) => {
                 let mut resp = RespSession::new(record);
                 resp.namespace = request.namespace;

@@ -24,10 +24,12 @@ use ringhold_cluster::replication::Release;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
+use ringhold_wire::memcache::encode::Envelope;
 use ringhold_wire::resp::Protocol;
 
 use crate::error::Fault;
 use crate::forward_frame::Outcome;
+use crate::memcache;
 use crate::output::{Insert, Output};
 use crate::routing::scatter::FAILOVER_GRACE;
 pub(crate) use crate::routing::scatter::{Part, Route, RunningCommand, Scatter, Subject};
@@ -130,13 +132,21 @@ pub(crate) struct PendingReply {
     pub(crate) is_suppressed: bool,
     /// Whether the request is an HTTP `HEAD`, whose response has no body.
     pub(crate) is_head: bool,
+    /// For a memcached client, the form in which a failure is reported.
+    pub(crate) envelope: Option<Envelope>,
 }
 
 impl PendingReply {
     /// Creates the entry for a write that waits for one commit.
     pub(crate) fn of_write(first: u32) -> Self {
         let dependency = Dependency::Writes { count: 1, missing: 1 };
-        Self { first_ticket: first, dependency, is_suppressed: false, is_head: false }
+        Self {
+            first_ticket: first,
+            dependency,
+            is_suppressed: false,
+            is_head: false,
+            envelope: None,
+        }
     }
 
     /// Extends a run of write replies, `len` bytes in total, by a reply of `next` bytes. The new
@@ -221,6 +231,8 @@ pub(crate) struct ReplyQueue {
     peer_replies_len: usize,
     /// Whether any request has been deferred since the queue was last empty.
     has_deferred: bool,
+    /// The failure of a key in a memcached `get`, until the session takes it.
+    pub(crate) list_error: Option<Vec<u8>>,
 }
 
 /// Encodes replies that do not come from a shard in the client's protocol.
@@ -322,6 +334,7 @@ impl ReplyQueue {
                 dependency,
                 is_suppressed: false,
                 is_head: false,
+                envelope: None,
             };
             self.push(pending_reply, bytes, inserts, at, now);
         }
@@ -425,6 +438,7 @@ impl ReplyQueue {
                 dependency,
                 is_suppressed: false,
                 is_head: false,
+                envelope: None,
             };
             let (len, inserts) = (entry.len / count as usize, Vec::new());
             self.replies.push_back(Reply { pending_reply, tickets: 1, len, inserts, ..entry });
@@ -561,7 +575,8 @@ impl ReplyQueue {
         let mut released_len = 0;
         while let Some(reply) = self.replies.pop_front_if(|reply| reply.is_finished()) {
             let (start, inserts) = (out.bytes.len(), out.inserts.len());
-            let PendingReply { dependency, is_suppressed, is_head, .. } = reply.pending_reply;
+            let PendingReply { dependency, is_suppressed, is_head, envelope, .. } =
+                reply.pending_reply;
             self.frames_len -= reply.buffered_len;
             self.count -= dependency.replies();
             let own = released_len..released_len + reply.len;
@@ -588,7 +603,9 @@ impl ReplyQueue {
                     out.inserts.extend(reply.inserts.into_iter().map(placed));
                 }
             }
-            if is_suppressed {
+            if let Some(envelope) = envelope {
+                memcache::errors::translate(envelope, start, &mut out.bytes, &mut self.list_error);
+            } else if is_suppressed {
                 out.truncate(start, inserts);
             }
         }

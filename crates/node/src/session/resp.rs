@@ -15,6 +15,7 @@ use crate::auth::login::Login;
 use crate::client_registry::{ClientRecord, ClientState};
 use crate::commands::keyspace::KeysProgress;
 use crate::dispatch::intercept::Interception;
+use crate::memcache::MemcacheSession;
 use crate::routing::broadcast::BroadcastResult;
 use crate::session::large_value::value_awaited;
 use crate::session::queue::Queue;
@@ -73,6 +74,8 @@ pub struct RespSession {
     pub(crate) decoder: Decoder,
     /// The prefixes of recent commands, for faster decoding.
     pub(crate) repeat: PrefixCache,
+    /// Set if the client uses the memcached protocol instead of RESP.
+    pub(crate) memcache: Option<Box<MemcacheSession>>,
 }
 
 /// A blocked command. Later commands of the connection wait for it.
@@ -140,6 +143,7 @@ impl RespSession {
             monitor: None,
             decoder: Decoder::new(),
             repeat: PrefixCache::new(),
+            memcache: None,
         }
     }
 

@@ -24,6 +24,8 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now, UnixTime};
 
+use super::{Key, ShardState};
+
 /// Bytes charged per lease, including the tree's overhead.
 const LEASE_OVERHEAD: u64 = 160;
 
@@ -240,6 +242,15 @@ impl Leases {
             }
             stays
         });
+    }
+}
+
+impl ShardState {
+    /// Returns the fill lease on `key`, unless it has ended.
+    #[inline]
+    pub(crate) fn fill_lease(&self, key: Key<'_>, now: Now) -> Option<Grant> {
+        let lease = self.log.leases.rows.get(&(key.namespace, key.at.hash))?;
+        Some(lease.grant).filter(|grant| grant.end > self.clock(key.at.slot, now))
     }
 }
 

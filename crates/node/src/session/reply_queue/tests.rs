@@ -57,6 +57,7 @@ impl Fixture {
             dependency: waits,
             is_suppressed: false,
             is_head: false,
+            envelope: None,
         };
         self.queue.push(waiting, text.as_bytes(), &[], 0, self.now);
     }

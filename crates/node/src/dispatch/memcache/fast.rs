@@ -1,0 +1,165 @@
+//! The fast paths for memcached: plain reads under the locks of their block, and unconditional
+//! writes to prefetched entries.
+
+use ringhold_wire::memcache::encode::Exchange;
+use ringhold_wire::memcache::{Format, Get, Mode, Operation, Store};
+use ringhold_wire::resp::table::CommandId;
+
+use crate::client_registry::Pause;
+use crate::commands::BatchContext;
+use crate::dispatch::execute::Run;
+use crate::dispatch::prefetch::Block;
+use crate::dispatch::route::is_admitted;
+use crate::dispatch::{RequestBatch, RequestKind};
+use crate::forward_frame::ticket;
+use crate::layout::Gate;
+use crate::memcache::entry::{Editor, KeyRequest};
+use crate::memcache::{self, access, errors, read};
+use crate::session::reply_queue::{Dependency, ReplyQueue};
+use crate::session::resp::RespSession;
+use crate::session::{ProtocolState, Session};
+use crate::shard::Key;
+use crate::shard::access::ShardLocks;
+
+impl RequestBatch {
+    /// Executes the leading requests of `run` that have a fast path. Returns the index of the first
+    /// request that was not executed, and holds no lock if that is the first.
+    #[inline(never)]
+    pub(in crate::dispatch) fn execute_plain_memcache<C: ShardLocks>(
+        &mut self,
+        mut run: Run,
+        connection: usize,
+        session: &mut Session,
+        block: &mut Block<'_, C>,
+        batch: BatchContext<'_, C>,
+    ) -> usize {
+        let (start, node) = (run.requests.start, batch.node);
+        let is_clear = session.forwarded.is_none()
+            && !self.counts.timings.is_tracing
+            && node.layouts().is_gate(Gate::Open)
+            && !session.reply_queue.as_deref().is_some_and(ReplyQueue::may_block);
+        let has_pending = self.has_pending_replies(session);
+        run.requests.end = run.requests.end.min(block.end());
+        let mut next = start;
+        if let ProtocolState::Resp(resp) = &mut session.protocol
+            && is_clear
+            && resp.refresh_user(node)
+            && resp.is_authenticated
+            && resp.memcache.as_ref().is_some_and(|state| state.list_error.is_none())
+        {
+            if !node.disabled_commands.has(CommandId::Get) {
+                next = self.execute_memcache_reads(&run, has_pending, resp, block, batch);
+            }
+            if next == start && !node.disabled_commands.has(CommandId::Set) {
+                block.release();
+                next = self.execute_memcache_sets(&run, connection, resp, block, batch);
+            }
+        }
+        if next == start {
+            block.release();
+        }
+        next
+    }
+
+    #[inline(never)] // Keeps the registers free for its loop.
+    fn execute_memcache_reads<C: ShardLocks>(
+        &mut self,
+        Run { requests, out_len_max, .. }: &Run,
+        has_pending_replies: bool,
+        session: &mut RespSession,
+        block: &Block<'_, C>,
+        BatchContext { node, now, .. }: BatchContext<'_, C>,
+    ) -> usize {
+        let is_checked = session.login.needs_checks(self.users_generation);
+        let (mut next, mut read_count, out) = (requests.start, 0, &mut self.output);
+        for (request, probe) in self.requests[requests.clone()].iter().zip(block.probes(next)) {
+            let RequestKind::Memcache { number, key, namespace, .. } = request.kind else { break };
+            let exchange = Exchange { request: &self.memcache[number].request, input: &self.input };
+            match (key, &exchange.request.operation, &exchange.request.format) {
+                _ if namespace != session.namespace || out.bytes.len() > *out_len_max => break,
+                (Some(at), operation, _) if read::is_plain(operation) => {
+                    let key = Key { namespace, bytes: exchange.key(), at };
+                    if is_checked && access::check(operation, key.bytes, session).is_err() {
+                        break;
+                    }
+                    let Some((shard, lookup)) = block.finish_with_shard(probe, key.bytes, now)
+                    else {
+                        break;
+                    };
+                    let request = KeyRequest { exchange, key, node, now };
+                    if !read::reply_to_lookup(request, lookup, shard, &mut self.counts, out) {
+                        break;
+                    }
+                    read_count += 1;
+                }
+                (_, Operation::Noop, Format::End) if has_pending_replies => break,
+                (_, Operation::Noop, _) => exchange.acknowledge(&mut out.bytes),
+                _ => break,
+            }
+            next += 1;
+        }
+        if read_count > 0 {
+            memcache::count(&Operation::Get(Get::default()), read_count, session, &mut self.counts);
+        }
+        next
+    }
+
+    #[inline(never)]
+    fn execute_memcache_sets<C: ShardLocks>(
+        &mut self,
+        Run { requests, out_len_max, .. }: &Run,
+        connection: usize,
+        session: &mut RespSession,
+        block: &Block<'_, C>,
+        BatchContext { shards, node, now }: BatchContext<'_, C>,
+    ) -> usize {
+        let is_checked = session.login.needs_checks(self.users_generation);
+        for idx in requests.clone() {
+            let RequestKind::Memcache { number, key: Some(at), namespace, .. } =
+                self.requests[idx].kind
+            else {
+                return idx;
+            };
+            let exchange = Exchange { request: &self.memcache[number].request, input: &self.input };
+            let operation = &exchange.request.operation;
+            let Operation::Store(store @ Store { mode: Mode::Set, cas: None, .. }) = operation
+            else {
+                return idx;
+            };
+            let (key, from) =
+                (Key { namespace, bytes: exchange.key(), at }, self.output.position());
+            if namespace != session.namespace
+                || from.bytes > *out_len_max
+                || node.clients.pause_at(now) != Pause::Off
+                || is_checked && access::check(operation, key.bytes, session).is_err()
+            {
+                return idx;
+            }
+            let shard = &mut *shards.write(shards.shard_of(at.slot));
+            if !shard.is_standalone() && !is_admitted(shard, at.slot, now, None) {
+                return idx;
+            }
+            memcache::count(operation, 1, session, &mut self.counts);
+            let (request, out) = (KeyRequest { exchange, key, node, now }, &mut self.output);
+            let mut editor = Editor { request, shard, others: shards, out, copied_len: 0 };
+            let envelope = || exchange.request.format.envelope();
+            if let Err(failure) = editor.set(store, &block.probe(idx)) {
+                errors::write(&failure, &mut self.counts, out);
+                errors::translate(envelope(), from.bytes, &mut out.bytes, &mut None);
+            }
+            if shard.is_standalone() {
+                continue;
+            }
+            self.dirty.insert(shards.shard_of(at.slot));
+            if let Some(gate) = shard.gate(at.slot, Some(namespace), &[key]) {
+                self.envelope = Some(envelope());
+                let first = self.take_tickets(1);
+                shard.wait(at.slot, gate, ticket(self.worker, connection, first), true);
+                let commit = Dependency::Commits { remaining: 1, is_write: true, retry: None };
+                self.wait(from, first, commit);
+                self.envelope = None;
+            }
+        }
+        requests.end
+    }
+}

@@ -1,0 +1,155 @@
+//! Logs memcached clients in, and checks each request as its equivalent RESP command.
+
+use ringhold_wire::memcache::encode::{Exchange, Status};
+use ringhold_wire::memcache::{Format, Get, Mode, Operation, Request, Store};
+use ringhold_wire::resp::table::CommandId;
+
+use crate::auth::{DEFAULT_USER, Denial, KeyAccess, LoginError, Permission, Target};
+use crate::commands::CommandResult;
+use crate::error::Failure;
+use crate::layout::Gate;
+use crate::session::resp::RespSession;
+use crate::state::NodeState;
+
+/// The only SASL mechanism (RFC 4616).
+pub(super) const MECHANISM: &str = "PLAIN";
+
+const NOT_LOGGED_IN: Failure = Failure::text(
+    "NOAUTH log in first, with SASL PLAIN or by setting any key to the user, a space and the \
+     password",
+);
+const UPGRADE_NEEDED: Failure = Failure::text(
+    "ERR the memcached protocol is unavailable while a node of the cluster runs an older release: \
+     upgrade or remove that node",
+);
+
+/// Returns the RESP commands whose permissions `operation` needs. Statistics count the first.
+#[inline]
+pub(crate) fn equivalents(operation: &Operation) -> &'static [(CommandId, KeyAccess)] {
+    use KeyAccess::{Read, ReadWrite, Write};
+    match operation {
+        Operation::Get(Get { touch, vivify, recache, .. }) => match (touch, vivify.or(*recache)) {
+            (None, None) => &[(CommandId::Get, Read)],
+            (None, Some(_)) => &[(CommandId::Get, Read), (CommandId::Set, Write)],
+            (Some(_), None) => &[(CommandId::GetEx, ReadWrite)],
+            (Some(_), Some(_)) => &[(CommandId::GetEx, ReadWrite), (CommandId::Set, Write)],
+        },
+        Operation::Describe => &[(CommandId::Ttl, Read)],
+        Operation::Touch(_) => &[(CommandId::Expire, Write)],
+        Operation::Store(Store { mode: Mode::Append | Mode::Prepend, .. }) => {
+            &[(CommandId::Append, Write)]
+        }
+        Operation::Store(_) => &[(CommandId::Set, Write)],
+        Operation::Delete(delete) if delete.touch.is_some() => {
+            &[(CommandId::Del, Write), (CommandId::Expire, Write)]
+        }
+        Operation::Delete(_) => &[(CommandId::Del, Write)],
+        Operation::Arithmetic(it) => match (it.is_decrement, it.touch) {
+            (false, None) => &[(CommandId::IncrBy, ReadWrite)],
+            (true, None) => &[(CommandId::DecrBy, ReadWrite)],
+            (false, Some(_)) => &[(CommandId::IncrBy, ReadWrite), (CommandId::Expire, Write)],
+            (true, Some(_)) => &[(CommandId::DecrBy, ReadWrite), (CommandId::Expire, Write)],
+        },
+        Operation::Flush => &[(CommandId::FlushDb, Write)],
+        Operation::Stats => &[(CommandId::Info, Read)],
+        Operation::Authenticate => &[(CommandId::Auth, Read)],
+        Operation::Version
+        | Operation::Noop
+        | Operation::Quit
+        | Operation::ListMechanisms
+        | Operation::Invalid(_) => &[],
+    }
+}
+
+/// Returns whether a request carries credentials. The text protocol has no command for that, and
+/// uses the first `set` instead.
+#[inline]
+pub(crate) fn is_login(request: &Request, session: &RespSession) -> bool {
+    matches!(request.operation, Operation::Authenticate)
+        || !session.is_authenticated
+            && matches!(request.format, Format::Line | Format::Silent)
+            && matches!(request.operation, Operation::Store(Store { mode: Mode::Set, .. }))
+}
+
+/// Checks a client's request before it is routed. The session's user must be up to date.
+pub(crate) fn admit(
+    exchange: Exchange<'_>,
+    session: &RespSession,
+    node: &NodeState,
+) -> CommandResult {
+    let is_login = is_login(exchange.request, session);
+    let operation = if is_login { &Operation::Authenticate } else { &exchange.request.operation };
+    let commands = equivalents(operation);
+    if !(session.is_authenticated || is_login || commands.is_empty()) {
+        return Err(NOT_LOGGED_IN);
+    }
+    if let Some((id, _)) = commands.iter().find(|(id, _)| node.disabled_commands.has(*id)) {
+        let name = id.command().name;
+        return Err(Failure::owned(format!("ERR disabled by --disable-command {name}")));
+    }
+    // A flush is authorized and audited when it runs as `FLUSHDB`.
+    if is_login || matches!(operation, Operation::Flush) {
+        return Ok(());
+    }
+    let key = super::key_of(exchange);
+    if let (Err(denial), Some(user)) = (check(operation, &key, session), session.login.user()) {
+        denial.record(user, "memcached", &session.record.address, node);
+        return Err(Failure::owned(format!("NOPERM {}", denial.message(user, node))));
+    }
+    if operation.is_keyed() && node.layouts().is_gate(Gate::Closed) {
+        return Err(UPGRADE_NEEDED);
+    }
+    Ok(())
+}
+
+/// Checks the permissions of the session's user for `operation` on `key`.
+pub(crate) fn check<'k>(
+    operation: &Operation,
+    key: &'k [u8],
+    session: &RespSession,
+) -> Result<(), Denial<'k>> {
+    let Some(user) = session.login.user() else { return Ok(()) };
+    equivalents(operation).iter().try_for_each(|&(id, access)| {
+        let key = Target::Key(session.namespace, key, access);
+        user.check(
+            Permission::of(id, b""),
+            if operation.is_keyed() { key } else { Target::Nothing },
+        )
+    })
+}
+
+/// Executes a request for which [`is_login`] is true.
+pub(super) fn log_in(
+    exchange: Exchange<'_>,
+    session: &mut RespSession,
+    node: &NodeState,
+    out: &mut Vec<u8>,
+) -> CommandResult {
+    let is_sasl = matches!(exchange.request.operation, Operation::Authenticate);
+    let credentials = match is_sasl {
+        true if exchange.key() != MECHANISM.as_bytes() => None,
+        // The first field names a user to act for. It is ignored, as in memcached.
+        true => split_at(0, exchange.value()).and_then(|(_, rest)| split_at(0, rest)),
+        false => split_at(b' ', exchange.value()),
+    };
+    let (name, password) = credentials.ok_or(NOT_LOGGED_IN)?;
+    let name = if name.is_empty() { DEFAULT_USER.as_bytes() } else { name };
+    let user = node.log_in(name, password, &session.record.address).map_err(|error| {
+        Failure::text(match error {
+            LoginError::Wrong => "WRONGPASS the user or password is wrong, or the user is disabled",
+            LoginError::Throttled => "WRONGPASS too many failed logins: retry later",
+        })
+    })?;
+    session.log_in(user)?;
+    if is_sasl {
+        exchange.message("Authenticated", out);
+    } else {
+        exchange.status(Status::Done(0), out);
+    }
+    Ok(())
+}
+
+fn split_at(separator: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let at = bytes.iter().position(|&byte| byte == separator)?;
+    Some((&bytes[..at], &bytes[at + 1..]))
+}

@@ -1,0 +1,140 @@
+//! Stores, deletes and counters. The CAS value of an entry is its version.
+
+use ringhold_store::entry::{Decision, ValueRef};
+use ringhold_store::shard::Probe;
+use ringhold_types::entry::Deadlines;
+use ringhold_wire::memcache::encode::{Hit, Status};
+use ringhold_wire::memcache::{Arithmetic, Delete, Mode, Store, parse_counter};
+
+use super::entry::{Editor, KeyRequest, LEASE_MARK, Metadata, string};
+use super::errors;
+use super::read::ttl_secs;
+use crate::commands::CommandResult;
+use crate::error::Failure;
+
+impl Editor<'_> {
+    /// Executes a write without a condition. `probe` is the result of prefetching the key.
+    #[inline(always)]
+    pub(crate) fn set(&mut self, store: &Store, probe: &Probe) -> CommandResult {
+        let KeyRequest { exchange, key, now, .. } = self.request;
+        let (value, deadline) = (exchange.value(), self.deadline(store.expiration));
+        let is_plain = deadline.is_none() && store.client_flags == 0;
+        let cas = match is_plain.then(|| self.shard.replace(probe, key, now, value)).flatten() {
+            Some(version) => version.0,
+            None => self.put(value, &Metadata::new(deadline, store.client_flags))?,
+        };
+        self.reply(Status::Done(cas));
+        Ok(())
+    }
+
+    /// Executes any write of a value.
+    pub(super) fn store(&mut self, store: &Store) -> CommandResult {
+        let old = self.peek().map(|entry| (entry.version().0, entry.deadlines()));
+        let status = match (store.mode, store.cas, old) {
+            (Mode::Append | Mode::Prepend, ..) => self.concatenate(store)?,
+            (Mode::Add, _, Some(_)) | (Mode::Replace, None, None) => Status::NotStored,
+            (_, Some(cas), None) if self.lease_cas() != Some(cas) => Status::NotFound,
+            (_, Some(cas), Some((version, deadlines))) if cas != version => {
+                let is_accepted = store.is_invalidating && cas & !LEASE_MARK <= version;
+                if is_accepted { self.store_stale(store, deadlines)? } else { Status::Changed }
+            }
+            _ => return self.set(store, &Probe::NONE),
+        };
+        self.reply(status);
+        Ok(())
+    }
+
+    /// Stores an outdated value as stale. The entry keeps its TTL, and a refresh stays in flight.
+    fn store_stale(&mut self, store: &Store, old: Deadlines) -> Result<Status, Failure> {
+        let was_leased = self.lease_cas().is_some();
+        let mut metadata = Metadata::new(old.hard, store.client_flags);
+        metadata.deadlines.soft = Some(self.clock());
+        let cas = self.put(self.request.exchange.value(), &metadata)?;
+        if was_leased {
+            self.claim_refresh(old);
+        }
+        Ok(Status::Done(cas))
+    }
+
+    fn concatenate(&mut self, store: &Store) -> Result<Status, Failure> {
+        let Some(entry) = string(self.peek())? else { return Ok(Status::NotStored) };
+        if store.cas.is_some_and(|cas| cas != entry.version().0) {
+            return Ok(Status::Changed);
+        }
+        let (old, new) = (entry.value(), ValueRef::Bytes(self.request.exchange.value()));
+        if old.len() + new.len() > self.request.node.geometry.value_len_max {
+            return Err(errors::TOO_LARGE);
+        }
+        let value = joined(&if store.mode == Mode::Append { [old, new] } else { [new, old] });
+        let metadata = Metadata::of(&entry);
+        self.copied_len = value.len();
+        self.put(&value, &metadata).map(Status::Done)
+    }
+
+    /// Deletes an entry of any type, or makes a string stale. Either ends the key's fill lease.
+    pub(super) fn delete(&mut self, delete: &Delete) -> CommandResult {
+        let entry = self.peek();
+        let lease = || delete.cas.and_then(|_| self.lease_cas());
+        let status = match (entry.map(|entry| entry.version().0).or_else(lease), delete.cas) {
+            (Some(current), Some(cas)) if current != cas => {
+                self.reply(Status::Changed);
+                return Ok(());
+            }
+            (Some(_), _) => Status::Done(0),
+            (None, _) => Status::NotFound,
+        };
+        if let Some(entry) = string(entry.filter(|_| delete.is_invalidating))? {
+            // Writing the value again gives it a new version, which outdates the fills in flight.
+            let (value, mut metadata) = (joined(&[entry.value()]), Metadata::of(&entry));
+            metadata.deadlines = self.touched(metadata.deadlines, delete.touch);
+            metadata.deadlines.soft = Some(self.clock());
+            self.copied_len = value.len();
+            self.put(&value, &metadata)?;
+        } else {
+            self.apply(|| Decision::Delete)?;
+        }
+        self.reply(status);
+        Ok(())
+    }
+
+    /// Increments, decrements or creates a counter.
+    pub(super) fn arithmetic(&mut self, arithmetic: &Arithmetic) -> CommandResult {
+        let Arithmetic { delta, is_decrement, vivify, initial, touch, cas } = *arithmetic;
+        let entry = string(self.peek())?;
+        let was_used = entry.is_some();
+        let (number, mut metadata) = match (entry, vivify) {
+            (Some(entry), _) if entry.value().is_empty() => return Err(errors::NOT_NUMERIC),
+            (Some(entry), _) if cas.is_none_or(|cas| cas == entry.version().0) => {
+                let ValueRef::Bytes(text) = entry.value() else { return Err(errors::NOT_NUMERIC) };
+                let old = parse_counter(text).ok_or(errors::NOT_NUMERIC)?;
+                let new =
+                    if is_decrement { old.saturating_sub(delta) } else { old.wrapping_add(delta) };
+                (new, Metadata::of(&entry))
+            }
+            (None, Some(expiration)) => (initial, Metadata::new(self.deadline(expiration), 0)),
+            (entry, _) => {
+                self.reply(if entry.is_some() { Status::Changed } else { Status::NotFound });
+                return Ok(());
+            }
+        };
+        metadata.deadlines = self.touched(metadata.deadlines, touch);
+        let mut buffer = itoa::Buffer::new();
+        let text = buffer.format(number).as_bytes();
+        let cas = self.put(text, &metadata)?;
+        let ttl_secs = ttl_secs(metadata.deadlines.hard, self.clock());
+        let hit = Hit { len: text.len(), cas, ttl_secs, was_used, ..Hit::default() };
+        self.request.exchange.counter(number, &hit, &mut self.out.bytes);
+        Ok(())
+    }
+}
+
+fn joined(parts: &[ValueRef<'_>]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(parts.iter().map(ValueRef::len).sum());
+    for part in parts {
+        match part {
+            ValueRef::Bytes(part) => bytes.extend_from_slice(part),
+            ValueRef::Large(large) => large.chunks().for_each(|it| bytes.extend_from_slice(it)),
+        }
+    }
+    bytes
+}
