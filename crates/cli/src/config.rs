@@ -93,6 +93,8 @@ fn security_rows(config: &NodeConfig, file: &ConfigFile) -> Vec<SettingRow> {
     }));
     let admin = config.admin.iter().map(ToString::to_string).collect();
     rows.push(("admin", admin, file.admin.is_some()));
+    let memcached = config.memcached.iter().map(ToString::to_string).collect();
+    rows.push(("memcached", memcached, file.memcached.is_some()));
     rows.push((
         "allow-plain-peers",
         config.allow_plain_peers.into(),

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use ringhold::settings::{NodeConfig, Settings};
+use ringhold::settings::NodeConfig;
 use ringhold::{MembershipEnd, Node, Notice};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -149,11 +149,14 @@ fn reload(node: &Node, settings: &NodeConfig) {
 }
 
 /// Raises the open file limit to cover `--max-connections`, and warns if it cannot.
-fn raise_open_file_limit(settings: &Settings) {
+fn raise_open_file_limit(settings: &NodeConfig) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let connections = settings.connections_max;
-    let listeners = settings.http.len() + settings.resp.len() + settings.resp_cluster.len();
+    let listeners = settings.http.len()
+        + settings.resp.len()
+        + settings.resp_cluster.len()
+        + settings.memcached.len();
     // Each worker needs its listeners, an epoll instance, a waker and an `io_uring`.
     let own = settings.threads.saturating_mul(listeners + 3).saturating_add(64);
     let needed = u64::try_from(connections.saturating_add(own)).unwrap_or(u64::MAX);

@@ -138,7 +138,7 @@ async fn serve(state: State, mut receiver: mpsc::Receiver<HandedOver>, mailbox: 
             let served = serve_connection(connection, &state, &builder, &unauthenticated, watcher);
             match admission {
                 Admission::Client | Admission::Admin => served.await,
-                Admission::ProbeOnly | Admission::Refused => {
+                Admission::ProbeOnly | Admission::Refused(_) => {
                     until(pin!(served), tokio::time::sleep(PROBE_LIFETIME)).await;
                 }
             }

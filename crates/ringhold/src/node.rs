@@ -42,6 +42,7 @@ pub(crate) struct ListenAddresses {
     pub(crate) resp_cluster: Vec<ListenAddress>,
     /// The HTTP listeners for administration, which are not announced.
     pub(crate) admin: Vec<ListenAddress>,
+    pub(crate) memcached: Vec<ListenAddress>,
 }
 
 /// A running node. It runs until [`Node::leave`], [`Node::stop`] or [`Node::abandon`].
@@ -227,6 +228,12 @@ impl Node {
         &self.addresses.http
     }
 
+    /// Returns the bound addresses for memcached clients, with the actual ports.
+    #[must_use]
+    pub fn memcached(&self) -> &[ListenAddress] {
+        &self.addresses.memcached
+    }
+
     /// Returns the bound addresses for administration, with the actual ports.
     #[must_use]
     pub fn admin(&self) -> &[ListenAddress] {
@@ -361,8 +368,8 @@ impl Drop for Node {
         drop(self.take_instance());
         // The thread ends promptly: the instance has stopped, or its rejoin is canceled.
         drop(self.thread.take().map(JoinHandle::join));
-        let ListenAddresses { http, resp, resp_cluster, admin } = &self.addresses;
-        for address in [http, resp, resp_cluster, admin].into_iter().flatten() {
+        let ListenAddresses { http, resp, resp_cluster, admin, memcached } = &self.addresses;
+        for address in [http, resp, resp_cluster, admin, memcached].into_iter().flatten() {
             if let ListenAddress::Unix(path) = address {
                 drop(std::fs::remove_file(path));
             }

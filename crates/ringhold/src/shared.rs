@@ -35,6 +35,9 @@ pub(crate) const UNAUTHENTICATED_SMALL_LEN: usize = 8 * 1024;
 pub(crate) const UNAUTHENTICATED_LARGE_MAX: usize = 16;
 /// The reply to a RESP client at the connection limit.
 pub(crate) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+/// The reply to a memcached client at the connection limit.
+pub(crate) const TOO_MANY_MEMCACHED_CLIENTS: &[u8] =
+    b"SERVER_ERROR too many open connections (--max-connections)\r\n";
 
 /// The limit that a connection is counted against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +48,8 @@ pub(crate) enum Admission {
     ProbeOnly,
     /// [`ADMIN_CONNECTIONS_MAX`].
     Admin,
-    /// [`REFUSED_CONNECTIONS_MAX`].
-    Refused,
+    /// [`REFUSED_CONNECTIONS_MAX`]. The connection only gets this error.
+    Refused(&'static [u8]),
 }
 
 /// The state that every worker can access.
@@ -121,7 +124,7 @@ impl Shared {
             Admission::Client => None,
             Admission::ProbeOnly => Some((&self.probe_connections, PROBE_CONNECTIONS_MAX)),
             Admission::Admin => Some((&self.admin_connections, ADMIN_CONNECTIONS_MAX)),
-            Admission::Refused => Some((&self.refused_connections, REFUSED_CONNECTIONS_MAX)),
+            Admission::Refused(_) => Some((&self.refused_connections, REFUSED_CONNECTIONS_MAX)),
         }
     }
 

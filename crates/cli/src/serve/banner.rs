@@ -21,6 +21,7 @@ pub(super) fn log_start(node: &Node, settings: &NodeConfig) {
         http = join(node.http()),
         resp = join(node.resp()),
         resp_cluster = join(node.resp_cluster()),
+        memcached = join(node.memcached()),
         admin = join(node.admin()),
         tls = settings.tls_cert_file.is_some(),
         peer = %node.peer(),
@@ -41,6 +42,9 @@ pub(super) fn announce(node: &Node, settings: &NodeConfig) {
     print_stderr(&format!("  HTTP  {}", join(node.http())));
     print_stderr(&format!("  RESP  {}", join(node.resp())));
     print_stderr(&format!("        {} for clients of Redis Cluster", join(node.resp_cluster())));
+    if !node.memcached().is_empty() {
+        print_stderr(&format!("        {} for memcached clients", join(node.memcached())));
+    }
     if !node.admin().is_empty() {
         print_stderr(&format!("  admin {}", join(node.admin())));
     }

@@ -31,6 +31,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "RINGHOLD_RESP_CLUSTER", value_delimiter = ',', value_name = "ADDRESS")]
     #[arg(value_parser = listen_address)]
     resp_cluster: Option<Vec<String>>,
+    /// Listen addresses for memcached clients, such as 127.0.0.1:11211 [default: none]
+    #[arg(long, env = "RINGHOLD_MEMCACHED", value_delimiter = ',', value_name = "ADDRESS")]
+    #[arg(value_parser = listen_address)]
+    memcached: Option<Vec<String>>,
     /// Node name, unique in the cluster [default: the host name plus the first fixed port of
     /// --http, --resp or --peer; with no fixed port, plus a hash of --data-dir or the process id]
     #[arg(long, env = "RINGHOLD_NODE", value_name = "NAME")]
@@ -272,6 +276,7 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
         (&args.resp, &mut file.resp),
         (&args.resp_cluster, &mut file.resp_cluster),
         (&args.admin, &mut file.admin),
+        (&args.memcached, &mut file.memcached),
     ] {
         if let Some(texts) = flag {
             *addresses = Some(ListenAddress::parse_list(texts).map_err(anyhow::Error::msg)?);
@@ -295,6 +300,7 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
     config.tls_key_file = args.tls_key_file.or(file.tls_key_file);
     config.tls_client_ca_file = args.tls_client_ca_file.or(file.tls_client_ca_file);
     config.admin = file.admin.unwrap_or_default();
+    config.memcached = file.memcached.unwrap_or_default();
     config.acl_file = args.acl_file.or(file.acl_file);
     config.audit_log = args.audit_log.or(file.audit_log);
     config.peer_tls_cert_file = args.peer_tls_cert_file.or(file.peer_tls_cert_file);

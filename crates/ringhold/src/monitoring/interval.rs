@@ -49,7 +49,10 @@ impl Reading {
         }
         let sum = |counter| node.stats.sum(counter);
         let counts = [
-            sum(Counter::Commands) + sum(Counter::Requests) + sum(Counter::LeasedReads),
+            sum(Counter::Commands)
+                + sum(Counter::Requests)
+                + sum(Counter::MemcacheRequests)
+                + sum(Counter::LeasedReads),
             sum(Counter::Errors) + node.telemetry.http_errors().values().sum::<u64>(),
             sum(Counter::Hits) + sum(Counter::LeasedReads),
             sum(Counter::Misses),

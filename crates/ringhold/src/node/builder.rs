@@ -75,6 +75,13 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets a listen address for memcached clients. By default there is none. A non-loopback
+    /// address requires [`Settings::password_file`] or [`Settings::is_insecure`].
+    pub fn memcached(mut self, address: impl Into<SocketAddr>) -> Self {
+        self.config.memcached = vec![ListenAddress::Tcp(address.into())];
+        self
+    }
+
     /// Changes any of the [`Settings`].
     ///
     /// ```

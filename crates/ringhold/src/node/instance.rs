@@ -117,6 +117,7 @@ impl Instance {
             (ListenerProtocol::Resp, bind_all(&settings.resp, settings.threads)?),
             (ListenerProtocol::RespCluster, bind_all(&settings.resp_cluster, settings.threads)?),
             (ListenerProtocol::Admin, bind_all(&settings.admin, 1)?),
+            (ListenerProtocol::Memcached, bind_all(&settings.memcached, settings.threads)?),
         ];
         let listener = PeerListener::bind(&settings.peer).map_err(StartError::Peer)?;
         let peer = listener.address;
@@ -143,7 +144,7 @@ impl Instance {
     }
 
     fn run(
-        bound: [(ListenerProtocol, Vec<Bound>); 4],
+        bound: [(ListenerProtocol, Vec<Bound>); 5],
         peer: SocketAddr,
         shared: &Arc<Shared>,
     ) -> io::Result<Self> {
@@ -168,6 +169,7 @@ impl Instance {
                 ListenerProtocol::Resp => node.addresses.resp = addresses,
                 ListenerProtocol::RespCluster => node.addresses.resp_cluster = addresses,
                 ListenerProtocol::Admin => node.addresses.admin = addresses,
+                ListenerProtocol::Memcached => node.addresses.memcached = addresses,
             }
             for bound in all {
                 for (idx, socket) in bound.sockets.into_iter().enumerate() {
@@ -197,8 +199,8 @@ impl Instance {
 
     /// Replaces the listen addresses in `settings` with those that this instance has bound.
     pub(super) fn pin_addresses(&self, settings: &mut NodeConfig) {
-        let ListenAddresses { http, resp, resp_cluster, admin } = self.addresses.clone();
-        settings.admin = admin;
+        let ListenAddresses { http, resp, resp_cluster, admin, memcached } = self.addresses.clone();
+        (settings.admin, settings.memcached) = (admin, memcached);
         (settings.http, settings.resp, settings.resp_cluster) = (http, resp, resp_cluster);
         settings.peer = ListenAddress::Tcp(self.peer);
     }

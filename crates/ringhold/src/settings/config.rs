@@ -63,6 +63,8 @@ pub struct NodeConfig {
     /// HTTP listen addresses for administration. If there is one, the other listeners refuse
     /// administrative requests.
     pub admin: Vec<ListenAddress>,
+    /// Listen addresses for memcached clients. Default: none.
+    pub memcached: Vec<ListenAddress>,
     /// File with users and their permissions, in the format of Redis.
     pub acl_file: Option<PathBuf>,
     /// File to which administrative actions and failed logins are appended as JSON lines.
@@ -94,6 +96,7 @@ impl From<Settings> for NodeConfig {
             tls_client_ca_file: None,
             tls: None,
             admin: Vec::new(),
+            memcached: Vec::new(),
             acl_file: None,
             audit_log: None,
             peer_tls_cert_file: None,
@@ -168,6 +171,7 @@ impl NodeConfig {
         }
         self.check_tls()?;
         self.check_admin()?;
+        self.check_memcached()?;
         self.check_bootstrap_expect()
     }
 
@@ -190,9 +194,22 @@ impl NodeConfig {
             return Ok(());
         }
         let mut merged = self.clone();
+        merged.memcached.clear();
         merged.settings.http.append(&mut merged.admin);
         merged.check().map_err(|SettingsError { setting, reason }| {
             SettingsError::new("admin", reason.replace("`http`", &format!("`{setting}`")))
+        })
+    }
+
+    /// Checks the `memcached` addresses in the same way.
+    fn check_memcached(&self) -> Result<(), SettingsError> {
+        if self.memcached.is_empty() {
+            return Ok(());
+        }
+        let mut merged = self.clone();
+        merged.settings.http.append(&mut merged.memcached);
+        merged.check().map_err(|SettingsError { setting, reason }| {
+            SettingsError::new("memcached", reason.replace("`http`", &format!("`{setting}`")))
         })
     }
 

@@ -176,6 +176,9 @@ file_with_settings! {
         /// `admin`: HTTP listen addresses for administration.
         #[serde(default, deserialize_with = "addresses")]
         pub admin: Option<Vec<ListenAddress>>,
+        /// `memcached`: listen addresses for memcached clients.
+        #[serde(default, deserialize_with = "addresses")]
+        pub memcached: Option<Vec<ListenAddress>>,
         /// `acl-file`: see [`super::NodeConfig::acl_file`].
         #[serde(default, deserialize_with = "text")]
         pub acl_file: Option<PathBuf>,

@@ -13,7 +13,7 @@ use super::connection::{Connection, Stream};
 use super::event_loop::{ListenerProtocol, Worker};
 use super::listen::BACKLOG;
 use crate::http::HandedOver;
-use crate::shared::{Admission, TOO_MANY_CLIENTS};
+use crate::shared::{Admission, TOO_MANY_CLIENTS, TOO_MANY_MEMCACHED_CLIENTS};
 use crate::tls::server::Application;
 
 /// Maximum number of connections accepted from one listener per batch, so that a flood of new ones
@@ -85,7 +85,9 @@ impl Worker {
             ListenerProtocol::Http | ListenerProtocol::Admin => {
                 Session::http_from(&stream.addresses().0)
             }
-            ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
+            ListenerProtocol::Resp
+            | ListenerProtocol::RespCluster
+            | ListenerProtocol::Memcached => {
                 let (address, local) = stream.addresses();
                 let descriptor = stream.descriptor();
                 let record = ClientRecord::with_descriptor(
@@ -102,6 +104,7 @@ impl Worker {
                     ListenerProtocol::RespCluster => {
                         Session::resp_cluster(record, is_password_required)
                     }
+                    ListenerProtocol::Memcached => Session::memcache(record, is_password_required),
                     ListenerProtocol::Resp | ListenerProtocol::Http | ListenerProtocol::Admin => {
                         Session::resp(record, is_password_required)
                     }
@@ -139,7 +142,10 @@ impl Worker {
         let admission = match (protocol, &stream) {
             (ListenerProtocol::Admin, _) => Admission::Admin,
             (ListenerProtocol::Http, _) => Admission::ProbeOnly,
-            (_, Stream::Tls(..)) => Admission::Refused,
+            (ListenerProtocol::Memcached, Stream::Tls(..)) => {
+                Admission::Refused(TOO_MANY_MEMCACHED_CLIENTS)
+            }
+            (_, Stream::Tls(..)) => Admission::Refused(TOO_MANY_CLIENTS),
             _ => return self.reject(stream, protocol, now),
         };
         if !self.shared.admit_reserved(admission) {
@@ -160,6 +166,9 @@ impl Worker {
             }
             ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
                 reply.bytes.extend_from_slice(TOO_MANY_CLIENTS);
+            }
+            ListenerProtocol::Memcached => {
+                reply.bytes.extend_from_slice(TOO_MANY_MEMCACHED_CLIENTS);
             }
         }
         // A new connection's send buffer has space for this, so an error means that the client is

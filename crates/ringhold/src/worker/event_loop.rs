@@ -81,6 +81,7 @@ pub(crate) enum ListenerProtocol {
     Resp,
     /// RESP with the Redis Cluster protocol.
     RespCluster,
+    Memcached,
     /// HTTP for administration, which the control plane serves.
     Admin,
 }

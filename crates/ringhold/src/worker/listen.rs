@@ -49,7 +49,7 @@ impl fmt::Display for ListenError {
             io::ErrorKind::AddrInUse => write!(
                 f,
                 "{} is already in use by another process: stop that process or choose another \
-                 address with --http, --resp, --resp-cluster or --peer",
+                 address with --http, --resp, --resp-cluster, --memcached or --peer",
                 self.address
             ),
             io::ErrorKind::PermissionDenied => {

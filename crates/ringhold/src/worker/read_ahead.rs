@@ -1,4 +1,4 @@
-//! Keeps reading from a RESP client that is not reading its replies.
+//! Keeps reading from a RESP or memcached client that is not reading its replies.
 //!
 //! Most clients write a whole pipeline before they read. If the server stopped reading while its
 //! replies wait, both sides would block once the socket buffers are full. A stalled connection is
@@ -120,6 +120,10 @@ impl Worker {
                 backlog.consume(backlog.front().len());
             }
         }
+        if connection.session.is_memcache() {
+            // Not every memcached command has a reply, so one error stands for all of them.
+            unanswered = 1;
+        }
         connection.rejection = Some(Box::new(Rejection { counter, unanswered, is_in_doubt }));
         self.enqueue(idx);
     }
@@ -141,6 +145,7 @@ impl Worker {
             let is_in_doubt = std::mem::take(&mut rejection.is_in_doubt);
             out.bytes.extend_from_slice(if is_in_doubt { IN_DOUBT } else { ERROR });
         }
+        connection.session.translate_last_error(0, &mut out);
         if connection.send(&out, 0..out.bytes.len(), &[], now.instant) == Flushed::Broken {
             return self.close(idx);
         }
@@ -153,7 +158,9 @@ fn discard_input(connection: &mut Connection, now: Now) {
     let mut buffer = [0; DISCARDED_LEN];
     let read = connection.stream.read(&mut buffer);
     let len = note_read(connection, read);
-    if let Some(rejection) = &mut connection.rejection {
+    if let Some(rejection) = &mut connection.rejection
+        && !connection.session.is_memcache()
+    {
         rejection.unanswered += rejection.counter.count(&buffer[..len]);
     }
     if len == DISCARDED_LEN {

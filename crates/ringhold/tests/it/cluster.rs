@@ -49,7 +49,7 @@ pub(crate) fn replicated(cluster: &ClusterSnapshot, nodes: usize) -> bool {
         && live().all(|node| has_share(node.primaries))
 }
 
-fn await_three_voters(http: &mut Client) {
+pub(crate) fn await_three_voters(http: &mut Client) {
     poll_until(http, "GET /v1/cluster?slots=false", |response| {
         let cluster: Value = serde_json::from_str(response).expect("JSON");
         cluster["metadata"]["voters"].as_array().is_some_and(|voters| voters.len() == 3)

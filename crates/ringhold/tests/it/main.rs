@@ -21,6 +21,7 @@ mod lifecycle;
 mod load_stats;
 mod long_pipelines;
 mod many_clients;
+mod memcached;
 mod memory_pressure;
 mod metrics;
 mod monitoring;

@@ -96,6 +96,17 @@ fn long_replies_reach_clients_that_read_late() {
 }
 
 #[test]
+fn memcached_clients_use_tls_and_the_connection_limit() {
+    let files = Certificates::new("memcached");
+    let mut config = files.config();
+    (config.memcached, config.connections_max) = (config.resp.clone(), 1);
+    let node = Node::start_with(&config).unwrap();
+    let mut first = files.connect(&node.memcached()[0]);
+    check(&mut first, "ms k 1\r\nv\r\nmg k v\r\n", "HD\r\nVA 1\r\nv\r\n");
+    check(&mut files.connect(&node.memcached()[0]), "mn\r\n", "SERVER_ERROR too many open");
+}
+
+#[test]
 fn client_discovers_a_cluster_over_tls_as_a_named_user() {
     let files = Certificates::new("cluster");
     let mut config = files.config();

@@ -50,8 +50,7 @@ fn choose(machine: &Machine, case: &str) -> Result<Announced, String> {
     settings.join = values("join").map(str::to_owned).collect();
     settings.announce_peer = values("announce").next().map(str::to_owned);
     let http = values("http").map(|text| text.parse().expect("an address")).collect();
-    let listen =
-        ListenAddresses { admin: Vec::new(), http, resp: Vec::new(), resp_cluster: Vec::new() };
+    let listen = ListenAddresses { http, ..ListenAddresses::default() };
     let peer = values("peer").next().expect("a peer address").parse().expect("an address");
     let (seeds, members) = (values("seed").map(ip).collect(), values("member").collect());
     let surroundings = Surroundings::new(machine, &settings, seeds, members);

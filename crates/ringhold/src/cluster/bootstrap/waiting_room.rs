@@ -26,6 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_LEN_MAX: usize = 8 * 1024;
 
 const RESP_ERROR: &str = "-CLUSTERDOWN this node has not joined a cluster yet\r\n";
+const MEMCACHED_ERROR: &str = "SERVER_ERROR CLUSTERDOWN this node has not joined a cluster yet\r\n";
 const PROBLEM: ProblemDetails<'_> = ProblemDetails {
     status: 503,
     code: "joining",
@@ -47,7 +48,7 @@ pub(crate) struct WaitingRoom<'a> {
 
 struct Client {
     stream: Transport<Box<dyn Stream>>,
-    is_http: bool,
+    protocol: ListenerProtocol,
     request: Vec<u8>,
     deadline: Instant,
 }
@@ -73,7 +74,7 @@ impl<'a> WaitingRoom<'a> {
         if now < self.opens_at {
             return;
         }
-        for (protocol, all) in self.listeners {
+        for &(protocol, ref all) in self.listeners {
             for listener in all.iter().flat_map(|bound| &bound.sockets) {
                 let is_http = protocol.is_http();
                 let application = if is_http { Application::Http1 } else { Application::Resp };
@@ -84,7 +85,7 @@ impl<'a> WaitingRoom<'a> {
                     let stream =
                         Transport { socket, channel: tls.map(|tls| tls.accept(application)) };
                     let deadline = now.after(REQUEST_TIMEOUT);
-                    self.clients.push(Client { stream, is_http, request: Vec::new(), deadline });
+                    self.clients.push(Client { stream, protocol, request: Vec::new(), deadline });
                 }
             }
         }
@@ -115,15 +116,18 @@ impl Client {
         let left = (REQUEST_LEN_MAX - self.request.len()) as u64;
         let read = (&mut self.stream).take(left).read_to_end(&mut self.request);
         let is_open = read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
-        let is_complete = match self.is_http {
+        let is_complete = match self.protocol.is_http() {
             true => self.request.windows(4).any(|bytes| bytes == b"\r\n\r\n"),
             false => !self.request.is_empty(),
         };
         if is_open && !is_complete {
             return true;
         }
-        let reply =
-            if self.is_http { http_reply(&self.request, problem) } else { RESP_ERROR.to_owned() };
+        let reply = match self.protocol {
+            ListenerProtocol::Http | ListenerProtocol::Admin => http_reply(&self.request, problem),
+            ListenerProtocol::Resp | ListenerProtocol::RespCluster => RESP_ERROR.to_owned(),
+            ListenerProtocol::Memcached => MEMCACHED_ERROR.to_owned(),
+        };
         // The reply fits into an empty socket buffer, so an error means that the client has gone.
         drop(self.stream.write_all(reply.as_bytes()).and_then(|()| self.stream.close()));
         false

@@ -82,9 +82,13 @@ fn quality(accept: &str, media_type: &str) -> f32 {
 }
 
 fn requests(node: &NodeState, out: &mut Families) {
-    out.counter("requests", "RESP commands and HTTP key requests that this node executed.")
-        .with(&[("protocol", "resp")], node.stats.total(Counter::Commands))
-        .with(&[("protocol", "http")], node.stats.total(Counter::Requests));
+    out.counter(
+        "requests",
+        "RESP commands, and HTTP and memcached key requests, that this node executed.",
+    )
+    .with(&[("protocol", "resp")], node.stats.total(Counter::Commands))
+    .with(&[("protocol", "http")], node.stats.total(Counter::Requests))
+    .with(&[("protocol", "memcached")], node.stats.total(Counter::MemcacheRequests));
     for (counter, name, help) in COUNTERS {
         out.counter(name, help).set(node.stats.total(counter));
     }

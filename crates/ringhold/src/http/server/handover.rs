@@ -22,7 +22,7 @@ use super::framing::Framer;
 use super::idle_timeout::{Activity, FrameScanner};
 use super::long_uri;
 use crate::clock::boot_time;
-use crate::shared::{Admission, Shared, TOO_MANY_CLIENTS};
+use crate::shared::{Admission, Shared};
 use crate::tls::Transport;
 use crate::tls::server::log_failure;
 use crate::worker::connection::Stream as WorkerStream;
@@ -109,8 +109,8 @@ impl HandedOver {
         let mut stream = Transport { socket: tokio::net::TcpStream::from_std(stream)?, channel };
         let established = stream.establish().await;
         established.inspect_err(|error| log_failure(error, || stream.socket.peer_addr()))?;
-        if self.admission == Admission::Refused {
-            stream.send(TOO_MANY_CLIENTS).await?;
+        if let Admission::Refused(error) = self.admission {
+            stream.send(error).await?;
             // Closing before the first command has been read would reset the connection.
             stream.receive(&mut bytes).await?;
             return Err(io::ErrorKind::ConnectionRefused.into());
