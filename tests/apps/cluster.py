@@ -17,6 +17,12 @@ from typing import Any
 HOST = "127.0.0.1"
 SLOT_COUNT = 16384
 TIMEOUT_SECONDS = 120
+ERROR = re.compile(
+    r"^-([A-Z]{3,} .*)\r"  # RESP
+    r"|^((?:CLIENT_|SERVER_)?ERROR.*)\r"  # memcached text
+    r"|\x81(?s:.)\0{5}[^\0\x01\x02\x05](?s:.{16})([ -~]+)",  # memcached binary
+    re.MULTILINE,
+)
 
 
 def wait_until(what: str, is_done: Callable[[], bool]) -> None:
@@ -33,7 +39,7 @@ class Node:
     def __init__(self, exe: str, log: Path, flags: list[str]) -> None:
         self.log = log
         args = [exe, "serve", "--node", log.stem, "--memory", "128MiB", "--single-layout", "db2"]
-        for listener in ("--resp", "--http", "--resp-cluster", "--peer"):
+        for listener in ("--resp", "--http", "--resp-cluster", "--memcached", "--peer"):
             args += [listener, f"{HOST}:0"]
         with log.open("w") as file:
             self.process = subprocess.Popen(args + flags, stdout=file, stderr=file)
@@ -98,7 +104,7 @@ def cluster(exe: str, node_count: int) -> Iterator[list[Node]]:
 class Relay:
     """Passes traffic to a node and records its error replies, which many libraries swallow."""
 
-    def __init__(self, node: Node, before_request: Callable[["Relay"], None]) -> None:
+    def __init__(self, node: Node, label: str, before_request: Callable[["Relay"], None]) -> None:
         self.errors: list[str] = []
         self.before_request = before_request
         # The clients whose last request has no reply yet.
@@ -106,7 +112,7 @@ class Relay:
         self.lock = threading.Lock()
         self.listener = socket.create_server((HOST, 0))
         self.port: int = self.listener.getsockname()[1]
-        threading.Thread(target=self.accept, args=[node.port("RESP")], daemon=True).start()
+        threading.Thread(target=self.accept, args=[node.port(label)], daemon=True).start()
 
     def accept(self, port: int) -> None:
         with contextlib.suppress(OSError):
@@ -118,14 +124,15 @@ class Relay:
                 ):
                     threading.Thread(target=copy, args=args, daemon=True).start()
 
-    def on_request(self, client: socket.socket, _: bytes) -> None:
+    def on_request(self, client: socket.socket, data: bytes) -> None:
         with self.lock:
             self.before_request(self)
-            self.waiting.add(client)
+            if b" noreply\r\n" not in data:
+                self.waiting.add(client)
 
     def on_reply(self, client: socket.socket, data: bytes) -> None:
         self.waiting.discard(client)
-        self.errors += re.findall(r"^-([A-Z]{3,} .*)\r", data.decode("latin1"), re.MULTILINE)
+        self.errors += ["".join(groups) for groups in ERROR.findall(data.decode("latin1"))]
 
     def close(self) -> None:
         self.listener.shutdown(socket.SHUT_RDWR)

@@ -29,10 +29,12 @@ def run(name: str, node: Node, before_request: Callable[[Relay], None] = lambda 
     """Runs a scenario on empty databases. Returns what went wrong, or an empty string."""
     wait_until("the databases are empty", lambda: node.send("FLUSHALL").startswith("+OK"))
     file = SCENARIOS[name]
-    with contextlib.closing(Relay(node, before_request)) as relay:
+    is_memcached = "MEMCACHED_PORT" in file.read_text()
+    variable, label = ("MEMCACHED_PORT", "memcached clients") if is_memcached else ("PORT", "RESP")
+    with contextlib.closing(Relay(node, label, before_request)) as relay:
         result = subprocess.run(
             ["timeout", str(TIMEOUT_SECONDS), *INTERPRETERS[file.suffix], str(file)],
-            env=os.environ | {"PORT": str(relay.port)},
+            env=os.environ | {variable: str(relay.port)},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             errors="replace",
