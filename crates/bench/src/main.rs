@@ -11,6 +11,7 @@ mod failover;
 mod hit_ratio;
 mod idle;
 mod library;
+mod memcached;
 mod memory;
 mod operations;
 mod peers;
@@ -43,6 +44,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench library [--rounds N] [--fills N] [--kills N]
        cargo xtask bench tls [--rounds N] [--secs N] [--keys N] [--binary FILE] [--redis PROGRAM]
        cargo xtask bench transports [--rounds N]
+       cargo xtask bench memcached [--rounds N] [--secs N] [--binary FILE]
        cargo xtask bench memory [--entries N] [--rounds N] [--lens same|other]
        cargo xtask bench placement [--rounds N]
        cargo xtask bench hit-ratio [--trace FILE]... [--budget-mib N]... [--cores N] [--record NAME]
@@ -75,6 +77,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["idle", ref flags @ ..] => idle::run(&root, idle::Plan::parse(flags)?)?,
         ["callers", ref addresses @ ..] => library::callers::call(addresses)?,
         ["library", ref flags @ ..] => library::run(&root, library::Plan::parse(flags)?)?,
+        ["memcached", ref flags @ ..] => memcached::run(&root, flags)?,
         ["tls", ref flags @ ..] => tls::run(&root, flags)?,
         ["transports", ref flags @ ..] => transports::run(&root, transports::parse(flags)?)?,
         ["placement", ref flags @ ..] => placement::run(&root, placement::Plan::parse(flags)?)?,

@@ -25,7 +25,7 @@ use crate::servers::{Server, build, free_port, require};
 struct Case(&'static str, Peer, &'static str, f64, f64);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Peer {
+pub(crate) enum Peer {
     Redis,
     Memcached,
     Nginx,
@@ -155,7 +155,7 @@ fn start_ours(binary: &Path, peer: Peer) -> anyhow::Result<Server> {
     start(&binary.to_string_lossy(), &flags, port, protocol)
 }
 
-fn start_peer(peer: Peer) -> anyhow::Result<Server> {
+pub(crate) fn start_peer(peer: Peer) -> anyhow::Result<Server> {
     let port = free_port()?;
     match peer {
         Peer::Redis => {
