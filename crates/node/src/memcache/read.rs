@@ -72,6 +72,18 @@ pub(crate) fn reply_to_lookup(
     true
 }
 
+/// Appends the reply to a `get` of a value without client flags.
+#[inline(always)]
+pub(crate) fn reply_with_plain_value(
+    exchange: Exchange<'_>,
+    value: &[u8],
+    counts: &mut Counts,
+    out: &mut Output,
+) {
+    write_hit(exchange, &Hit { len: value.len(), ..Hit::default() }, ValueRef::Bytes(value), out);
+    counts.add(Counter::Hits, 1);
+}
+
 #[inline(always)]
 fn hit_of(entry: &EntryRef<'_>) -> Hit {
     Hit {

@@ -59,7 +59,12 @@ fn decode_in_steps(all: &[u8], step: usize) -> Vec<Request> {
 fn check_forwarding(original: Exchange<'_>, bytes: &[u8]) {
     assert!((1..=KEY_LEN_MAX).contains(&original.key().len()));
     assert!(original.value().len() <= VALUE_LEN_MAX);
-    let input = &original.detach_listed_key().unwrap_or_else(|| bytes.to_vec());
+    let mut input = original.detach_listed_key().unwrap_or_else(|| bytes.to_vec());
+    if input.starts_with(b"set ") && input.len() < LINE_LEN_MAX {
+        // A leading space makes the general parser check the result of the fast one.
+        input.insert(0, b' ');
+    }
+    let input = &input;
     let Decoded::Request(request, next) = &Decoder::default().decode(input, 0, VALUE_LEN_MAX)
     else {
         panic!("a forwarded request is complete");

@@ -62,11 +62,17 @@ impl Decoder {
         let Some(rest @ [first, ..]) = input.get(start..) else { return Decoded::Incomplete(1) };
         let line = input.get(..start.saturating_add(LINE_LEN_MAX)).unwrap_or(input);
         let decoded = match self.state {
-            State::Keys(retrieval) => word(line, start).map(|key| self.next_key(retrieval, key)),
+            State::Keys(retrieval) => match word(line, start) {
+                Some(key) => return self.next_key(retrieval, key),
+                None => None,
+            },
             State::Command if *self.is_binary.get_or_insert(*first == binary::REQUEST_MAGIC) => {
                 return self.packet(input, start, value_len_max);
             }
-            State::Command => self.command(input, line, start, value_len_max),
+            State::Command => match text::parse_plain_set(input, start, value_len_max) {
+                Some((request, next)) => return Decoded::Request(request, next),
+                None => self.command(input, line, start, value_len_max),
+            },
             State::Discarded(len) => {
                 let left = len.saturating_sub(rest.len().try_into().unwrap_or(u32::MAX));
                 self.discard(left);
@@ -116,7 +122,6 @@ impl Decoder {
 
     /// Decodes a text or meta command. Returns `None` if `line`, a prefix of `input`, lacks its
     /// end.
-    #[inline(always)]
     fn command(
         &mut self,
         input: &[u8],

@@ -76,7 +76,8 @@ fn expiration_above_thirty_days_is_a_unix_time() {
 #[test]
 fn mutated_input_decodes_the_same_however_it_is_split() {
     let text = b"gats 10 a  b c\r\nget k\ncas k 1 -1 2 9 noreply\r\nab\r\nms k 1 T5 MA c\r\nv\r\n\
-        mg aw== b k O1 N30 v\r\nma k D5 q\r\ndelete k 0\r\nincr k 1\r\nflush_all 0\r\nstats\r\n";
+        mg aw== b k O1 N30 v\r\nma k D5 q\r\ndelete k 0\r\nincr k 1\r\nflush_all 0\r\nstats\r\n\
+        set a-longer-key 4294967295 60 3\r\nabc\r\nset k 0 0 0 noreply\r\n\r\n";
     let binary = [packet(0x11, 8, 2, 15), packet(0x0D, 0, 3, 3), packet(0x05, 20, 1, 21)].concat();
     let mut keyed_count = 0;
     for seed in 0..1000 {

@@ -2,7 +2,7 @@
 
 use core::ops::Range;
 
-use super::tokens::{Tokens, expiration, number};
+use super::tokens::{Tokens, expiration, number, token_len};
 use super::{
     Arithmetic, Delete, Expiration, Format, Invalid, KEY_LEN_MAX, MetaFormat, Mode, Operation,
     Request, Store, meta,
@@ -39,6 +39,45 @@ pub(super) fn parse(
         Err(invalid) => Operation::Invalid(invalid),
     };
     (Request { operation, key, value: 0..0, format: parser.format }, parser.value_len)
+}
+
+/// Decodes a complete and valid `set` at offset `start` in one pass, if it is spelled as clients
+/// spell it. Returns the request and the offset after it. [`parse`] handles everything else.
+#[inline(always)]
+pub(super) fn parse_plain_set(
+    input: &[u8],
+    start: usize,
+    value_len_max: usize,
+) -> Option<(Request, usize)> {
+    let offset_of = |rest: &[u8]| input.len().wrapping_sub(rest.len());
+    let from_key = input.get(start..)?.strip_prefix(b"set ")?;
+    let key_len = token_len(from_key).filter(|len| (1..=KEY_LEN_MAX).contains(len))?;
+    let mut rest = from_key.get(key_len..)?;
+    let key = offset_of(from_key)..offset_of(rest);
+    let client_flags = take_number(&mut rest)?;
+    let expiration = Expiration::of(take_number(&mut rest)?);
+    let len = Some(take_number(&mut rest)? as usize).filter(|len| *len <= value_len_max)?;
+    let (format, from_value) = match rest.strip_prefix(b"\r\n") {
+        Some(rest) => (Format::Line, rest),
+        None => (Format::Silent, rest.strip_prefix(b" noreply\r\n")?),
+    };
+    let rest = from_value.get(len..)?;
+    let (value, next) = (offset_of(from_value)..offset_of(rest), rest.strip_prefix(b"\r\n")?);
+    let operation = Operation::Store(Store { client_flags, expiration, ..Store::default() });
+    Some((Request { operation, key, value, format }, offset_of(next)))
+}
+
+/// Consumes one space and up to ten digits.
+#[inline(always)]
+fn take_number(rest: &mut &[u8]) -> Option<u32> {
+    let [b' ', first @ b'0'..=b'9', tail @ ..] = *rest else { return None };
+    let mut sum = u64::from(first & 0x0F);
+    *rest = tail;
+    for _ in 1..10 {
+        let [digit @ b'0'..=b'9', tail @ ..] = *rest else { break };
+        (sum, *rest) = (sum.wrapping_mul(10).wrapping_add((digit & 0x0F).into()), tail);
+    }
+    sum.try_into().ok()
 }
 
 #[inline]

@@ -56,10 +56,29 @@ pub(super) fn word(input: &[u8], mut start: usize) -> Option<Word> {
     while *input.get(start)? == b' ' {
         start = start.checked_add(1)?;
     }
-    let delimiter = start.checked_add(memchr::memchr2(b' ', b'\n', input.get(start..)?)?)?;
+    let delimiter = start.checked_add(token_len(input.get(start..)?)?)?;
     let ends_line = input.get(delimiter) == Some(&b'\n');
     let range = if ends_line { without_return(input, start..delimiter) } else { start..delimiter };
     Some(Word { range, next: delimiter.checked_add(1)?, ends_line })
+}
+
+/// Returns the offset of the first space or line feed. Tokens are short, so testing eight bytes at
+/// a time is cheaper than calling a vectorized search.
+#[inline(always)]
+pub(super) fn token_len(bytes: &[u8]) -> Option<usize> {
+    let each = |byte| u64::from_le_bytes([byte; 8]);
+    // The lowest set bit of the result is in the first zero byte of `word`.
+    let zeros = |word: u64| word.wrapping_sub(each(1)) & !word & each(0x80);
+    let (mut rest, mut len) = (bytes, 0usize);
+    while let Some((chunk, tail)) = rest.split_first_chunk() {
+        let word = u64::from_le_bytes(*chunk);
+        let found = zeros(word ^ each(b' ')) | zeros(word ^ each(b'\n'));
+        if found != 0 {
+            return Some(len.wrapping_add(found.trailing_zeros() as usize / 8));
+        }
+        (rest, len) = (tail, len.wrapping_add(8));
+    }
+    Some(len.wrapping_add(rest.iter().position(|byte| matches!(byte, b' ' | b'\n'))?))
 }
 
 /// Returns the tokens from `start` to the end of the line, and the offset of the next line.

@@ -77,17 +77,22 @@ impl RequestBatch {
             let exchange = Exchange { request: &self.memcache[number].request, input: &self.input };
             match (key, &exchange.request.operation, &exchange.request.format) {
                 _ if namespace != session.namespace || out.bytes.len() > *out_len_max => break,
-                (Some(at), operation, _) if read::is_plain(operation) => {
+                (Some(at), operation, format) if read::is_plain(operation) => {
                     let key = Key { namespace, bytes: exchange.key(), at };
                     if is_checked && access::check(operation, key.bytes, session).is_err() {
                         break;
                     }
-                    let Some((shard, lookup)) = block.finish_with_shard(probe, key.bytes, now)
-                    else {
-                        break;
-                    };
-                    let request = KeyRequest { exchange, key, node, now };
-                    if !read::reply_to_lookup(request, lookup, shard, &mut self.counts, out) {
+                    let (request, counts) =
+                        (KeyRequest { exchange, key, node, now }, &mut self.counts);
+                    if let Format::Value { has_cas: false, .. } = format
+                        && let Some(value) = block.finish_plain(probe, key.bytes, now)
+                    {
+                        read::reply_with_plain_value(exchange, value, counts, out);
+                    } else if !block.finish_with_shard(probe, key.bytes, now).is_some_and(
+                        |(shard, lookup)| {
+                            read::reply_to_lookup(request, lookup, shard, counts, out)
+                        },
+                    ) {
                         break;
                     }
                     read_count += 1;
