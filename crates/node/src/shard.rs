@@ -464,7 +464,7 @@ impl ShardState {
     }
 
     /// Overwrites the probed entry with a plain value without deadlines. See [`Shard::replace`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn replace(
         &mut self,
         probe: &Probe,

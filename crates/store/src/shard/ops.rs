@@ -484,7 +484,7 @@ impl Shard {
     ///
     /// The entry must still exist, have no deadline and hold a value of the same length. Otherwise
     /// this returns `None` and changes nothing, and the caller falls back to [`Shard::update`].
-    #[inline]
+    #[inline(always)]
     pub fn replace<L: Log>(
         &mut self,
         probe: &Probe,
