@@ -129,9 +129,9 @@ def difference(family, seed, reference, node):
 def memcached():
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "socket")
-        with subprocess.Popen(
-            ["memcached", "-u", "root", "-m", "1024", "-s", path]
-        ) as process:
+        # The LRU thread makes the result of `ma` with T vary between runs.
+        flags = ["-u", "root", "-m", "1024", "-o", "no_lru_maintainer", "-s", path]
+        with subprocess.Popen(["memcached", *flags]) as process:
             try:
                 wait_until("memcached listens", path.exists)
                 yield str(path)

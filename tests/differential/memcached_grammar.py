@@ -146,6 +146,9 @@ class Generator:
             case "md":
                 return f"md {key}{flags}{self.some(*common)}\r\n"
             case "ma":
+                if " T" in flags:
+                    # memcached may ignore T while a reply has the value, so await earlier replies.
+                    self.cas_of(self.edge)
                 flags = self.some(f"N{self.ttl()} J{COUNTER}") + flags
                 return f"ma {key}{flags}{self.some(*common, *'ctv', 'D9', 'M' + self.pick(*'ID+-'))}\r\n"
         return self.text()
