@@ -156,7 +156,9 @@ impl World {
             latest_view: LatestView::default(),
         };
         let batch = RequestBatch::new(&node, 0);
-        Self { node, shards: TestShards(shards), batch, one: SingleSession(session(now)), now }
+        let shards = TestShards(shards);
+        shards.0.iter().for_each(|shard| shard.borrow_mut().set_broker(&node.broker));
+        Self { node, shards, batch, one: SingleSession(session(now)), now }
     }
 
     fn resp() -> Self {

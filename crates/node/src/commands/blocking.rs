@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
-use ringhold_store::collection::Kind;
+use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::Lookup;
 use ringhold_wire::resp::table::{CommandId, Group};
 
 use super::collection::CollectionCall;
 use super::collection::arguments::End;
+use super::streams::read::{ReadRequest, last_id};
 use super::{Call, CommandResult, elements, fault_text, lists};
 use crate::args::Args;
 use crate::error::{Failure, Fault};
@@ -46,6 +47,12 @@ pub(crate) struct Request<'a> {
 impl<'a> Request<'a> {
     /// Returns `None` if the command cannot block. Its first attempt reports any other mistake.
     pub(crate) fn parse(id: CommandId, args: Args<'a>) -> Option<Self> {
+        if id.command().group == Group::Stream {
+            let read = ReadRequest::parse(args).ok()?;
+            let timeout =
+                Some(read.block?).filter(|it| !it.is_zero() && it.as_secs_f64() < TIMEOUT_MAX_S);
+            return Some(Self { id, args, keys: read.key_idxs, timeout });
+        }
         let last = args.len() - 1;
         let (keys, timeout_idx) =
             if id == CommandId::Wait || !id.command().accepts_arity(args.len()) {
@@ -76,6 +83,15 @@ impl<'a> Request<'a> {
 
     /// Returns the arguments of the current attempt.
     pub(crate) fn argv<'b>(&'b self, blocked: &'b Blocked) -> Vec<&'b [u8]> {
+        if self.is_stream_read() {
+            let positions = blocked.key.map_or(0..self.keys.len(), |key| key..key + 1);
+            let id_at = |at| match (self.args.get(self.keys.end + at), blocked.last_ids.get(&at)) {
+                (b"$" | b"+", Some(last)) => last,
+                (given, _) => given,
+            };
+            let idxs = (0..self.keys.start).chain(positions.clone().map(|at| self.keys.start + at));
+            return idxs.map(|idx| self.args.get(idx)).chain(positions.map(id_at)).collect();
+        }
         let Some(key) = blocked.key else { return self.args.values().collect() };
         let idxs = (0..self.keys.start)
             .chain([self.keys.start + key])
@@ -87,8 +103,18 @@ impl<'a> Request<'a> {
         argv
     }
 
+    pub(crate) fn is_stream_read(&self) -> bool {
+        self.id.command().group == Group::Stream
+    }
+
     fn kind(&self) -> Kind {
-        if self.id.command().group == Group::List { Kind::List } else { Kind::SortedSet }
+        if self.is_stream_read() {
+            Kind::Stream
+        } else if self.id.command().group == Group::List {
+            Kind::List
+        } else {
+            Kind::SortedSet
+        }
     }
 }
 
@@ -212,14 +238,24 @@ fn pop_or_register<C: ShardLocks>(
     let party = call.session.messaging().party(attempt.id.waiter);
     let keys = Vec::from_iter(request.keys.clone().map(|idx| call.key(idx)));
     let is_other = |call: &Call<'_, '_, C>, key| call.kind_of(key).is_some_and(|it| it != kind);
+    let line =
+        match request.is_stream_read().then(|| ReadRequest::parse(request.args)).transpose()? {
+            Some(read) => {
+                read.group.map_or(Line::Read, |it| Line::Group(call.node.hash_seed.hash(it)))
+            }
+            None => Line::Pop(kind),
+        };
+    // The readers of a group must learn that its stream is gone.
+    let is_group = matches!(line, Line::Group(_));
     let is_pointless = attempt.has_slept
+        && !is_group
         && keys.iter().any(|key| is_other(call, *key))
         && keys.iter().all(|key| call.kind_of(*key) != Some(kind));
     let result = if is_pointless { Ok(()) } else { super::run(request.id, call) };
     if result.is_err()
         || !matches!(&call.out.bytes[start..], b"" | b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     {
-        let empty = keys.iter().filter(|key| call.kind_of(**key).is_none());
+        let empty = keys.iter().filter(|key| !is_group && call.kind_of(**key).is_none());
         call.node.broker.remove_waiter(
             party,
             &BTreeSet::from_iter(empty.map(Key::id)),
@@ -227,16 +263,24 @@ fn pop_or_register<C: ShardLocks>(
         );
         return result.map(|()| true);
     }
-    if !call.node.broker.add_waiter(
-        party,
-        attempt.since_us,
-        Line::Pop(kind),
-        keys.iter().map(Key::id),
-    ) {
+    if !call.node.broker.add_waiter(party, attempt.since_us, line, keys.iter().map(Key::id)) {
         return Err(Failure::text(fault_text(Fault::NotServed)));
     }
     call.out.bytes.truncate(start);
     call.out.bytes.extend_from_slice(BLOCKED.as_bytes());
+    for key in keys.iter().filter(|_| line == Line::Read) {
+        let last = call.access.read(key.at.slot, |shard| {
+            let view = match shard.peek(*key, call.now) {
+                Lookup::Hit(entry) => entry.collection(shard.clock(key.at.slot, call.now)),
+                Lookup::Miss | Lookup::Expired => None,
+            };
+            last_id(
+                view.filter(|it| it.kind() == Kind::Stream)
+                    .unwrap_or_else(|| View::empty(Kind::Stream)),
+            )
+        });
+        call.out.bytes.extend_from_slice(format!(" {last}").as_bytes());
+    }
     call.out.bytes.extend_from_slice(b"\r\n");
     Ok(false)
 }

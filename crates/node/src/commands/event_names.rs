@@ -69,6 +69,9 @@ impl Facts<'_> {
         let (command, is_deleted) = (self.id.command(), outcome == KeyOutcome::Deleted);
         let class = match command.group {
             _ if self.id == CommandId::Sort => b'l',
+            Group::Stream => {
+                return self.stream_event().map(|name| (b't', name)).into_iter().collect();
+            }
             Group::Hash => b'h',
             Group::Set => b's',
             Group::SortedSet => b'z',
@@ -99,6 +102,8 @@ impl Facts<'_> {
             C::Move => (b'g', if is_source { "move_from" } else { "move_to" }),
             C::Cluster if self.args.is(1, "key-delete") => (b'g', "rename_from"),
             _ if !matches!(outcome, KeyOutcome::Written { .. }) => return None,
+            C::SetBit | C::BitField => (b'$', "setbit"),
+            C::PfAdd | C::PfMerge => (b'$', "pfadd"),
             C::Copy => (b'g', "copy_to"),
             C::Cluster => {
                 let id = internal::importing_command(self.args.get(4))?;
@@ -154,6 +159,25 @@ impl Facts<'_> {
                 if self.reply.windows(2).any(|it| it == b":2") { "hexpired" } else { "hexpire" }
             }
             _ => self.id.command().name,
+        }
+    }
+
+    fn stream_event(&self) -> Option<&'static str> {
+        let of_groups = [
+            "xgroup-create",
+            "xgroup-createconsumer",
+            "xgroup-delconsumer",
+            "xgroup-destroy",
+            "xgroup-setid",
+        ];
+        match self.id {
+            CommandId::XGroup => {
+                of_groups.into_iter().find(|it| self.args.is(1, &it["xgroup-".len()..]))
+            }
+            CommandId::XAdd | CommandId::XDel | CommandId::XTrim | CommandId::XSetId => {
+                Some(self.id.command().name)
+            }
+            _ => None,
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_cluster::codec::Decode;
-use ringhold_wire::resp::table::{CommandId, Flags};
+use ringhold_wire::resp::table::{CommandId, Flags, Group};
 
 use super::atomic::LockScope;
 use super::{Call, CommandResult, blocking, event_names};
@@ -29,8 +29,11 @@ pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> C
     let (command, classes) = (id.resolve(call.args.get(1)), call.node.broker.active_events());
     let caller = call.session.caller().unwrap_or_default();
     let is_read = command.flags.has(Flags::READONLY) || command.name == "cluster|key-export";
-    let is_captured =
-        command.is_write() && (classes != EventClasses::default() || caller.skips_own_writes);
+    // A read by a group edits the stream, and must not wake the other readers.
+    let is_quiet =
+        command.group == Group::Stream && !matches!(id, CommandId::XAdd | CommandId::XGroup);
+    let is_captured = command.is_write()
+        && (is_quiet || classes != EventClasses::default() || caller.skips_own_writes);
     let is_observed = is_captured
         || caller.attempt.is_some()
         || is_read && (caller.tracks_reads || classes.has(b'm'));
@@ -48,6 +51,7 @@ pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> C
         if is_captured {
             let capture = Capture {
                 skipped: party.filter(|_| caller.skips_own_writes),
+                is_quiet,
                 ..Capture::default()
             };
             for (_, key) in &keys {

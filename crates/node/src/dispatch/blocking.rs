@@ -206,7 +206,9 @@ fn begin<'s, C: ShardLocks>(
         ..Attempt::default()
     };
     let deadline = request.timeout.map(|timeout| now.instant.after(timeout));
-    resp.messaging().blocked.insert(Box::new(Blocked::new(attempt, deadline, request.keys.len())))
+    let mut blocked = Blocked::new(attempt, deadline, request.keys.len());
+    blocked.reads_all = request.is_stream_read();
+    resp.messaging().blocked.insert(Box::new(blocked))
 }
 
 /// Returns how a sleeping command continues, or `None` if it sleeps on.

@@ -43,5 +43,6 @@ pub(crate) struct AttemptId {
 
 encoded_struct!(AttemptId { waiter, number });
 
-/// The start of the reply to an attempt that found nothing. Clients never see it.
+/// The start of the reply to an attempt that found nothing. Clients never see it. For `XREAD`, the
+/// last ID of each stream follows.
 pub(crate) const BLOCKED: &str = "+BLOCKED";

@@ -11,6 +11,7 @@
 //!      woken └─ asleep ◀┘ ──────────────────── timeout ─────────────────────────┘
 //! ```
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringhold_cluster::testing::coverage::mark;
@@ -20,6 +21,8 @@ use crate::error::Fault;
 use crate::messaging::caller::{Attempt, BLOCKED};
 use crate::shard::receipts::RECEIPT_TTL;
 
+/// A round reads no further stream once it has this many bytes.
+const RESULTS_LEN_MAX: usize = 8 << 20;
 /// How long attempts may keep failing before the client gets the error.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
 const _: () =
@@ -39,6 +42,12 @@ pub(crate) struct Blocked {
     pub(crate) may_be_registered: bool,
     /// When the current attempt first failed.
     pub(crate) failing_since: Option<Instant>,
+    /// The IDs that `$` stands for, by the position of their key.
+    pub(crate) last_ids: BTreeMap<usize, Vec<u8>>,
+    /// Whether a round reads all keys, as for streams, instead of ending at the first result.
+    pub(crate) reads_all: bool,
+    /// The replies that such a round has got so far.
+    results: Vec<Vec<u8>>,
 }
 
 /// What follows an attempt.
@@ -53,7 +62,19 @@ pub(crate) enum Next {
 impl Blocked {
     pub(crate) fn new(attempt: Attempt, deadline: Option<Instant>, key_count: usize) -> Self {
         let (key, is_asleep, may_be_registered, failing_since) = Default::default();
-        Self { attempt, deadline, key, key_count, is_asleep, may_be_registered, failing_since }
+        let (last_ids, reads_all, results) = Default::default();
+        Self {
+            attempt,
+            deadline,
+            key,
+            key_count,
+            is_asleep,
+            may_be_registered,
+            failing_since,
+            last_ids,
+            reads_all,
+            results,
+        }
     }
 
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
@@ -65,6 +86,32 @@ impl Blocked {
     }
 
     pub(crate) fn on_reply(&mut self, reply: Vec<u8>, now: Instant) -> Next {
+        let next = match (self.after_attempt(reply, now), self.key) {
+            (Next::Reply(reply), Some(key)) if self.reads_all && !reply.starts_with(b"-") => {
+                self.results.push(reply);
+                self.key = Some(key + 1);
+                let has_space = self.results.iter().map(Vec::len).sum::<usize>() < RESULTS_LEN_MAX;
+                if key + 1 < self.key_count && has_space { Next::Attempt } else { Next::Sleep }
+            }
+            (next, _) => next,
+        };
+        // An error must not hide the entries that other streams have delivered.
+        if next == Next::Attempt || self.results.is_empty() {
+            next
+        } else {
+            Next::Reply(self.merged())
+        }
+    }
+
+    /// Joins the results, each of which is an array or a map of one stream.
+    fn merged(&self) -> Vec<u8> {
+        let mut reply =
+            format!("{}{}\r\n", char::from(self.results[0][0]), self.results.len()).into_bytes();
+        self.results.iter().for_each(|it| reply.extend(it.iter().skip("*1\r\n".len())));
+        reply
+    }
+
+    fn after_attempt(&mut self, reply: Vec<u8>, now: Instant) -> Next {
         if let Some(fault) = Fault::from_reply(&reply) {
             return self.on_fault(fault, reply, now);
         }
@@ -77,6 +124,10 @@ impl Blocked {
             return Next::Reply(reply);
         }
         self.may_be_registered = true;
+        let ids = reply.trim_ascii_end().split(|byte| *byte == b' ').skip(1);
+        for (at, id) in (self.key.unwrap_or(0)..).zip(ids) {
+            self.last_ids.entry(at).or_insert_with(|| id.to_vec());
+        }
         match &mut self.key {
             // The reply may have come from a receipt, which registers nothing.
             _ if was_repeated => Next::Attempt,

@@ -23,6 +23,7 @@ mod long_pipelines;
 mod many_clients;
 mod memcached;
 mod memory_pressure;
+mod messaging;
 mod metrics;
 mod monitoring;
 mod multi_step;

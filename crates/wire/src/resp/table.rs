@@ -213,7 +213,6 @@ impl Command {
             has(Flags::ADMIN_CATEGORY, "@admin"),
             has(Flags::CONNECTION_CATEGORY, "@connection"),
             has(Flags::DANGEROUS, "@dangerous"),
-            has(Flags::BLOCKING, "@blocking").filter(|_| !self.keys.is_empty()),
             Some(if self.flags.has(Flags::FAST) { "@fast" } else { "@slow" }),
             has(Flags::BLOCKING, "@blocking").filter(|_| !self.keys.is_empty()),
         ]

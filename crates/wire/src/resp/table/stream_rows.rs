@@ -143,6 +143,7 @@ macro_rules! with_stream_rows { ($consumer:ident $($rows:tt)*) => { $crate::with
     XRead => streams::xread {
         name: "xread", arity: -4, group: Group::Stream, since: "5.0.0",
         flags: R.and(Flags::BLOCKING).and(MOVABLE), keys: READ_STREAMS,
+        traits: Traits::MESSAGING,
         routing: Routing::MultiStep(Steps::ReadStreams),
         syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
         complexity: O_RANGE, summary: "Lists the entries after an ID in each of several streams.",
@@ -150,6 +151,7 @@ macro_rules! with_stream_rows { ($consumer:ident $($rows:tt)*) => { $crate::with
     XReadGroup => streams::xread {
         name: "xreadgroup", arity: -7, group: Group::Stream, since: "5.0.0",
         flags: W.and(Flags::BLOCKING).and(MOVABLE), keys: READ_GROUP_STREAMS,
+        traits: Traits::MESSAGING,
         routing: Routing::MultiStep(Steps::ReadStreams), returns_value: ReturnsValue::Always,
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
         complexity: O_EACH,

@@ -1,0 +1,122 @@
+//! Tests blocking commands, pub/sub and tracking over sockets. tests/differential covers the
+//! replies, and the simulator covers faults.
+
+use crate::cluster::{await_all, await_three_voters, replicated, start};
+use crate::multi_step::keys_of;
+use crate::routing::resp;
+use crate::{Client, send};
+
+/// Reads a reply, and checks the scalars in it.
+#[track_caller]
+fn expect(client: &mut Client, words: &str) {
+    let lines = std::iter::repeat_with(|| client.line());
+    let scalars = lines.filter(|line| !line.starts_with(['*', '$', '>']));
+    assert_eq!(Vec::from_iter(scalars.take(words.split(' ').count())).join(" "), words);
+}
+
+#[track_caller]
+fn call(client: &mut Client, command: &str, words: &str) {
+    client.send(format!("{command}\r\n"));
+    expect(client, words);
+}
+
+#[test]
+fn waiters_are_served_in_order_and_a_closed_one_takes_nothing() {
+    let node = crate::start();
+    let other = &mut resp(&node);
+    let [gone, mut first, mut second] = [1, 2, 3].map(|count| {
+        let mut client = resp(&node);
+        call(&mut client, "PING\r\nBLPOP a b 0\r\nPING", "+PONG");
+        other.await_info(&format!("blocked_clients:{count}"));
+        client
+    });
+    drop(gone);
+    other.await_info("blocked_clients:2");
+    call(other, "RPUSH b x y", ":2");
+    expect(&mut first, "b x +PONG");
+    expect(&mut second, "b y +PONG");
+
+    first.send("CLIENT ID\r\nBZPOPMIN z 0\r\n");
+    call(other, &format!("CLIENT UNBLOCK {} ERROR", &first.line()[1..]), ":1");
+    assert!(first.line().starts_with("-UNBLOCKED"));
+
+    call(other, "XADD s 1-1 f old\r\nXGROUP CREATE s g $", "1-1 +OK");
+    call(&mut first, "PING\r\nXREAD BLOCK 0 STREAMS t s $ $", "+PONG");
+    call(&mut second, "PING\r\nXREADGROUP GROUP g c BLOCK 0 STREAMS s >", "+PONG");
+    call(other, "XADD s 2-1 f new", "2-1");
+    expect(&mut first, "s 2-1 f new");
+    expect(&mut second, "s 2-1 f new");
+    call(&mut second, "PING\r\nXREADGROUP GROUP g c BLOCK 0 STREAMS s >", "+PONG");
+    call(other, "DEL s", ":1");
+    assert!(second.line().starts_with("-NOGROUP"));
+
+    call(&mut first, "PING\r\nBLPOP a 0", "+PONG");
+    node.stop();
+    assert_eq!(first.rest(), "");
+}
+
+#[test]
+fn slow_subscriber_is_disconnected_and_others_get_every_message() {
+    let node = crate::start();
+    let [mut slow, mut fast, mut publisher] = [(); 3].map(|()| resp(&node));
+    call(&mut slow, "SUBSCRIBE c", "subscribe c :1");
+    call(&mut fast, "SUBSCRIBE c", "subscribe c :1");
+    let rest = format!("$1\r\nc\r\n$500000\r\n{}\r\n", "m".repeat(500_000));
+    let count = (0..400).position(|_| {
+        publisher.send(format!("*3\r\n$7\r\nPUBLISH\r\n{rest}"));
+        fast.expect(format!("*3\r\n$7\r\nmessage\r\n{rest}"));
+        publisher.line() == ":1"
+    });
+    assert!(count > Some(60), "32 MiB may wait: {count:?}");
+    publisher.await_info("client_output_buffer_limit_disconnections:1");
+    node.stop();
+}
+
+#[test]
+fn subscriber_is_closed_when_it_loses_its_channel() {
+    let node = crate::start();
+    let [mut admin, mut user] = [(); 2].map(|()| resp(&node));
+    call(&mut admin, "ACL SETUSER u on >password +@all &news.*", "+OK");
+    call(&mut user, "AUTH u password", "+OK");
+    for command in ["PUBLISH other m", "SUBSCRIBE news.a other", "PSUBSCRIBE news.a*"] {
+        user.check(&format!("{command}\r\n"), "-NOPERM No permissions to access a channel\r\n");
+    }
+    call(&mut user, "SUBSCRIBE news.a", "subscribe news.a :1");
+    call(&mut admin, "ACL SETUSER u resetchannels", "+OK");
+    assert_eq!(user.rest(), "");
+    node.stop();
+}
+
+#[test]
+fn waiters_and_subscribers_outlive_a_failover() {
+    let a = start("a", &[]);
+    let (b, c) = (start("b", &[&a]), start("c", &[&a]));
+    await_all(&[&a, &b, &c], "two replicas", |cluster| replicated(cluster, 3));
+    let [mut events, mut http] = [&a, &b].map(|node| Client::connect(&node.http()[0]));
+    await_three_voters(&mut http);
+    let ([queue, far], [near]) = (keys_of(&c), keys_of(&a));
+    let [mut consumer, mut reader, mut producer] = [&a, &a, &b].map(resp);
+
+    events.send("GET /v1/channels/n/*?pattern=true HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    assert!(events.head().contains("text/event-stream"));
+    call(&mut producer, &format!("XADD {near} 1-1 f n\r\nXADD {far} 1-1 f f"), "1-1 1-1");
+    reader.check(&format!("XREAD BLOCK 0 STREAMS {near} {far} 0 0\r\n"), "*2\r\n");
+    expect(&mut reader, &format!("{near} 1-1 f n {far} 1-1 f f"));
+    call(&mut reader, &format!("PING\r\nXREAD BLOCK 0 STREAMS {near} {far} 1-1 1-1"), "+PONG");
+    call(&mut consumer, &format!("PING\r\nBLPOP none {queue} 0"), "+PONG");
+
+    c.abandon();
+    let is_served = (0..20).any(|_| {
+        producer.send("DBSIZE\r\n");
+        producer.line() == ":2"
+    });
+    assert!(is_served);
+    call(&mut producer, &format!("RPUSH {queue} job\r\nXADD {far} 2-1 f g"), ":1 2-1");
+    expect(&mut consumer, &format!("{queue} job"));
+    expect(&mut reader, &format!("{far} 2-1 f g"));
+    assert_eq!(send(&mut http, "POST /v1/channels/n/1", "", "a\n\nb").2, "{\"receivers\":1}\n");
+    let event = std::iter::repeat_with(|| events.line()).find(|line| line.starts_with("data"));
+    assert_eq!(event.unwrap(), "data: {\"channel\":\"n/1\",\"message\":\"a\\n\\nb\"}\n\n");
+    a.abandon();
+    b.abandon();
+}
