@@ -13,7 +13,8 @@ This page lists the Redis commands that Ringhold supports and the intended diffe
 It is generated from the command table by `cargo xtask gen`.
 
 The standalone view (`--resp`) supports RESP2 and RESP3. Replies, errors and `COMMAND` metadata
-match Redis 7.2. A command that is not listed here returns `ERR unknown command`.
+match Redis 7.2. `HELLO` and `INFO` report 7.4, which clients require for hash field TTLs and
+client-side caching. A command that is not listed here returns `ERR unknown command`.
 
 ## Limits
 
@@ -48,7 +49,9 @@ A client that sends a request too slowly gets an error, and its connection is th
 - A `SCAN` cursor is a position (slot and hash) and is valid on every node. `COUNT` is exact, except
   that keys with the same hash are returned together.
 - `WATCH` treats an evicted or expired key as changed.
-- `WAIT` is the only blocking command. A write is acknowledged once all of its replicas have it, so
+- [Queues](guide/queues.md) and [Messaging](guide/messaging.md) list the differences of blocking
+  commands, pub/sub, keyspace notifications and client tracking.
+- A write is acknowledged once all of its replicas have it, so
   `WAIT` returns immediately unless it requests more replicas than exist. On a standalone node, a
   `WAIT` for one or more replicas blocks until its timeout and returns 0.
 
@@ -113,8 +116,9 @@ A cluster can return these errors:
   `slowlog-log-slower-than`, `slowlog-max-len` and `latency-monitor-threshold`. It also stores
   `maxmemory-samples` and `maxmemory-eviction-tenacity`, which have no effect because eviction does
   not sample.
-- All other settings are read-only. `notify-keyspace-events` is empty, because keyspace events are
-  not implemented. `maxmemory-clients` is 0, because no client is disconnected for the total memory
+- `notify-keyspace-events` applies to all nodes, including those that join later.
+- All other settings are read-only.
+  `maxmemory-clients` is 0, because no client is disconnected for the total memory
   use of all clients.
 - `maxmemory-policy` applies to all 16 databases, and is `allkeys-lfu` by default. `volatile-*`
   evicts only keys with a TTL. The suffix of a name has no effect, because the engine has one

@@ -84,7 +84,7 @@ impl<'a> Request<'a> {
     /// Returns the arguments of the current attempt.
     pub(crate) fn argv<'b>(&'b self, blocked: &'b Blocked) -> Vec<&'b [u8]> {
         if self.is_stream_read() {
-            let positions = blocked.key.map_or(0..self.keys.len(), |key| key..key + 1);
+            let positions = blocked.key.map_or_else(|| 0..self.keys.len(), |key| key..key + 1);
             let id_at = |at| match (self.args.get(self.keys.end + at), blocked.last_ids.get(&at)) {
                 (b"$" | b"+", Some(last)) => last,
                 (given, _) => given,

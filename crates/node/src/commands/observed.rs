@@ -9,13 +9,14 @@ use ringhold_cluster::codec::Decode;
 use ringhold_wire::resp::table::{CommandId, Flags, Group};
 
 use super::atomic::LockScope;
+use super::event_names::Facts;
 use super::{Call, CommandResult, blocking, event_names};
 use crate::error::Failure;
 use crate::messaging::caller::Caller;
 use crate::messaging::events::EventClasses;
-use crate::shard::Key;
 use crate::shard::access::ShardLocks;
 use crate::shard::observer::{Capture, KeyOutcome};
+use crate::shard::{Key, ShardState};
 
 /// `CLUSTER AS-CLIENT caller`, which has no reply.
 pub(super) fn as_client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
@@ -71,32 +72,19 @@ pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> C
             if let Some(reader) = party.filter(|_| is_read && caller.tracks_reads) {
                 call.node.broker.track(reader, key.id(), key.bytes, call.now.instant);
             }
-            let facts = event_names::Facts {
-                id,
-                args: call.args,
-                idx,
-                unix_ms,
-                reply: &call.out.bytes[start..],
-            };
+            let facts =
+                Facts { id, args: call.args, idx, unix_ms, reply: &call.out.bytes[start..] };
             call.access.write(key.at.slot, |shard, _| {
                 outcomes.extend(shard.replace_capture(None).into_iter().flat_map(|it| it.outcomes));
                 let was_missing = missing.remove(&key.id());
-                let is_announced = result.is_ok() && !was_missing && facts.announces_no_change();
-                let outcome = outcomes
-                    .get(&key.id())
-                    .copied()
-                    .or(is_announced.then_some(KeyOutcome::Written { has_ttl: false }));
-                match outcome {
-                    Some(KeyOutcome::Written { .. }) if was_missing || facts.recreates_key() => {
-                        shard.announce((b'n', "new"), key)
-                    }
+                match outcomes.get(&key.id()) {
+                    Some(outcome) => announce(facts, *outcome, was_missing, key, shard),
                     None if was_missing && is_read => shard.announce((b'm', "keymiss"), key),
-                    Some(_) | None => {}
+                    None if result.is_ok() && !was_missing && facts.announces_no_change() => {
+                        announce(facts, KeyOutcome::Written { has_ttl: false }, false, key, shard);
+                    }
+                    None => {}
                 }
-                outcome
-                    .into_iter()
-                    .flat_map(|it| facts.events(it))
-                    .for_each(|it| shard.announce(it, key));
             });
             if !facts.announces_repeated_keys() {
                 outcomes.remove(&key.id());
@@ -121,4 +109,17 @@ impl<'a, C: ShardLocks> Call<'a, '_, C> {
         }
         keys
     }
+}
+
+fn announce(
+    facts: Facts<'_>,
+    outcome: KeyOutcome,
+    was_missing: bool,
+    key: Key<'_>,
+    shard: &mut ShardState,
+) {
+    if matches!(outcome, KeyOutcome::Written { .. }) && (was_missing || facts.recreates_key()) {
+        shard.announce((b'n', "new"), key);
+    }
+    facts.events(outcome).into_iter().for_each(|event| shard.announce(event, key));
 }

@@ -11,13 +11,15 @@ use crate::limits::REPLY_LEN_MAX;
 use crate::messaging::{CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, TopicKind};
 use crate::shard::access::ShardLocks;
 
+/// Maximum bytes of a pattern from its first `*` on. They are matched at each offset of a channel.
+const PATTERN_TAIL_LEN_MAX: usize = 128;
 /// Maximum memory for the messages of one script or transaction, in bytes.
 const UNPUBLISHED_LEN_MAX: usize = 32 << 20;
 /// Memory of such a message apart from its channel and payload, in bytes.
 const MESSAGE_OVERHEAD_LEN: usize = 96;
 
 pub(super) const TOO_MANY_SUBSCRIPTIONS: Failure = Failure::text(
-    "ERR the subscriptions on this node would exceed 256 MiB: unsubscribe, or use another node",
+    "ERR the subscriptions on this node would exceed 48 MiB: unsubscribe, or use another node",
 );
 
 /// Defines handlers that pass their name and a kind of topic to a shared function.
@@ -41,6 +43,11 @@ topic_handlers! {
 pub(super) fn check_name(kind: TopicKind, name: &[u8]) -> CommandResult {
     if kind == TopicKind::Pattern {
         Pattern::new(name)?;
+        if name.iter().skip_while(|byte| **byte != b'*').count() > PATTERN_TAIL_LEN_MAX {
+            return Err(Failure::owned(format!(
+                "ERR a pattern can have at most {PATTERN_TAIL_LEN_MAX} bytes from its first '*' on"
+            )));
+        }
     } else if name.len() > CHANNEL_LEN_MAX {
         let len = name.len();
         return Err(Failure::owned(format!(
@@ -180,7 +187,7 @@ pub(super) fn pubsub<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
             }
         }
         b"numpat" => {
-            call.reply().unsigned(broker.topic_names(TopicKind::Pattern, reach).len() as u64)
+            call.reply().unsigned(broker.topic_names(TopicKind::Pattern, reach).len() as u64);
         }
         _ => super::command::help(call, CommandId::PubSub),
     }

@@ -54,13 +54,7 @@ impl RequestBatch {
         node: &NodeState,
         now: Now,
     ) {
-        self.output.set_time(node.clock.wall(now));
-        self.is_awaiting_users = node.users.is_awaiting_map();
-        // Tracing takes every request off the fast paths, so that it can be held.
-        self.counts.timings.is_tracing = node.telemetry.is_tracing()
-            || self.is_awaiting_users
-            || node.broker.active_events().needs_general_path();
-        self.users_generation = node.users.generation();
+        self.read_node_state(node, now);
         let reads = std::mem::take(&mut self.reads);
         let routes = shards.routes();
         let ctx = routes.as_deref().map(|view| RouteContext { shards, node, now, view });
@@ -133,6 +127,18 @@ impl RequestBatch {
         }
         self.reads = reads;
         self.flush_counts(node);
+    }
+
+    /// Reads the state that applies to the whole batch.
+    #[inline]
+    fn read_node_state(&mut self, node: &NodeState, now: Now) {
+        self.output.set_time(node.clock.wall(now));
+        self.is_awaiting_users = node.users.is_awaiting_map();
+        // Tracing takes every request off the fast paths, so that it can be held.
+        self.counts.timings.is_tracing = node.telemetry.is_tracing()
+            || self.is_awaiting_users
+            || node.broker.active_events().needs_general_path();
+        self.users_generation = node.users.generation();
     }
 
     /// Executes the requests of one connection. Returns the offset of its first unconsumed byte.

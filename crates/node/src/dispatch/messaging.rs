@@ -1,14 +1,19 @@
 //! The steps around a request that uses [messaging](crate::messaging), and the output of pushes.
 
+use std::sync::Arc;
+
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch};
+use crate::args::Args;
 use crate::commands::BatchContext;
 use crate::forward_frame::ticket;
+use crate::layout::locator::Locator;
 use crate::output::OutputPosition;
+use crate::script::Script;
 use crate::session::reply_queue::Dependency;
 use crate::session::{ProtocolState, Session};
 use crate::shard::access::{Access, ShardLocks};
@@ -80,15 +85,17 @@ impl RequestBatch {
         }
         if id.command().flags.has(Flags::BLOCKING) && resp.is_authenticated && resp.queue.is_none()
         {
-            let may_attempt = ctx.is_some() || !self.is_frozen(idx, session, batch.node);
+            // Ending a wait touches no entry.
+            let is_over = resp.record.is_unblocked()
+                || resp.blocked().is_some_and(|it| it.is_expired(batch.now.instant));
+            let may_attempt = ctx.is_some() || is_over || !self.is_frozen(idx, session, batch.node);
             return may_attempt
                 .then(|| self.execute_blocking(idx, connection, session, batch, ctx))?;
         }
         let is_after_publish = resp.command == id as u16
             && id.publishes()
             && !session.reply_queue.as_ref().is_some_and(|it| it.has_forwarded());
-        let ctx =
-            ctx.filter(|_| self.runs_any(idx, session, batch.node, |id, _, _| id.publishes()))?;
+        let ctx = ctx.filter(|_| self.runs_any(idx, session, batch.node, may_publish))?;
         // A subscriber must find the data that the connection wrote before it published.
         if has_pending && !is_after_publish && !without(Rule::PublishOrder) {
             return Some(RouteOutcome::Held);
@@ -155,7 +162,7 @@ impl RequestBatch {
         for (number, &slot) in (1..).zip(slots) {
             self.dirty.insert(ctx.shards.shard_of(slot));
             access.write(slot, |shard, _| {
-                shard.hold_messages(slot, std::sync::Arc::clone(&held));
+                shard.hold_messages(slot, Arc::clone(&held));
                 let last = shard.replicas().expect("the shard is replicated").last(slot);
                 shard.wait(slot, last, nth_ticket(number), true);
             });
@@ -164,4 +171,11 @@ impl RequestBatch {
         self.wait(from, first, Dependency::Commits { remaining, is_write: true, retry: None });
         true
     }
+}
+
+fn may_publish(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
+    if id == CommandId::EvalSha {
+        return locator.node.scripts.cache.named(args.get(1)).is_some_and(|it| it.may_publish);
+    }
+    id.publishes() || id == CommandId::Eval && Script::mentions_publish(args.get(1))
 }

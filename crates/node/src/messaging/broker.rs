@@ -13,7 +13,7 @@ mod tracking;
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringhold_cluster::map::view::View;
@@ -77,6 +77,8 @@ pub struct Broker {
     summary: Summary,
     filter: KeyFilter,
     is_due: AtomicBool,
+    /// Memory of the receipts in all shards, in bytes.
+    pub(crate) receipts_len: Arc<AtomicU64>,
     state: Mutex<State>,
 }
 
@@ -146,8 +148,8 @@ impl Default for Broker {
             timers: peers::Timers::default(),
             published: 0,
         };
-        let (summary, is_due) = Default::default();
-        Self { summary, filter, is_due, state: Mutex::new(state) }
+        let (summary, is_due, receipts_len) = Default::default();
+        Self { summary, filter, is_due, receipts_len, state: Mutex::new(state) }
     }
 }
 

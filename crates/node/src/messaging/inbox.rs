@@ -41,8 +41,8 @@ pub(crate) type Invalidation = Option<(NamespaceId, Arc<[u8]>)>;
 
 /// A push that is counted in its node's total for as long as any inbox holds it.
 #[derive(Debug)]
-pub(super) struct SharedPush {
-    push: Push,
+pub(crate) struct SharedPush {
+    pub(crate) push: Push,
     len: usize,
     total_len: Arc<AtomicUsize>,
 }
@@ -70,13 +70,7 @@ impl Drop for SharedPush {
 
 /// A push in one inbox.
 #[derive(Debug)]
-pub(crate) struct Entry(Arc<SharedPush>);
-
-impl Entry {
-    pub(crate) fn push(&self) -> &Push {
-        &self.0.push
-    }
-}
+struct Entry(Arc<SharedPush>);
 
 impl Drop for Entry {
     fn drop(&mut self) {
@@ -166,11 +160,14 @@ impl Inbox {
         queue.len <= INBOX_LEN_MAX
     }
 
-    pub(crate) fn pop(&self) -> Option<Entry> {
+    /// Returns the oldest push. It counts toward the limits until [`Self::pop`] removes it.
+    pub(crate) fn front(&self) -> Option<Arc<SharedPush>> {
+        self.lock().entries.front().map(|entry| Arc::clone(&entry.0))
+    }
+
+    pub(crate) fn pop(&self) {
         let mut queue = self.lock();
-        let entry = queue.entries.pop_front()?;
-        queue.len -= entry.0.len;
-        Some(entry)
+        queue.len -= queue.entries.pop_front().map_or(0, |entry| entry.0.len);
     }
 
     /// Drops the waiting pushes and all later ones, so that the client never sees a gap.

@@ -11,10 +11,11 @@ use super::{Message, MessageKind, Topic, TopicKind};
 use crate::client_registry::ClientRecord;
 use crate::glob::Pattern;
 
-/// Maximum memory for the subscriptions of one node's clients, in bytes.
-const LOCAL_LEN_MAX: usize = 256 << 20;
-/// Memory of a subscription apart from its name, in bytes.
-const SUBSCRIPTION_OVERHEAD_LEN: usize = 256;
+/// Maximum size of the subscriptions of one node's clients, in bytes. The queue of a link can take
+/// the end of all of them at once.
+const LOCAL_LEN_MAX: usize = 48 << 20;
+/// Bytes that a subscription counts for in addition to its name.
+const SUBSCRIPTION_OVERHEAD_LEN: usize = 64;
 
 /// The nodes whose events and subscribers a client sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

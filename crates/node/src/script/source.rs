@@ -49,6 +49,7 @@ pub(crate) struct Script {
     pub(crate) shebang: Option<Shebang>,
     /// Whether the source proves that the script touches only its declared keys.
     pub(crate) keeps_to_keys: bool,
+    pub(crate) may_publish: bool,
     shebang_len: usize,
     /// Whether the cache holds this instance. Engines check this instead of locking the cache.
     pub(super) is_cached: AtomicBool,
@@ -59,6 +60,13 @@ pub(crate) struct Script {
 }
 
 impl Script {
+    /// Returns whether `source` names `PUBLISH` or `SPUBLISH`.
+    pub(crate) fn mentions_publish(source: &[u8]) -> bool {
+        source
+            .windows(7)
+            .any(|word| word[0] | 0x20 == b'p' && word.eq_ignore_ascii_case(b"publish"))
+    }
+
     /// Checks the length and the shebang line of `source`, but does not compile it.
     pub(crate) fn new(source: &[u8]) -> Result<Self, Failure> {
         if source.len() > SOURCE_LEN_MAX {
@@ -75,6 +83,7 @@ impl Script {
             digest: Digest::of(source),
             source: source.into(),
             shebang,
+            may_publish: Self::mentions_publish(source),
             keeps_to_keys: key_analysis::keeps_to_keys(&source[shebang_len..]),
             shebang_len,
             is_cached: AtomicBool::new(false),

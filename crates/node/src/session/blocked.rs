@@ -29,6 +29,7 @@ const _: () =
     assert!(2 * RETRY_TIME_MAX.as_secs() <= RECEIPT_TTL.as_secs(), "receipts outlive retries");
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct Blocked {
     /// The current attempt.
     pub(crate) attempt: Attempt,

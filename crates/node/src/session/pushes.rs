@@ -16,7 +16,7 @@ use super::resp::RespSession;
 use super::{Disposition, ProtocolState, Session};
 use crate::auth::{KeyAccess, Permission, Target};
 use crate::buffer_budget::FREE_LEN_MAX;
-use crate::messaging::inbox::{Entry, Invalidation, Push};
+use crate::messaging::inbox::{Invalidation, Push};
 use crate::state::NodeState;
 
 /// Bytes that one call writes. If the socket refuses them, they fit the connection's own allowance.
@@ -27,15 +27,15 @@ const CHUNK_LEN: usize = FREE_LEN_MAX - 1024;
 pub(super) struct Feed {
     /// Pushes that the round has yet to take from the inbox.
     left: usize,
-    /// A message of which only this many bytes are written.
-    partial: Option<(Entry, usize)>,
+    /// Bytes of the oldest push that are already written.
+    written_len: usize,
     /// Whether requests have waited for the round, and so run before the next one.
     has_delayed_requests: bool,
 }
 
 impl Feed {
     pub(super) fn is_idle(&self) -> bool {
-        self.left == 0 && self.partial.is_none()
+        self.left == 0
     }
 }
 
@@ -66,18 +66,20 @@ impl Session {
         resp.messaging.as_ref().is_some_and(|it| it.is_subscribed())
     }
 
-    /// Returns whether a blocking command has found nothing and has no attempt in flight. If the
+    /// Returns whether a blocking command has had to wait for an element or for a primary. If the
     /// client has disconnected, the session must end before it pops.
     #[must_use]
-    pub fn is_between_attempts(&self) -> bool {
-        matches!(&self.protocol, ProtocolState::Resp(it) if it.blocked().is_some_and(|it| it.is_asleep))
+    pub fn has_blocked(&self) -> bool {
+        let ProtocolState::Resp(resp) = &self.protocol else { return false };
+        resp.blocked().is_some_and(|it| it.attempt.has_slept || it.failing_since.is_some())
     }
 
     /// Returns whether a blocked command needs no batch until the broker wakes it or until
     /// [`Self::sleep_deadline`].
     #[must_use]
     pub fn is_asleep(&self) -> bool {
-        self.is_between_attempts() && self.record().is_some_and(|it| !it.inbox.is_woken())
+        let ProtocolState::Resp(resp) = &self.protocol else { return false };
+        resp.blocked().is_some_and(|it| it.is_asleep) && !resp.record.inbox.is_woken()
     }
 
     /// Returns when the blocked command times out.
@@ -126,15 +128,13 @@ impl RespSession {
     fn write_pushes(&mut self, node: &NodeState, out: &mut Vec<u8>, len_max: usize) {
         let mut feed = std::mem::take(&mut self.messaging().feed);
         while out.len() < len_max && !feed.is_idle() {
-            let (entry, from) = match feed.partial.take() {
-                Some(partial) => partial,
-                None => {
-                    feed.left -= 1;
-                    let Some(entry) = self.record.inbox.pop() else { continue };
-                    (entry, 0)
-                }
+            let from = std::mem::take(&mut feed.written_len);
+            let Some(entry) = self.record.inbox.front() else {
+                // The broker has closed the inbox.
+                feed.left = 0;
+                break;
             };
-            match entry.push() {
+            match &entry.push {
                 Push::Message { topic, encoded }
                     if self.messaging().names(topic.kind).contains(&topic.name) =>
                 {
@@ -143,13 +143,18 @@ impl RespSession {
                     if from == 0 && self.protocol == Protocol::Three {
                         out[start] = b'>';
                     }
-                    feed.partial = (to < encoded.len()).then_some((entry, to));
+                    if to < encoded.len() {
+                        feed.written_len = to;
+                        break;
+                    }
                 }
                 Push::Message { .. } => {}
                 Push::Invalidation(key) => self.route_invalidation(key, node, out),
                 Push::Redirected(key) => self.write_invalidation(key, out),
                 Push::RedirectBroken(target) => self.break_redirect(*target, out),
             }
+            self.record.inbox.pop();
+            feed.left -= 1;
         }
         if feed.is_idle() && !feed.has_delayed_requests {
             self.record.inbox.settle();

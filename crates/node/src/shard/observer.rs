@@ -184,6 +184,7 @@ impl ShardState {
     /// Makes the shard report its changes to `broker`.
     pub fn set_broker(&mut self, broker: &Arc<Broker>) {
         self.log.observer.broker = Some(Arc::clone(broker));
+        self.log.receipts.node_len = Arc::clone(&broker.receipts_len);
     }
 
     /// Suppresses the events for the writes of a layout conversion, or ends that.

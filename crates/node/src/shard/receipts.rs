@@ -5,6 +5,9 @@
 //! answered. Replicas expire their receipts independently.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ringhold_cluster::codec::encoded_struct;
@@ -52,6 +55,8 @@ pub(super) struct Receipts {
     by_age: BTreeMap<u64, (Instant, Owner)>,
     /// Bytes charged to the store.
     len: u64,
+    /// The sum of `len` over all shards.
+    pub(super) node_len: Arc<AtomicU64>,
 }
 
 impl Receipts {
@@ -84,6 +89,7 @@ impl Receipts {
     }
 
     fn resize(&mut self, len: u64, store: &Shard) {
+        self.node_len.fetch_add(len.wrapping_sub(self.len), Relaxed);
         store.update_charge(std::mem::replace(&mut self.len, len), len);
     }
 
@@ -100,10 +106,10 @@ impl Receipts {
         }
     }
 
-    /// Drops old receipts. The shard gets 1/`divisor` of the node's limit.
-    pub(super) fn tick(&mut self, divisor: usize, store: &Shard, now: Now) {
+    /// Drops old receipts.
+    pub(super) fn tick(&mut self, store: &Shard, now: Now) {
         while let Some((_, &(at, owner))) = self.by_age.first_key_value() {
-            let is_full = self.len > store.limit() / MEMORY_DIVISOR / divisor as u64;
+            let is_full = self.node_len.load(Relaxed) > store.limit() / MEMORY_DIVISOR;
             if now.instant.since(at) < if is_full { RECEIPT_TTL_MIN } else { RECEIPT_TTL } {
                 return;
             }

@@ -405,7 +405,7 @@ fn server_commands_match_redis() {
         ("COMMAND GETKEYSANDFLAGS PING", "-ERR The command has no key arguments"),
         ("COMMAND GETKEYSANDFLAGS NOSUCH a", "-ERR Invalid command specified"),
         ("COMMAND GETKEYSANDFLAGS GET", "-ERR Invalid number of arguments specified for command"),
-        ("COMMAND COUNT", ":209"),
+        ("COMMAND COUNT", ":226"),
         (
             "COMMAND INFO role",
             "*1 *10 $4 role :1 *4 +noscript +loading +stale +fast :0 :0 :0 \
@@ -428,9 +428,9 @@ fn server_commands_match_redis() {
             "-ERR CONFIG SET failed (possibly related to argument 'timeout') - duplicate parameter",
         ),
         (
-            "CONFIG SET notify-keyspace-events Ex",
+            "CONFIG SET notify-keyspace-events Ex?",
             "-ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - \
-             can't set immutable config",
+             Invalid event class character. Use 'Ag$lshzxeKEtmdn'.",
         ),
         ("CONFIG SET notify-keyspace-events \"\"", OK),
         ("CONFIG RESETSTAT x", "-ERR wrong number of arguments for 'config|resetstat' command"),

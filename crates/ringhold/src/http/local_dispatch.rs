@@ -199,7 +199,7 @@ impl LocalWorker {
                     }
                 }
                 Mail::Woken(addresses) => {
-                    addresses.into_iter().for_each(|it| self.notify(it, |_, _| true))
+                    addresses.into_iter().for_each(|it| self.notify(it, |_, _| true));
                 }
                 Mail::Unsent { ticket } => self.notify(ticket, Session::on_send_failed),
                 Mail::Lost { to } => self.notify_all(|session| session.on_peer_lost(to)),

@@ -414,23 +414,20 @@ impl Worker {
             return self.settle(idx, now);
         }
         let is_paused = connection.session.is_paused();
-        if connection.is_eof_pending && connection.session.is_between_attempts() {
+        if connection.is_eof_pending && connection.session.has_blocked() {
             // An element that it popped now would be lost.
             return self.close(idx);
         }
-        // Replies that have arrived are sent even while a later command is blocked.
-        if is_paused && !awaits_replies && connection.session.is_waiting(&self.shared.node, now) {
+        // Replies and pushes that have arrived are sent even while a later command is blocked.
+        let is_silent = is_paused && !awaits_replies && !connection.session.has_pushes();
+        if is_silent && connection.session.is_waiting(&self.shared.node, now) {
             if connection.is_eof_pending {
                 // The blocked client has disconnected.
                 return self.close(idx);
             }
             return self.keep_waiting(idx);
         }
-        if is_paused
-            && !awaits_replies
-            && !connection.session.has_wait()
-            && self.is_client_pause_active(now)
-        {
+        if is_silent && !connection.session.has_wait() && self.is_client_pause_active(now) {
             self.paused.insert(idx);
             return;
         }
@@ -560,9 +557,9 @@ impl Worker {
         match connection.session.disposition() {
             Disposition::Open if connection.session.is_paused() => {
                 if connection.session.is_asleep() {
-                    self.sleep(idx)
+                    self.sleep(idx);
                 } else {
-                    self.keep_waiting(idx)
+                    self.keep_waiting(idx);
                 }
             }
             Disposition::Close | Disposition::HandOver if connection.session.awaits_replies() => {}

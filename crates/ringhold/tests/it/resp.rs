@@ -67,7 +67,7 @@ fn basic_commands_match_redis() {
         client.check(request, expected);
     }
     client.send("HELLO 3\r\n");
-    client.expect("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.2.5\r\n$5\r\nproto\r\n:3\r\n");
+    client.expect("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:3\r\n");
     client.send("QUIT\r\n");
     assert!(client.rest().ends_with("+OK\r\n"));
     node.stop();

@@ -417,7 +417,7 @@ impl Worker {
         }
         match session.disposition() {
             Disposition::Open if !session.is_paused() && has_more || session.has_pushes() => {
-                self.enqueue(idx)
+                self.enqueue(idx);
             }
             Disposition::Open => {}
             Disposition::Close | Disposition::HandOver if session.awaits_replies() => {}

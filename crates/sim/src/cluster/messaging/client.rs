@@ -65,6 +65,7 @@ pub(super) struct Client {
 }
 
 impl Machine for Client {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any other input acts as a tick")]
     fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs) {
         let conditions = Rc::clone(&self.conditions);
         if conditions.layout.get() == Layout::Single && !conditions.has_become_single.get() {
@@ -207,7 +208,7 @@ impl Client {
             Role::Consumer(own) => {
                 let queues = Vec::from_iter((own..=own + self.below(2)).map(|it| it % KEYS));
                 queues.iter().for_each(|it| {
-                    ledger.believe(&connection.name, Object::Queue(*it), Vec::new())
+                    ledger.believe(&connection.name, Object::Queue(*it), Vec::new());
                 });
                 let names = Vec::from_iter(queues.iter().map(|it| Object::Queue(*it).name()));
                 ledger.queues.open_pops.insert(tick, queues);
@@ -263,7 +264,7 @@ impl Connection {
             match request {
                 Request::Setup | Request::Subscribe(_) => return false,
                 Request::Pop(sent) if !items[0].starts_with("INDOUBT") => {
-                    drop(ledger.queues.open_pops.remove(&sent))
+                    ledger.queues.open_pops.remove(&sent);
                 }
                 Request::Pop(_)
                 | Request::Push(_)
@@ -286,7 +287,7 @@ impl Connection {
         match request {
             Request::Setup | Request::Move => {}
             Request::Push(value) => {
-                queues.elements.entry(value).or_default().is_acknowledged = true
+                queues.elements.entry(value).or_default().is_acknowledged = true;
             }
             Request::Pop(sent) => {
                 queues.open_pops.remove(&sent);

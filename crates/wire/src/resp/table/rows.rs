@@ -402,7 +402,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         name: "eval", arity: -3, group: Group::Scripting, since: "2.6.0",
         flags: EVAL.and(Flags::MAY_WRITE), keys: SCRIPT_CHANGE,
         routing: Routing::SameSlot, returns_value: ReturnsValue::Always,
-        traits: Traits::CROSS_DATABASE,
+        traits: Traits::CROSS_DATABASE.and(Traits::MESSAGING),
         syntax: "script numkeys [key [key ...]] [arg [arg ...]]", complexity: O_SCRIPT,
         summary: "Runs a Lua script atomically.",
     }
@@ -410,7 +410,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
         name: "evalsha", arity: -3, group: Group::Scripting, since: "2.6.0",
         flags: EVAL.and(Flags::MAY_WRITE), keys: SCRIPT_CHANGE,
         routing: Routing::SameSlot, returns_value: ReturnsValue::Always,
-        traits: Traits::CROSS_DATABASE,
+        traits: Traits::CROSS_DATABASE.and(Traits::MESSAGING),
         syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]", complexity: O_SCRIPT,
         summary: "Runs a cached Lua script atomically.",
     }
