@@ -12,6 +12,7 @@ mod change_marks;
 pub(crate) mod collections;
 pub mod content_types;
 pub(crate) mod effect;
+mod expiry_scan;
 pub(crate) mod fill_leases;
 pub mod invalidation;
 pub(crate) mod observer;
@@ -683,6 +684,7 @@ impl ShardState {
         self.log.receipts.tick(&self.store, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
         let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);
+        self.scan_for_expired(now);
         let field_count = self.sweep_fields(now, items_max);
         tick.handled += field_count;
         tick.is_urgent |= field_count > 0;

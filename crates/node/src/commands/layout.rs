@@ -114,7 +114,7 @@ fn check<C: ShardLocks>(
     }
 }
 
-/// Asks for the [`Gate`] to open, or fails if an older member keeps it closed to the feature `name`.
+/// Asks for the [`Gate`] to open, or fails if an older member keeps `name` unavailable.
 pub(super) fn require_upgrade(name: &str, node: &NodeState) -> CommandResult {
     if !node.layouts().is_gate(Gate::Closed) {
         node.layouts().want_gate();

@@ -176,6 +176,11 @@ impl Broker {
         EventClasses(self.summary.classes.load(Relaxed))
     }
 
+    /// Returns whether any client is notified when an entry expires.
+    pub(crate) fn wants_expiry(&self) -> bool {
+        self.active_events().has(b'x') || self.lock().topics.trackers().is_some()
+    }
+
     /// Wakes and invalidates after a change. The caller holds the key's shard.
     ///
     /// Neither waits for the commit. The request that follows does, and a change that is lost

@@ -53,7 +53,7 @@ fn unused_wake_up_passes_to_the_next_oldest_waiter() {
     let (key, party) =
         (KeyId { namespace: NamespaceId::DEFAULT, hash: 1 }, |id| Party { member: None, id });
     let mut waiters = Waiters::new(KeyFilter::default());
-    [3, 1, 4, 2].into_iter().for_each(|id| waiters.sleep(party(id), id, Line::Pop(4), key));
+    [3, 1, 4, 2].into_iter().for_each(|id| waiters.register(party(id), id, Line::Pop(4), key));
     waiters.wake(key, |_| true, NOW);
     waiters.remove(party(1), &BTreeSet::new(), NOW);
     assert_eq!(std::mem::take(&mut waiters.due), [1, 2].map(party));

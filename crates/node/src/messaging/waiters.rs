@@ -73,7 +73,7 @@ impl Waiters {
     }
 
     /// Records that `party` has found `key` empty.
-    pub(super) fn sleep(&mut self, party: Party, since_us: u64, line: Line, key: KeyId) {
+    pub(super) fn register(&mut self, party: Party, since_us: u64, line: Line, key: KeyId) {
         let waiter = Waiter { since_us, line, keys: BTreeSet::new() };
         let waiter = self.waiters.entry(party).or_insert(waiter);
         if waiter.keys.insert(key) {

@@ -35,6 +35,7 @@ pub(super) struct Observer {
     /// Messages that wait for a commit, by ticket.
     uncommitted: BTreeMap<u64, Arc<HeldMessages>>,
     ticket_next: u32,
+    pub(super) expiry_cursor: Option<super::expiry_scan::Cursor>,
     /// The namespace whose entries are only moving to other slots.
     muted: Option<NamespaceId>,
 }

@@ -73,6 +73,22 @@ fn slow_subscriber_is_disconnected_and_others_get_every_message() {
 }
 
 #[test]
+fn expiry_among_live_entries_is_announced() {
+    let node = crate::start();
+    let [mut writer, mut subscriber] = [(); 2].map(|()| resp(&node));
+    call(&mut writer, "CONFIG SET notify-keyspace-events Ex", "+OK");
+    call(
+        &mut subscriber,
+        "SUBSCRIBE __keyevent@0__:expired",
+        "subscribe __keyevent@0__:expired :1",
+    );
+    (0..600).for_each(|it| call(&mut writer, &format!("SET {{k}}{it} v EX 500"), "+OK"));
+    call(&mut writer, "PEXPIRE {k}7 20", ":1");
+    expect(&mut subscriber, "message __keyevent@0__:expired {k}7");
+    node.stop();
+}
+
+#[test]
 fn subscriber_is_closed_when_it_loses_its_channel() {
     let node = crate::start();
     let [mut admin, mut user] = [(); 2].map(|()| resp(&node));

@@ -107,6 +107,8 @@ fn permission_of(route: &Route) -> Option<&'static str> {
         (_, "/keys/{key}:incr") => "incrby",
         (_, "/keys/{key}:touch") => "expire",
         (_, "/keys/{key}:append" | "/keys/{key}:prepend") => "append",
+        ("get", "/channels/{channel}") => "subscribe",
+        ("post", "/channels/{channel}") => "publish",
         ("get", "/keys") => "scan",
         ("delete", "/keys") => "flushdb",
         ("get", "/ns/{ns}") => "dbsize",
@@ -122,6 +124,7 @@ fn permission_of(route: &Route) -> Option<&'static str> {
 /// Returns the status of a request, which must be the same from a worker and the control plane.
 fn status_of(node: &Node, user: &str, route: &Route, key: &str) -> u16 {
     let path = route.path.replace("{ns}", "db1").replace("{key}", key).replace("{id}", "none");
+    let path = path.replace("{channel}", "news");
     let query = if path.ends_with(":touch") { "?ttl=9s" } else { "" };
     let line = format!("{} {path}{query} HTTP/1.1\r\nHost: localhost", route.method.to_uppercase());
     let (direct, mut handed_over) = (http(node), http(node));
@@ -144,8 +147,8 @@ fn every_route_needs_its_permission() {
     for route in routes::all() {
         let permission = permission_of(route);
         cluster.set_users(&format!(
-            "user without on >pw ~* +@all -{0}\nuser with on >pw ~* +get +{0}\nuser disabled >pw\n\
-             user other-key on >pw +@all ~x\nuser other-ns on >pw +@all ~* db=2",
+            "user without on >pw ~* &* +@all -{0}\nuser with on >pw ~* &* +get +{0}\nuser disabled >pw\n\
+             user other-key on >pw +@all ~x\nuser other-ns on >pw +@all ~* &* db=2",
             permission.unwrap_or("ping")
         ));
         let refused_if = |is_refused| if is_refused && permission.is_some() { 403 } else { 200 };
@@ -169,7 +172,7 @@ fn every_route_needs_its_permission() {
 #[test]
 fn every_operation_of_a_batch_needs_its_permission() {
     let cluster = FileCluster::start("batch");
-    cluster.set_users("user u on >pw ~* +incr");
+    cluster.set_users("user u on >pw ~* &* +incr");
     let (web, body) = (&mut http(&cluster.nodes[0]), r#"{"transaction":[["INCR","n"]]}"#);
     assert_eq!(request(web, "u", "POST /v1/commands", body).0, 403);
     assert_eq!(request(web, "default", "GET /v1/keys/n", "").0, 404, "nothing runs without MULTI");

@@ -64,7 +64,7 @@ impl Broker {
         let party = state.resolve(party);
         let is_known = party.member.is_none_or(|member| state.links.contains_key(&member));
         if is_known {
-            keys.for_each(|key| state.waiters.sleep(party, since_us, line, key));
+            keys.for_each(|key| state.waiters.register(party, since_us, line, key));
         }
         is_known
     }
