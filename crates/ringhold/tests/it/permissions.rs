@@ -147,8 +147,9 @@ fn every_route_needs_its_permission() {
     for route in routes::all() {
         let permission = permission_of(route);
         cluster.set_users(&format!(
-            "user without on >pw ~* &* +@all -{0}\nuser with on >pw ~* &* +get +{0}\nuser disabled >pw\n\
-             user other-key on >pw +@all ~x\nuser other-ns on >pw +@all ~* &* db=2",
+            "user without on >pw ~* &* +@all -{0}\nuser with on >pw ~* &* +get +{0}\n\
+             user disabled >pw\n\
+             user other-key on >pw +@all ~x &*\nuser other-ns on >pw +@all ~* &* db=2",
             permission.unwrap_or("ping")
         ));
         let refused_if = |is_refused| if is_refused && permission.is_some() { 403 } else { 200 };
@@ -172,7 +173,7 @@ fn every_route_needs_its_permission() {
 #[test]
 fn every_operation_of_a_batch_needs_its_permission() {
     let cluster = FileCluster::start("batch");
-    cluster.set_users("user u on >pw ~* &* +incr");
+    cluster.set_users("user u on >pw ~* +incr");
     let (web, body) = (&mut http(&cluster.nodes[0]), r#"{"transaction":[["INCR","n"]]}"#);
     assert_eq!(request(web, "u", "POST /v1/commands", body).0, 403);
     assert_eq!(request(web, "default", "GET /v1/keys/n", "").0, 404, "nothing runs without MULTI");
