@@ -37,7 +37,7 @@ const KEYS: u32 = 4;
 /// Time without a fault after which every link must work.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
 /// Time within which a calm cluster must deliver a wake-up or an invalidation. Two rounds over
-/// two keys take up to eight round trips, each of which can take 125 ms to a distant node.
+/// two keys take up to eight round trips, each of which can take 125 ms on a slow link.
 const DELIVERY_TIME: Duration = Duration::from_millis(1500);
 
 /// A position in the order of all observations.
