@@ -139,7 +139,7 @@ def events(family):
 
 # The events of these families differ from Valkey's, as docs/guide/messaging.md describes.
 OTHER_EVENTS = ("streams", "stream-groups", "bitmaps", "hyperloglog")
-FAMILIES = {f"events of {it}": events(it) for it in grammar.FAMILIES if it not in OTHER_EVENTS}
+FAMILIES = {f"events of {it}": events(it) for it in grammar.FAMILIES}
 FAMILIES |= {"pubsub": pubsub, "blocking": blocking, "tracking": tracking}
 # A stalled host can cause a failover. These errors and a full invalidation then are correct.
 FAILOVER = r"TRYAGAIN|INDOUBT|CLUSTERDOWN|invalidate'\), \('[_$]'"
@@ -184,6 +184,7 @@ def main():
     parser.add_argument("ringhold", help="path of the ringhold binary")
     parser.add_argument("--seeds", type=int, default=20, help="sequences per family")
     parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--all", action="store_true", help="include the known differences")
     args = parser.parse_args()
     seeds, results = range(args.first_seed, args.first_seed + args.seeds), []
     for count in (1, 3):
@@ -195,6 +196,8 @@ def main():
             others = [servers.ringhold(args.ringhold, f"n{it}", "--join", peer) for it in range(1, count)]
             nodes = ([first] + [it[0] for it in others]) * (3 // count)
             for family in FAMILIES:
+                if family.removeprefix("events of ") in OTHER_EVENTS and not args.all:
+                    continue
                 for seed in seeds:
                     for _ in range(5):
                         text = difference(family, seed, [reference] * 3, nodes)
