@@ -372,8 +372,13 @@ impl RequestBatch {
                 && self.output.bytes.len() - from.bytes <= LEASED_REPLY_LEN_MAX;
             let is_wanted = session.forwarded.is_some_and(|it| it.lease == HotKeyLease::Requested);
             let may_lease = is_wanted && !is_write && namespace.is_none() && is_short;
-            // A lease blocks the writes to its slot, and a home slot holds a whole namespace.
-            if may_lease && !node.layouts().is_home(slot) {
+            // A lease blocks the writes to its slot. A home slot holds a whole namespace, and each
+            // write in a queue of held requests would wait for the lease of the read before it.
+            let is_behind = |it: &(Slot, usize)| it.0 == slot && it.1 != read.connection;
+            if may_lease
+                && !node.layouts().is_home(slot)
+                && !self.held_requests.iter().any(is_behind)
+            {
                 self.grant_hot_key_lease(idx, session, &mut access, slot, now);
             }
         }

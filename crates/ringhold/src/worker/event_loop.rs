@@ -616,11 +616,7 @@ impl Worker {
         if self.paused.is_empty() {
             return;
         }
-        let is_retry_due = self.batch.held_connections().any(|idx| {
-            let poll_at = self.peer_sessions.session(idx).and_then(|it| it.next_poll_at());
-            poll_at.is_some_and(|at| at <= now.instant)
-        });
-        if is_retry_due {
+        if self.batch.is_retry_due(&mut self.peer_sessions, now) {
             self.unpark_held().into_iter().for_each(|idx| self.enqueue(idx));
         }
         let shared = Arc::clone(&self.shared);

@@ -36,9 +36,8 @@ use client::{Client, Role};
 const KEYS: u32 = 4;
 /// Time without a fault after which every link must work.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
-/// Time within which a calm cluster must deliver a wake-up or an invalidation. Two rounds over
-/// two keys take up to eight round trips, each of which can take 125 ms on a slow link.
-const DELIVERY_TIME: Duration = Duration::from_millis(1500);
+/// Time within which a calm cluster must deliver a wake-up or an invalidation.
+const DELIVERY_TIME: Duration = Duration::from_millis(500);
 
 /// A position in the order of all observations.
 type Tick = u64;
@@ -192,7 +191,7 @@ impl Cluster {
         ledger.tick > 0
             && ledger
                 .healthy_since
-                .is_none_or(|it| world.now().since(it) < SETTLE_TIME + 2 * DELIVERY_TIME)
+                .is_none_or(|it| world.now().since(it) < SETTLE_TIME + 6 * DELIVERY_TIME)
     }
 
     pub(super) fn check_message_order(&self) -> Result<(), Anomaly> {

@@ -260,6 +260,9 @@ impl Worker {
 
     /// Queues the waiting sessions whose timer is due.
     pub(crate) fn tick(&mut self, now: Now) {
+        if self.batch.is_retry_due(&mut self.peer_sessions, now) {
+            self.retry_held();
+        }
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };
             if session
@@ -272,6 +275,11 @@ impl Worker {
                 self.waiting.insert(idx);
             }
         }
+    }
+
+    /// Queues the forwarded requests that are on hold, oldest first, as the server's worker does.
+    fn retry_held(&mut self) {
+        self.ready.extend(self.batch.held_connections().filter(|idx| self.waiting.remove(idx)));
     }
 
     /// Processes the shards' output for this node and serves sessions until none is ready.
@@ -358,6 +366,7 @@ impl Worker {
             }
         }
         if is_ready {
+            self.retry_held();
             std::mem::take(&mut self.waiting).into_iter().for_each(|idx| self.enqueue(idx));
         }
     }
