@@ -40,11 +40,17 @@ impl<'p> Pattern<'p> {
     /// Returns whether the pattern matches the whole of `text`.
     #[must_use]
     pub(crate) fn matches(self, text: &[u8]) -> bool {
-        matches(self.0, text)
+        self.matches_within(text, &mut { usize::MAX }) == Some(true)
+    }
+
+    /// Like [`Self::matches`], but subtracts the work that backtracking repeats from `steps`.
+    /// Returns `None` if they run out.
+    pub(crate) fn matches_within(self, text: &[u8], steps: &mut usize) -> Option<bool> {
+        matches(self.0, text, steps)
     }
 }
 
-fn matches(pattern: &[u8], text: &[u8]) -> bool {
+fn matches(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<bool> {
     let (mut p, mut t) = (0, 0);
     // Backtracking point: the pattern position after the last star, and the text position last
     // tried there.
@@ -53,16 +59,16 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
         if pattern.get(p) == Some(&b'*') {
             p += 1;
             if p == pattern.len() {
-                return true;
+                return Some(true);
             }
             star = Some((p, t));
             continue;
         }
         match text.get(t) {
-            None if p == pattern.len() => return true,
+            None if p == pattern.len() => return Some(true),
             // The text ended before the pattern. Backtracking cannot help, since it would leave
             // even less text.
-            None => return false,
+            None => return Some(false),
             Some(&byte) => {
                 if let Some(next) = match_element(pattern, p, byte) {
                     (p, t) = (next, t + 1);
@@ -70,7 +76,9 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
                 }
             }
         }
-        let Some((after, from)) = star else { return false };
+        let Some((after, from)) = star else { return Some(false) };
+        let end = if pattern.get(p) == Some(&b'[') { pattern.len() } else { p + 1 };
+        *steps = steps.checked_sub(end - after)?;
         star = Some((after, from + 1));
         (p, t) = (after, from + 1);
     }

@@ -20,7 +20,7 @@ use super::streams::read::{ReadRequest, last_id};
 use super::{Call, CommandResult, elements, fault_text, lists};
 use crate::args::Args;
 use crate::error::{Failure, Fault};
-use crate::messaging::caller::{Attempt, BLOCKED};
+use crate::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
 use crate::messaging::waiters::Line;
 use crate::score;
 use crate::session::blocked::Blocked;
@@ -218,6 +218,10 @@ pub(super) fn run_attempt<C: ShardLocks>(
     if let Some(reply) = call.access.held(slot).and_then(|shard| shard.receipt(slot, receipt)) {
         mark("blocking.replayed");
         call.out.bytes.extend_from_slice(reply);
+        return Ok(());
+    }
+    if attempt.is_repeated && call.access.held(slot).is_some_and(|it| it.lacks_receipts(slot)) {
+        call.out.bytes.extend_from_slice(RECEIPT_LOST);
         return Ok(());
     }
     // The receipt of an empty repetition keeps the original from popping if it arrives late.

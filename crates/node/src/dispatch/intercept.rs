@@ -38,6 +38,11 @@ impl Interception {
         self.reply
     }
 
+    /// Returns whether the reply is an error, which no invalidation has to wait for.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.reply.as_ref().is_some_and(|reply| reply.starts_with(b"-"))
+    }
+
     /// Returns whether the request may have changed data.
     pub(crate) fn is_transaction(&self) -> bool {
         self.transaction.is_some()

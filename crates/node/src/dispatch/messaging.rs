@@ -75,8 +75,15 @@ impl RequestBatch {
         if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier()) {
             return Some(RouteOutcome::Held);
         }
+        if session.forwarded.is_some() {
+            // A forwarded script publishes over the links of this node.
+            let ctx = ctx.filter(|_| self.runs_any(idx, session, batch.node, may_publish))?;
+            let is_queued = self.held_requests.iter().any(|(_, held)| *held == connection);
+            return (!is_queued && ctx.node.broker.is_congested())
+                .then(|| self.hold_for_map(idx, session, ctx));
+        }
         let has_pending = self.has_pending_replies(session);
-        let (id, _) = self.command_of(idx).filter(|_| session.forwarded.is_none())?;
+        let (id, _) = self.command_of(idx)?;
         let ProtocolState::Resp(resp) = &mut session.protocol else { return None };
         resp.set_caller(Some(id));
         if resp.is_in_subscribed_mode() && !id.is_allowed_while_subscribed() {

@@ -46,3 +46,7 @@ encoded_struct!(AttemptId { waiter, number });
 /// The start of the reply to an attempt that found nothing. Clients never see it. For `XREAD`, the
 /// last ID of each stream follows.
 pub(crate) const BLOCKED: &str = "+BLOCKED";
+
+/// The reply to a repeated attempt whose receipt may be gone. Another repetition would not help.
+pub(crate) const RECEIPT_LOST: &[u8] =
+    b"-INDOUBT the pop may have been executed, but there was no memory to keep its reply\r\n";

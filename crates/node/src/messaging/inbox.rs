@@ -83,6 +83,7 @@ impl Drop for Entry {
 pub(super) enum Disconnect {
     TooSlow,
     MessagesLost,
+    CostlyPattern,
 }
 
 #[derive(Debug, Default)]
@@ -184,6 +185,9 @@ impl Inbox {
                  node)"
             }
             Disconnect::MessagesLost => "it may have missed messages from another node",
+            Disconnect::CostlyPattern => {
+                "its pattern took too long to match: use simpler patterns or shorter channel names"
+            }
         })
     }
 }

@@ -16,6 +16,9 @@ use crate::glob::Pattern;
 const LOCAL_LEN_MAX: usize = 48 << 20;
 /// Bytes that a subscription counts for in addition to its name.
 const SUBSCRIPTION_OVERHEAD_LEN: usize = 64;
+/// Backtracking steps that all patterns share for one message, about 10 ms of work. Each pattern
+/// also has a small allowance of its own, so that costly patterns do not fail the cheap ones.
+const SHARED_STEPS_MAX: usize = 4 << 20;
 
 /// The nodes whose events and subscribers a client sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +55,14 @@ impl Audience {
     fn is_empty(&self) -> bool {
         self.local.is_empty() && self.remote.is_empty()
     }
+}
+
+/// A topic that receives a message.
+pub(super) struct Match<'t> {
+    pub(super) topic: Topic,
+    pub(super) audience: &'t Audience,
+    /// False for a pattern that ran out of steps, which may or may not match.
+    pub(super) is_certain: bool,
 }
 
 type Audiences = BTreeMap<Arc<[u8]>, Audience>;
@@ -136,18 +147,26 @@ impl Topics {
     }
 
     /// Returns the topics that receive `message`. Takes time linear in the number of patterns.
-    pub(super) fn matching(&self, message: &Message) -> impl Iterator<Item = (Topic, &Audience)> {
+    pub(super) fn matching(&self, message: &Message) -> impl Iterator<Item = Match<'_>> {
         let is_shard = message.kind == MessageKind::Shard;
         let kind = if is_shard { TopicKind::ShardChannel } else { TopicKind::Channel };
-        let exact = self.of(kind).get_key_value(&message.channel).map(|it| (kind, it));
+        let exact = self.of(kind).get_key_value(&message.channel).map(|it| (kind, it, true));
         let patterns = self
             .of(TopicKind::Pattern)
             .iter()
             .take_while(move |_| !is_shard && !message.channel.is_empty());
-        let patterns = patterns
-            .filter(|(text, _)| Pattern::new(text).is_ok_and(|it| it.matches(&message.channel)));
-        let all = exact.into_iter().chain(patterns.map(|it| (TopicKind::Pattern, it)));
-        all.map(|(kind, (name, audience))| (Topic { kind, name: Arc::clone(name) }, audience))
+        let mut shared_steps = SHARED_STEPS_MAX;
+        let patterns = patterns.filter_map(move |entry @ (text, _)| {
+            let mut steps = shared_steps + cost(text);
+            let verdict = Pattern::new(text).ok()?.matches_within(&message.channel, &mut steps);
+            shared_steps = shared_steps.min(steps);
+            (verdict != Some(false)).then_some((TopicKind::Pattern, entry, verdict.is_some()))
+        });
+        exact.into_iter().chain(patterns).map(|(kind, (name, audience), is_certain)| Match {
+            topic: Topic { kind, name: Arc::clone(name) },
+            audience,
+            is_certain,
+        })
     }
 
     /// Returns the audiences of the tracked prefixes of `key`.

@@ -18,7 +18,7 @@ use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::time::Instant;
 
 use crate::error::Fault;
-use crate::messaging::caller::{Attempt, BLOCKED};
+use crate::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
 use crate::shard::receipts::RECEIPT_TTL;
 
 /// A round reads no further stream once it has this many bytes.
@@ -113,7 +113,7 @@ impl Blocked {
     }
 
     fn after_attempt(&mut self, reply: Vec<u8>, now: Instant) -> Next {
-        if let Some(fault) = Fault::from_reply(&reply) {
+        if let Some(fault) = Fault::from_reply(&reply).filter(|_| reply != RECEIPT_LOST) {
             return self.on_fault(fault, reply, now);
         }
         self.failing_since = None;

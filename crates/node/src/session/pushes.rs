@@ -54,9 +54,10 @@ impl Session {
     }
 
     fn may_push(&self) -> bool {
+        let ProtocolState::Resp(resp) = &self.protocol else { return false };
         self.disposition == Disposition::Open
             && self.reply_queue.as_ref().is_none_or(|it| !it.is_full() && !it.must_complete())
-            && matches!(&self.protocol, ProtocolState::Resp(it) if it.interception.is_none())
+            && resp.interception.as_ref().is_none_or(|it| it.has_failed())
     }
 
     /// Returns whether the client waits for pushes, so that silence does not make it idle.

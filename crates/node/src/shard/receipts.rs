@@ -53,6 +53,8 @@ struct Receipt {
 pub(super) struct Receipts {
     by_owner: BTreeMap<Owner, Receipt>,
     by_age: BTreeMap<u64, (Instant, Owner)>,
+    /// The slots that have lost a receipt early, with the time of the last such receipt.
+    incomplete: BTreeMap<Slot, Instant>,
     /// Bytes charged to the store.
     len: u64,
     /// The sum of `len` over all shards.
@@ -71,8 +73,9 @@ impl Receipts {
         let owner = (slot, id.member, id.client);
         self.remove(owner, store);
         while self.len > store.limit() / MEMORY_DIVISOR
-            && let Some((_, &(_, oldest))) = self.by_age.first_key_value()
+            && let Some((_, &(at, oldest))) = self.by_age.first_key_value()
         {
+            self.incomplete.insert(oldest.0, at);
             self.remove(oldest, store);
         }
         let number = self.by_age.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -108,10 +111,14 @@ impl Receipts {
 
     /// Drops old receipts.
     pub(super) fn tick(&mut self, store: &Shard, now: Now) {
+        self.incomplete.retain(|_, at| now.instant.since(*at) < RECEIPT_TTL);
         while let Some((_, &(at, owner))) = self.by_age.first_key_value() {
             let is_full = self.node_len.load(Relaxed) > store.limit() / MEMORY_DIVISOR;
             if now.instant.since(at) < if is_full { RECEIPT_TTL_MIN } else { RECEIPT_TTL } {
                 return;
+            }
+            if now.instant.since(at) < RECEIPT_TTL {
+                self.incomplete.insert(owner.0, at);
             }
             self.remove(owner, store);
         }
@@ -123,6 +130,11 @@ impl ShardState {
     pub(crate) fn receipt(&self, slot: Slot, id: ReceiptId) -> Option<&[u8]> {
         let receipt = self.log.receipts.by_owner.get(&(slot, id.member, id.client))?;
         (receipt.attempt >= id.attempt).then_some(&receipt.reply)
+    }
+
+    /// Returns whether an attempt on `slot` without a receipt may still have been executed.
+    pub(crate) fn lacks_receipts(&self, slot: Slot) -> bool {
+        self.log.receipts.incomplete.contains_key(&slot)
     }
 
     /// Records the reply to an attempt, as a part of the open step of `slot`.

@@ -73,6 +73,40 @@ fn slow_subscriber_is_disconnected_and_others_get_every_message() {
 }
 
 #[test]
+fn costly_pattern_disconnects_only_its_subscriber() {
+    let node = crate::start();
+    let [mut costly, mut cheap, mut publisher] = [(); 3].map(|()| resp(&node));
+    let (pattern, channel) = (format!("*{}b", "a".repeat(120)), "a".repeat(60_000));
+    call(&mut costly, &format!("PSUBSCRIBE {pattern}"), "psubscribe");
+    costly.expect(format!("$122\r\n{pattern}\r\n:1\r\n"));
+    call(&mut cheap, "PSUBSCRIBE a*", "psubscribe a* :1");
+    call(&mut publisher, &format!("PUBLISH {channel} m"), ":1");
+    expect(&mut cheap, &format!("pmessage a* {channel} m"));
+    assert_eq!(costly.rest(), "");
+    node.stop();
+}
+
+#[test]
+fn invalidation_does_not_wait_for_a_failing_pop() {
+    let a = start("a", &[]);
+    let (b, c) = (start("b", &[&a]), start("c", &[&a]));
+    await_all(&[&a, &b, &c], "two replicas", |cluster| replicated(cluster, 3));
+    await_three_voters(&mut Client::connect(&a.http()[0]));
+    let ([queue], [near]) = (keys_of(&c), keys_of(&a));
+    let [mut tracker, mut target] = [&a, &a].map(resp);
+    target.send("CLIENT ID\r\nSUBSCRIBE __redis__:invalidate\r\n");
+    call(&mut tracker, &format!("CLIENT TRACKING ON REDIRECT {}", &target.line()[1..]), "+OK");
+    expect(&mut target, "subscribe __redis__:invalidate :1");
+    call(&mut tracker, &format!("EXISTS {near}"), ":0");
+    b.abandon();
+    c.abandon();
+    tracker.send(format!("BLPOP {queue} 0\r\n"));
+    expect(&mut target, "message __redis__:invalidate");
+    resp(&a).await_info("blocked_clients:1");
+    a.abandon();
+}
+
+#[test]
 fn expiry_among_live_entries_is_announced() {
     let node = crate::start();
     let [mut writer, mut subscriber] = [(); 2].map(|()| resp(&node));

@@ -8,8 +8,9 @@ use ringhold_wire::resp::encode::Encoder;
 
 use super::{Broker, State};
 use crate::messaging::events::EventClasses;
-use crate::messaging::inbox::Push;
+use crate::messaging::inbox::{Disconnect, Push};
 use crate::messaging::record::Record;
+use crate::messaging::topics::Match;
 use crate::messaging::{Awaited, Message, MessageKind, Reach, Subscriber, Topic, TopicKind};
 
 impl Broker {
@@ -54,7 +55,8 @@ impl Broker {
     /// Returns the number of subscribers that `message` would reach now.
     pub(crate) fn receiver_count(&self, message: &Message) -> u64 {
         let state = self.lock();
-        let counts = state.topics.matching(message).map(|(_, it)| it.count(Reach::Cluster));
+        let matches = state.topics.matching(message).filter(|it| it.is_certain);
+        let counts = matches.map(|it| it.audience.count(Reach::Cluster));
         counts.fold(0, u64::saturating_add)
     }
 
@@ -99,13 +101,19 @@ impl State {
     ) -> u64 {
         let is_for_all = origin == Reach::Node || message.kind != MessageKind::Event;
         let mut count = 0u64;
-        for (topic, audience) in self.topics.matching(message) {
-            count = count.saturating_add(audience.count(Reach::Cluster));
+        for Match { topic, audience, is_certain } in self.topics.matching(message) {
             for (member, _) in &audience.remote {
                 if !members.contains(member) {
                     members.push(*member);
                 }
             }
+            if !is_certain {
+                for subscriber in &audience.local {
+                    self.delivery.disconnect(&subscriber.record, Disconnect::CostlyPattern);
+                }
+                continue;
+            }
+            count = count.saturating_add(audience.count(Reach::Cluster));
             if audience.local.iter().any(|it| !it.record.is_killed()) {
                 let to =
                     audience.local.iter().filter(|it| is_for_all || it.reach == Reach::Cluster);

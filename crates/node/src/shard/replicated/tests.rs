@@ -29,6 +29,7 @@ use super::*;
 use crate::shard::content_types::OwnedContentType;
 use crate::shard::effect::{self, Effect};
 use crate::shard::invalidation::Invalidations;
+use crate::shard::receipts::{RECEIPT_TTL, ReceiptId};
 
 const SEED: u64 = 5;
 const START: Now = Now { instant: Instant(0), unix_micros: 1_800_000_000_000_000 };
@@ -755,4 +756,14 @@ fn stamp_of_an_abandoned_timeline_is_forgotten() {
         store.set_role(slot, StoreRole::Primary);
     });
     assert_eq!(to.clock(slot, START), START.unix());
+}
+
+#[test]
+fn receipt_that_is_dropped_early_leaves_its_slot_in_doubt() {
+    let (mut shard, id) = (bare_shard(), ReceiptId::default());
+    shard.log.receipts.insert(Slot::MIN, id, &vec![0; 1 << 20], &shard.store, START);
+    shard.log.receipts.insert(Slot::MAX, id, b"+", &shard.store, START);
+    assert_eq!([Slot::MIN, Slot::MAX].map(|it| shard.lacks_receipts(it)), [true, false]);
+    shard.log.receipts.tick(&shard.store, later(RECEIPT_TTL));
+    assert_eq!([Slot::MIN, Slot::MAX].map(|it| shard.lacks_receipts(it)), [false, false]);
 }
