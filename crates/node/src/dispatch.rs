@@ -18,6 +18,7 @@ mod backpressure;
 mod backup_read;
 mod blocking;
 mod decode;
+mod direct;
 mod execute;
 mod forward;
 pub mod forwarded;
@@ -33,6 +34,8 @@ mod monitor;
 mod multi_step;
 mod pacing;
 mod peer_backpressure;
+mod peer_batch;
+mod pending;
 pub mod prefetch;
 mod route;
 pub(crate) mod throttle;
@@ -57,6 +60,7 @@ use crate::dispatch::prefetch::{KeyLocation, ShardSet};
 use crate::forward_frame::Outcome;
 use crate::load::Sampler;
 use crate::output::{Insert, Output, OutputPosition};
+use crate::session::reply_queue::pool::QueuePool;
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
@@ -65,7 +69,8 @@ use hot_key_cache::HotKeyCache;
 use latency::LatencySamples;
 use memcache::MemcacheRequest;
 use peer_backpressure::Undelivered;
-use route::PendingOutput;
+use peer_batch::PeerBatch;
+use pending::PendingOutput;
 
 /// Maximum number of bytes read from a connection at once.
 pub const READ_LEN: usize = 64 * 1024;
@@ -137,6 +142,8 @@ pub struct RequestBatch {
     latency: LatencySamples,
     hot_keys: HotKeyCache,
     undelivered: Undelivered,
+    queue_pool: QueuePool,
+    peers: PeerBatch,
 }
 
 /// One connection's share of a batch.
@@ -154,7 +161,7 @@ struct ConnectionInput {
 /// One decoded request.
 #[derive(Clone, Debug)]
 struct Request {
-    /// Location of the request's first key, for prefetching.
+    /// Location of the request's first key, for prefetching. `None` if the key is not served here.
     location: Option<KeyLocation>,
     /// Offset of the request in the input buffer.
     start: usize,
@@ -307,6 +314,8 @@ impl RequestBatch {
             latency: LatencySamples::default(),
             hot_keys: HotKeyCache::default(),
             undelivered: Undelivered::default(),
+            queue_pool: QueuePool::default(),
+            peers: PeerBatch::default(),
         }
     }
 
@@ -371,8 +380,22 @@ impl RequestBatch {
         let is_fresh =
             session.leftover.is_empty() && session.missing_len == 0 && session.incoming.is_none();
         let end = if is_fresh { Some(start + len) } else { self.prepend_leftover(session, len) };
-        let Some(mut end) = end else { return self.push_empty_read(connection) };
-        self.input_len = end;
+        match end {
+            Some(end) => self.decode(node, connection, session, end),
+            None => self.push_empty_read(connection),
+        }
+    }
+
+    /// Decodes the new input of `session`, which ends at offset `end`.
+    #[inline(always)]
+    fn decode(
+        &mut self,
+        node: &NodeState,
+        connection: usize,
+        session: &mut Session,
+        mut end: usize,
+    ) {
+        let start = std::mem::replace(&mut self.input_len, end);
         session.has_work = false;
         session.is_paused = false;
         let first = self.requests.len();

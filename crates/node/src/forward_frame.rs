@@ -23,8 +23,7 @@ use crate::messaging::is_link_frame;
 /// Bit offsets of the connection index and the worker index within a ticket.
 const CONNECTION_SHIFT: u32 = 32;
 const WORKER_SHIFT: u32 = 54;
-/// First connection index reserved for peer sessions. Each of these executes one request forwarded
-/// by another member.
+/// First connection index reserved for the requests of other members that have to wait.
 pub const PEER_SESSION_FIRST: usize = 1 << (WORKER_SHIFT - CONNECTION_SHIFT - 1);
 
 /// Maximum frame header size in bytes: tag, ticket, map index, outcome, lease duration and payload
@@ -151,14 +150,21 @@ impl<'a> Frame<'a> {
     /// Encodes the frame into a buffer preallocated with `capacity` bytes.
     fn encode_with_capacity(self, capacity: usize) -> Vec<u8> {
         let mut out = Vec::with_capacity(capacity);
+        self.encode(&mut out);
+        out
+    }
+
+    /// Appends the frame to `out`.
+    #[inline]
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
         match self {
             Self::ForwardedRequest(request) => {
                 out.push(if request.wants_lease { REQUEST_WITH_LEASE } else { REQUEST });
                 out.extend_from_slice(&request.ticket.0.to_le_bytes());
                 out.extend_from_slice(&request.map.0.to_le_bytes());
-                request.namespace.encode(&mut out);
-                request.protocol.encode(&mut out);
-                encode_bytes(request.bytes, &mut out);
+                request.namespace.encode(out);
+                request.protocol.encode(out);
+                encode_bytes(request.bytes, out);
             }
             Self::Reply { ticket, map, outcome } => {
                 out.push(REPLY);
@@ -167,22 +173,21 @@ impl<'a> Frame<'a> {
                 match outcome {
                     Outcome::Done(bytes) => {
                         out.push(DONE);
-                        encode_bytes(bytes, &mut out);
+                        encode_bytes(bytes, out);
                     }
                     Outcome::Leased(micros, bytes) => {
                         out.push(LEASED);
-                        micros.encode(&mut out);
-                        encode_bytes(bytes, &mut out);
+                        micros.encode(out);
+                        encode_bytes(bytes, out);
                     }
                     Outcome::NotPrimary(idx) => {
                         out.push(NOT_PRIMARY);
-                        idx.encode(&mut out);
+                        idx.encode(out);
                     }
                     Outcome::RetryLater => out.push(RETRY_LATER),
                 }
             }
         }
-        out
     }
 
     /// Decodes a frame.
@@ -190,6 +195,7 @@ impl<'a> Frame<'a> {
     /// # Errors
     ///
     /// [`Malformed`] if `bytes` is not exactly one valid frame.
+    #[inline]
     pub fn from_bytes(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let tag = u8::decode(&mut reader)?;

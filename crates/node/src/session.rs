@@ -471,6 +471,11 @@ impl Session {
         matches!(&self.protocol, ProtocolState::Resp(resp) if resp.messaging.is_some())
     }
 
+    /// Returns whether [`Self::end`] may lock shards.
+    pub(crate) fn has_watches(&self) -> bool {
+        matches!(&self.protocol, ProtocolState::Resp(resp) if !resp.watched.is_empty())
+    }
+
     /// Returns whether the client has sent `MONITOR`.
     #[must_use]
     pub fn is_monitor(&self) -> bool {

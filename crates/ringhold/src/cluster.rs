@@ -33,8 +33,6 @@ use std::thread::JoinHandle;
 
 use mio::Waker;
 
-pub(crate) use crate::peer::replication_reader::{Flow, PeerReader, ReadBuffer, ReplicationReader};
-pub(crate) use crate::peer::request_reader::RequestReader;
 pub(crate) use crate::peer::security::PeerSecurity;
 pub(crate) use crate::peer::writer::PeerWriter;
 pub use bootstrap::Unreachable;

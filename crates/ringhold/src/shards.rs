@@ -111,11 +111,6 @@ impl Shards {
             view.leases.distrust();
         }
     }
-
-    /// Returns whether this node is `member`. The caller must not hold the `routes` lock.
-    pub(crate) fn is_me(&self, member: Member) -> bool {
-        self.routes.read().as_ref().is_some_and(|view| view.me == member)
-    }
 }
 
 impl ShardLocks for Shards {
@@ -137,6 +132,11 @@ impl ShardLocks for Shards {
 
     fn send_request(&self, to: Member, frame: Vec<u8>) {
         self.outbox.send_request(to, frame);
+    }
+
+    #[inline]
+    fn send_copy(&self, to: Member, frame: &[u8]) {
+        self.outbox.send_copy(to, frame);
     }
 
     fn send_to_self(&self, me: Member, frame: Vec<u8>) {

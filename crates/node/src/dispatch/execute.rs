@@ -10,7 +10,8 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::backpressure::charge;
-use super::route::{ExecutedWrite, RouteContext, RouteOutcome, is_admitted};
+use super::pending::ExecutedWrite;
+use super::route::{RouteContext, RouteOutcome, is_admitted};
 use super::{
     CONNECTION_OUTPUT_LEN_MAX, ConnectionInput, ORDINARY_WORK, OutputRange, RequestBatch,
     RequestKind, SHARED_LEFTOVER_MAX, Sessions, WORK_MAX,
@@ -22,6 +23,7 @@ use crate::commands;
 use crate::commands::{BatchContext, Deferred, PlainSet, http};
 use crate::dispatch::prefetch::Block;
 use crate::limits::COMMAND_LEN_MAX;
+use crate::output::OutputPosition;
 use crate::routing::split;
 use crate::session::large_value::{
     STREAMED_LEN_MIN, StreamedValue, has_many_values, is_streamed_locally, value_awaited,
@@ -45,6 +47,15 @@ pub(super) struct Run {
     is_routed: bool,
 }
 
+/// How far the requests of one connection have been executed.
+#[derive(Clone, Copy)]
+pub(super) struct Executed {
+    /// The offset of the first unconsumed input byte.
+    pub(super) consumed: usize,
+    /// The start of the connection's output.
+    pub(super) from: OutputPosition,
+}
+
 impl RequestBatch {
     /// Executes the decoded requests in order.
     pub fn execute<C: ShardLocks>(
@@ -65,6 +76,9 @@ impl RequestBatch {
         if !node.layouts().is_all_plain() {
             self.apply_layouts(&reads, node);
         }
+        if let Some(ctx) = ctx {
+            self.mark_remote(ctx.view);
+        }
         let batch = BatchContext { shards, node, now };
         let mut block = Block::empty();
         for read in &reads {
@@ -83,38 +97,7 @@ impl RequestBatch {
                 self.sampler.record_batch();
             }
             let consumed = self.execute_read(read, session, &mut block, batch, ctx);
-            if !session.is_paused {
-                session.budget_wait = None;
-            }
-            session.is_served |= consumed > read.bytes.start && !read.requests.is_empty();
-            // Allocating pages for a large value takes a write lock, so release the block's read
-            // locks first.
-            if session.disposition == Disposition::Open && consumed < read.bytes.end {
-                block.release();
-            }
-            self.save_leftover(session, read, consumed, batch);
-            if session.is_signaled() {
-                self.push_after_requests(from, session, node);
-            }
-            if let Some(ctx) = ctx {
-                if session.forwarded.is_some() {
-                    self.limit_peer_reply(read.connection, session, ctx);
-                }
-                self.release_ready_replies(session, ctx);
-            }
-            if ctx.is_some() || session.held_since.is_some() || session.poll_at.is_some() {
-                if !session.is_paused {
-                    session.end_hold();
-                }
-                session.schedule_poll(now);
-            }
-            if self.counts.timings.is_tracing {
-                self.feed_monitor(session, node, now);
-            }
-            charge(session, node);
-            if !read.requests.is_empty() {
-                session.record_batch(now);
-            }
+            self.finish_read(read, Executed { consumed, from }, session, &mut block, (batch, ctx));
             self.output_ranges.push(OutputRange {
                 connection: read.connection,
                 bytes: from.bytes..self.output.bytes.len(),
@@ -129,9 +112,54 @@ impl RequestBatch {
         self.flush_counts(node);
     }
 
+    /// Saves a connection's remaining input, releases its ready replies and schedules its next poll.
+    #[inline(always)]
+    pub(super) fn finish_read<'c, C: ShardLocks>(
+        &mut self,
+        read: &ConnectionInput,
+        Executed { consumed, from }: Executed,
+        session: &mut Session,
+        block: &mut Block<'c, C>,
+        (batch, ctx): (BatchContext<'c, C>, Option<RouteContext<'_, C>>),
+    ) {
+        let BatchContext { node, now, .. } = batch;
+        if !session.is_paused {
+            session.budget_wait = None;
+        }
+        session.is_served |= consumed > read.bytes.start && !read.requests.is_empty();
+        // Allocating pages for a large value takes a write lock, so release the block's read
+        // locks first.
+        if session.disposition == Disposition::Open && consumed < read.bytes.end {
+            block.release();
+        }
+        self.save_leftover(session, read, consumed, batch);
+        if session.is_signaled() {
+            self.push_after_requests(from, session, node);
+        }
+        if let Some(ctx) = ctx {
+            if session.forwarded.is_some() {
+                self.limit_peer_reply(read.connection, session, ctx);
+            }
+            self.release_ready_replies(session, ctx);
+        }
+        if ctx.is_some() || session.held_since.is_some() || session.poll_at.is_some() {
+            if !session.is_paused {
+                session.end_hold();
+            }
+            session.schedule_poll(now);
+        }
+        if self.counts.timings.is_tracing {
+            self.feed_monitor(session, node, now);
+        }
+        charge(session, node);
+        if !read.requests.is_empty() {
+            session.record_batch(now);
+        }
+    }
+
     /// Reads the state that applies to the whole batch.
     #[inline]
-    fn read_node_state(&mut self, node: &NodeState, now: Now) {
+    pub(super) fn read_node_state(&mut self, node: &NodeState, now: Now) {
         self.output.set_time(node.clock.wall(now));
         self.is_awaiting_users = node.users.is_awaiting_map();
         // Tracing takes every request off the fast paths, so that it can be held.
@@ -142,7 +170,7 @@ impl RequestBatch {
     }
 
     /// Executes the requests of one connection. Returns the offset of its first unconsumed byte.
-    fn execute_read<'c, C: ShardLocks>(
+    pub(super) fn execute_read<'c, C: ShardLocks>(
         &mut self,
         read: &ConnectionInput,
         session: &mut Session,
@@ -189,12 +217,18 @@ impl RequestBatch {
             // A sampled request runs on its own, so that its cost can be measured.
             let requests = idx..self.run_end(idx..end, session, node);
             let run = Run { requests, out_len_max, is_routed: ctx.is_some() };
-            next = self.execute_plain(run, read.connection, session, block, batch);
+            next = match ctx {
+                Some(ctx) if self.requests[idx].location.is_none() && !session.is_memcache() => {
+                    idx + usize::from(self.forward_directly(idx, read, session, ctx))
+                }
+                Some(_) | None => self.execute_plain(run, read.connection, session, block, batch),
+            };
             if next > idx {
                 session.end_hold();
                 self.record_executed(idx..next, read, session, batch, ctx);
                 continue;
             }
+            block.release();
             next = idx + 1;
             let outcome = match session.is_memcache() && session.forwarded.is_none() {
                 true => self.route_memcache(idx, read, session, batch, ctx),
@@ -277,7 +311,8 @@ impl RequestBatch {
     }
 
     /// Adds the batch's counters to the node's statistics.
-    fn flush_counts(&mut self, node: &NodeState) {
+    #[inline]
+    pub(super) fn flush_counts(&mut self, node: &NodeState) {
         let inserted: usize = self.output.inserts.iter().map(|insert| insert.len).sum();
         self.counts.add(Counter::BytesOut, (self.output.bytes.len() + inserted) as u64);
         node.stats.take(self.worker, &mut self.counts);

@@ -81,6 +81,11 @@ impl RequestBatch {
         if self.begin_multi_step(idx, read.connection, session, scope.slots(), ctx) {
             return RouteOutcome::Done;
         }
+        if !is_single_slot && let Some(parts) = self.key_groups(idx, session, ctx) {
+            session.end_hold();
+            self.await_parts(Box::new(parts), read.connection);
+            return RouteOutcome::Done;
+        }
         let wants_lease = match self.read_hot_key(idx, read, session, is_write, ctx) {
             Ok(wants_lease) => wants_lease,
             Err(CacheHit) => return RouteOutcome::Done,
@@ -120,6 +125,37 @@ impl RequestBatch {
             Err(failure) => self.fail(idx, session, &failure, ctx),
         }
         RouteOutcome::Done
+    }
+
+    /// Returns the parts of request `idx` if it is an `MGET` that can be grouped by primary.
+    fn key_groups<C: ShardLocks>(
+        &self,
+        idx: usize,
+        session: &Session,
+        ctx: RouteContext<'_, C>,
+    ) -> Option<Scatter> {
+        match (self.command_of(idx)?, &session.protocol) {
+            ((CommandId::MGet, args), ProtocolState::Resp(resp))
+                if resp.is_plain() && !resp.is_cluster_view =>
+            {
+                Scatter::of_key_groups(
+                    args,
+                    ClientContext::of(session),
+                    Locator::of(ctx.node, resp),
+                    &ctx.view.map,
+                )
+            }
+            _ => None,
+        }
+    }
+
+    /// Makes the connection's next reply wait for `parts`. Returns the ticket of the first part.
+    pub(super) fn await_parts(&mut self, mut parts: Box<Scatter>, connection: usize) -> Ticket {
+        let first = self.take_tickets(parts.tickets());
+        let first_ticket = ticket(self.worker, connection, first);
+        parts.set_tickets(first_ticket);
+        self.wait(self.output.position(), first, Dependency::Peers(parts));
+        first_ticket
     }
 
     /// Rejects a request with an error instead of forwarding it.
@@ -262,11 +298,7 @@ impl RequestBatch {
         parts.set_kinds(&kinds);
         parts.script = script;
         parts.is_multi_slot = scope.slots().len() > 1;
-        let first = self.take_tickets(parts.tickets());
-        let first_ticket = ticket(self.worker, connection, first);
-        parts.set_tickets(first_ticket);
-        let at = self.output.position();
-        self.wait(at, first, Dependency::Peers(parts));
+        let first_ticket = self.await_parts(parts, connection);
         if let (ProtocolState::Resp(resp), Some(waiting)) =
             (&mut session.protocol, self.waiting.last_mut())
         {
@@ -280,7 +312,8 @@ impl RequestBatch {
 
     /// Tries to serve a read of a remote key from the hot-key cache. Returns `Err` if the reply was
     /// written, and otherwise whether the forwarded request should ask for a hot-key lease.
-    fn read_hot_key<C: ShardLocks>(
+    #[inline]
+    pub(super) fn read_hot_key<C: ShardLocks>(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
@@ -302,7 +335,7 @@ impl RequestBatch {
         let Some(at) = self.requests[idx].key().filter(|_| is_cacheable && !is_write) else {
             return Ok(false);
         };
-        if self.requests[idx].location.is_some_and(|it| !ctx.node.layouts().is_plain(it.namespace))
+        if self.decoded_namespace(idx, ctx.node).is_some_and(|it| !ctx.node.layouts().is_plain(it))
         {
             return Ok(false);
         }
@@ -324,7 +357,7 @@ impl RequestBatch {
 }
 
 /// Marks a read that was served from the hot-key cache.
-struct CacheHit;
+pub(super) struct CacheHit;
 
 /// Copies an HTTP key request, with each `/` in its key written as `%2F`. A primary of an older
 /// release would not take the request for a key request, and would send no response.

@@ -1,100 +1,153 @@
-//! Executes requests that other members forward on behalf of their clients.
+//! The requests of other members that have to wait on this one.
 //!
-//! Each forwarded request gets a `PeerSession`, which runs in the same batches as client sessions
-//! and is dropped once its reply is complete. Peer session indexes start at [`PEER_SESSION_FIRST`],
-//! so they never collide with connection indexes.
+//! Most forwarded requests finish in their [batch](super::peer_batch) and never get here. A write
+//! that only awaits its commit leaves just its reply. Any other request keeps its session, which
+//! runs in the same batches as client sessions until its reply is complete. Indexes start at
+//! [`PEER_SESSION_FIRST`], so they never collide with connection indexes.
 
-use std::sync::Arc;
-
-use ringhold_cluster::replication::Ticket;
+use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_types::id::{MapIdx, Member};
-use ringhold_types::time::Now;
+use smallvec::SmallVec;
 
-use crate::client_registry::ClientRecord;
+use super::Sessions;
 use crate::dispatch::{ConnectionOutput, RequestBatch};
-use crate::forward_frame::{ForwardedRequest, Frame, PEER_SESSION_FIRST};
+use crate::error::Fault;
+use crate::forward_frame::{
+    ClientProtocol, Frame, Outcome, PEER_SESSION_FIRST, SHORT_LEN_MAX, connection_and_number_of,
+};
 use crate::output::{Insert, Output};
 use crate::session::Session;
+use crate::session::pending::SessionFormatter;
+use crate::session::reply_queue::ReplyFormatter as _;
 use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
-/// The session of one forwarded request.
-#[derive(Debug)]
-struct PeerSession {
-    session: Session,
-    from: Member,
-    ticket: Ticket,
-    map: MapIdx,
-    /// The reply bytes produced so far.
-    reply: Vec<u8>,
+/// The recipient of the reply to a forwarded request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Requester {
+    pub(super) member: Member,
+    /// Whether the member is this one.
+    pub(super) is_local: bool,
+    pub(super) ticket: Ticket,
+    pub(super) map: MapIdx,
+    pub(super) protocol: ClientProtocol,
 }
 
-/// The forwarded requests that one worker is executing.
+#[derive(Debug)]
+pub(super) enum Waiting {
+    /// An executed write whose commit has this ticket number. The requester does the timing out.
+    Commit(u32, SmallVec<[u8; 16]>),
+    /// A session and the reply bytes that it has produced so far.
+    Session(Box<Session>, Vec<u8>),
+}
+
+/// The forwarded requests that wait on one worker.
 #[derive(Debug, Default)]
 pub struct PeerSessions {
-    slab: Vec<Option<Box<PeerSession>>>,
+    slab: Vec<Option<(Requester, Waiting)>>,
     free: Vec<usize>,
-    /// Placeholder client record that all peer sessions share.
-    record: Option<Arc<ClientRecord>>,
+    /// The last short reply frame, kept for its capacity.
+    frame: Vec<u8>,
+}
+
+impl Sessions for PeerSessions {
+    fn session(&mut self, idx: usize) -> Option<&mut Session> {
+        match self.get(idx)? {
+            Waiting::Session(session, _) => Some(session),
+            Waiting::Commit(..) => None,
+        }
+    }
 }
 
 impl PeerSessions {
-    /// Returns the peer session with index `idx`, or `None` if it has ended.
-    pub fn session(&mut self, idx: usize) -> Option<&mut Session> {
-        self.get(idx).map(|peer_session| &mut peer_session.session)
+    fn get(&mut self, idx: usize) -> Option<&mut Waiting> {
+        Some(&mut self.slab.get_mut(idx.checked_sub(PEER_SESSION_FIRST)?)?.as_mut()?.1)
     }
 
-    fn get(&mut self, idx: usize) -> Option<&mut PeerSession> {
-        self.slab.get_mut(idx.checked_sub(PEER_SESSION_FIRST)?)?.as_deref_mut()
+    /// Returns the index that the next [`Self::insert`] uses.
+    pub(super) fn next_idx(&self) -> usize {
+        PEER_SESSION_FIRST + self.free.last().copied().unwrap_or(self.slab.len())
     }
 
-    /// Creates a session for a request from member `from`. Returns the session's index, which the
-    /// caller must add to the next batch.
-    pub fn admit(&mut self, from: Member, request: &ForwardedRequest<'_>, now: Now) -> usize {
-        let record = self.record.get_or_insert_with(|| {
-            Arc::new(ClientRecord::new(0, "peer:0".into(), "peer:0".into(), now.unix()))
-        });
-        let session = Session::for_peer(from, request, Arc::clone(record));
-        let (ticket, map) = (request.ticket, request.map);
-        let peer_session =
-            Some(Box::new(PeerSession { session, from, ticket, map, reply: Vec::new() }));
-        let slab_idx = match self.free.pop() {
-            Some(slab_idx) => {
-                self.slab[slab_idx] = peer_session;
-                slab_idx
+    #[inline]
+    pub(super) fn insert(&mut self, requester: Requester, waiting: Waiting) {
+        match self.free.pop() {
+            Some(slab_idx) => self.slab[slab_idx] = Some((requester, waiting)),
+            None => self.slab.push(Some((requester, waiting))),
+        }
+    }
+
+    fn remove(&mut self, idx: usize) -> (Requester, Waiting) {
+        self.free.push(idx - PEER_SESSION_FIRST);
+        self.slab[idx - PEER_SESSION_FIRST].take().expect("the request is waiting")
+    }
+
+    #[inline]
+    pub(super) fn reply(&mut self, to: Requester, outcome: Outcome<'_>, shards: &impl ShardLocks) {
+        let frame = Frame::Reply { ticket: to.ticket, map: to.map, outcome };
+        if to.is_local {
+            shards.send_to_self(to.member, frame.to_bytes());
+        } else if matches!(outcome, Outcome::Done(bytes) if bytes.len() <= SHORT_LEN_MAX) {
+            self.frame.clear();
+            frame.encode(&mut self.frame);
+            shards.send_copy(to.member, &self.frame);
+        } else {
+            shards.send_request(to.member, frame.to_bytes());
+        }
+    }
+
+    /// Sends the reply of the write that awaits `ticket`. Returns false if there is no such write,
+    /// so that the ticket may belong to a session.
+    #[inline]
+    pub fn on_release(
+        &mut self,
+        ticket: Ticket,
+        release: Release,
+        shards: &impl ShardLocks,
+        node: &NodeState,
+    ) -> bool {
+        let (idx, number) = connection_and_number_of(ticket);
+        if !matches!(self.get(idx), Some(Waiting::Commit(awaited, _)) if *awaited == number) {
+            return false;
+        }
+        match (self.remove(idx), release) {
+            ((to, Waiting::Commit(_, reply)), Release::Done) => {
+                self.reply(to, Outcome::Done(&reply), shards);
             }
-            None => {
-                self.slab.push(peer_session);
-                self.slab.len() - 1
+            ((to, _), _) => {
+                let (formatter, mut out) =
+                    (SessionFormatter::of_peer(to.protocol, node), Output::default());
+                formatter.count(Fault::InDoubt);
+                formatter.fault(Fault::InDoubt, false, &mut out);
+                self.reply(to, Outcome::Done(&out.bytes), shards);
             }
-        };
-        slab_idx + PEER_SESSION_FIRST
+        }
+        true
     }
 
-    /// Collects output `number` of a batch, which must belong to a peer session.
-    ///
-    /// If the reply is complete, ends the session and returns the requesting member and the reply
-    /// frame. Returns `None` otherwise.
-    pub fn take_reply<C: ShardLocks>(
+    /// Collects `output` of `batch`, which belongs to a peer session, and sends the reply if it is
+    /// complete. Returns whether the session still waits.
+    pub fn collect(
         &mut self,
         batch: &RequestBatch,
-        number: usize,
-        shards: &C,
+        output: ConnectionOutput<'_>,
+        shards: &impl ShardLocks,
         node: &NodeState,
-    ) -> Option<(Member, Vec<u8>)> {
-        let reply = batch.output_of(number);
-        let idx = reply.connection;
-        let peer_session = self.get(idx)?;
-        copy_output(batch.output(), reply, &mut peer_session.reply);
-        let outcome = peer_session.session.forwarded_outcome(&peer_session.reply)?;
-        let frame =
-            Frame::Reply { ticket: peer_session.ticket, map: peer_session.map, outcome }.to_bytes();
-        let to = peer_session.from;
-        peer_session.session.end(shards, node);
-        let slab_idx = idx - PEER_SESSION_FIRST;
-        self.slab[slab_idx] = None;
-        self.free.push(slab_idx);
-        Some((to, frame))
+    ) -> bool {
+        let Some(Waiting::Session(session, reply)) = self.get(output.connection) else {
+            return false;
+        };
+        copy_output(batch.output(), output, reply);
+        if session.forwarded_outcome(reply).is_none() {
+            return true;
+        }
+        if let (to, Waiting::Session(mut session, reply)) = self.remove(output.connection)
+            && let Some(outcome) = session.forwarded_outcome(&reply)
+        {
+            self.reply(to, outcome, shards);
+            session.end(shards, node);
+        }
+        false
     }
 }
 

@@ -85,7 +85,14 @@ impl HotKeyCache {
                 entry.count = entry.count.saturating_sub(1);
                 return CacheDecision::Miss;
             }
-            *entry = CacheEntry { client: Some(client), since: now, ..CacheEntry::default() };
+            let buffer = std::mem::take(&mut entry.request);
+            *entry = CacheEntry {
+                client: Some(client),
+                request: buffer,
+                since: now,
+                ..CacheEntry::default()
+            };
+            entry.request.clear();
             entry.request.extend_from_slice(request);
         }
         entry.count += 1;

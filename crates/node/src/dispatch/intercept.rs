@@ -12,7 +12,6 @@ use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands;
-use crate::forward_frame::ticket;
 use crate::layout::locator::Locator;
 use crate::output::OutputPosition;
 use crate::routing::broadcast::{self, BroadcastResult};
@@ -20,7 +19,7 @@ use crate::routing::client_context::ClientContext;
 use crate::routing::local_commands::{LocalCommands, is_local};
 use crate::routing::merge::Merge;
 use crate::routing::scripts;
-use crate::session::reply_queue::{Dependency, Part, Scatter};
+use crate::session::reply_queue::{Part, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{ProtocolState, Session};
 use crate::shard::access::{Access, ShardLocks};
@@ -143,14 +142,12 @@ impl RequestBatch {
     /// Forwards `parts` for a connection without pending replies, and intercepts their reply.
     pub(super) fn send_intercepted(
         &mut self,
-        mut parts: Scatter,
+        parts: Scatter,
         connection: usize,
         session: &mut Session,
     ) {
-        let first = self.take_tickets(parts.tickets());
-        parts.set_tickets(ticket(self.worker, connection, first));
         self.released_end = self.output.position();
-        self.wait(self.released_end, first, Dependency::Peers(Box::new(parts)));
+        self.await_parts(Box::new(parts), connection);
         if let ProtocolState::Resp(resp) = &mut session.protocol {
             resp.interception = Some(Box::new(Interception { transaction: None, reply: None }));
         }

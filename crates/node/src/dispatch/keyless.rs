@@ -5,7 +5,8 @@ use ringhold_cluster::replication::Admission;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
-use super::route::{Gated, Gates, RouteContext};
+use super::pending::{Gated, Gates};
+use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::error::Fault;
 use crate::session::Session;

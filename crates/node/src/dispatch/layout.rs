@@ -181,7 +181,7 @@ impl RequestBatch {
 
     /// Returns the namespace for which the key of request `idx` was decoded.
     #[inline]
-    fn decoded_namespace(&self, idx: usize, node: &NodeState) -> Option<NamespaceId> {
+    pub(super) fn decoded_namespace(&self, idx: usize, node: &NodeState) -> Option<NamespaceId> {
         match &self.requests[idx].kind {
             RequestKind::Resp { namespace, .. } | RequestKind::Memcache { namespace, .. } => {
                 Some(*namespace)

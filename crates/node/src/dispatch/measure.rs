@@ -41,6 +41,7 @@ impl RequestBatch {
     pub fn report_load(&mut self, node: &NodeState, now: Now) {
         if self.sampler.is_due(now.instant) {
             self.sampler.report(&node.load, now.instant);
+            self.queue_pool.trim();
             // A sample that was put on hold has left its weight behind.
             self.counts.timings.sample_weight = 0;
             self.counts.timings.seen.fill(0);

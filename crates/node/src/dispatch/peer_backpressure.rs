@@ -53,6 +53,11 @@ impl Undelivered {
         });
     }
 
+    /// Forgets the reply of the session that ran last, whose index is reused within the batch.
+    pub(super) fn end_session(&mut self, idx: usize) {
+        self.of_sessions.pop_if(|last| last.0 == idx);
+    }
+
     /// Returns the total bytes of replies in class `class` that are queued for `to`. Queries the
     /// I/O layer at most once per batch.
     fn total<C: ShardLocks>(

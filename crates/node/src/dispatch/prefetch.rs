@@ -56,7 +56,7 @@ pub fn probe_messages<C: ShardLocks>(
 pub(crate) struct KeyLocation {
     hash: u64,
     slot: Slot,
-    pub(super) namespace: NamespaceId,
+    namespace: NamespaceId,
     /// Whether the request may write. If so, the slot's latest version is prefetched too.
     may_write: bool,
 }
@@ -70,6 +70,10 @@ impl KeyLocation {
     #[inline(always)]
     pub(crate) fn new(namespace: NamespaceId, at: KeyHash, may_write: bool) -> Self {
         Self { hash: at.hash, slot: at.slot, namespace, may_write }
+    }
+
+    pub(super) fn slot(self) -> Slot {
+        self.slot
     }
 
     pub(super) fn in_slot(self, slot: Slot) -> Self {

@@ -6,40 +6,35 @@
 //! reveals is committed. Pending replies are kept in the connection's [reply
 //! queue](crate::session::reply_queue) while its later requests proceed.
 
-use std::ops::Range;
-
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Admission;
 use ringhold_store::entry::Lookup;
 use ringhold_types::entry::Deadlines;
-use ringhold_types::id::{MapIdx, NamespaceId, Seq};
+use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Duration, Instant, Now};
+use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::{Decoder, Method};
 use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
+use super::pending::{Gated, Gates};
 use super::throttle::is_throttled;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::layout::is_refused_in_cluster;
 use crate::commands::{http, unwatch_all};
 use crate::error::Fault;
-use crate::forward_frame::ticket;
 use crate::layout::locator::Locator;
 use crate::output::OutputPosition;
 use crate::routing::client_context::ClientContext;
 use crate::routing::split::{self, Scope};
 use crate::session::pending::SessionFormatter;
-use crate::session::reply_queue::{
-    self, Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue, Resume, Scatter,
-};
+use crate::session::reply_queue::{Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{HotKeyLease, ProtocolState, Session};
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
-use crate::stats::Counter;
 
 /// Minimum remaining time to live of an entry for a hot-key lease to be granted.
 const LEASED_TTL_MIN: Duration = Duration::from_secs(1);
@@ -51,15 +46,6 @@ pub(super) enum RouteOutcome {
     Done,
     /// The request is on hold, together with all later requests of its connection.
     Held,
-}
-
-/// A reply of the current connection that cannot be sent with this batch.
-#[derive(Debug)]
-pub(super) struct PendingOutput {
-    /// The ranges of the reply's bytes and large values in the output.
-    pub(super) bytes: Range<usize>,
-    pub(super) inserts: Range<usize>,
-    pub(super) reply: reply_queue::PendingReply,
 }
 
 /// The shards, node state, time and cluster view used to route a request.
@@ -83,27 +69,6 @@ impl<C: ShardLocks> Copy for RouteContext<'_, C> {}
 pub(super) struct Footprint<'a> {
     pub(super) scope: &'a Scope,
     pub(super) is_write: bool,
-}
-
-/// The operations, as slot and sequence number, that must commit before a reply is sent.
-pub(super) type Gates = Vec<(Slot, Seq)>;
-
-/// The commits that a reply waits for, and how to handle their failure.
-pub(super) struct Gated {
-    pub(super) gates: Gates,
-    pub(super) is_write: bool,
-    /// For a read, the frame and slot with which it can be retried on another member.
-    pub(super) retry: Option<(Vec<u8>, Slot)>,
-}
-
-/// A plain write that has been executed on a replicated shard.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ExecutedWrite {
-    /// The start of the write's reply in the output.
-    pub(super) from: OutputPosition,
-    pub(super) slot: Slot,
-    /// The operation that must commit before the reply is sent, if any.
-    pub(super) gate: Option<Seq>,
 }
 
 impl RequestBatch {
@@ -372,13 +337,7 @@ impl RequestBatch {
                 && self.output.bytes.len() - from.bytes <= LEASED_REPLY_LEN_MAX;
             let is_wanted = session.forwarded.is_some_and(|it| it.lease == HotKeyLease::Requested);
             let may_lease = is_wanted && !is_write && namespace.is_none() && is_short;
-            // A lease blocks the writes to its slot. A home slot holds a whole namespace, and each
-            // write in a queue of held requests would wait for the lease of the read before it.
-            let is_behind = |it: &(Slot, usize)| it.0 == slot && it.1 != read.connection;
-            if may_lease
-                && !node.layouts().is_home(slot)
-                && !self.held_requests.iter().any(is_behind)
-            {
+            if may_lease && !self.would_lease_delay_others(slot, read.connection, node) {
                 self.grant_hot_key_lease(idx, session, &mut access, slot, now);
             }
         }
@@ -406,6 +365,13 @@ impl RequestBatch {
         let gated = Gated { gates, is_write, retry: frame.zip(step) };
         self.await_commits(read.connection, from, gated, &mut access);
         Ok(())
+    }
+
+    /// A lease blocks the writes to its slot. A home slot holds a whole namespace, and each write
+    /// in a queue of held requests would wait for the lease of the read before it.
+    fn would_lease_delay_others(&self, slot: Slot, connection: usize, node: &NodeState) -> bool {
+        node.layouts().is_home(slot)
+            || self.held_requests.iter().any(|it| it.0 == slot && it.1 != connection)
     }
 
     /// Grants a hot-key lease on the reply just written, unless the entry expires soon.
@@ -501,101 +467,6 @@ impl RequestBatch {
         }
     }
 
-    /// Holds back the reply that starts at output position `from` until all `gates` are committed.
-    pub(super) fn await_commits<C: ShardLocks>(
-        &mut self,
-        connection: usize,
-        from: OutputPosition,
-        Gated { gates, is_write, retry }: Gated,
-        access: &mut Access<'_, C>,
-    ) {
-        let left = u32::try_from(gates.len()).unwrap_or(u32::MAX);
-        if left == 0 {
-            return;
-        }
-        let first = self.take_tickets(left);
-        for (number, (slot, gate)) in (0u32..).zip(gates) {
-            let ticket = ticket(self.worker, connection, first.wrapping_add(number));
-            access.write(slot, |shard, _| shard.wait(slot, gate, ticket, is_write));
-        }
-        let first_ticket = ticket(self.worker, connection, first);
-        let retry =
-            retry.map(|(frame, slot)| Box::new(Scatter::of_read(frame, first_ticket, slot)));
-        self.wait(from, first, Dependency::Commits { remaining: left, is_write, retry });
-    }
-
-    /// Marks the reply that starts at output position `from` as pending.
-    pub(super) fn wait(&mut self, from: OutputPosition, first: u32, waits: Dependency) {
-        // An executed request without output means that replies are turned off, so errors are
-        // suppressed too.
-        let is_suppressed =
-            matches!(waits, Dependency::Commits { .. }) && from == self.output.position();
-        self.waiting.push(PendingOutput {
-            bytes: from.bytes..self.output.bytes.len(),
-            inserts: from.inserts..self.output.inserts.len(),
-            reply: reply_queue::PendingReply {
-                first_ticket: first,
-                dependency: waits,
-                is_suppressed,
-                is_head: false,
-                envelope: self.envelope,
-            },
-        });
-    }
-
-    /// Marks the reply to a plain write, which starts at `from`, as pending. Merges it with the
-    /// preceding write replies if possible.
-    pub(super) fn wait_for_write(&mut self, from: OutputPosition, first: u32) {
-        let OutputPosition { bytes: end, inserts } = self.output.position();
-        if end == from.bytes {
-            // The client has turned replies off.
-            return self.wait(
-                from,
-                first,
-                Dependency::Commits { remaining: 1, is_write: true, retry: None },
-            );
-        }
-        if let Some(PendingOutput { bytes, inserts: own, reply }) = self.waiting.last_mut()
-            && bytes.end == from.bytes
-            && own.end == from.inserts
-            && reply.first_ticket.wrapping_add(reply.dependency.tickets()) == first
-            && reply.join(bytes.len(), end - from.bytes)
-        {
-            bytes.end = end;
-            return;
-        }
-        let reply = reply_queue::PendingReply::of_write(first);
-        self.waiting.push(PendingOutput {
-            bytes: from.bytes..end,
-            inserts: from.inserts..inserts,
-            reply,
-        });
-    }
-
-    /// Reserves `count` consecutive ticket numbers and returns the first.
-    pub(super) fn take_tickets(&mut self, count: u32) -> u32 {
-        let first = self.ticket_next;
-        self.ticket_next = first.wrapping_add(count);
-        first
-    }
-
-    /// Marks the shard as dirty after a plain write, and holds back the reply that starts at `from`
-    /// until the write commits.
-    pub(super) fn finish_write(
-        &mut self,
-        connection: usize,
-        ExecutedWrite { from, slot, gate }: ExecutedWrite,
-        shard: &mut ShardState,
-        shard_idx: usize,
-    ) {
-        self.dirty.insert(shard_idx);
-        if let Some(gate) = gate {
-            let first = self.take_tickets(1);
-            shard.wait(slot, gate, ticket(self.worker, connection, first), true);
-            self.wait_for_write(from, first);
-        }
-    }
-
     /// Puts a request on hold until it can be executed. After [`HOLD_TIMEOUT`], rejects it with
     /// `fault`.
     fn hold<C: ShardLocks>(
@@ -669,93 +540,6 @@ impl RequestBatch {
             | RequestKind::HttpRejected(_)
             | RequestKind::HandOver
             | RequestKind::HttpContinue => false,
-        }
-    }
-
-    /// Moves the connection's unreleased output from the batch into its reply queue.
-    fn queue_output(&mut self, session: &mut Session, now: Instant) {
-        let queue = session.reply_queue.get_or_insert_default();
-        let from = self.released_end;
-        let (bytes, inserts, mut at) = (&self.output.bytes, &self.output.inserts, from);
-        queue.reserve(self.waiting.len(), bytes.len() - from.bytes);
-        for PendingOutput { bytes: own, inserts: large, reply } in self.waiting.drain(..) {
-            queue.push_ready(
-                &bytes[at.bytes..own.start],
-                &inserts[at.inserts..large.start],
-                at.bytes,
-                now,
-            );
-            at = OutputPosition { bytes: own.end, inserts: large.end };
-            queue.push(reply, &bytes[own.clone()], &inserts[large], own.start, now);
-        }
-        queue.push_ready(&bytes[at.bytes..], &inserts[at.inserts..], at.bytes, now);
-        self.output.truncate(from.bytes, from.inserts);
-    }
-
-    /// Queues the connection's replies that must wait, and releases those that are ready into the
-    /// output.
-    pub(super) fn release_ready_replies<C: ShardLocks>(
-        &mut self,
-        session: &mut Session,
-        ctx: RouteContext<'_, C>,
-    ) {
-        if !self.waiting.is_empty() || session.reply_queue.is_some() {
-            self.queue_output(session, ctx.now.instant);
-        }
-        self.advance(session, Resume::Next, ctx);
-        if let Some(mut queue) = session.reply_queue.take() {
-            let is_led = ctx.view.has_leader(ctx.now.instant);
-            let (before, from) = (queue.peer_replies_len(), self.output.position());
-            queue.drain_ready(&SessionFormatter::of(session, ctx.node, is_led), &mut self.output);
-            if let (Some(error), Some(state)) = (queue.list_error.take(), session.memcache_mut()) {
-                state.list_error.get_or_insert(error);
-            }
-            // If the session took priority for a peer's reply, that reply may now have been
-            // released.
-            session.is_served |= queue.peer_replies_len() < before || queue.is_empty();
-            session.reply_queue = Some(queue).filter(|queue| !queue.is_empty());
-            if !session.open_samples.is_empty() {
-                self.release_samples(session);
-            }
-            if session.reply_queue.is_none() {
-                self.take_intercepted_reply(from, session);
-            }
-        }
-        self.released_end = self.output.position();
-    }
-
-    /// Sends the session's pending requests to other members, and advances a multi-step command
-    /// whose step has completed.
-    pub(super) fn advance<C: ShardLocks>(
-        &mut self,
-        session: &mut Session,
-        target: Resume,
-        ctx: RouteContext<'_, C>,
-    ) {
-        while let Some(mut queue) = session.reply_queue.take() {
-            queue.resume(target, ctx.now.instant, || {
-                session.may_buffer_next_reply(&ctx.node.buffer_budget)
-            });
-            let is_client = session.is_client();
-            let queue = session.reply_queue.insert(queue);
-            queue.poll(ctx.now.instant, ctx.view, |to, frame| {
-                if to == ctx.view.me {
-                    ctx.shards.send_to_self(to, frame);
-                } else {
-                    self.counts.add(Counter::Forwarded, is_client.into());
-                    ctx.shards.send_request(to, frame);
-                }
-            });
-            let Some(step) = queue.take_finished_step() else { return };
-            self.end_step(*step, session, ctx);
-            self.queue_output(session, ctx.now.instant);
-        }
-    }
-
-    /// Flushes the pending replication messages and notifications of the batch's dirty shards.
-    pub(super) fn flush_dirty_shards<C: ShardLocks>(&mut self, shards: &C, now: Now) {
-        for shard_idx in std::mem::take(&mut self.dirty).iter() {
-            shards.flush(&mut shards.write(shard_idx), now);
         }
     }
 }

@@ -19,6 +19,8 @@
 //! If either node lacks memory for the reply, the part becomes `Deferred`.
 //! [`crate::session::reply_queue::reservation`] decides when it returns to `Unsent`.
 
+mod key_groups;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -39,6 +41,7 @@ use crate::routing::split::Kind;
 use crate::script::Script;
 use crate::session::reply_queue::reservation::{Claim, DEFERRAL_TIMEOUT};
 use crate::session::reply_queue::{ACK_TIMEOUT, HOLD_TIMEOUT, RETRY_INTERVAL, ReplyFormatter};
+use key_groups::KeyGroups;
 
 /// Time after which a request to a member whose slot has failed over is considered lost. A failure
 /// to send the request would have been reported by then.
@@ -128,6 +131,11 @@ impl Part {
     /// Keeps a new part from being sent before `time`, if there is one.
     pub(crate) fn delayed(self, time: Option<Instant>) -> Self {
         Self { state: State::Unsent(MapIdx(0), time.unwrap_or_default()), ..self }
+    }
+
+    /// Marks a new part, which is routed by its slot, as sent to `member` at `time`.
+    pub(crate) fn sent(self, member: Member, time: Instant) -> Self {
+        Self { state: State::Sent(member, MapIdx(0), time), ..self }
     }
 
     /// Returns whether the part has never been sent.
@@ -293,6 +301,7 @@ pub(crate) struct Scatter {
     pub(crate) deadline: Option<Instant>,
     /// For `EVALSHA`, the script to supply if the primary lacks it.
     pub(crate) script: Option<Arc<Script>>,
+    groups: Option<Box<KeyGroups>>,
 }
 
 impl Scatter {
@@ -312,6 +321,7 @@ impl Scatter {
             memory_wait: None,
             deadline: None,
             script: None,
+            groups: None,
         }
     }
 
@@ -376,7 +386,8 @@ impl Scatter {
     /// Returns the bytes retained for resending or for later steps.
     pub(crate) fn buffered_len(&self) -> usize {
         let later = self.running.as_ref().map_or(0, |running| running.command.buffered_len());
-        later + self.parts.iter().map(|part| part.frame.len()).sum::<usize>()
+        let keys_len = self.groups.as_ref().map_or(0, |groups| groups.bytes.len());
+        keys_len + later + self.parts.iter().map(|part| part.frame.len()).sum::<usize>()
     }
 
     /// Returns whether any part may change data.
@@ -476,11 +487,17 @@ impl Scatter {
         // transaction fail independently.
         let is_split = self.parts.len() > 1 && !matches!(self.merge, Merge::PerCommand(_));
         let is_full = self.is_full();
-        let Some(part) = self.parts.get_mut(number) else { return false };
-        let State::Sent(_, map_idx, at) = part.state else { return false };
+        let Some(&Part { state: State::Sent(_, map_idx, at), .. }) = self.parts.get(number) else {
+            return false;
+        };
         if map_idx != map {
             return false;
         }
+        let is_served = matches!(outcome, Outcome::Done(bytes) if !bytes.starts_with(b"-"));
+        if !is_served && self.ungroup(number) {
+            return true;
+        }
+        let part = &mut self.parts[number];
         let is_missing =
             |_: &mut _| matches!(outcome, Outcome::Done(it) if scripts::is_missing(it));
         if let Some(script) = self.script.take_if(is_missing) {

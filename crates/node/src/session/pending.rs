@@ -9,7 +9,6 @@ use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Refusal;
 use ringhold_wire::resp::Protocol;
 
-use super::http::HttpSession;
 use super::resp::RespSession;
 use super::{ForwardedOrigin, HotKeyLease, PeerReplyState, ProtocolState, Session};
 use crate::auth::http::{HttpAccess, Principal};
@@ -23,42 +22,24 @@ use crate::output::Output;
 use crate::session::reply_queue::{Claim, Progress, RETRY_INTERVAL, ReplyFormatter, ReplyQueue};
 use crate::state::NodeState;
 
-impl Session {
-    /// Creates the session for one request that member `from` forwarded. All such sessions share
-    /// `record`.
-    #[must_use]
-    pub(crate) fn for_peer(
-        from: Member,
-        request: &ForwardedRequest<'_>,
-        record: Arc<ClientRecord>,
-    ) -> Self {
-        let protocol_state = match request.protocol {
-            ClientProtocol::Http => ProtocolState::Http(HttpSession::new(HttpAccess::Trusted)),
-            ClientProtocol::Memcache => {
-                let mut resp = RespSession::new(record);
-                (resp.namespace, resp.memcache) = (request.namespace, Some(Box::default()));
-                ProtocolState::Resp(resp)
-            }
-            language @ (ClientProtocol::Resp2 | ClientProtocol::Resp3) => {
-                let mut resp = RespSession::new(record);
-                resp.namespace = request.namespace;
-                resp.protocol =
-                    if language == ClientProtocol::Resp3 { Protocol::Three } else { Protocol::Two };
-                ProtocolState::Resp(resp)
-            }
-        };
-        let mut session = Self::new(protocol_state);
+impl ForwardedOrigin {
+    pub(crate) fn of(from: Member, request: &ForwardedRequest<'_>) -> Self {
         let lease = if request.wants_lease { HotKeyLease::Requested } else { HotKeyLease::No };
-        let reply_state = PeerReplyState::Repeatable;
-        session.forwarded = Some(ForwardedOrigin {
-            from,
-            map: request.map,
-            redirect_map: None,
-            lease,
-            reply_state,
-        });
-        session.leftover = request.bytes.to_vec();
-        session
+        Self { from, map: request.map, lease, ..Self::default() }
+    }
+}
+
+impl Session {
+    /// Creates a session for forwarded requests. The caller sets the origin and the namespace.
+    pub(crate) fn for_peer(protocol: ClientProtocol, record: Arc<ClientRecord>) -> Self {
+        let mut resp = RespSession::new(record);
+        match protocol {
+            ClientProtocol::Http => return Self::http_internal(),
+            ClientProtocol::Memcache => resp.memcache = Some(Box::default()),
+            ClientProtocol::Resp3 => resp.protocol = Protocol::Three,
+            ClientProtocol::Resp2 => {}
+        }
+        Self::new(ProtocolState::Resp(resp))
     }
 
     /// Creates a session for a command that this node itself issues on `namespace`. The command is
@@ -235,6 +216,15 @@ impl<'a> SessionFormatter<'a> {
             ProtocolState::Http(_) => None,
         };
         Self { protocol, node, has_leader }
+    }
+
+    /// Creates a formatter for the faults of an executed request that was forwarded in `protocol`.
+    pub(crate) fn of_peer(protocol: ClientProtocol, node: &'a NodeState) -> Self {
+        Self {
+            protocol: (protocol != ClientProtocol::Http).then_some(Protocol::Two),
+            node,
+            has_leader: true,
+        }
     }
 
     fn reported(&self, fault: Fault) -> Fault {

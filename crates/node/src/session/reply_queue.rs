@@ -12,6 +12,8 @@
 //! executes no more requests until some have been released. [`reservation`] limits the replies from
 //! other members.
 
+pub(crate) mod direct;
+pub(crate) mod pool;
 pub(crate) mod reservation;
 #[cfg(test)]
 mod tests;
@@ -33,6 +35,7 @@ use crate::memcache;
 use crate::output::{Insert, Output};
 use crate::routing::scatter::FAILOVER_GRACE;
 pub(crate) use crate::routing::scatter::{Part, Route, RunningCommand, Scatter, Subject};
+use direct::{Direct, Directs};
 use reservation::PEER_REPLIES_LEN_MAX;
 pub(crate) use reservation::{Claim, Resume};
 
@@ -40,6 +43,8 @@ pub(crate) use reservation::{Claim, Resume};
 const REPLIES_MAX: usize = 4096;
 /// Maximum bytes of queued replies per connection, not counting its latest batch.
 const TEXT_LEN_MAX: usize = 1024 * 1024;
+/// Bytes of capacity for replies that a queue keeps when it holds none.
+const TEXT_CAPACITY_KEPT: usize = 4000;
 /// Maximum bytes of forwarded requests per connection, not counting the latest request.
 const FRAMES_LEN_MAX: usize = 8 * 1024 * 1024;
 /// How long a request that no member can execute is retried.
@@ -73,6 +78,8 @@ pub(crate) enum Dependency {
     },
     /// Replies from other members, with one ticket per part.
     Peers(Box<Scatter>),
+    /// The reply of one primary, with one ticket.
+    Direct(Direct),
 }
 
 impl Dependency {
@@ -83,6 +90,7 @@ impl Dependency {
             Self::Commits { remaining, .. } => *remaining,
             Self::Writes { count, .. } => *count,
             Self::Peers(parts) => parts.tickets(),
+            Self::Direct(_) => 1,
         }
     }
 
@@ -103,6 +111,7 @@ impl Dependency {
         match self {
             Self::EarlierReplies | Self::Writes { .. } | Self::Commits { retry: None, .. } => 0,
             Self::Commits { retry: Some(parts), .. } | Self::Peers(parts) => parts.buffered_len(),
+            Self::Direct(direct) => direct.bytes.len(),
         }
     }
 }
@@ -137,16 +146,13 @@ pub(crate) struct PendingReply {
 }
 
 impl PendingReply {
+    fn new(first_ticket: u32, dependency: Dependency) -> Self {
+        Self { first_ticket, dependency, is_suppressed: false, is_head: false, envelope: None }
+    }
+
     /// Creates the entry for a write that waits for one commit.
     pub(crate) fn of_write(first: u32) -> Self {
-        let dependency = Dependency::Writes { count: 1, missing: 1 };
-        Self {
-            first_ticket: first,
-            dependency,
-            is_suppressed: false,
-            is_head: false,
-            envelope: None,
-        }
+        Self::new(first, Dependency::Writes { count: 1, missing: 1 })
     }
 
     /// Extends a run of write replies, `len` bytes in total, by a reply of `next` bytes. The new
@@ -212,6 +218,7 @@ impl Reply {
                 Dependency::Commits { remaining, .. } => *remaining == 0,
                 Dependency::Writes { missing, .. } => *missing == 0,
                 Dependency::Peers(parts) => parts.is_finished(),
+                Dependency::Direct(direct) => direct.is_answered,
             }
     }
 }
@@ -223,8 +230,9 @@ pub(crate) struct ReplyQueue {
     text: VecDeque<u8>,
     /// Number of client replies in all entries.
     count: usize,
-    /// Number of entries that wait for other members.
-    forwarded_count: usize,
+    /// Number of [`Dependency::Peers`] entries.
+    scatter_count: usize,
+    directs: Directs,
     /// Bytes of requests retained for resending.
     frames_len: usize,
     /// Bytes of replies received from other members.
@@ -282,14 +290,14 @@ impl ReplyQueue {
     /// Returns whether any entry is a request that was forwarded to other members.
     #[inline]
     pub(crate) fn has_forwarded(&self) -> bool {
-        self.forwarded_count > 0
+        self.scatter_count + self.directs.count > 0
     }
 
     /// Returns whether a new request must check its ordering against the queue, which rules out the
-    /// fast path.
+    /// fast path. Direct requests do not: their slots are not local under the current map.
     #[inline]
     pub(crate) fn may_block(&self) -> bool {
-        self.has_forwarded() || self.is_full()
+        self.scatter_count > 0 || self.is_full()
     }
 
     fn scatter(&self) -> impl Iterator<Item = &Scatter> {
@@ -300,13 +308,14 @@ impl ReplyQueue {
     /// Returns whether a request on any of `slots` must wait, because it would overtake an earlier
     /// forwarded request.
     pub(crate) fn conflicts_with(&self, slots: &[Slot]) -> bool {
-        self.has_forwarded() && self.scatter().any(|parts| parts.conflicts_with(slots))
+        self.scatter_count > 0 && self.scatter().any(|parts| parts.conflicts_with(slots))
+            || slots.iter().any(|slot| self.awaits_slot(*slot))
     }
 
     /// Returns whether a multi-slot request or a multi-step command is in flight, which blocks all
     /// later requests.
     pub(crate) fn has_barrier(&self) -> bool {
-        self.has_forwarded() && self.scatter().any(Scatter::is_barrier)
+        self.scatter_count > 0 && self.scatter().any(Scatter::is_barrier)
     }
 
     /// Returns whether a multi-step command or a split write is in progress. Such a command blocks
@@ -318,30 +327,20 @@ impl ReplyQueue {
         last.pending_reply.dependency.scatter().is_some_and(is_open)
     }
 
-    /// Reserves capacity for `count` more replies and `len` more bytes.
-    pub(crate) fn reserve(&mut self, count: usize, len: usize) {
-        self.replies.reserve(count);
-        self.text.reserve(len);
-    }
-
     /// Appends reply bytes that wait only for earlier replies.
+    #[inline]
     pub(crate) fn push_ready(&mut self, bytes: &[u8], inserts: &[Insert], at: usize, now: Instant) {
         if !bytes.is_empty() || !inserts.is_empty() {
             let first = self.replies.back().map_or(0, Reply::ticket_next);
             let dependency = Dependency::EarlierReplies;
-            let pending_reply = PendingReply {
-                first_ticket: first,
-                dependency,
-                is_suppressed: false,
-                is_head: false,
-                envelope: None,
-            };
+            let pending_reply = PendingReply::new(first, dependency);
             self.push(pending_reply, bytes, inserts, at, now);
         }
     }
 
     /// Appends a pending reply. `at` is the offset of `bytes` in the batch's output, to which the
     /// offsets in `inserts` are relative.
+    #[inline]
     pub(crate) fn push(
         &mut self,
         pending_reply: PendingReply,
@@ -357,9 +356,11 @@ impl ReplyQueue {
             // start from.
             only.pending_reply.first_ticket = pending_reply.first_ticket;
         }
-        self.text.extend(bytes);
+        if !bytes.is_empty() {
+            self.text.extend(bytes);
+        }
         self.count += pending_reply.dependency.replies();
-        self.forwarded_count += usize::from(pending_reply.dependency.scatter().is_some());
+        self.scatter_count += usize::from(pending_reply.dependency.scatter().is_some());
         let buffered_len = pending_reply.dependency.buffered_len();
         self.frames_len += buffered_len;
         let inserts = inserts.iter().cloned();
@@ -392,6 +393,13 @@ impl ReplyQueue {
         let first = reply.pending_reply.first_ticket.wrapping_sub(base);
         let part = number.wrapping_sub(base).checked_sub(first)?;
         Some((reply, part as usize))
+    }
+
+    /// Like [`Self::find`], for a forwarded request. A direct request is promoted.
+    fn find_scatter(&mut self, number: u32) -> Option<(&mut Scatter, usize)> {
+        self.promote(self.entry_idx_of(number)?);
+        let (reply, part) = self.find(number)?;
+        Some((reply.pending_reply.dependency.scatter_mut()?, part))
     }
 
     /// Handles the outcome of the commit with ticket `number`. Returns whether this made replies or
@@ -433,13 +441,7 @@ impl ReplyQueue {
             let remaining = u32::from(missing >> part & 1 == 1);
             let first = entry.pending_reply.first_ticket.wrapping_add(part);
             let dependency = Dependency::Commits { remaining, is_write: true, retry: None };
-            let pending_reply = PendingReply {
-                first_ticket: first,
-                dependency,
-                is_suppressed: false,
-                is_head: false,
-                envelope: None,
-            };
+            let pending_reply = PendingReply::new(first, dependency);
             let (len, inserts) = (entry.len / count as usize, Vec::new());
             self.replies.push_back(Reply { pending_reply, tickets: 1, len, inserts, ..entry });
         }
@@ -463,7 +465,7 @@ impl ReplyQueue {
             (Release::InDoubt, _) => reply.fault = Some(Fault::InDoubt),
             (Release::NotExecuted, Some(parts)) => {
                 reply.pending_reply.dependency = Dependency::Peers(parts);
-                self.forwarded_count += 1;
+                self.scatter_count += 1;
             }
             (Release::NotExecuted, None) => reply.fault = Some(Fault::NotServed),
         }
@@ -472,9 +474,12 @@ impl ReplyQueue {
 
     /// Handles a reply from another member. Returns whether the session needs to be polled.
     pub(crate) fn on_reply(&mut self, number: u32, map: MapIdx, outcome: Outcome<'_>) -> bool {
-        let found = self.find(number);
-        let parts = found
-            .and_then(|(reply, part)| Some((reply.pending_reply.dependency.scatter_mut()?, part)));
+        if let (Outcome::Done(bytes), MapIdx(0)) = (outcome, map)
+            && self.answer_direct(number, bytes)
+        {
+            return true;
+        }
+        let parts = self.find_scatter(number);
         let Some((parts, part)) = parts else { return false };
         let before = parts.replies_len;
         let is_awaited = parts.on_reply(part, map, outcome);
@@ -486,15 +491,14 @@ impl ReplyQueue {
     /// Handles a failure to send the request with ticket `number`. Returns whether the session
     /// needs to be polled.
     pub(crate) fn on_send_failed(&mut self, number: u32) -> bool {
-        let found = self.find(number);
-        let parts = found
-            .and_then(|(reply, part)| Some((reply.pending_reply.dependency.scatter_mut()?, part)));
+        let parts = self.find_scatter(number);
         parts.is_some_and(|(parts, part)| parts.on_send_failed(part))
     }
 
     /// Marks all unanswered requests to `member` as having an unknown outcome. Returns whether the
     /// session needs to be polled.
     pub(crate) fn mark_lost(&mut self, member: Member) -> bool {
+        self.promote_all();
         let scatter = self
             .replies
             .iter_mut()
@@ -510,7 +514,8 @@ impl ReplyQueue {
         view: &View,
         mut send: impl FnMut(Member, Vec<u8>),
     ) {
-        if self.has_forwarded() {
+        self.follow_map(view.map.idx);
+        if self.scatter_count > 0 {
             for reply in self.replies.iter_mut().filter(|reply| !reply.is_finished()) {
                 if let Some(parts) = reply.pending_reply.dependency.scatter_mut() {
                     parts.poll(now, &mut reply.since, view, &mut send);
@@ -530,9 +535,10 @@ impl ReplyQueue {
                 self.split_writes(at);
                 continue;
             }
+            self.promote(at);
             let reply = &mut self.replies[at];
             let is_write = match &reply.pending_reply.dependency {
-                Dependency::EarlierReplies => false,
+                Dependency::EarlierReplies | Dependency::Direct(_) => false,
                 Dependency::Writes { .. } => true,
                 Dependency::Commits { is_write, .. } => *is_write,
                 Dependency::Peers(parts) => parts.has_writes(),
@@ -545,14 +551,14 @@ impl ReplyQueue {
     /// before [`ReplyQueue::drain_ready`].
     #[inline]
     pub(crate) fn take_finished_step(&mut self) -> Option<Box<Scatter>> {
-        if !self.has_forwarded() {
+        if self.scatter_count == 0 {
             return None;
         }
         let is_step =
             |reply: &Reply| reply.pending_reply.dependency.scatter().is_some_and(Scatter::is_step);
         let reply = self.replies.pop_back_if(|reply| is_step(reply) && reply.is_finished())?;
         self.count -= 1;
-        self.forwarded_count -= 1;
+        self.scatter_count -= 1;
         self.frames_len -= reply.buffered_len;
         let Dependency::Peers(parts) = reply.pending_reply.dependency else { return None };
         self.peer_replies_len -= parts.replies_len;
@@ -561,8 +567,11 @@ impl ReplyQueue {
 
     /// Returns when the queue must be polled next, even if no event arrives.
     pub(crate) fn next_poll_at(&self, now: Instant) -> Option<Instant> {
-        if self.has_forwarded() && self.scatter().any(Scatter::has_unsent) {
+        if self.scatter_count > 0 && self.scatter().any(Scatter::has_unsent) {
             return Some(now.after(RETRY_INTERVAL));
+        }
+        if let Some(end) = self.gathers_until(now) {
+            return Some(end);
         }
         let oldest = self.replies.iter().find(|reply| !reply.is_finished())?;
         let end = oldest.since.after(ACK_TIMEOUT);
@@ -584,9 +593,14 @@ impl ReplyQueue {
             match (reply.fault, dependency) {
                 // Ignore the entry's fault, because each part derives its own error from a timeout.
                 (_, Dependency::Peers(parts)) => {
-                    self.forwarded_count -= 1;
+                    self.scatter_count -= 1;
                     self.peer_replies_len -= parts.replies_len;
                     parts.write_reply(formatter, is_head, out);
+                }
+                (_, Dependency::Direct(direct)) => {
+                    self.directs.count -= 1;
+                    self.peer_replies_len -= direct.bytes.len();
+                    out.bytes.extend_from_slice(&self.directs.buffer[direct.bytes]);
                 }
                 (Some(fault), _) => {
                     formatter.count(fault);
@@ -618,8 +632,9 @@ impl ReplyQueue {
         }
         self.text.drain(..released_len);
         if self.text.is_empty() {
-            self.text.shrink_to(0);
+            self.text.shrink_to(TEXT_CAPACITY_KEPT);
         }
+        self.compact_directs();
     }
 }
 

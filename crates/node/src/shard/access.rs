@@ -53,6 +53,12 @@ pub trait ShardLocks: 'static {
     /// Sends a [`crate::forward_frame`] frame to another member.
     fn send_request(&self, to: Member, frame: Vec<u8>);
 
+    /// Like [`Self::send_request`], for a frame that is cheaper to copy than to allocate. It must
+    /// not be a [long reply](crate::forward_frame::long_reply_len).
+    fn send_copy(&self, to: Member, frame: &[u8]) {
+        self.send_request(to, frame.to_vec());
+    }
+
     /// Delivers a [`crate::forward_frame`] frame to this member, `me`, as if a peer had sent it.
     fn send_to_self(&self, me: Member, frame: Vec<u8>);
 

@@ -36,8 +36,8 @@ use super::transfer_throttle::{Pace, TransferThrottle};
 use crate::clock::Clock;
 use crate::peer::connections::{Change, Connections, WAKER};
 use crate::peer::dns::Resolver;
+use crate::peer::reader::Link;
 use crate::peer::rejection::Rejection;
-use crate::peer::replication_reader::Link;
 use crate::peer::security::PeerSecurity;
 use crate::shared::Shared;
 use crate::worker::mailbox::Mail;
@@ -121,8 +121,8 @@ pub(super) struct MemberLoop {
     outputs: Vec<Output>,
     /// Outbound connections to hand to the workers once all earlier outputs are performed.
     opened: Vec<(Member, Lane, u64)>,
-    /// Inbound request connections to hand to the workers at the same point.
-    requests_opened: Vec<(u64, Member)>,
+    /// Inbound connections to hand to the workers at the same point.
+    inbound: Vec<(u64, Member, Lane)>,
     may_accept_recall: bool,
     reachability: Reachability,
     /// Since when this node has had no leader backed by a quorum.
@@ -182,7 +182,7 @@ impl MemberLoop {
             next_transfer: Instant(u64::MAX),
             outputs: Vec::new(),
             opened: Vec::new(),
-            requests_opened: Vec::new(),
+            inbound: Vec::new(),
             may_accept_recall: init.may_accept_recall,
             reachability: Reachability::Unknown,
             leaderless_since: None,
@@ -342,12 +342,13 @@ impl MemberLoop {
         self.next_tick = now.instant.after(if is_standalone { TICK_STANDALONE } else { TICK });
         self.review_plain_text();
         self.connections.tick(now.instant);
-        for from in self.connections.heard() {
-            self.step(now, Input::Heard { from });
-        }
-        for from in self.connections.heard_requests() {
-            self.forwarded_until = now.instant.after(FORWARDED_LOAD_WINDOW);
-            self.step(now, Input::HeardRequests { from });
+        for Link { from, lane, .. } in self.connections.heard() {
+            if lane == Lane::Requests {
+                self.forwarded_until = now.instant.after(FORWARDED_LOAD_WINDOW);
+                self.step(now, Input::HeardRequests { from });
+            } else {
+                self.step(now, Input::Heard { from });
+            }
         }
         if let Some(address) = self.connections.rejected_peer() {
             self.shared.status.note(now.instant, Notice::WrongSecret { address });
@@ -517,14 +518,11 @@ impl MemberLoop {
                 self.shared.shards.outbox.open_channel(Channel { to, lane }, writer);
             }
         }
-        for (connection, from) in self.requests_opened.drain(..) {
-            let waker = Arc::clone(&self.waker);
-            if let Some(reader) = self.connections.detach_requests(connection, from, waker) {
-                self.shared
-                    .shards
-                    .outbox
-                    .assign_to_worker(from.node.0 as usize, Mail::RequestReader(reader));
-            }
+        for (connection, from, lane) in std::mem::take(&mut self.inbound) {
+            self.hand_to_worker(
+                connection,
+                Link { from, to: self.machine.controller().me(), lane },
+            );
         }
         Ok(())
     }
@@ -538,8 +536,10 @@ impl MemberLoop {
         if !outgoing.messages.is_empty() {
             self.step(now, Input::Messages { messages: outgoing.messages });
         }
-        for (to, frame) in outgoing.requests {
-            self.step(now, Input::Request { to, frame });
+        for (to, packet) in outgoing.requests {
+            for frame in packet.into_frames() {
+                self.step(now, Input::Request { to, frame });
+            }
         }
         if outgoing.is_takeover_requested {
             self.step(now, Input::TakeOver);
@@ -568,9 +568,11 @@ impl MemberLoop {
             Output::ChannelOpen { to, lane, connection } => {
                 self.opened.push((to, lane, connection));
             }
-            Output::ReplicationOpen { connection, from } => self.hand_to_worker(connection, from),
+            Output::ReplicationOpen { connection, from } => {
+                self.inbound.push((connection, from, Lane::Data));
+            }
             Output::RequestsOpen { connection, from } => {
-                self.requests_opened.push((connection, from));
+                self.inbound.push((connection, from, Lane::Requests));
             }
             Output::Close { connection } => {
                 self.connections.read_remaining_and_close(connection, deliver);
@@ -649,19 +651,18 @@ impl MemberLoop {
         }
     }
 
-    /// Hands the replication connection from `from` to a worker, unless the workers are shutting
-    /// down.
-    fn hand_to_worker(&mut self, connection: u64, from: Member) {
-        let is_ending = self.shared.node.process.is_draining.load(Ordering::Relaxed);
-        let me = self.machine.controller().me().filter(|_| !is_ending);
-        if let Some(reader) =
-            me.and_then(|me| self.connections.detach_replication(connection, Link { from, to: me }))
-        {
-            self.shared
-                .shards
-                .outbox
-                .assign_to_worker(self.handoff_count, Mail::ReplicationReader(Box::new(reader)));
+    /// Makes a worker read an inbound connection.
+    fn hand_to_worker(&mut self, connection: u64, link: Link) {
+        let number = if link.lane == Lane::Requests {
+            link.from.node.0 as usize
+        } else if link.to.is_some() {
             self.handoff_count += 1;
+            self.handoff_count - 1
+        } else {
+            return;
+        };
+        if let Some(reader) = self.connections.detach(connection, link, Arc::clone(&self.waker)) {
+            self.shared.shards.outbox.assign_to_worker(number, Mail::Reader(reader));
         }
     }
 }

@@ -191,20 +191,20 @@ impl LocalWorker {
                         session.on_release(number, release) != Progress::Nothing
                     });
                 }),
-                Mail::Request { frame, .. } => {
-                    if let Ok(Frame::Reply { ticket, map, outcome }) = Frame::from_bytes(&frame) {
+                Mail::Frames { packet, .. } => packet.frames().for_each(|frame| {
+                    if let Ok(Frame::Reply { ticket, map, outcome }) = Frame::from_bytes(frame) {
                         self.notify(ticket, |it, number| {
                             it.on_peer_reply(number, map, outcome, buffer_budget)
                         });
                     }
-                }
+                }),
                 Mail::Woken(addresses) => {
                     addresses.into_iter().for_each(|it| self.notify(it, |_, _| true));
                 }
                 Mail::Unsent { ticket } => self.notify(ticket, Session::on_send_failed),
                 Mail::Lost { to } => self.notify_all(|session| session.on_peer_lost(to)),
                 // Only workers read peer connections.
-                Mail::ReplicationReader(_) | Mail::RequestReader(_) => {}
+                Mail::Reader(_) => {}
                 #[cfg(test)]
                 Mail::Hang(_) => {}
                 Mail::Retry | Mail::CloseListeners | Mail::Drain => self.notify_all(|_| true),

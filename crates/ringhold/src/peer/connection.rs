@@ -57,8 +57,35 @@ pub(crate) enum ReadStatus {
     Drained,
     /// The socket may have more data.
     More,
-    /// The peer has closed the connection.
+    /// The connection has ended.
     Eof,
+}
+
+/// A thread's read buffer, which all of its peer connections use in turn.
+#[derive(Debug, Default)]
+pub(crate) struct ReadBuffer(Arc<Vec<u8>>);
+
+impl ReadBuffer {
+    /// Returns space for one read that no decoded message shares.
+    pub(crate) fn scratch(&mut self) -> &mut [u8] {
+        if Arc::get_mut(&mut self.0).is_none_or(|buffer| buffer.len() < READ_LEN) {
+            self.0 = Arc::new(vec![0; READ_LEN]);
+        }
+        Arc::make_mut(&mut self.0).as_mut_slice()
+    }
+}
+
+/// Any number of complete frames, at the start of a buffer that their messages may share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Received<'a> {
+    pub(crate) buffer: &'a Arc<Vec<u8>>,
+    len: usize,
+}
+
+impl<'a> Received<'a> {
+    pub(crate) fn bytes(self) -> &'a [u8] {
+        &self.buffer[..self.len]
+    }
 }
 
 /// A connection to another node.
@@ -157,29 +184,70 @@ impl Connection {
     ///
     /// Fails if the connection is broken.
     pub(crate) fn read(&mut self, scratch: &mut [u8]) -> io::Result<ReadStatus> {
-        match self.stream.read(scratch) {
-            Ok(0) => Ok(ReadStatus::Eof),
-            Ok(len) => {
-                if self.is_encrypted {
-                    self.writer.lock().decrypt(&scratch[..len], &mut self.input)?;
-                } else {
-                    self.input.extend_from_slice(&scratch[..len]);
+        let (len, status) = self.read_socket(scratch)?;
+        self.append(&scratch[..len]).map(|()| status)
+    }
+
+    /// Reads once, and calls `take` if authentic bytes have arrived. Frames that arrive whole and
+    /// in plain text are not copied.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection is broken or a frame is too long.
+    pub(crate) fn read_frames(
+        &mut self,
+        buffer: &mut ReadBuffer,
+        take: impl FnOnce(Received<'_>),
+    ) -> io::Result<ReadStatus> {
+        let (read_len, status) = self.read_socket(buffer.scratch())?;
+        let (bytes, partial_len) = (&buffer.0[..read_len], self.input.len());
+        let complete_len = |bytes: &[u8]| frames_in(bytes).map(|it| HEAD_LEN + it.len()).sum();
+        if partial_len == 0 && !self.is_encrypted && read_len > 0 {
+            let len = complete_len(bytes);
+            self.input.extend_from_slice(&bytes[len..]);
+            take(Received { buffer: &buffer.0, len });
+        } else {
+            self.append(bytes)?;
+            let len = complete_len(&self.input);
+            if len > 0 || self.input.len() > partial_len {
+                let input = Arc::new(self.take_input());
+                take(Received { buffer: &input, len });
+                match Arc::try_unwrap(input) {
+                    Ok(input) => self.keep(input, len),
+                    Err(shared) => self.input.extend_from_slice(&shared[len..]),
                 }
-                let is_drained = len < scratch.len() && !self.is_read_closed;
-                Ok(if is_drained { ReadStatus::Drained } else { ReadStatus::More })
             }
+        }
+        next_frame(&self.input).map(|_| status).map_err(|TooLong| io::ErrorKind::InvalidData.into())
+    }
+
+    fn read_socket(&mut self, scratch: &mut [u8]) -> io::Result<(usize, ReadStatus)> {
+        match self.stream.read(scratch) {
+            Ok(0) => Ok((0, ReadStatus::Eof)),
+            Ok(len) if len < scratch.len() && !self.is_read_closed => {
+                Ok((len, ReadStatus::Drained))
+            }
+            Ok(len) => Ok((len, ReadStatus::More)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 // Any close event was for an earlier connection with the same token.
                 self.is_read_closed = false;
-                Ok(ReadStatus::Drained)
+                Ok((0, ReadStatus::Drained))
             }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(ReadStatus::More),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok((0, ReadStatus::More)),
             Err(error) => Err(error),
         }
     }
 
+    fn append(&mut self, received: &[u8]) -> io::Result<()> {
+        if self.is_encrypted && !received.is_empty() {
+            return self.writer.lock().decrypt(received, &mut self.input);
+        }
+        self.input.extend_from_slice(received);
+        Ok(())
+    }
+
     /// Takes the buffered input that has not been consumed as frames.
-    pub(crate) fn take_input(&mut self) -> Vec<u8> {
+    fn take_input(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.input)
     }
 
@@ -232,6 +300,15 @@ pub(crate) fn next_frame(input: &[u8]) -> Result<Option<(&[u8], usize)>, TooLong
         return Err(TooLong);
     }
     Ok(rest.get(..len).map(|frame| (frame, HEAD_LEN + len)))
+}
+
+/// Returns the leading complete frames of `bytes`, without their length prefixes.
+pub(crate) fn frames_in(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (frame, len) = next_frame(bytes).ok()??;
+        bytes = &bytes[len..];
+        Some(frame)
+    })
 }
 
 #[cfg(test)]

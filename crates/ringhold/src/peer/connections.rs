@@ -20,12 +20,11 @@ use ringhold_types::id::Member;
 use ringhold_types::limits::NODES_MAX;
 use ringhold_types::time::Instant;
 
-use super::connection::{Connection, READ_LEN, ReadStatus, Stage};
+use super::connection::{Connection, ReadBuffer, ReadStatus, Stage};
 use super::dial::{Dial, Outcome};
 use super::negotiation::Negotiation;
+use super::reader::{Detached, Link, PeerReader};
 use super::rejection::{Rejection, RejectionLog};
-use super::replication_reader::{DetachedReplication, Link, ReplicationReader};
-use super::request_reader::{DetachedRequests, RequestReader};
 use super::security::PeerSecurity;
 use super::writer::PeerWriter;
 use trust::{Authenticated, Unauthenticated};
@@ -88,10 +87,8 @@ pub(crate) struct Connections {
     all: BTreeMap<u64, Connection>,
     /// Outgoing connections that are not established yet.
     dials: BTreeMap<u64, Dial>,
-    /// Replication connections that workers read.
-    detached: BTreeMap<u64, DetachedReplication>,
-    /// Request connections that workers read.
-    detached_requests: BTreeMap<u64, DetachedRequests>,
+    /// The connections that workers read.
+    detached: BTreeMap<u64, Detached>,
     accepted_next: u64,
     accepted: usize,
     /// The deadline by which each new connection must be established.
@@ -102,7 +99,7 @@ pub(crate) struct Connections {
     unflushed: BTreeSet<u64>,
     backlog: Backlog,
     is_any_closed: bool,
-    scratch: Box<[u8]>,
+    buffer: ReadBuffer,
     changes: Vec<(u64, Change)>,
     /// The last peer that was rejected for a wrong secret.
     rejected_peer: Option<SocketAddr>,
@@ -128,7 +125,6 @@ impl Connections {
             all: BTreeMap::new(),
             dials: BTreeMap::new(),
             detached: BTreeMap::new(),
-            detached_requests: BTreeMap::new(),
             accepted_next: ACCEPTED_FROM,
             accepted: 0,
             deadlines: BTreeSet::new(),
@@ -136,7 +132,7 @@ impl Connections {
             unflushed: BTreeSet::new(),
             backlog: Backlog::Empty,
             is_any_closed: false,
-            scratch: vec![0; READ_LEN].into(),
+            buffer: ReadBuffer::default(),
             changes: Vec::new(),
             rejected_peer: None,
         })
@@ -144,10 +140,7 @@ impl Connections {
 
     /// Returns whether no connection is open.
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty()
-            && self.dials.is_empty()
-            && self.detached.is_empty()
-            && self.detached_requests.is_empty()
+        self.all.is_empty() && self.dials.is_empty() && self.detached.is_empty()
     }
 
     /// Returns whether any connection may still have unread data or wait to be accepted.
@@ -239,9 +232,7 @@ impl Connections {
     /// Closes a connection after a last attempt to flush it.
     pub(crate) fn close(&mut self, connection: u64) {
         self.dials.remove(&connection);
-        if self.detached.remove(&connection).is_some()
-            || self.detached_requests.remove(&connection).is_some()
-        {
+        if self.detached.remove(&connection).is_some() {
             self.accepted -= 1;
         }
         let Some(mut entry) = self.all.remove(&connection) else { return };
@@ -355,7 +346,7 @@ impl Connections {
             }
             let mut status = Ok(ReadStatus::More);
             for _ in 0..READS_PER_BATCH {
-                status = entry.read(&mut self.scratch);
+                status = entry.read(self.buffer.scratch());
                 if !matches!(status, Ok(ReadStatus::More)) {
                     break;
                 }
@@ -385,34 +376,14 @@ impl Connections {
         }
     }
 
-    /// Detaches an incoming replication connection so that a worker can read it. Returns `None` if
-    /// it is closed. It counts as open until the returned reader ends.
-    pub(crate) fn detach_replication(
+    /// Detaches an incoming connection so that a worker can read it, unless it is closed. Dropping
+    /// the reader wakes `waker`, and the caller must then call [`Connections::resume_released`].
+    pub(crate) fn detach(
         &mut self,
         connection: u64,
         link: Link,
-    ) -> Option<ReplicationReader> {
-        let (reader, detached) = ReplicationReader::new(self.detach(connection)?, link);
-        self.detached.insert(connection, detached);
-        Some(reader)
-    }
-
-    /// Detaches a connection on which `from` sends requests and replies, so that a worker can read
-    /// it. Dropping the reader wakes `waker`, and the caller must then call
-    /// [`Connections::resume_released`].
-    pub(crate) fn detach_requests(
-        &mut self,
-        connection: u64,
-        from: Member,
         waker: Arc<Waker>,
-    ) -> Option<RequestReader> {
-        let (reader, detached) = RequestReader::new(self.detach(connection)?, from, waker);
-        self.detached_requests.insert(connection, detached);
-        Some(reader)
-    }
-
-    /// Removes a connection from this thread's event queue and returns it.
-    fn detach(&mut self, connection: u64) -> Option<Connection> {
+    ) -> Option<PeerReader> {
         let mut entry = self.all.remove(&connection)?;
         self.readable.remove(&connection);
         self.unflushed.remove(&connection);
@@ -423,16 +394,22 @@ impl Connections {
             self.lose(connection, Change::Closed);
             return None;
         }
-        Some(entry)
+        let (reader, detached) = PeerReader::new(entry, link, waker);
+        self.detached.insert(connection, detached);
+        Some(reader)
     }
 
-    /// Takes back the request connections that their workers have released. The next read detects
+    /// Takes back the connections that their workers have released. The next read detects
     /// those that are closed.
     pub(crate) fn resume_released(&mut self) {
         let released: Vec<_> =
-            self.detached_requests.extract_if(.., |_, detached| detached.is_released()).collect();
+            self.detached.extract_if(.., |_, detached| detached.is_released()).collect();
         for (connection, detached) in released {
-            let Some(mut entry) = detached.take_back() else { continue };
+            let Some(mut entry) = detached.take_back() else {
+                self.accepted -= 1;
+                self.changes.push((connection, Change::Closed));
+                continue;
+            };
             let interest = Interest::READABLE | Interest::WRITABLE;
             let registered =
                 self.registry.register(&mut entry.stream, token_of(connection), interest);
@@ -447,8 +424,8 @@ impl Connections {
     /// Passes to `take` the requests and replies from `from` that have arrived but that a worker
     /// has not read yet.
     pub(crate) fn read_remaining(&mut self, from: Member, mut take: impl FnMut(Member, &[u8])) {
-        for detached in self.detached_requests.values().filter(|detached| detached.from() == from) {
-            detached.read(&mut self.scratch, &mut take);
+        for detached in self.detached.values().filter(|detached| detached.link().from == from) {
+            detached.read_requests(&mut self.buffer, &mut take);
         }
     }
 
@@ -459,25 +436,18 @@ impl Connections {
         connection: u64,
         take: impl FnMut(Member, &[u8]),
     ) {
-        if let Some(detached) = self.detached_requests.get(&connection) {
-            detached.read(&mut self.scratch, take);
+        if let Some(detached) = self.detached.get(&connection) {
+            detached.read_requests(&mut self.buffer, take);
         }
         self.close(connection);
     }
 
-    /// Returns the members that have sent data on detached request connections since the last call.
-    pub(crate) fn heard_requests(&self) -> Vec<Member> {
-        self.detached_requests.values().filter_map(DetachedRequests::heard).collect()
+    /// Returns the detached connections that have received data since the last call.
+    pub(crate) fn heard(&self) -> Vec<Link> {
+        self.detached.values().filter_map(Detached::heard).collect()
     }
 
-    /// Returns the members that have sent data on detached replication connections since the last
-    /// call.
-    pub(crate) fn heard(&self) -> Vec<Member> {
-        self.detached.values().filter_map(DetachedReplication::heard).collect()
-    }
-
-    /// Closes the connections whose setup has timed out or whose secret is retired, and reports
-    /// detached replication connections that have ended.
+    /// Closes the connections whose setup has timed out or whose secret is retired.
     pub(crate) fn tick(&mut self, now: Instant) {
         if now >= self.next_review {
             self.next_review = now.after(REVIEW_PERIOD);
@@ -485,10 +455,6 @@ impl Connections {
             self.authenticated.retain(|_, it| it.review(now, &terms, &mut self.rejections));
             self.rejections.tick(now);
         }
-        let is_over = |_: &u64, detached: &mut DetachedReplication| detached.is_closed();
-        let over: Vec<_> = self.detached.extract_if(.., is_over).collect();
-        self.accepted -= over.len();
-        self.changes.extend(over.into_iter().map(|(connection, _)| (connection, Change::Closed)));
         while let Some(&(until, connection)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.deadlines.remove(&(until, connection));
             if self.dials.contains_key(&connection)

@@ -28,6 +28,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
+use super::request_queue::{Packet, pack};
 use crate::cluster::PeerWriter;
 use crate::worker::mailbox::{Mail, Mailbox};
 
@@ -40,7 +41,7 @@ pub(crate) struct Outgoing {
     /// Replication messages.
     pub(crate) messages: Frames,
     /// Frames of forwarded requests and their replies, in order for each member.
-    pub(crate) requests: Vec<(Member, Vec<u8>)>,
+    pub(crate) requests: Vec<(Member, Packet)>,
     /// Operator commands for the metadata leader.
     pub(crate) commands: Vec<Command>,
     /// Whether an operator has requested a forced takeover by this node.
@@ -72,13 +73,9 @@ impl Outgoing {
         taken
     }
 
-    /// Takes the frames for one channel.
-    fn take_for(&mut self, channel: Channel) -> Vec<Vec<u8>> {
-        if channel.lane != Lane::Requests {
-            return self.messages.take_for(channel);
-        }
-        let of_member = self.requests.extract_if(.., |(member, _)| *member == channel.to);
-        of_member.map(|(_, frame)| frame).collect()
+    /// Takes the request frames for one member.
+    fn take_requests(&mut self, to: Member) -> Vec<Packet> {
+        self.requests.extract_if(.., |(member, _)| *member == to).map(|(_, it)| it).collect()
     }
 
     /// Returns whether nothing is queued.
@@ -190,25 +187,31 @@ impl SharedOutbox {
             if !writer.is_open() {
                 continue;
             }
-            let frames = self.outgoing.lock().take_for(channel);
-            let refuse = |frame: Vec<u8>| {
-                let is_reply =
-                    channel.lane == Lane::Requests && forward_frame::ticket_of(&frame).is_none();
-                if is_reply { writer.send_reply(frame) } else { writer.send(frame) }.err()
-            };
-            let refused: Vec<_> = frames.into_iter().filter_map(refuse).collect();
+            let mut refused = Vec::new();
+            if channel.lane == Lane::Requests {
+                let packets = self.outgoing.lock().take_requests(channel.to);
+                packets.into_iter().for_each(|it| writer.send_packet(it, &mut refused));
+            } else {
+                let frames = self.outgoing.lock().messages.take_for(channel);
+                // Replication retransmits the frames that the queue refuses.
+                frames.into_iter().for_each(|frame| drop(writer.send(frame)));
+            }
             // The cluster thread learns of a broken connection from its own events.
             drop(writer.flush());
             drop(writer);
-            if channel.lane == Lane::Requests {
-                self.requests_unsent(&refused);
-            }
+            self.requests_unsent(&refused);
         }
     }
 
     /// Queues a forwarded request or reply for another member.
     pub(crate) fn send_request(&self, to: Member, frame: Vec<u8>) {
-        self.outgoing.lock().requests.push((to, frame));
+        self.outgoing.lock().requests.push((to, Packet::Single(frame)));
+        self.is_due.store(true, Ordering::Release);
+    }
+
+    /// Like [`Self::send_request`], but copies a short frame next to the others for that member.
+    pub(crate) fn send_copy(&self, to: Member, frame: &[u8]) {
+        pack(&mut self.outgoing.lock().requests, to, frame);
         self.is_due.store(true, Ordering::Release);
     }
 
@@ -220,7 +223,7 @@ impl SharedOutbox {
         let writer = channels.get(&Channel::requests(to)).map(|writer| writer.lock());
         let outgoing = self.outgoing.lock();
         let of_member = outgoing.requests.iter().filter(|(member, _)| *member == to);
-        let here = length.sum(of_member.map(|(_, frame)| forward_frame::long_reply_len(frame)));
+        let here = length.sum(of_member.map(|(_, packet)| packet.long_reply_len()));
         here + writer.map_or(0, |writer| writer.replies_len(length))
     }
 
@@ -375,7 +378,7 @@ impl SharedOutbox {
     /// Posts a forwarded request or reply from `from` to the responsible worker.
     pub(crate) fn route_received(&self, from: Member, frame: Vec<u8>) {
         if let Some(worker) = self.mailbox_for(from, &frame) {
-            worker.put(Mail::Request { from, frame });
+            worker.put(Mail::Frames { from, packet: Packet::Single(frame) });
         }
     }
 

@@ -9,11 +9,12 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 use std::net::Shutdown;
 
-use ringhold_node::forward_frame::{SizeClass, long_reply_len};
+use ringhold_node::forward_frame::{SizeClass, long_reply_len, ticket_of};
 use ringhold_types::time::{Duration, Instant};
 use socket2::Socket;
 
 use super::connection::FRAME_LEN_MAX;
+use super::request_queue::Packet;
 use super::tunnel::Tunnel;
 
 /// Size of a frame's length prefix in bytes.
@@ -122,10 +123,27 @@ impl PeerWriter {
         if is_too_much { Err(frame) } else { self.push(frame) }
     }
 
+    /// Queues frames of the request lane, and adds those that do not fit to `refused`.
+    pub(crate) fn send_packet(&mut self, packet: Packet, refused: &mut Vec<Vec<u8>>) {
+        match packet {
+            Packet::Packed(bytes) if self.unsent_len + bytes.len() <= UNSENT_LEN_MAX => {
+                self.send_unframed(bytes);
+            }
+            Packet::Packed(_) => packet
+                .into_frames()
+                .into_iter()
+                .for_each(|it| self.send_packet(Packet::Single(it), refused)),
+            Packet::Single(frame) if ticket_of(&frame).is_some() => {
+                refused.extend(self.send(frame).err());
+            }
+            Packet::Single(frame) => refused.extend(self.send_reply(frame).err()),
+        }
+    }
+
     /// Queues a reply regardless of the queue limit, because replies are never retransmitted and
     /// large ones are produced only while few are queued. Returns the frame if it exceeds the
     /// maximum frame length.
-    pub(crate) fn send_reply(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
+    fn send_reply(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
         let len = long_reply_len(&frame);
         self.push(frame)?;
         if len > 0 {
@@ -155,9 +173,11 @@ impl PeerWriter {
 
     /// Queues bytes without a length prefix for the next [`PeerWriter::flush`].
     pub(crate) fn send_unframed(&mut self, bytes: Vec<u8>) {
-        if !bytes.is_empty() {
-            self.unsent_len += bytes.len();
-            self.pieces.push_back(bytes);
+        self.unsent_len += bytes.len();
+        match self.pieces.back_mut() {
+            _ if bytes.is_empty() => {}
+            Some(piece) if piece.len() + bytes.len() < PIECE_LEN => piece.extend_from_slice(&bytes),
+            _ => self.pieces.push_back(bytes),
         }
     }
 

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
 use ringhold_node::client_registry::Pause;
-use ringhold_node::dispatch::RequestBatch;
 use ringhold_node::dispatch::forwarded::PeerSessions;
+use ringhold_node::dispatch::{RequestBatch, Sessions as _};
 use ringhold_node::forward_frame::PEER_SESSION_FIRST;
 use ringhold_node::session::{Disposition, Session};
 use ringhold_node::shard::access::ShardLocks;
@@ -256,7 +256,9 @@ impl Worker {
                 self.shared.shards.outbox.deliver();
             }
             self.take_events(&events, now);
-            self.read_peers(now);
+            if self.peer_readers.has_more() {
+                self.read_peers(now);
+            }
             self.end_sleeps(now);
             self.flush_broker();
             self.serve_ready(now);
@@ -342,15 +344,28 @@ impl Worker {
                     self.update_broker(now);
                     self.retry_waiting();
                 }
-                Mail::ReplicationReader(reader) => self.add_replication_reader(*reader),
-                Mail::RequestReader(reader) => self.add_request_reader(reader),
-                Mail::Request { from, frame } => self.take_request(from, &frame, now),
+                Mail::Reader(reader) => self.add_reader(reader),
+                Mail::Frames { from, packet } => {
+                    packet.frames().for_each(|it| self.take_request(from, it, now));
+                }
                 Mail::Unsent { ticket } => self.on_request_unsent(ticket),
                 Mail::Lost { to } => self.on_requests_lost(to),
                 #[cfg(test)]
                 Mail::Hang(held) => held.iter().for_each(drop),
             }
         }
+        if self.batch.has_forwarded() {
+            self.serve_forwarded();
+        }
+    }
+
+    /// Reads the clock for a batch, because no command may see a time from before it was received.
+    #[inline]
+    pub(super) fn time_of_batch(&mut self) -> Now {
+        let now = self.clock.now();
+        // Check before any reply relies on leases that a clock jump has invalidated.
+        self.shared.shards.check_clock(&mut self.clock);
+        now
     }
 
     /// Reads, executes and replies for all connections that are ready now, in batches that fit the
@@ -364,10 +379,7 @@ impl Worker {
                 let Some(idx) = self.ready.pop_front() else { break };
                 self.read(idx, now);
             }
-            // Read the clock again: no command may see a time from before it was received.
-            now = self.clock.now();
-            // Check before any reply relies on leases that a clock jump has invalidated.
-            self.shared.shards.check_clock(&mut self.clock);
+            now = self.time_of_batch();
             let mut sessions = AllSessions {
                 connections: &mut self.connections,
                 peer_sessions: &mut self.peer_sessions,
@@ -645,7 +657,6 @@ impl Worker {
     fn drain(&mut self, now: Now) {
         self.close_listeners(now);
         self.is_draining = true;
-        self.peer_readers.close_replication();
         // Clients blocked by `CLIENT PAUSE` must get their replies before the node stops.
         self.shared.node.clients.unpause();
         // Serve each connection once more, so that requests already in the kernel's buffer are

@@ -8,7 +8,6 @@ use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::forward_frame::{Frame, PEER_SESSION_FIRST, connection_and_number_of};
 use ringhold_node::messaging::is_link_frame;
 use ringhold_node::session::{Progress, Session};
-use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 
@@ -41,8 +40,11 @@ impl Worker {
         }
         match Frame::from_bytes(frame) {
             Ok(Frame::ForwardedRequest(request)) => {
-                let idx = self.peer_sessions.admit(from, &request, now);
-                self.ready.push_back(idx);
+                self.batch.add_forwarded(from, &request, &self.shared.node);
+                if !self.batch.has_capacity() {
+                    self.serve_forwarded();
+                    self.shared.shards.outbox.deliver();
+                }
             }
             Ok(Frame::Reply { ticket, map, outcome }) => {
                 self.batch.cache_leased_reply(ticket, outcome);
@@ -52,6 +54,17 @@ impl Worker {
             }
             // Drop a frame that cannot be decoded. The request will time out.
             Err(_) => {}
+        }
+    }
+
+    /// Executes the requests that [`Self::take_request`] has added to the batch.
+    pub(super) fn serve_forwarded(&mut self) {
+        let now = self.time_of_batch();
+        // A worker that completes batches is not hung.
+        self.shared.watchdog.begin(self.idx, now.instant);
+        let (shards, node) = (&self.shared.shards, &self.shared.node);
+        for idx in self.batch.execute_forwarded(&mut self.peer_sessions, shards, node, now) {
+            self.keep_waiting(idx);
         }
     }
 
@@ -78,6 +91,14 @@ impl Worker {
     /// Delivers the outcomes of replies that were waiting for a commit.
     pub(super) fn release(&mut self, released: Vec<(Ticket, Release)>) {
         for (ticket, release) in released {
+            if self.peer_sessions.on_release(
+                ticket,
+                release,
+                &self.shared.shards,
+                &self.shared.node,
+            ) {
+                continue;
+            }
             let (idx, number) = connection_and_number_of(ticket);
             let mut sessions = AllSessions {
                 connections: &mut self.connections,
@@ -119,10 +140,9 @@ impl Worker {
     /// Third pass for a peer session: sends its reply once it is complete.
     pub(super) fn reply_to_peer(&mut self, number: usize) {
         let (shards, node) = (&self.shared.shards, &self.shared.node);
-        match self.peer_sessions.take_reply(&self.batch, number, shards, node) {
-            Some((to, frame)) if shards.is_me(to) => shards.send_to_self(to, frame),
-            Some((to, frame)) => shards.send_request(to, frame),
-            None => self.keep_waiting(self.batch.output_of(number).connection),
+        let output = self.batch.output_of(number);
+        if self.peer_sessions.collect(&self.batch, output, shards, node) {
+            self.keep_waiting(output.connection);
         }
     }
 }

@@ -5,12 +5,13 @@ use std::io;
 use mio::{Poll, Waker};
 use parking_lot::Mutex;
 use ringhold_cluster::replication::{Release, Ticket};
-use ringhold_node::forward_frame::{SizeClass, long_reply_len};
+use ringhold_node::forward_frame::SizeClass;
 use ringhold_types::id::Member;
 use tokio::sync::Notify;
 
 use super::event_loop::MAILBOX;
-use crate::cluster::{ReplicationReader, RequestReader};
+use crate::peer::reader::PeerReader;
+use crate::peer::request_queue::Packet;
 
 /// A message to a worker.
 #[derive(Debug)]
@@ -26,12 +27,10 @@ pub(crate) enum Mail {
     Woken(Vec<Ticket>),
     /// The state of some slot has changed, so held requests can be retried.
     Retry,
-    /// A replication connection for this worker to read.
-    ReplicationReader(Box<ReplicationReader>),
-    /// A request connection for this worker to read.
-    RequestReader(RequestReader),
-    /// A frame of `ringhold_node::forward_frame` from another member.
-    Request { from: Member, frame: Vec<u8> },
+    /// A peer connection for this worker to read.
+    Reader(PeerReader),
+    /// Frames of the request lane from a member.
+    Frames { from: Member, packet: Packet },
     /// A request to another member was not sent and never will be.
     Unsent { ticket: Ticket },
     /// Unanswered requests to a member may or may not have been executed.
@@ -115,8 +114,8 @@ impl Mailbox {
     /// Returns the queued bytes of replies from `member` in the size class `length`.
     pub(crate) fn replies_len(&self, member: Member, length: SizeClass) -> usize {
         let len_of = |mail: &Mail| {
-            let Mail::Request { from, frame } = mail else { return 0 };
-            if *from == member { long_reply_len(frame) } else { 0 }
+            let Mail::Frames { from, packet } = mail else { return 0 };
+            if *from == member { packet.long_reply_len() } else { 0 }
         };
         length.sum(self.messages.lock().iter().flatten().map(len_of))
     }

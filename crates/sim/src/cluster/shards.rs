@@ -151,13 +151,10 @@ impl Shards {
         *self.routes.borrow_mut() = Some(Arc::clone(view));
     }
 
-    /// Sends the reply to a forwarded request to the requesting member, which may be this one.
-    pub(crate) fn send_reply(&self, to: Member, frame: Vec<u8>) {
-        if self.routes.borrow().as_ref().is_some_and(|view| view.me == to) {
-            self.send_to_self(to, frame);
-        } else {
-            self.send_request(to, frame);
-        }
+    /// Returns whether the outbox has anything for this node's worker.
+    pub(crate) fn has_notifications(&self) -> bool {
+        let outbox = self.outbox.borrow();
+        outbox.is_ready || !outbox.released.is_empty() || !outbox.received.is_empty()
     }
 
     /// Returns the replication state of a slot's shard, or `None` if this node has always been the

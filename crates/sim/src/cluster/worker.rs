@@ -293,10 +293,9 @@ impl Worker {
         loop {
             self.drain_outbox(now, shards, out);
             self.flush_broker(shards);
-            if self.ready.is_empty() {
+            if self.ready.is_empty() && !shards.has_notifications() {
                 return;
             }
-            self.batch.begin();
             while self.batch.has_capacity()
                 && let Some(idx) = self.ready.pop_front()
             {
@@ -312,6 +311,7 @@ impl Worker {
             for number in 0..self.batch.output_count() {
                 self.send_reply(number, shards, out);
             }
+            self.batch.begin();
         }
     }
 
@@ -322,9 +322,13 @@ impl Worker {
         let outputs = self.node.broker.flush(|outputs| outputs);
         shards.outbox.borrow_mut().requests.extend(outputs.frames);
         outputs.woken.into_iter().for_each(|address| self.with_session(address, |_, _| true));
-        for ticket in outputs.released {
+        outputs.released.into_iter().for_each(|ticket| self.release(ticket, Release::Done, shards));
+    }
+
+    fn release(&mut self, ticket: Ticket, release: Release, shards: &Shards) {
+        if !self.peer_sessions.on_release(ticket, release, shards, &self.node) {
             self.with_session(ticket, |it, number| {
-                it.on_release(number, Release::Done) != Progress::Nothing
+                it.on_release(number, release) != Progress::Nothing
             });
         }
     }
@@ -336,9 +340,7 @@ impl Worker {
         let is_ready = std::mem::take(&mut outbox.is_ready);
         drop(outbox);
         for (ticket, release) in released {
-            self.with_session(ticket, |session, number| {
-                session.on_release(number, release) != Progress::Nothing
-            });
+            self.release(ticket, release, shards);
         }
         for (from, frame) in received {
             if is_link_frame(&frame) {
@@ -348,8 +350,7 @@ impl Worker {
             match Frame::from_bytes(&frame).expect("members send valid frames") {
                 Frame::ForwardedRequest(request) => {
                     out.cover("cluster.forwarded");
-                    let idx = self.peer_sessions.admit(from, &request, now);
-                    self.ready.push_back(idx);
+                    self.batch.add_forwarded(from, &request, &self.node);
                 }
                 Frame::Reply { ticket, map, outcome } => {
                     self.batch.cache_leased_reply(ticket, outcome);
@@ -364,6 +365,14 @@ impl Worker {
                     }
                 }
             }
+        }
+        if self.batch.has_forwarded() {
+            self.waiting.extend(self.batch.execute_forwarded(
+                &mut self.peer_sessions,
+                shards,
+                &self.node,
+                now,
+            ));
         }
         if is_ready {
             self.retry_held();
@@ -407,9 +416,8 @@ impl Worker {
         let output = self.batch.output_of(number);
         let idx = output.connection;
         if idx >= PEER_SESSION_FIRST {
-            match self.peer_sessions.take_reply(&self.batch, number, shards, &self.node) {
-                Some((to, frame)) => shards.send_reply(to, frame),
-                None => drop(self.waiting.insert(idx)),
+            if self.peer_sessions.collect(&self.batch, output, shards, &self.node) {
+                self.waiting.insert(idx);
             }
             return;
         }

@@ -46,11 +46,12 @@ pub(crate) enum Resume {
 impl ReplyQueue {
     /// Returns the claim for a reply of `len` bytes that arrived for ticket `number` under `map`.
     pub(crate) fn claim(&mut self, number: u32, map: MapIdx, len: usize) -> Claim {
+        if self.scatter_count == 0 && self.peer_replies_len + len <= FREE_LEN_MAX {
+            return Claim::Nothing;
+        }
         let (is_first, peer_replies_len) =
             (self.entry_idx_of(number) == Some(0), self.peer_replies_len);
-        let found = self.find(number);
-        let parts =
-            found.and_then(|(reply, part)| Some((reply.pending_reply.dependency.scatter()?, part)));
+        let parts = self.find_scatter(number);
         let Some((parts, part)) = parts else { return Claim::Nothing };
         // A request that blocks later ones counts as next in line. There is at most one, and
         // nothing follows it.
@@ -68,9 +69,7 @@ impl ReplyQueue {
     /// Records that the reply for ticket `number` was discarded although its request cannot be
     /// deferred. Returns whether the session needs to be polled.
     pub(crate) fn discard_reply(&mut self, number: u32) -> bool {
-        let found = self.find(number);
-        let parts = found
-            .and_then(|(reply, part)| Some((reply.pending_reply.dependency.scatter_mut()?, part)));
+        let parts = self.find_scatter(number);
         parts.map(|(parts, part)| parts.discard_reply(part)).is_some()
     }
 

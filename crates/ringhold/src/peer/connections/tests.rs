@@ -3,13 +3,15 @@
 use std::io::{Read as _, Write as _};
 
 use mio::{Events, Poll};
+use ringhold_node::membership::peers::Lane;
 use ringhold_types::id::{Incarnation, NodeId};
 
 use super::*;
-use crate::cluster::{Flow, PeerReader as _};
+use crate::peer::connection::frames_in;
 use crate::test_sockets::{refusing, unresponsive};
 
 const FROM: Member = Member { node: NodeId(2), incarnation: Incarnation(1) };
+const LINK: Link = Link { from: FROM, to: None, lane: Lane::Requests };
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cluster thread's side, the worker's side and the peer's end of one connection.
@@ -19,7 +21,7 @@ struct Fixture {
     connections: Connections,
     /// The worker's event queue.
     worker: Poll,
-    reader: RequestReader,
+    reader: PeerReader,
     /// The peer's end of the connection.
     peer: std::net::TcpStream,
 }
@@ -40,8 +42,8 @@ fn detached() -> Fixture {
     connections.add_accepted(Instant(0), TcpStream::from_std(stream));
     connections.all.get_mut(&ACCEPTED_FROM).expect("the connection was accepted").stage =
         Stage::Open;
-    let mut reader = connections
-        .detach_requests(ACCEPTED_FROM, FROM, Arc::clone(&waker))
+    let reader = connections
+        .detach(ACCEPTED_FROM, LINK, Arc::clone(&waker))
         .expect("the connection is open");
     reader.register(worker.registry(), Token(0)).expect("the connection is open");
     Fixture { poll: (poll, waker), connections, worker, reader, peer }
@@ -56,9 +58,10 @@ fn wait_for_events(poll: &mut Poll) -> Events {
 }
 
 /// Reads once as the worker. Returns the concatenated frames and the read status.
-fn read(reader: &RequestReader) -> (Vec<u8>, Flow) {
+fn read(reader: &PeerReader) -> (Vec<u8>, ReadStatus) {
     let mut bytes = Vec::new();
-    let flow = reader.read(&mut [0; 64], |_, frame| bytes.extend_from_slice(frame));
+    let flow =
+        reader.read(&mut ReadBuffer::default(), |it| bytes.extend(frames_in(it.bytes()).flatten()));
     (bytes, flow)
 }
 
@@ -86,17 +89,17 @@ fn arrived_replies_are_read_once_even_if_the_worker_is_late() {
         bytes
     };
     assert_eq!(rest_of(&mut connections, FROM), b"");
-    assert_eq!(connections.heard_requests(), [], "an empty read does not count as contact");
+    assert_eq!(connections.heard(), [], "an empty read does not count as contact");
 
     peer.write_all(b"\x01\0\0\0a\x01\0\0\0b\x02\0\0\0c").expect("the connection is open");
     wait_for_events(&mut worker);
     assert_eq!(rest_of(&mut connections, Member::default()), b"");
     assert_eq!(rest_of(&mut connections, FROM), b"ab");
-    assert_eq!([(); 2].map(|()| connections.heard_requests()), [vec![FROM], vec![]]);
+    assert_eq!([(); 2].map(|()| connections.heard()), [vec![LINK], vec![]]);
 
     peer.write_all(b"d").expect("the connection is open");
     wait_for_events(&mut worker);
-    assert_eq!(read(&reader), (b"cd".to_vec(), Flow::Drained));
+    assert_eq!(read(&reader), (b"cd".to_vec(), ReadStatus::Drained));
 }
 
 #[test]
@@ -104,7 +107,7 @@ fn cluster_thread_resumes_mid_frame_after_the_worker_ends() {
     let Fixture { mut poll, mut connections, mut worker, reader, mut peer } = detached();
     peer.write_all(b"\x01\0\0\0a\x02\0\0\0b").expect("the connection is open");
     wait_for_events(&mut worker);
-    assert_eq!(read(&reader), (b"a".to_vec(), Flow::Drained));
+    assert_eq!(read(&reader), (b"a".to_vec(), ReadStatus::Drained));
     drop((reader, worker));
     peer.write_all(b"c\x01\0\0\0d").expect("the connection is open");
     peer.shutdown(std::net::Shutdown::Write).expect("the connection is open");
@@ -120,7 +123,7 @@ fn eof_or_oversized_frame_seen_by_the_worker_is_reported() {
             false => peer.shutdown(std::net::Shutdown::Write).expect("the connection is open"),
         }
         wait_for_events(&mut worker);
-        assert_eq!(read(&reader), (vec![], Flow::End));
+        assert_eq!(read(&reader), (vec![], ReadStatus::Eof));
         drop(reader);
         assert_eq!(read_to_end(&mut poll.0, &mut connections), b"");
     }
@@ -143,7 +146,7 @@ fn worker_reads_nothing_after_close_or_end_of_membership() {
             assert!(connections.is_empty() && connections.accepted == 0);
         }
         assert!(reader.is_gone());
-        assert_eq!(read(&reader), (vec![], Flow::End));
+        assert_eq!(read(&reader), (vec![], ReadStatus::Eof));
         let end = peer.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
         assert!(matches!(end, Ok(_) | Err(io::ErrorKind::ConnectionReset)), "{end:?}");
     }

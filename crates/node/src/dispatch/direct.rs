@@ -1,0 +1,129 @@
+//! The fast path for a client's request whose only key is on another member. It becomes a [direct
+//! request](crate::session::reply_queue::direct), and takes no shard lock.
+
+use ringhold_cluster::map::view::View;
+use ringhold_types::id::MapIdx;
+use ringhold_wire::http::decode::Method;
+use ringhold_wire::resp::table::{CommandId, Routing, Traits};
+
+use super::forward::CacheHit;
+use super::route::RouteContext;
+use super::{ConnectionInput, RequestBatch, RequestKind};
+use crate::forward_frame::{ForwardedRequest, ticket};
+use crate::layout::{Gate, is_gated};
+use crate::routing::client_context::ClientContext;
+use crate::session::reply_queue::direct::Target;
+use crate::session::{ProtocolState, Session};
+use crate::shard::access::ShardLocks;
+use crate::state::NodeState;
+use crate::stats::Counter;
+
+/// Maximum bytes of a direct request. A longer one costs more to copy than to allocate.
+const REQUEST_LEN_MAX: usize = 16_000;
+
+impl RequestBatch {
+    /// Takes the requests for other members' slots off the local fast paths.
+    #[inline(never)]
+    pub(super) fn mark_remote(&mut self, view: &View) {
+        for request in &mut self.requests {
+            request.location.take_if(|it| view.map.slot(it.slot()).primary != Some(view.me));
+        }
+    }
+
+    /// Forwards request `idx`, or answers it from the hot-key cache. Returns false if it needs the
+    /// general path.
+    #[inline(never)]
+    pub(super) fn forward_directly<C: ShardLocks>(
+        &mut self,
+        idx: usize,
+        read: &ConnectionInput,
+        session: &mut Session,
+        ctx: RouteContext<'_, C>,
+    ) -> bool {
+        let bytes = self.requests[idx].start..self.start_after(idx, read);
+        let target = self.direct_target(idx, session, ctx);
+        let Some(target) = target.filter(|_| bytes.len() <= REQUEST_LEN_MAX) else { return false };
+        let wants_lease = match self.read_hot_key(idx, read, session, target.is_write, ctx) {
+            Ok(wants_lease) => wants_lease,
+            Err(CacheHit) => return true,
+        };
+        let (ticket, now) =
+            (ticket(self.worker, read.connection, self.take_tickets(1)), ctx.now.instant);
+        if let Some(at) = self.requests[idx].key().filter(|_| wants_lease) {
+            self.hot_keys.record_lease_request(at.hash, ticket, now);
+        }
+        self.counts.add(Counter::Forwarded, session.is_client().into());
+        self.queue_output(session, now);
+        let ClientContext { namespace, protocol, .. } = ClientContext::of(session);
+        let (map, bytes) = (MapIdx(0), &self.input[bytes]);
+        let request = ForwardedRequest { ticket, map, namespace, protocol, wants_lease, bytes };
+        let queue = session.reply_queue.as_mut().expect("the output has been queued");
+        ctx.shards
+            .send_copy(target.primary, queue.push_direct(request, target, ctx.view.map.idx, now));
+        true
+    }
+
+    fn direct_target<C: ShardLocks>(
+        &self,
+        idx: usize,
+        session: &mut Session,
+        RouteContext { node, view, .. }: RouteContext<'_, C>,
+    ) -> Option<Target> {
+        let slot = self.requests[idx].key()?.slot;
+        if session.forwarded.is_some()
+            || session.incoming.is_some()
+            || node.layouts().is_any_frozen()
+            || session
+                .reply_queue
+                .as_ref()
+                .is_some_and(|it| it.is_full() || it.has_barrier() || it.conflicts_with(&[slot]))
+            || self.is_inspected(session) && self.permitted_end(idx..idx + 1, session, node) == idx
+        {
+            return None;
+        }
+        let primary =
+            view.map.slot(slot).primary.filter(|it| *it != view.me && view.map.is_alive(*it))?;
+        let is_write = match (&self.requests[idx].kind, &session.protocol) {
+            (RequestKind::Resp { command: Some(id), namespace, .. }, ProtocolState::Resp(resp))
+                if resp.is_plain()
+                    && !resp.is_cluster_view
+                    && *namespace == resp.namespace
+                    && self.is_self_contained(idx, node) =>
+            {
+                id.command().is_write()
+            }
+            // The general path escapes slashes, and omits the body of an error for `HEAD`.
+            (RequestKind::Http { plain: Some(plain), head, is_keep_alive: true, .. }, _)
+                if plain.method != Method::Head
+                    && !self.input[head.clone()][plain.key.clone()].contains(&b'/') =>
+            {
+                plain.method != Method::Get
+            }
+            _ => return None,
+        };
+        Some(Target { primary, slot, is_write })
+    }
+
+    /// Returns whether command `idx` uses only its first key, and nothing of its connection but the
+    /// database and the protocol version.
+    #[inline]
+    pub(super) fn is_self_contained(&self, idx: usize, node: &NodeState) -> bool {
+        let Some((id, args)) = self.command_of(idx) else { return false };
+        if matches!((id, args.len()), (CommandId::Get, 2) | (CommandId::Set, 3..)) {
+            return true;
+        }
+        let command = id.command();
+        let special = [
+            Traits::NOT_QUEUED,
+            Traits::LOCKS_ALL_SHARDS,
+            Traits::INTERNAL,
+            Traits::CROSS_DATABASE,
+            Traits::MESSAGING,
+        ];
+        matches!(command.routing, Routing::Single | Routing::PerSlot(_))
+            && !special.into_iter().any(|it| command.traits.has(it))
+            && command.accepts_arity(args.len())
+            && args.key_idxs(command).eq([1])
+            && (node.layouts().is_gate(Gate::Open) || !is_gated(command))
+    }
+}

@@ -1,0 +1,235 @@
+//! Holds back the replies that wait for a commit or for another member, and releases them in order.
+
+use std::ops::Range;
+
+use ringhold_types::id::Seq;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::{Instant, Now};
+
+use super::RequestBatch;
+use super::route::RouteContext;
+use crate::forward_frame::ticket;
+use crate::output::OutputPosition;
+use crate::session::Session;
+use crate::session::pending::SessionFormatter;
+use crate::session::reply_queue::{self, Dependency, ReplyQueue, Resume, Scatter};
+use crate::shard::ShardState;
+use crate::shard::access::{Access, ShardLocks};
+use crate::stats::Counter;
+
+/// A reply of the current connection that cannot be sent with this batch.
+#[derive(Debug)]
+pub(super) struct PendingOutput {
+    /// The ranges of the reply's bytes and large values in the output.
+    pub(super) bytes: Range<usize>,
+    pub(super) inserts: Range<usize>,
+    pub(super) reply: reply_queue::PendingReply,
+}
+
+/// The operations, as slot and sequence number, that must commit before a reply is sent.
+pub(super) type Gates = Vec<(Slot, Seq)>;
+
+/// The commits that a reply waits for, and how to handle their failure.
+pub(super) struct Gated {
+    pub(super) gates: Gates,
+    pub(super) is_write: bool,
+    /// For a read, the frame and slot with which it can be retried on another member.
+    pub(super) retry: Option<(Vec<u8>, Slot)>,
+}
+
+/// A plain write that has been executed on a replicated shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ExecutedWrite {
+    /// The start of the write's reply in the output.
+    pub(super) from: OutputPosition,
+    pub(super) slot: Slot,
+    /// The operation that must commit before the reply is sent, if any.
+    pub(super) gate: Option<Seq>,
+}
+
+impl RequestBatch {
+    /// Holds back the reply that starts at output position `from` until all `gates` are committed.
+    pub(super) fn await_commits<C: ShardLocks>(
+        &mut self,
+        connection: usize,
+        from: OutputPosition,
+        Gated { gates, is_write, retry }: Gated,
+        access: &mut Access<'_, C>,
+    ) {
+        let left = u32::try_from(gates.len()).unwrap_or(u32::MAX);
+        if left == 0 {
+            return;
+        }
+        let first = self.take_tickets(left);
+        for (number, (slot, gate)) in (0u32..).zip(gates) {
+            let ticket = ticket(self.worker, connection, first.wrapping_add(number));
+            access.write(slot, |shard, _| shard.wait(slot, gate, ticket, is_write));
+        }
+        let first_ticket = ticket(self.worker, connection, first);
+        let retry =
+            retry.map(|(frame, slot)| Box::new(Scatter::of_read(frame, first_ticket, slot)));
+        self.wait(from, first, Dependency::Commits { remaining: left, is_write, retry });
+    }
+
+    /// Marks the reply that starts at output position `from` as pending.
+    pub(super) fn wait(&mut self, from: OutputPosition, first: u32, waits: Dependency) {
+        // An executed request without output means that replies are turned off, so errors are
+        // suppressed too.
+        let is_suppressed =
+            matches!(waits, Dependency::Commits { .. }) && from == self.output.position();
+        self.waiting.push(PendingOutput {
+            bytes: from.bytes..self.output.bytes.len(),
+            inserts: from.inserts..self.output.inserts.len(),
+            reply: reply_queue::PendingReply {
+                first_ticket: first,
+                dependency: waits,
+                is_suppressed,
+                is_head: false,
+                envelope: self.envelope,
+            },
+        });
+    }
+
+    /// Marks the reply to a plain write, which starts at `from`, as pending. Merges it with the
+    /// preceding write replies if possible.
+    pub(super) fn wait_for_write(&mut self, from: OutputPosition, first: u32) {
+        let OutputPosition { bytes: end, inserts } = self.output.position();
+        if end == from.bytes {
+            // The client has turned replies off.
+            return self.wait(
+                from,
+                first,
+                Dependency::Commits { remaining: 1, is_write: true, retry: None },
+            );
+        }
+        if let Some(PendingOutput { bytes, inserts: own, reply }) = self.waiting.last_mut()
+            && bytes.end == from.bytes
+            && own.end == from.inserts
+            && reply.first_ticket.wrapping_add(reply.dependency.tickets()) == first
+            && reply.join(bytes.len(), end - from.bytes)
+        {
+            bytes.end = end;
+            return;
+        }
+        let reply = reply_queue::PendingReply::of_write(first);
+        self.waiting.push(PendingOutput {
+            bytes: from.bytes..end,
+            inserts: from.inserts..inserts,
+            reply,
+        });
+    }
+
+    /// Reserves `count` consecutive ticket numbers and returns the first.
+    pub(super) fn take_tickets(&mut self, count: u32) -> u32 {
+        let first = self.ticket_next;
+        self.ticket_next = first.wrapping_add(count);
+        first
+    }
+
+    /// Marks the shard as dirty after a plain write, and holds back the reply that starts at `from`
+    /// until the write commits.
+    pub(super) fn finish_write(
+        &mut self,
+        connection: usize,
+        ExecutedWrite { from, slot, gate }: ExecutedWrite,
+        shard: &mut ShardState,
+        shard_idx: usize,
+    ) {
+        self.dirty.insert(shard_idx);
+        if let Some(gate) = gate {
+            let first = self.take_tickets(1);
+            shard.wait(slot, gate, ticket(self.worker, connection, first), true);
+            self.wait_for_write(from, first);
+        }
+    }
+
+    /// Moves the connection's unreleased output from the batch into its reply queue.
+    pub(super) fn queue_output(&mut self, session: &mut Session, now: Instant) {
+        let queue = session.reply_queue.get_or_insert_with(|| self.queue_pool.take());
+        let from = self.released_end;
+        if self.waiting.is_empty() && from == self.output.position() {
+            return;
+        }
+        let (bytes, inserts, mut at) = (&self.output.bytes, &self.output.inserts, from);
+        for PendingOutput { bytes: own, inserts: large, reply } in self.waiting.drain(..) {
+            queue.push_ready(
+                &bytes[at.bytes..own.start],
+                &inserts[at.inserts..large.start],
+                at.bytes,
+                now,
+            );
+            at = OutputPosition { bytes: own.end, inserts: large.end };
+            queue.push(reply, &bytes[own.clone()], &inserts[large], own.start, now);
+        }
+        queue.push_ready(&bytes[at.bytes..], &inserts[at.inserts..], at.bytes, now);
+        self.output.truncate(from.bytes, from.inserts);
+    }
+
+    /// Queues the connection's replies that must wait, and releases those that are ready into the
+    /// output.
+    pub(super) fn release_ready_replies<C: ShardLocks>(
+        &mut self,
+        session: &mut Session,
+        ctx: RouteContext<'_, C>,
+    ) {
+        if !self.waiting.is_empty() || session.reply_queue.is_some() {
+            self.queue_output(session, ctx.now.instant);
+        }
+        self.advance(session, Resume::Next, ctx);
+        let is_due = |it: &mut Box<ReplyQueue>| it.gathers_until(ctx.now.instant).is_none();
+        if let Some(mut queue) = session.reply_queue.take_if(is_due) {
+            let is_led = ctx.view.has_leader(ctx.now.instant);
+            let (before, from) = (queue.peer_replies_len(), self.output.position());
+            queue.drain_ready(&SessionFormatter::of(session, ctx.node, is_led), &mut self.output);
+            if let (Some(error), Some(state)) = (queue.list_error.take(), session.memcache_mut()) {
+                state.list_error.get_or_insert(error);
+            }
+            // If the session took priority for a peer's reply, that reply may now have been
+            // released.
+            session.is_served |= queue.peer_replies_len() < before || queue.is_empty();
+            session.reply_queue = self.queue_pool.unless_empty(queue);
+            if !session.open_samples.is_empty() {
+                self.release_samples(session);
+            }
+            if session.reply_queue.is_none() {
+                self.take_intercepted_reply(from, session);
+            }
+        }
+        self.released_end = self.output.position();
+    }
+
+    /// Sends the session's pending requests to other members, and advances a multi-step command
+    /// whose step has completed.
+    pub(super) fn advance<C: ShardLocks>(
+        &mut self,
+        session: &mut Session,
+        target: Resume,
+        ctx: RouteContext<'_, C>,
+    ) {
+        while let Some(mut queue) = session.reply_queue.take() {
+            queue.resume(target, ctx.now.instant, || {
+                session.may_buffer_next_reply(&ctx.node.buffer_budget)
+            });
+            let is_client = session.is_client();
+            let queue = session.reply_queue.insert(queue);
+            queue.poll(ctx.now.instant, ctx.view, |to, frame| {
+                if to == ctx.view.me {
+                    ctx.shards.send_to_self(to, frame);
+                } else {
+                    self.counts.add(Counter::Forwarded, is_client.into());
+                    ctx.shards.send_request(to, frame);
+                }
+            });
+            let Some(step) = queue.take_finished_step() else { return };
+            self.end_step(*step, session, ctx);
+            self.queue_output(session, ctx.now.instant);
+        }
+    }
+
+    /// Flushes the pending replication messages and notifications of the batch's dirty shards.
+    pub(super) fn flush_dirty_shards<C: ShardLocks>(&mut self, shards: &C, now: Now) {
+        for shard_idx in std::mem::take(&mut self.dirty).iter() {
+            shards.flush(&mut shards.write(shard_idx), now);
+        }
+    }
+}

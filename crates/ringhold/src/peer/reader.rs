@@ -1,0 +1,176 @@
+//! The reading half of a `data` or `requests` connection (docs/design/peer-io.md).
+//!
+//! A worker reads it, so that clients never wait for the cluster thread's work on maps and
+//! transfers. Replies are not retransmitted, so the cluster thread keeps shared access. It reads
+//! what has arrived before it gives up on requests, and takes the connection back when the worker
+//! releases it.
+
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use mio::unix::SourceFd;
+use mio::{Interest, Registry, Token, Waker};
+use parking_lot::Mutex;
+use ringhold_node::membership::peers::Lane;
+use ringhold_types::id::Member;
+
+use super::connection::{
+    Connection, READ_LEN, ReadBuffer, ReadStatus, Received, SOCKET_BUFFER_LEN, frames_in,
+};
+
+/// Number of reads that drain the kernel's receive buffer, which is twice the configured size. With
+/// fewer, a worker with long batches would receive large values slowly and delay everything behind
+/// them.
+pub(crate) const READS_MAX: usize = 2 * SOCKET_BUFFER_LEN / READ_LEN + 1;
+
+/// The ends and the lane of an incoming connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Link {
+    pub(crate) from: Member,
+    /// Replication messages are valid only while this process is this member.
+    pub(crate) to: Option<Member>,
+    pub(crate) lane: Lane,
+}
+
+/// The state shared by the worker and the cluster thread.
+#[derive(Debug)]
+struct Receiver {
+    link: Link,
+    /// `None` once the cluster thread has taken the connection back. Frames are passed on under
+    /// this lock, which keeps them in order.
+    connection: Mutex<Option<Connection>>,
+    has_received: AtomicBool,
+    /// Whether the worker has stopped reading the connection.
+    is_released: AtomicBool,
+}
+
+impl Receiver {
+    fn read(&self, buffer: &mut ReadBuffer, take: impl FnOnce(Received<'_>)) -> ReadStatus {
+        let Some(connection) = &mut *self.connection.lock() else { return ReadStatus::Eof };
+        let status = connection.read_frames(buffer, |received| {
+            self.has_received.store(true, Ordering::Relaxed);
+            take(received);
+        });
+        status.unwrap_or_else(|_| {
+            // The cluster thread must find the same end.
+            connection.writer().shut_down();
+            ReadStatus::Eof
+        })
+    }
+}
+
+/// A connection that a worker reads. Dropping it returns the connection to the cluster thread.
+#[derive(Debug)]
+pub(crate) struct PeerReader {
+    receiver: Arc<Receiver>,
+    waker: Arc<Waker>,
+}
+
+impl Drop for PeerReader {
+    fn drop(&mut self) {
+        self.receiver.is_released.store(true, Ordering::Release);
+        // If the wake fails, the cluster thread notices on its next tick.
+        drop(self.waker.wake());
+    }
+}
+
+impl PeerReader {
+    /// Creates the reader and the cluster thread's handle. `waker` wakes the cluster thread.
+    pub(crate) fn new(connection: Connection, link: Link, waker: Arc<Waker>) -> (Self, Detached) {
+        let (connection, [has_received, is_released]) =
+            (Mutex::new(Some(connection)), Default::default());
+        let receiver = Arc::new(Receiver { link, connection, has_received, is_released });
+        (Self { receiver: Arc::clone(&receiver), waker }, Detached(receiver))
+    }
+
+    pub(crate) fn link(&self) -> Link {
+        self.receiver.link
+    }
+
+    /// Reads once, and passes the complete frames to `take`, which must not lock a shard.
+    pub(crate) fn read(
+        &self,
+        buffer: &mut ReadBuffer,
+        take: impl FnOnce(Received<'_>),
+    ) -> ReadStatus {
+        self.receiver.read(buffer, take)
+    }
+
+    /// Registers the connection for readable events.
+    pub(crate) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        let connection = self.receiver.connection.lock();
+        let stream = &connection.as_ref().ok_or(io::ErrorKind::NotConnected)?.stream;
+        // Register the raw descriptor, because mio would tie the stream to this event queue
+        // permanently.
+        registry.register(&mut SourceFd(&stream.as_raw_fd()), token, Interest::READABLE)
+    }
+
+    /// Records that the peer has closed its side. No further event will arrive, so the remaining
+    /// data must be read up to the EOF.
+    pub(crate) fn note_read_closed(&self) {
+        if let Some(connection) = &mut *self.receiver.connection.lock() {
+            connection.is_read_closed = true;
+        }
+    }
+
+    /// Closes the connection and discards its unread data.
+    pub(crate) fn close(&self) {
+        drop(self.receiver.connection.lock().take());
+    }
+
+    /// Returns whether another thread has closed the connection, which produces no event.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.receiver.connection.lock().is_none()
+    }
+}
+
+/// The cluster thread's handle to a connection that a worker reads. Dropping it closes the
+/// connection.
+#[derive(Debug)]
+pub(crate) struct Detached(Arc<Receiver>);
+
+impl Drop for Detached {
+    fn drop(&mut self) {
+        drop(self.take_back());
+    }
+}
+
+impl Detached {
+    pub(crate) fn link(&self) -> Link {
+        self.0.link
+    }
+
+    /// Returns the link if the peer has sent anything since the last call.
+    pub(crate) fn heard(&self) -> Option<Link> {
+        self.0.has_received.swap(false, Ordering::Relaxed).then_some(self.0.link)
+    }
+
+    /// Reads the requests and replies that have arrived, on behalf of the worker.
+    pub(crate) fn read_requests(
+        &self,
+        buffer: &mut ReadBuffer,
+        mut take: impl FnMut(Member, &[u8]),
+    ) {
+        let Link { from, lane: Lane::Requests, .. } = self.0.link else { return };
+        for _ in 0..READS_MAX {
+            if self.0.read(buffer, |it| frames_in(it.bytes()).for_each(|frame| take(from, frame)))
+                != ReadStatus::More
+            {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether the worker has released the connection.
+    pub(crate) fn is_released(&self) -> bool {
+        self.0.is_released.load(Ordering::Acquire)
+    }
+
+    /// Takes the connection back, after which the worker reads nothing more. Returns `None` if it
+    /// is closed.
+    pub(crate) fn take_back(&self) -> Option<Connection> {
+        self.0.connection.lock().take()
+    }
+}
