@@ -13,6 +13,7 @@ mod idle;
 mod library;
 mod memcached;
 mod memory;
+mod messaging;
 mod operations;
 mod peers;
 mod placement;
@@ -45,6 +46,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench tls [--rounds N] [--secs N] [--keys N] [--binary FILE] [--redis PROGRAM]
        cargo xtask bench transports [--rounds N]
        cargo xtask bench memcached [--rounds N] [--secs N] [--binary FILE]
+       cargo xtask bench messaging [--rounds N] [--idle-secs N] [--binary FILE]
        cargo xtask bench memory [--entries N] [--rounds N] [--lens same|other]
        cargo xtask bench placement [--rounds N]
        cargo xtask bench hit-ratio [--trace FILE]... [--budget-mib N]... [--cores N] [--record NAME]
@@ -78,6 +80,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["callers", ref addresses @ ..] => library::callers::call(addresses)?,
         ["library", ref flags @ ..] => library::run(&root, library::Plan::parse(flags)?)?,
         ["memcached", ref flags @ ..] => memcached::run(&root, flags)?,
+        ["messaging", ref flags @ ..] => messaging::run(&root, flags)?,
         ["tls", ref flags @ ..] => tls::run(&root, flags)?,
         ["transports", ref flags @ ..] => transports::run(&root, transports::parse(flags)?)?,
         ["placement", ref flags @ ..] => placement::run(&root, placement::Plan::parse(flags)?)?,

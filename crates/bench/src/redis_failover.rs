@@ -4,7 +4,7 @@
 //! until a write to that key is acknowledged.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::report::{self, log_progress, median, stdout_of};
-use crate::servers::{Server, build, free_port, require};
+use crate::servers::{Server, build, require, start_cluster_node};
 
 /// Number of primaries, each with one replica. Each primary is failed once.
 const PRIMARIES: usize = 3;
@@ -23,8 +23,6 @@ const PRIMARIES: usize = 3;
 const TIMEOUTS: [u32; 3] = [15_000, 2000, 500];
 /// Time after which a failover counts as failed.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
-/// Upper bound for Redis ports, because the cluster bus listens on the port plus 10,000.
-const PORT_MAX: u16 = 50_000;
 
 /// The faults to inject, and the signal for each.
 const FAULTS: [(&str, Signal); 2] = [("killed", Signal::KILL), ("frozen", Signal::STOP)];
@@ -96,18 +94,9 @@ fn ringhold_failover_times(binary: &str) -> anyhow::Result<[Vec<f64>; 2]> {
 
 /// Returns Redis Cluster's failover time in ms for each primary, with the given node timeout.
 fn redis_failover_times(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
-    let folder = TempDir(std::env::temp_dir().join(format!("beside-{}", std::process::id())));
-    std::fs::create_dir_all(&folder.0)?;
-    let mut servers = Vec::new();
-    for _ in 0..2 * PRIMARIES {
-        let port = std::iter::repeat_with(free_port).find(|port| !matches!(port, Ok(PORT_MAX..)));
-        let port = port.context("found no free port")??;
-        let flags = format!(
-            "--port {port} --bind 127.0.0.1 --cluster-enabled yes --cluster-config-file {port}.conf --cluster-node-timeout {timeout} --dir {} --save  --appendonly no",
-            folder.0.display()
-        );
-        servers.push(Server::start("redis-server", &flags, port, "resp", None)?);
-    }
+    let flags = format!(" --cluster-node-timeout {timeout}");
+    let servers = (0..2 * PRIMARIES).map(|_| start_cluster_node("redis-server", &flags));
+    let servers = servers.collect::<anyhow::Result<Vec<Server>>>()?;
     let addresses: Vec<String> =
         servers.iter().map(|server| format!("127.0.0.1:{}", server.port)).collect();
     let mut create = vec!["--cluster", "create"];
@@ -161,13 +150,4 @@ fn redis_failover_times(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>
         log_progress(&format!("redis, {timeout} ms: {:.0} ms", waits[victim]))?;
     }
     Ok(waits)
-}
-
-/// A temporary directory for server files, removed on drop.
-struct TempDir(PathBuf);
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        drop(std::fs::remove_dir_all(&self.0));
-    }
 }

@@ -13,6 +13,8 @@ use crate::clock;
 /// Number of times to poll, at intervals of `POLL_INTERVAL`, for a starting server to listen.
 const START_POLLS: usize = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Upper bound for a cluster node's port, because the cluster bus listens on the port plus 10,000.
+const CLUSTER_PORT_MAX: u16 = 50_000;
 
 /// A cache server that can be started with a memory limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -161,13 +163,7 @@ impl Server {
 
     /// Returns the total CPU time of the server's threads in nanoseconds.
     pub(crate) fn cpu_nanos(&self) -> anyhow::Result<u64> {
-        let mut sum = 0;
-        for thread in std::fs::read_dir(format!("/proc/{}/task", self.pid()))? {
-            let text = std::fs::read_to_string(thread?.path().join("schedstat"))?;
-            let nanos = text.split(' ').next().context("malformed schedstat")?;
-            sum += nanos.parse::<u64>()?;
-        }
-        Ok(sum)
+        cpu_nanos(self.pid())
     }
 
     /// Returns the process ID.
@@ -204,6 +200,34 @@ impl Server {
         }
         Ok(last * 1024)
     }
+}
+
+/// Starts Redis or Valkey as a cluster node without slots, in a temporary directory.
+pub(crate) fn start_cluster_node(program: &str, extra_flags: &str) -> anyhow::Result<Server> {
+    let port =
+        std::iter::repeat_with(free_port).find(|port| !matches!(port, Ok(CLUSTER_PORT_MAX..)));
+    let port = port.context("found no free port")??;
+    let folder = std::env::temp_dir().join(format!("ringhold-bench-{}-{port}", std::process::id()));
+    std::fs::create_dir_all(&folder)?;
+    let flags = format!(
+        "--port {port} --bind 127.0.0.1 --cluster-enabled yes --dir {} \
+         --save  --appendonly no{extra_flags}",
+        folder.display()
+    );
+    let mut server = Server::start(program, &flags, port, "resp", None)?;
+    server.folder = Some(folder);
+    Ok(server)
+}
+
+/// Returns the total CPU time of a process's threads in nanoseconds.
+pub(crate) fn cpu_nanos(pid: u32) -> anyhow::Result<u64> {
+    let mut sum = 0;
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let text = std::fs::read_to_string(thread?.path().join("schedstat"))?;
+        let nanos = text.split(' ').next().context("malformed schedstat")?;
+        sum += nanos.parse::<u64>()?;
+    }
+    Ok(sum)
 }
 
 /// Builds the release binary of Ringhold and returns its path.
