@@ -20,6 +20,14 @@ INTERPRETERS = {
 }
 # These scenarios retry failed requests, so they keep running during a failover.
 RETRYING = {"redis-py-retry"}
+# These scenarios store no keys, or have a worker that always has a request in flight, so
+# `run_with_kill` does not apply. queue_failover.py kills nodes under such workers.
+NEVER_KILLED = {
+    "celery-worker",
+    "channels-redis-pubsub",
+    "redis-py-pubsub",
+    "sidekiq-worker",
+}
 # Valkey sends these errors too. Libraries load scripts on demand, and probe for features.
 EXPECTED_ERRORS = "^NOSCRIPT|MAINT_NOTIFICATIONS"
 TRANSIENT_ERRORS = "^(TRYAGAIN|INDOUBT|CLUSTERDOWN)"
@@ -28,6 +36,7 @@ TRANSIENT_ERRORS = "^(TRYAGAIN|INDOUBT|CLUSTERDOWN)"
 def run(name: str, node: Node, before_request: Callable[[Relay], None] = lambda _: None) -> str:
     """Runs a scenario on empty databases. Returns what went wrong, or an empty string."""
     wait_until("the databases are empty", lambda: node.send("FLUSHALL").startswith("+OK"))
+    node.send('CONFIG SET notify-keyspace-events ""')
     file = SCENARIOS[name]
     is_memcached = "MEMCACHED_PORT" in file.read_text()
     variable, label = ("MEMCACHED_PORT", "memcached clients") if is_memcached else ("PORT", "RESP")
@@ -89,6 +98,7 @@ def main(exe: str, mode: str, *chosen: str) -> int:
         sys.exit(f"unknown scenario {', '.join(unknown)}: choose from {', '.join(SCENARIOS)}")
     names = list(chosen or SCENARIOS)
     killed = [name for name in names if mode == "all" or name in RETRYING]
+    killed = [name for name in killed if name not in NEVER_KILLED]
     passed = []
     for title, problem in results(exe, names, killed):
         print(f"FAIL {title}\n{problem}" if problem else f"ok   {title}", flush=True)
