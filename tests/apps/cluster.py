@@ -33,13 +33,21 @@ def wait_until(what: str, is_done: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
+def send(port: int, *commands: str) -> str:
+    """Sends inline commands on a new connection, and returns the replies as they arrived."""
+    with socket.create_connection((HOST, port), TIMEOUT_SECONDS) as connection:
+        connection.sendall("\r\n".join([*commands, "QUIT", ""]).encode())
+        return connection.makefile().read()
+
+
 class Node:
     """A server process. Database 2 has the single layout, and the others are sharded."""
 
-    def __init__(self, exe: str, log: Path, flags: list[str]) -> None:
+    def __init__(self, exe: str, log: Path, flags: list[str], peer_port: int = 0) -> None:
         self.log = log
         args = [exe, "serve", "--node", log.stem, "--memory", "128MiB", "--single-layout", "db2"]
-        for listener in ("--resp", "--http", "--resp-cluster", "--memcached", "--peer"):
+        args += ["--peer", f"{HOST}:{peer_port}"]
+        for listener in ("--resp", "--http", "--resp-cluster", "--memcached"):
             args += [listener, f"{HOST}:0"]
         with log.open("w") as file:
             self.process = subprocess.Popen(args + flags, stdout=file, stderr=file)
@@ -56,9 +64,7 @@ class Node:
         return int(found[1])
 
     def send(self, command: str, label: str = "RESP") -> str:
-        with socket.create_connection((HOST, self.port(label)), TIMEOUT_SECONDS) as connection:
-            connection.sendall(f"{command}\r\nQUIT\r\n".encode())
-            return connection.makefile().read()
+        return send(self.port(label), command)
 
     def key_count(self) -> int:
         """Returns the number of keys that this node is the primary of."""
@@ -72,11 +78,13 @@ class Node:
     def is_settled(self, node_count: int) -> bool:
         """Returns whether the cluster is balanced and can survive the loss of a node."""
         status = self.status()
-        shares = [node["primaries"] * node_count / SLOT_COUNT for node in status.get("nodes", [])]
+        alive = [node for node in status.get("nodes", []) if node["alive"]]
+        shares = [node["primaries"] * node_count / SLOT_COUNT for node in alive]
         return (
             len(shares) == node_count
             and min(shares) > 0.9
             and len(status["metadata"]["voters"] or []) == node_count
+            and not status["metadata"]["missing_voters"]
             and (status["replicated"], status["moving"]) == (SLOT_COUNT, 0)
         )
 
