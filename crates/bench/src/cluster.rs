@@ -1,6 +1,7 @@
-//! `cargo xtask bench cluster`: measures the cost of replication, the speed of migration and its
-//! effect on client latency, and the propagation time of a new cluster map.
+//! `cargo xtask bench cluster`: measures the cost of forwarding and replication, the speed of
+//! migration and its effect on client latency, and the propagation time of a new cluster map.
 
+mod forwarding;
 mod moves;
 mod writes;
 
@@ -14,9 +15,9 @@ use ringhold_blackbox::cluster::Cluster;
 use serde_json::{Value, json};
 
 use crate::report::{self, log_progress, median, verdict};
-use crate::servers::build;
+use crate::servers::{build, cpu_nanos};
 
-const PARTS: [&str; 4] = ["set", "move", "latency", "map"];
+const PARTS: [&str; 5] = ["forward", "set", "move", "latency", "map"];
 const PROPAGATION_MAX_MS: f64 = 50.0;
 /// Cluster sizes for the map propagation test. They cover a cluster in which every node votes, one
 /// with non-voters, and one with five voters among more nodes.
@@ -38,7 +39,9 @@ impl<'a> Plan<'a> {
             match *pair {
                 ["--part", part] if PARTS.contains(&part) => plan.part = Some(part),
                 ["--rounds", count] => plan.rounds = count.parse().context("--rounds")?,
-                _ => bail!("usage: bench cluster [--part set|move|latency|map] [--rounds N]"),
+                _ => {
+                    bail!("usage: bench cluster [--part forward|set|move|latency|map] [--rounds N]")
+                }
             }
         }
         ensure!(plan.rounds > 0, "--rounds must be at least 1");
@@ -56,6 +59,7 @@ pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
             continue;
         }
         let (page, value) = match name {
+            "forward" => forwarding::run(&binary, plan.rounds)?,
             "set" => writes::run(&binary, plan.rounds)?,
             "move" => moves::speed(&binary, plan.rounds)?,
             "latency" => moves::latency(&binary, plan.rounds)?,
@@ -82,18 +86,9 @@ fn trio(binary: &str, clock: Clock) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// Returns the total CPU time of the processes in µs (fields 14 and 15 of `stat`, see proc(5)).
+/// Returns the total CPU time of the processes in µs.
 fn cpu_time_us(pids: &[u32]) -> anyhow::Result<f64> {
-    let tick_us = 1e6 / rustix::param::clock_ticks_per_second() as f64;
-    let mut sum = 0.0;
-    for pid in pids {
-        let line = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        let (_, fields) = line.rsplit_once(')').context("malformed /proc/PID/stat")?;
-        for ticks in fields.split_whitespace().skip(11).take(2) {
-            sum += ticks.parse::<f64>()? * tick_us;
-        }
-    }
-    Ok(sum)
+    pids.iter().map(|&pid| Ok(cpu_nanos(pid)? as f64 / 1e3)).sum()
 }
 
 /// Measures the time from a change request until every node has the resulting map.

@@ -52,7 +52,7 @@ impl Plan {
     }
 }
 
-/// Measures Ringhold and Redis and writes the report.
+/// Measures Ringhold and Valkey and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let binary = build(root)?;
     let mut text = format!(
@@ -67,7 +67,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
         plan.rate, plan.rounds
     );
     let mut figures = Vec::new();
-    for program in [Program::Ringhold, Program::RedisLru] {
+    for program in [Program::Ringhold, Program::ValkeyLru] {
         figures.push(measure(program, &binary, plan, &mut text)?);
     }
     let command = format!("cargo xtask bench idle --rounds {} --rate {}", plan.rounds, plan.rate);

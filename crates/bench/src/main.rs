@@ -17,12 +17,12 @@ mod messaging;
 mod operations;
 mod peers;
 mod placement;
-mod redis_failover;
 mod report;
 mod servers;
 mod shards;
 mod tls;
 mod transports;
+mod valkey_failover;
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +38,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench failover [--rounds N] [--fault kill|stop|pause|vanish|cut|deaf|mute|link]
        cargo xtask bench beside
        cargo xtask bench balance [--part load|shift|spread|memory]
-       cargo xtask bench cluster [--part set|move|latency|map] [--rounds N]
+       cargo xtask bench cluster [--part forward|set|move|latency|map] [--rounds N]
        cargo xtask bench collections [--part cpu|memory|growth]
        cargo xtask bench operations [--rounds N]
        cargo xtask bench idle [--rounds N] [--rate N]
@@ -71,7 +71,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["peers", ref flags @ ..] => bench_peers(&root, flags)?,
         ["engine", ref flags @ ..] => engine::run(&root, engine::Plan::parse(flags)?)?,
         ["collections", ref flags @ ..] => collections::run(&root, flags)?,
-        ["beside"] => redis_failover::run(&root)?,
+        ["beside"] => valkey_failover::run(&root)?,
         ["balance", ref flags @ ..] => balance::run(&root, balance::parse(flags)?)?,
         ["cluster", ref flags @ ..] => cluster::run(&root, &cluster::Plan::parse(flags)?)?,
         ["failover", ref flags @ ..] => failover::run(&root, failover::Plan::parse(flags)?)?,

@@ -84,7 +84,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let (start_text, start) = start::run(&binary)?;
     let (churn_text, churn) = churn::run(&binary)?;
     let mut rows = Vec::new();
-    for program in [Program::Ringhold, Program::RedisLru, Program::Memcached] {
+    for program in [Program::Ringhold, Program::ValkeyLru, Program::Memcached] {
         let ample = ((u64::from(plan.entries) * 400) >> 20).max(64);
         let ample = overhead(program, &binary, plan, ample)?;
         let taken = ample.filled.context("the server evicted entries despite ample memory")?;

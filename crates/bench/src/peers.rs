@@ -1,4 +1,4 @@
-//! `cargo xtask bench peers`: compares Ringhold's CPU time per request with that of Redis,
+//! `cargo xtask bench peers`: compares Ringhold's CPU time per request with that of Valkey,
 //! memcached and nginx.
 //!
 //! Servers run on CPU 0 and the load generator on CPU 1. The two servers of a case alternate (A B A
@@ -26,7 +26,7 @@ struct Case(&'static str, Peer, &'static str, f64, f64);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Peer {
-    Redis,
+    Valkey,
     Memcached,
     Nginx,
     NginxCache,
@@ -42,18 +42,18 @@ const PIPELINE: &str = "--pipeline";
 /// Duration of a latency measurement in seconds.
 const LATENCY_SECS: u32 = 3;
 const CASES: &[Case] = &[
-    Case("get-1", Peer::Redis, "1", 1.25, 1.4),
-    Case("set-1", Peer::Redis, "1 --read-share 0", 1.3, 1.45),
-    Case("get-16", Peer::Redis, "16", 2.5, 3.5),
-    Case("set-16", Peer::Redis, "16 --read-share 0", 3.0, 4.0),
-    Case("get-64", Peer::Redis, "64", 5.0, 7.0),
-    Case("set-64", Peer::Redis, "64 --read-share 0", 4.5, 7.0),
+    Case("get-1", Peer::Valkey, "1", 1.25, 1.4),
+    Case("set-1", Peer::Valkey, "1 --read-share 0", 1.3, 1.45),
+    Case("get-16", Peer::Valkey, "16", 2.5, 3.5),
+    Case("set-16", Peer::Valkey, "16 --read-share 0", 3.0, 4.0),
+    Case("get-64", Peer::Valkey, "64", 5.0, 7.0),
+    Case("set-64", Peer::Valkey, "64 --read-share 0", 4.5, 7.0),
     Case("get-16-memcached", Peer::Memcached, "16", 2.5, 3.0),
     Case("http-get-1", Peer::Nginx, "1 --fill v", 1.05, 1.15),
     Case("http-get-16", Peer::Nginx, "16 --fill v", 7.0, 10.0),
     Case("http-get-1-cache", Peer::NginxCache, "1 --fill v --keys 10000", 2.0, 2.5),
     Case("http-get-16-cache", Peer::NginxCache, "16 --fill v --keys 10000", 10.0, 10.0),
-    Case("connections-1000", Peer::Redis, "1 --connections 1000", 1.35, 1.5),
+    Case("connections-1000", Peer::Valkey, "1 --connections 1000", 1.35, 1.5),
 ];
 
 /// Runs the case named `only`, or all cases, and writes the report.
@@ -158,10 +158,10 @@ fn start_ours(binary: &Path, peer: Peer) -> anyhow::Result<Server> {
 pub(crate) fn start_peer(peer: Peer) -> anyhow::Result<Server> {
     let port = free_port()?;
     match peer {
-        Peer::Redis => {
+        Peer::Valkey => {
             let flags =
                 format!("--port {port} --bind 127.0.0.1 --save  --appendonly no --maxclients 5000");
-            start("redis-server", &flags, port, "resp")
+            start("valkey-server", &flags, port, "resp")
         }
         Peer::Memcached => {
             let flags = format!("-u root -l 127.0.0.1 -p {port} -U 0 -t 1 -m 1024 -c 5000 -R 200");

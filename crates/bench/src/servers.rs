@@ -20,10 +20,10 @@ const CLUSTER_PORT_MAX: u16 = 50_000;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Program {
     Ringhold,
-    /// Redis with LRU eviction over five samples.
-    RedisLru,
-    /// Redis with LFU eviction over five samples.
-    RedisLfu,
+    /// Valkey with LRU eviction over five samples.
+    ValkeyLru,
+    /// Valkey with LFU eviction over five samples.
+    ValkeyLfu,
     Memcached,
 }
 
@@ -32,8 +32,8 @@ impl Program {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ringhold => "ringhold",
-            Self::RedisLru => "redis allkeys-lru",
-            Self::RedisLfu => "redis allkeys-lfu",
+            Self::ValkeyLru => "valkey allkeys-lru",
+            Self::ValkeyLfu => "valkey allkeys-lfu",
             Self::Memcached => "memcached",
         }
     }
@@ -41,13 +41,13 @@ impl Program {
     /// Returns the server's wire protocol.
     pub(crate) fn protocol(self) -> Protocol {
         match self {
-            Self::Ringhold | Self::RedisLru | Self::RedisLfu => Protocol::Resp,
+            Self::Ringhold | Self::ValkeyLru | Self::ValkeyLfu => Protocol::Resp,
             Self::Memcached => Protocol::Memcached,
         }
     }
 
     /// Starts the server with a memory limit of `limit` bytes, rounded up to whole MiB for
-    /// memcached. Redis ignores `threads` and uses one.
+    /// memcached. Valkey ignores `threads` and uses one.
     pub(crate) fn start(self, binary: &str, limit: u64, threads: usize) -> anyhow::Result<Server> {
         self.start_with(binary, limit, threads, "")
     }
@@ -70,14 +70,14 @@ impl Program {
                 );
                 Server::start(binary, &flags, port, "resp", None)
             }
-            Self::RedisLru | Self::RedisLfu => {
-                require("redis-server")?;
-                let policy = if self == Self::RedisLru { "allkeys-lru" } else { "allkeys-lfu" };
+            Self::ValkeyLru | Self::ValkeyLfu => {
+                require("valkey-server")?;
+                let policy = if self == Self::ValkeyLru { "allkeys-lru" } else { "allkeys-lfu" };
                 let flags = format!(
                     "--port {port} --bind 127.0.0.1 --save  --appendonly no --maxmemory {limit} \
                      --maxmemory-policy {policy} --maxmemory-samples 5{extra_flags}"
                 );
-                Server::start("redis-server", &flags, port, "resp", None)
+                Server::start("valkey-server", &flags, port, "resp", None)
             }
             Self::Memcached => {
                 require("memcached")?;
@@ -202,7 +202,7 @@ impl Server {
     }
 }
 
-/// Starts Redis or Valkey as a cluster node without slots, in a temporary directory.
+/// Starts Valkey as a cluster node without slots, in a temporary directory.
 pub(crate) fn start_cluster_node(program: &str, extra_flags: &str) -> anyhow::Result<Server> {
     let port =
         std::iter::repeat_with(free_port).find(|port| !matches!(port, Ok(CLUSTER_PORT_MAX..)));
@@ -230,8 +230,11 @@ pub(crate) fn cpu_nanos(pid: u32) -> anyhow::Result<u64> {
     Ok(sum)
 }
 
-/// Builds the release binary of Ringhold and returns its path.
+/// Returns the path in `RINGHOLD_EXE`, or builds the release binary and returns its path.
 pub(crate) fn build(root: &Path) -> anyhow::Result<String> {
+    if let Ok(path) = std::env::var("RINGHOLD_EXE") {
+        return Ok(path);
+    }
     let binary = root.join("target/release/ringhold");
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--release", "--package", "ringhold-cli"])
@@ -241,10 +244,10 @@ pub(crate) fn build(root: &Path) -> anyhow::Result<String> {
     Ok(binary.to_string_lossy().into_owned())
 }
 
-/// Checks that `program` can be run. The error names the package to install.
+/// Checks that `program` can be run.
 pub(crate) fn require(program: &str) -> anyhow::Result<()> {
     if Command::new(program).arg("-v").output().is_err() {
-        bail!("{program} is not installed: run apt-get install {program}");
+        bail!("{program} is not on the PATH: install it with apt-get, or from conda-forge");
     }
     Ok(())
 }

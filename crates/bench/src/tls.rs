@@ -1,5 +1,5 @@
 //! `cargo xtask bench tls`: compares the CPU time per request of Ringhold in plain text, Ringhold
-//! with TLS, and Redis with TLS, at pipeline 16.
+//! with TLS, and Valkey with TLS, at pipeline 16.
 //!
 //! The servers take turns on CPU 0, and the load generator runs on CPU 1. Ratios are computed
 //! within a round.
@@ -21,7 +21,7 @@ const RATIO_MAX: f64 = 1.6;
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, flags: &[&str]) -> anyhow::Result<()> {
     let (mut rounds, mut secs, mut keys) = (5, 3, "1000000");
-    let (mut binary, mut redis) = (None, "redis-server");
+    let (mut binary, mut redis) = (None, "valkey-server");
     for pair in flags.chunks(2) {
         match *pair {
             ["--rounds", count] => rounds = count.parse().context("--rounds")?,

@@ -1,4 +1,4 @@
-//! Compares the CPU cost of a replicated write with that of Redis with one replica.
+//! Compares the CPU cost of a replicated write with that of Valkey with one replica.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -22,8 +22,8 @@ const WARMUP_ROUNDS: usize = 2;
 const CONNECTIONS: usize = 48;
 const PIPELINE: usize = 16;
 const VALUE_LEN: usize = 100;
-/// Minimum ratio of Redis's cost per replicated write to Ringhold's.
-const COST_RATIO_MIN: f64 = 1.2;
+/// Minimum ratio of Valkey's cost per replicated write to Ringhold's.
+const COST_RATIO_MIN: f64 = 1.8;
 /// The first case matches the setup of the single-node comparisons.
 const CASES: [Case; 3] = [
     Case { keys: 1_000_000, is_pinned: true },
@@ -40,15 +40,15 @@ struct Case {
 
 /// Measures every case. Returns the report text and its figures.
 pub(super) fn run(binary: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
-    require("redis-server")?;
+    require("valkey-server")?;
     let mut text = format!(
         "## Replicated writes\n\n`SET` of {VALUE_LEN} B over {CONNECTIONS} connections with a \
          pipeline depth of {PIPELINE}, {WRITES} writes per round. Figures are the CPU time of all \
          servers per write, as medians of {rounds} alternating rounds. Ringhold runs three nodes \
          with two replicas and acknowledges a write once both have it. Each write goes to its \
-         primary, load measurement is on and the balancer is paused. Redis runs a primary and a \
-         replica and acknowledges before replicating.\n\n| keys | servers | ringhold, µs | redis, \
-         µs | redis / ringhold | target: ≥ {COST_RATIO_MIN} |\n|--:|---|--:|--:|--:|---|\n"
+         primary, load measurement is on and the balancer is paused. Valkey runs a primary and a \
+         replica and acknowledges before replicating.\n\n| keys | servers | ringhold, µs | valkey, \
+         µs | valkey / ringhold | target: ≥ {COST_RATIO_MIN} |\n|--:|---|--:|--:|--:|---|\n"
     );
     let mut figures = Vec::new();
     for case @ Case { keys, is_pinned } in CASES {
@@ -59,14 +59,14 @@ pub(super) fn run(binary: &str, rounds: usize) -> anyhow::Result<(String, Value)
         let verdict = verdict(median(&ratios) >= COST_RATIO_MIN);
         writeln!(text, "| {keys} | {place} | {our:.2} | {their:.2} | {ratio} | {verdict} |")?;
         figures.push(
-            json!({ "keys": keys, "pinned": is_pinned, "ours_us": ours, "redis_us": theirs }),
+            json!({ "keys": keys, "pinned": is_pinned, "ours_us": ours, "valkey_us": theirs }),
         );
     }
     Ok((text + "\n", figures.into()))
 }
 
 /// Returns the CPU time per write in µs, summed over all server processes, for each round: first
-/// Ringhold's, then Redis's.
+/// Ringhold's, then Valkey's.
 fn costs(binary: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2]> {
     let anywhere = sched_getaffinity(None)?;
     // Child processes inherit the CPU affinity of the thread that starts them.
@@ -76,16 +76,16 @@ fn costs(binary: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2
         sched_setaffinity(None, if case.is_pinned { &one } else { &anywhere })
     };
     pin_to(0)?;
-    let (cluster, redis) = (trio(binary, Clock::start())?, redis_pair()?);
+    let (cluster, valkey) = (trio(binary, Clock::start())?, valkey_pair()?);
     pin_to(1)?;
     let our_keys = owned_keys(&cluster, case.keys)?;
-    let their_keys = [(redis[0].port, (0..case.keys).map(key).collect())];
+    let their_keys = [(valkey[0].port, (0..case.keys).map(key).collect())];
     let (mut ours, mut theirs) = (Writers::new(&our_keys)?, Writers::new(&their_keys)?);
-    let (our_pids, their_pids) = (cluster.pids(), redis.each_ref().map(Server::pid));
+    let (our_pids, their_pids) = (cluster.pids(), valkey.each_ref().map(Server::pid));
     let mut costs = [Vec::new(), Vec::new()];
     for round in 0..WARMUP_ROUNDS + rounds {
         let (our, their) = (ours.cost(&our_pids)?, theirs.cost(&their_pids)?);
-        log_progress(&format!("replicated write: ringhold {our:.2} µs, redis {their:.2} µs"))?;
+        log_progress(&format!("replicated write: ringhold {our:.2} µs, valkey {their:.2} µs"))?;
         if round >= WARMUP_ROUNDS {
             costs[0].push(our);
             costs[1].push(their);
@@ -95,29 +95,29 @@ fn costs(binary: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2
     Ok(costs)
 }
 
-/// Starts a Redis primary and its replica.
-fn redis_pair() -> anyhow::Result<[Server; 2]> {
+/// Starts a Valkey primary and its replica.
+pub(super) fn valkey_pair() -> anyhow::Result<[Server; 2]> {
     let start = |extra_flags: &str| {
         let port = free_port()?;
         let flags = format!("--port {port} --bind 127.0.0.1 --save  --appendonly no{extra_flags}");
-        Server::start("redis-server", &flags, port, "resp", None)
+        Server::start("valkey-server", &flags, port, "resp", None)
     };
-    let primary = start("")?;
+    let primary = start(" --repl-diskless-sync-delay 0")?;
     let extra_flags =
         format!(" --repl-diskless-load on-empty-db --replicaof 127.0.0.1 {}", primary.port);
     let replica = start(&extra_flags)?;
     let port = primary.port.to_string();
     let is_synced = || {
-        let info = stdout_of("redis-cli", &["-p", &port, "info", "replication"]).ok()?;
+        let info = stdout_of("valkey-cli", &["-p", &port, "info", "replication"]).ok()?;
         info.contains("state=online").then_some(())
     };
     Clock::start()
         .wait_for(Duration::from_secs(30), is_synced)
-        .context("timed out waiting for the Redis replica to sync")?;
+        .context("timed out waiting for the Valkey replica to sync")?;
     Ok([primary, replica])
 }
 
-fn key(number: usize) -> Vec<u8> {
+pub(super) fn key(number: usize) -> Vec<u8> {
     format!("key:{number:012}").into_bytes()
 }
 

@@ -22,8 +22,8 @@ use crate::report::{self, log_progress, verdict};
 use crate::servers::{Program, build};
 
 const PROGRAMS: [Program; 4] =
-    [Program::Ringhold, Program::RedisLru, Program::RedisLfu, Program::Memcached];
-/// Thread count for Ringhold and memcached. Set to one to match Redis.
+    [Program::Ringhold, Program::ValkeyLru, Program::ValkeyLfu, Program::Memcached];
+/// Thread count for Ringhold and memcached. Set to one to match Valkey.
 const THREADS: usize = 1;
 /// Maximum number of requests per batch.
 const BATCH: usize = 64;
@@ -291,7 +291,7 @@ fn introduction(of: MemoryMeasure) -> String {
     };
     format!(
         "{memory}. Each server's own limit is calibrated to reach it, using Zipf 0.8 and the same \
-         value sizes. Each server runs one thread, and Redis uses `maxmemory-samples 5`. Traces \
+         value sizes. Each server runs one thread, and Valkey uses `maxmemory-samples 5`. Traces \
          are replayed read-through against fresh processes, on all servers in parallel. Figures \
          are hit ratios in percent, excluding the first quarter of the requests, with byte hit \
          ratios in parentheses. Value sizes follow Facebook's ETC distribution (mean 329 B) and \

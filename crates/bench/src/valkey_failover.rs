@@ -1,4 +1,4 @@
-//! `cargo xtask bench beside`: compares the failover time of Ringhold and Redis Cluster.
+//! `cargo xtask bench beside`: compares the failover time of Ringhold and Valkey Cluster.
 //!
 //! Both are measured the same way on the same machine: the time from the loss of a key's primary
 //! until a write to that key is acknowledged.
@@ -19,7 +19,7 @@ use crate::servers::{Server, build, require, start_cluster_node};
 
 /// Number of primaries, each with one replica. Each primary is failed once.
 const PRIMARIES: usize = 3;
-/// Redis Cluster node timeouts in ms: the default, a common setting and a short one.
+/// Valkey Cluster node timeouts in ms: the default, a common setting and a short one.
 const TIMEOUTS: [u32; 3] = [15_000, 2000, 500];
 /// Time after which a failover counts as failed.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
@@ -29,7 +29,7 @@ const FAULTS: [(&str, Signal); 2] = [("killed", Signal::KILL), ("frozen", Signal
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
-    require("redis-server")?;
+    require("valkey-server")?;
     let binary = build(root)?;
     let (mut rows, mut figures) = (String::new(), json!({}));
     let mut add = |name: &str, waits: [Vec<f64>; 2]| -> anyhow::Result<()> {
@@ -46,18 +46,18 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     };
     add("Ringhold", ringhold_failover_times(&binary)?)?;
     for timeout in TIMEOUTS {
-        let [killed, frozen] = FAULTS.map(|(_, signal)| redis_failover_times(timeout, signal));
-        add(&format!("Redis Cluster, timeout {timeout} ms"), [killed?, frozen?])?;
+        let [killed, frozen] = FAULTS.map(|(_, signal)| valkey_failover_times(timeout, signal));
+        add(&format!("Valkey Cluster, timeout {timeout} ms"), [killed?, frozen?])?;
     }
     let text = format!(
-        "Ringhold runs three nodes with two replicas of each slot. Redis Cluster runs three \
+        "Ringhold runs three nodes with two replicas of each slot. Valkey Cluster runs three \
          primaries with one replica each. Each node or primary in turn is killed (kill -9) or \
-         frozen (SIGSTOP), and `redis-cli` retries a write to one of its keys through another \
+         frozen (SIGSTOP), and `valkey-cli` retries a write to one of its keys through another \
          node until the write is acknowledged. Times are in ms from the fault: the median of \
          {PRIMARIES} nodes, with the minimum and maximum. They include the run time of \
-         `redis-cli`.\n\n| | killed | frozen |\n|---|--:|--:|\n{rows}\n"
+         `valkey-cli`.\n\n| | killed | frozen |\n|---|--:|--:|\n{rows}\n"
     );
-    let topic = report::Topic { name: "beside", title: "Failover compared with Redis Cluster" };
+    let topic = report::Topic { name: "beside", title: "Failover compared with Valkey Cluster" };
     report::write(root, topic, "cargo xtask bench beside", &text, &figures)
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
 fn time_until_writable(port: u16, key: &str) -> anyhow::Result<f64> {
     let (port, clock) = (port.to_string(), Clock::start());
     let write =
-        || (stdout_of("redis-cli", &["-p", &port, "set", key, "v"]).ok()? == "OK").then_some(());
+        || (stdout_of("valkey-cli", &["-p", &port, "set", key, "v"]).ok()? == "OK").then_some(());
     clock.wait_for(RECOVERY_MAX, write).context("timed out waiting for a failover")?;
     Ok(clock.now().as_secs_f64() * 1e3)
 }
@@ -92,27 +92,27 @@ fn ringhold_failover_times(binary: &str) -> anyhow::Result<[Vec<f64>; 2]> {
     Ok(all)
 }
 
-/// Returns Redis Cluster's failover time in ms for each primary, with the given node timeout.
-fn redis_failover_times(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
+/// Returns Valkey Cluster's failover time in ms for each primary, with the given node timeout.
+fn valkey_failover_times(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
     let flags = format!(" --cluster-node-timeout {timeout}");
-    let servers = (0..2 * PRIMARIES).map(|_| start_cluster_node("redis-server", &flags));
+    let servers = (0..2 * PRIMARIES).map(|_| start_cluster_node("valkey-server", &flags));
     let servers = servers.collect::<anyhow::Result<Vec<Server>>>()?;
     let addresses: Vec<String> =
         servers.iter().map(|server| format!("127.0.0.1:{}", server.port)).collect();
     let mut create = vec!["--cluster", "create"];
     create.extend(addresses.iter().map(String::as_str));
     create.extend(["--cluster-replicas", "1", "--cluster-yes"]);
-    stdout_of("redis-cli", &create)?;
-    let redis_cli = |port: u16, args: [&str; 2]| {
-        stdout_of("redis-cli", &["-p", &port.to_string(), args[0], args[1]])
+    stdout_of("valkey-cli", &create)?;
+    let valkey_cli = |port: u16, args: [&str; 2]| {
+        stdout_of("valkey-cli", &["-p", &port.to_string(), args[0], args[1]])
     };
     let is_ready = || {
         let has_replica = |server: &Server| {
-            redis_cli(server.port, ["info", "replication"])
+            valkey_cli(server.port, ["info", "replication"])
                 .is_ok_and(|text| text.contains("state=online"))
         };
         let is_cluster_ok = |server: &Server| {
-            redis_cli(server.port, ["cluster", "info"])
+            valkey_cli(server.port, ["cluster", "info"])
                 .is_ok_and(|text| text.contains("cluster_state:ok"))
         };
         (servers[..PRIMARIES].iter().all(has_replica) && servers.iter().all(is_cluster_ok))
@@ -120,10 +120,10 @@ fn redis_failover_times(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>
     };
     Clock::start()
         .wait_for(RECOVERY_MAX, is_ready)
-        .context("timed out waiting for Redis Cluster to form")?;
+        .context("timed out waiting for Valkey Cluster to form")?;
     let mut waits = Vec::new();
     for victim in 0..PRIMARIES {
-        let nodes = redis_cli(servers[victim].port, ["cluster", "nodes"])?;
+        let nodes = valkey_cli(servers[victim].port, ["cluster", "nodes"])?;
         // Each line is `<id> <address> <flags> <primary id> … <first slot range>`.
         let rows: Vec<Vec<&str>> = nodes.lines().map(|line| line.split(' ').collect()).collect();
         let own = rows
@@ -147,7 +147,7 @@ fn redis_failover_times(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>
         let pid = i32::try_from(servers[victim].pid())?;
         kill_process(Pid::from_raw(pid).context("invalid process ID")?, signal)?;
         waits.push(time_until_writable(port, &key.context("found no key on the primary")?)?);
-        log_progress(&format!("redis, {timeout} ms: {:.0} ms", waits[victim]))?;
+        log_progress(&format!("valkey, {timeout} ms: {:.0} ms", waits[victim]))?;
     }
     Ok(waits)
 }
