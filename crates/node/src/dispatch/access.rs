@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use ringhold_wire::resp::table::{CommandId, Traits};
 
+use super::prefetch::prefetch_keys;
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::auth::{KeyAccess, Permission, Target, audit, change};
@@ -68,6 +69,21 @@ impl RequestBatch {
         let mut outcome = is_inspected.then(|| self.inspect(idx, session, batch, ctx)).flatten();
         if is_messaging && outcome.is_none() {
             outcome = self.before_messaging(idx, read.connection, session, batch, ctx);
+        }
+        if let (
+            RequestKind::Resp {
+                command: Some(CommandId::MGet), namespace, args, key: Some(_), ..
+            },
+            None,
+        ) = (&self.requests[idx].kind, outcome)
+            && args.len() > 3
+        {
+            let keys = self.ranges[args.clone()][1..]
+                .iter()
+                .map(|it| batch.node.locate(*namespace, &self.input[it.clone()]));
+            let is_local =
+                |slot| ctx.is_none_or(|it| it.view.map.slot(slot).primary == Some(it.view.me));
+            prefetch_keys(batch.shards, *namespace, keys.take_while(|at| is_local(at.slot)));
         }
         let outcome = match (outcome, ctx) {
             (Some(outcome), _) => outcome,

@@ -25,6 +25,9 @@ use crate::shard::{ShardState, effect};
 /// prefetched data is still cached when it is used.
 pub(crate) const BLOCK_LEN: usize = 32;
 
+/// Maximum number of keys of one command that are prefetched, which fit the core's own cache.
+const KEYS_MAX: usize = 512;
+
 /// A namespace id that never has entries.
 const NO_NAMESPACE: NamespaceId = NamespaceId(u16::MAX);
 
@@ -49,6 +52,22 @@ pub fn probe_messages<C: ShardLocks>(
         probes.extend(block.probes(0).iter().map(|LockedProbe { probe, .. }| *probe));
     }
     probes
+}
+
+/// Prefetches the entries of a multi-key read. The caller must hold no shard lock.
+#[inline(never)]
+pub(super) fn prefetch_keys<C: ShardLocks>(
+    shards: &C,
+    namespace: NamespaceId,
+    keys: impl Iterator<Item = KeyHash>,
+) {
+    let mut locations =
+        keys.take(KEYS_MAX).map(|at| Some(KeyLocation::new(namespace, at, false))).peekable();
+    let mut block = Block::empty();
+    while locations.peek().is_some() {
+        let chunk: ArrayVec<_, BLOCK_LEN> = locations.by_ref().take(BLOCK_LEN).collect();
+        block.open(shards, 0, chunk.iter().copied());
+    }
 }
 
 /// The information needed to prefetch a request's key.

@@ -36,6 +36,9 @@ const USER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const SOCKET_BUFFER_LEN: usize = 256 * 1024;
 /// Idle time before TCP keepalive probes start, which clean up connections to vanished hosts.
 const KEEPALIVE: Duration = Duration::from_secs(15);
+/// Number of reads after which delayed acknowledgments are requested again. The kernel forgets the
+/// request whenever its acknowledgment timer fires.
+const READS_PER_DELAYED_ACK: u8 = 64;
 
 const _: () = assert!(FRAME_LEN_MAX <= u32::MAX as usize, "a frame length fits in four bytes");
 
@@ -104,6 +107,8 @@ pub(crate) struct Connection {
     pub(crate) negotiation: Option<Box<Negotiation>>,
     /// Received bytes that do not form a complete frame yet.
     input: Vec<u8>,
+    /// Wrapping count of the calls to [`Self::read_frames`].
+    read_count: u8,
     /// The sending half, which is shared with the workers.
     pub(crate) writer: Arc<Mutex<PeerWriter>>,
 }
@@ -132,6 +137,7 @@ impl Connection {
             is_encrypted: false,
             negotiation: Some(Box::new(negotiation)),
             input: Vec::new(),
+            read_count: 0,
             writer,
         })
     }
@@ -199,6 +205,7 @@ impl Connection {
         buffer: &mut ReadBuffer,
         take: impl FnOnce(Received<'_>),
     ) -> io::Result<ReadStatus> {
+        self.delay_acknowledgments();
         let (read_len, status) = self.read_socket(buffer.scratch())?;
         let (bytes, partial_len) = (&buffer.0[..read_len], self.input.len());
         let complete_len = |bytes: &[u8]| frames_in(bytes).map(|it| HEAD_LEN + it.len()).sum();
@@ -219,6 +226,15 @@ impl Connection {
             }
         }
         next_frame(&self.input).map(|_| status).map_err(|TooLong| io::ErrorKind::InvalidData.into())
+    }
+
+    /// Data flows one way, so the kernel would answer each segment with an empty one of its own.
+    fn delay_acknowledgments(&mut self) {
+        self.read_count = self.read_count.wrapping_add(1);
+        if self.read_count.is_multiple_of(READS_PER_DELAYED_ACK) {
+            #[cfg(target_os = "linux")]
+            drop(SockRef::from(&self.stream).set_tcp_quickack(false));
+        }
     }
 
     fn read_socket(&mut self, scratch: &mut [u8]) -> io::Result<(usize, ReadStatus)> {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ringhold_cluster::map::Map;
+use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::slot::Slot;
 
 use super::{Part, Route, Scatter, State};
@@ -90,6 +91,7 @@ impl Scatter {
         let (Some(groups), Merge::Interleave(part_order)) = (groups, &mut self.merge) else {
             return false;
         };
+        mark("forward.ungrouped");
         groups.split(number, |slot| slot, part_order, &mut self.parts);
         self.parts[number].state = State::Replied(b"*0\r\n".to_vec());
         self.set_tickets(ticket_of(&self.parts[0].frame).expect("a part is a request"));

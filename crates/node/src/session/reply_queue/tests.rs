@@ -1,5 +1,7 @@
 //! Tests for the order and timing in which queued replies are released.
 
+mod direct;
+
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::slot_set::SlotSet;
