@@ -3,13 +3,12 @@
 use ringhold_store::entry::{Decision, EntryRef, Value, ValueRef};
 
 use super::entry::{self, ValueType};
-use super::ops::{self, Increment, NotAdded, TtlOptions};
+use super::ops::{self, Increment, NotAdded, TtlOptions, ValueFormat};
 use super::options::Expiry;
 use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::long_double::{LongDouble, TEXT_LEN_MAX};
 use crate::shard::access::ShardLocks;
-use crate::shard::content_types::OwnedContentType;
 
 pub(super) const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
 pub(super) const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
@@ -54,23 +53,17 @@ fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> CommandResult {
 pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let by = LongDouble::parse(call.args.get(2)).ok_or(NOT_FLOAT)?;
     let (target, ttl_options) = (call.target(1, ValueType::String), keep_ttl(call));
-    let mut buffers = (Err(NOT_FLOAT), OwnedContentType::NONE);
+    let mut buffers = (Err(NOT_FLOAT), ValueFormat::NONE);
     call.access.write(target.key.at.slot, |shard, shards| {
-        entry::edit_locked(
-            shard,
-            shards,
-            target,
-            &mut buffers,
-            |(sum, content_type), old, clock| {
-                *sum = float_sum(old.as_ref(), by);
-                let Ok(sum) = sum else { return Decision::Keep };
-                if let Some(old) = &old {
-                    *content_type = OwnedContentType::of(old.content_type());
-                }
-                let deadlines = ttl_options.deadlines(old.as_ref(), clock);
-                ops::put_as(Value::Bytes(sum.as_bytes()), deadlines, content_type.borrow())
-            },
-        )
+        entry::edit_locked(shard, shards, target, &mut buffers, |(sum, format), old, clock| {
+            *sum = float_sum(old.as_ref(), by);
+            let Ok(sum) = sum else { return Decision::Keep };
+            if let Some(old) = &old {
+                *format = ValueFormat::of(old);
+            }
+            let deadlines = ttl_options.deadlines(old.as_ref(), clock);
+            format.put(Value::Bytes(sum.as_bytes()), deadlines)
+        })
     })?;
     let (sum, _) = buffers;
     call.reply().bulk(sum?.as_bytes());

@@ -182,29 +182,23 @@ pub(super) fn add<C: ShardLocks>(
     condition: impl Fn(Option<&EntryRef<'_>>) -> bool,
 ) -> Result<Result<(i64, Version), NotAdded>, EntryError> {
     let mut sum = Err(NotAdded::NotInteger);
-    let mut buffers = (itoa::Buffer::new(), OwnedContentType::NONE);
+    let mut buffers = (itoa::Buffer::new(), ValueFormat::NONE);
     let outcome = access.write(target.key.at.slot, |shard, shards| {
-        entry::edit_locked(
-            shard,
-            shards,
-            target,
-            &mut buffers,
-            |(text, content_type), old, clock| {
-                let old = old.as_ref();
-                sum = if condition(old) {
-                    increment.sum(old)
-                } else {
-                    Err(NotAdded::Condition(old.map(EntryRef::version)))
-                };
-                let Ok(sum) = sum else { return Decision::Keep };
-                let kept = old.filter(|_| increment.is_ttl_kept).map(EntryRef::deadlines);
-                let deadlines = kept.unwrap_or_else(|| increment.ttl_options.deadlines(old, clock));
-                if let Some(old) = old {
-                    *content_type = OwnedContentType::of(old.content_type());
-                }
-                put_as(Value::Bytes(text.format(sum).as_bytes()), deadlines, content_type.borrow())
-            },
-        )
+        entry::edit_locked(shard, shards, target, &mut buffers, |(text, format), old, clock| {
+            let old = old.as_ref();
+            sum = if condition(old) {
+                increment.sum(old)
+            } else {
+                Err(NotAdded::Condition(old.map(EntryRef::version)))
+            };
+            let Ok(sum) = sum else { return Decision::Keep };
+            let kept = old.filter(|_| increment.is_ttl_kept).map(EntryRef::deadlines);
+            let deadlines = kept.unwrap_or_else(|| increment.ttl_options.deadlines(old, clock));
+            if let Some(old) = old {
+                *format = ValueFormat::of(old);
+            }
+            format.put(Value::Bytes(text.format(sum).as_bytes()), deadlines)
+        })
     })?;
     Ok(sum.map(|sum| match outcome {
         Outcome::Put { version, .. } => (sum, version),
@@ -214,7 +208,31 @@ pub(super) fn add<C: ShardLocks>(
     }))
 }
 
-/// Returns the decision to store a string.
+/// The metadata that tells clients how to decode a string. A write that derives the new value from
+/// the old one keeps it.
+pub(super) struct ValueFormat {
+    client_flags: u32,
+    content_type: OwnedContentType,
+}
+
+impl ValueFormat {
+    pub(super) const NONE: Self = Self { client_flags: 0, content_type: OwnedContentType::NONE };
+
+    #[inline]
+    pub(super) fn of(entry: &EntryRef<'_>) -> Self {
+        let content_type = OwnedContentType::of(entry.content_type());
+        Self { client_flags: entry.client_flags(), content_type }
+    }
+
+    /// Returns the decision to store a string in this format.
+    #[inline]
+    pub(super) fn put<'v>(&'v self, value: Value<'v>, deadlines: Deadlines) -> Decision<'v> {
+        let (client_flags, content_type) = (self.client_flags, self.content_type.borrow());
+        Decision::Put(Put { value, kind: KIND_BYTES, deadlines, client_flags, content_type })
+    }
+}
+
+/// Returns the decision to store a string that does not derive from the old value.
 pub(super) fn put_as<'v>(
     value: Value<'v>,
     deadlines: Deadlines,

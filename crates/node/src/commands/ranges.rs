@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use ringhold_store::entry::{Lookup, Outcome, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Arrival, Large, LargeWriter, Patch};
-use ringhold_types::entry::{ContentType, Deadlines, Version};
+use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::encode::Encoder;
 
 use super::collection::CollectionCall as _;
 use super::entry::{EntryError, Usage, ValueType};
-use super::ops::put_as;
+use super::ops::ValueFormat;
 use super::options::Expiry;
 use super::{Call, CommandResult};
 use crate::args::LargeArg;
@@ -24,7 +24,6 @@ use crate::error::Failure;
 use crate::layout::Gate;
 use crate::number;
 use crate::shard::access::{Access, ShardLocks, with_eviction};
-use crate::shard::content_types::OwnedContentType;
 use crate::shard::{Key, ShardState};
 
 /// Maximum length of a new value that is assembled in a buffer, in bytes.
@@ -278,7 +277,7 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
         let clock = shard.clock(key.at.slot, now);
         with_eviction(shards, shard, now, |shard| {
             let mut version = None;
-            let mut content_type = OwnedContentType::NONE;
+            let mut format = ValueFormat::NONE;
             let (old, deadlines) = match shard.peek(key, now) {
                 Lookup::Hit(entry) if !ValueType::String.accepts(&entry) => {
                     is_wrong_type = true;
@@ -286,7 +285,7 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
                 }
                 Lookup::Hit(entry) => {
                     version = Some(entry.version());
-                    content_type = OwnedContentType::of(entry.content_type());
+                    format = ValueFormat::of(&entry);
                     let value = match entry.value() {
                         ValueRef::Bytes(bytes) => Old::Bytes(bytes.to_vec()),
                         ValueRef::Large(large) => Old::Large(Arc::clone(large)),
@@ -300,10 +299,9 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
             let Some(parts) = parts(old.len(), version) else { return Ok(Outcome::Kept) };
             let len = parts.iter().map(Segment::len).sum();
             copied += len;
-            let content_type = content_type.borrow();
             let Some(writer) = streamed.as_deref_mut().filter(|writer| writer.is_some()) else {
                 let value = SegmentedValue { old: &old, parts: &parts, len };
-                return write_parts(shard, key, now, value, deadlines, content_type);
+                return write_parts(shard, key, now, value, deadlines, &format);
             };
             if let Some(writer) = writer {
                 shard.grow_large(key.namespace, writer, len, Arrival::Whole, now)?;
@@ -312,7 +310,7 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
             // Release the old value before allocating memory for the new entry.
             drop(old);
             with_eviction(shards, shard, now, |shard| {
-                shard.update(key, now, |_| put_as(Value::Large(writer), deadlines, content_type))
+                shard.update(key, now, |_| format.put(Value::Large(writer), deadlines))
             })
         })
     });
@@ -335,19 +333,19 @@ fn write_parts(
     now: Now,
     SegmentedValue { old, parts, len }: SegmentedValue<'_>,
     deadlines: Deadlines,
-    content_type: ContentType<'_>,
+    format: &ValueFormat,
 ) -> Result<Outcome, UpdateError> {
     if len <= BUFFERED_LEN_MAX {
         let mut bytes = Vec::with_capacity(len);
         each_piece(old, parts, |piece| bytes.extend_from_slice(piece));
-        return shard.update(key, now, |_| put_as(Value::Bytes(&bytes), deadlines, content_type));
+        return shard.update(key, now, |_| format.put(Value::Bytes(&bytes), deadlines));
     }
     let mut writer: Option<LargeWriter> =
         Some(shard.begin_large(key.namespace, len, Arrival::Whole, now)?);
     if let Some(writer) = &mut writer {
         each_piece(old, parts, |piece| writer.write(piece));
     }
-    shard.update(key, now, |_| put_as(Value::Large(&mut writer), deadlines, content_type))
+    shard.update(key, now, |_| format.put(Value::Large(&mut writer), deadlines))
 }
 
 /// Writes the segments that come before and after the streamed data in `writer`.

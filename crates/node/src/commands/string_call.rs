@@ -7,18 +7,17 @@ use std::ops::Range;
 
 use ringhold_store::entry::{Decision, Lookup, Value, ValueRef};
 use ringhold_store::large::Patch;
-use ringhold_types::entry::{ContentType, Deadlines};
+use ringhold_types::entry::Deadlines;
 use ringhold_types::time::Now;
 
 use super::collection::{CollectionCall, Limits};
 use super::entry::{Usage, ValueType};
-use super::ops::put_as;
+use super::ops::ValueFormat;
 use super::options::Expiry;
 use super::ranges::{TOO_LONG, failure_of};
 use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::shard::access::{OtherShards, ShardLocks, with_eviction};
-use crate::shard::content_types::OwnedContentType;
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
@@ -104,8 +103,8 @@ impl Editor<'_> {
         let (len, changed) = match (decide(old.map(|it| it.value()))?, old) {
             (Write::Nothing, _) => return Ok(0),
             (Write::Update(value), Some(old)) => {
-                let content_type = OwnedContentType::of(old.content_type());
-                return self.put(&value, old.deadlines(), content_type.borrow());
+                let format = ValueFormat::of(&old);
+                return self.put(&value, old.deadlines(), &format);
             }
             (Write::Update(value) | Write::Replace(value), _) => return self.create(&value),
             (Write::Bytes { len, changed }, _) => (len, changed),
@@ -138,19 +137,19 @@ impl Editor<'_> {
     fn create(&mut self, value: &[u8]) -> Result<usize, Failure> {
         let ttl = self.node.namespaces.default_ttl(self.key.namespace);
         let clock = self.shard.clock(self.key.at.slot, self.now);
-        self.put(value, Expiry::Default.deadlines(None, clock, ttl), ContentType::NONE)
+        self.put(value, Expiry::Default.deadlines(None, clock, ttl), &ValueFormat::NONE)
     }
 
     fn put(
         &mut self,
         value: &[u8],
         deadlines: Deadlines,
-        content_type: ContentType<'_>,
+        format: &ValueFormat,
     ) -> Result<usize, Failure> {
         self.admit(value.len())?;
         let decision = || match value {
             [] => Decision::Delete,
-            _ => put_as(Value::Bytes(value), deadlines, content_type),
+            _ => format.put(Value::Bytes(value), deadlines),
         };
         with_eviction(self.shards, self.shard, self.now, |it| {
             it.update(self.key, self.now, |_| decision())

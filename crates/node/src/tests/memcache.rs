@@ -84,6 +84,31 @@ fn keys_and_ttls_are_shared_with_resp() {
 }
 
 #[test]
+fn client_flags_survive_edits_over_resp_but_not_replacement() {
+    let world = &mut connect(false);
+    let streamed = format!("*3; $6; APPEND; $1; k; $300000; {}", "v".repeat(300_000));
+    for (command, reply, flags) in [
+        ("INCR k", ":11", 7),
+        ("INCRBYFLOAT k 0.5", "$4; 10.5", 7),
+        ("APPEND k 0", ":3", 7),
+        (&streamed, ":300002", 7),
+        ("SETRANGE k 0 2", ":2", 7),
+        ("SETRANGE k 99999 2", ":100000", 7),
+        ("SETBIT k 99 1", ":0", 7),
+        ("BITOP NOT k k", ":2", 0),
+        ("SET k 1 KEEPTTL", "+OK", 0),
+    ] {
+        check(world, "ms k 2 F7; 10", "HD");
+        check_resp(world, command, reply);
+        assert_eq!(run(world, "mg k f"), format!("HD f{flags}"), "{command:.30}");
+    }
+    let empty_sketch = [&b"ms k 18 F7\r\nHYLL\x01"[..], &[0; 11], b"\x7F\xFF\r\n"].concat();
+    assert_eq!(send(world, &empty_sketch), b"HD\r\n");
+    check_resp(world, "PFADD k a; PFMERGE k other", ":1; +OK");
+    check(world, "mg k f", "HD f7");
+}
+
+#[test]
 fn other_types_fail_reads_but_can_be_replaced() {
     let (world, error) = (&mut connect(false), "CLIENT_ERROR WRONGTYPE…");
     check_resp(world, "SADD s m; SET a 1", ":1; +OK");
