@@ -119,6 +119,9 @@ pub(crate) struct ServeArgs {
     /// volatile-* only keys with a TTL, and noeviction none [default: allkeys-lfu]
     #[arg(long, env = "RINGHOLD_MAXMEMORY_POLICY", value_name = "NAME")]
     maxmemory_policy: Option<String>,
+    /// Keyspace notifications to publish, as Redis class letters such as KEA [default: none]
+    #[arg(long, env = "RINGHOLD_NOTIFY_KEYSPACE_EVENTS", value_name = "CLASSES")]
+    notify_keyspace_events: Option<String>,
     /// Databases of a new cluster that keep all their keys in one slot, like one Redis: default,
     /// db1 to db15. They evict only if --maxmemory-policy is given
     #[arg(long, env = "RINGHOLD_SINGLE_LAYOUT", value_name = "NAMES", value_delimiter = ',')]
@@ -293,6 +296,8 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
         config.maxmemory_policy = policy.trim().to_ascii_lowercase();
         config.is_single_evicted = true;
     }
+    let events = args.notify_keyspace_events.or(file.notify_keyspace_events);
+    config.notify_keyspace_events = events.map(|it| it.trim().to_owned());
     let single = args.single_layout.or(file.single_layout).into_iter().flatten();
     config.single_layout =
         single.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();

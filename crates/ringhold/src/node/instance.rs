@@ -318,6 +318,7 @@ pub(super) fn state(
 
 /// Builds the state shared by the workers, with empty shards.
 pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
+    node.broker.preset_events(settings.event_classes().expect("the settings were checked"));
     let (geometry, seed, budget) = (&node.geometry, node.hash_seed, &node.budget);
     let shard_states = (0..geometry.shards)
         .map(|idx| ShardState::new(idx, geometry, seed, budget).with_diagnostics())

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ringhold_node::layout::driver::Preset;
 use ringhold_node::membership::handshake::{Secret, TooShort};
+use ringhold_node::messaging::events::EventClasses;
 use ringhold_node::namespaces::EVICTION_POLICIES;
 use ringhold_wire::http::decode::database;
 
@@ -46,6 +47,9 @@ pub struct NodeConfig {
     /// The eviction policy of the Redis databases at startup, by its Redis name. Default:
     /// `allkeys-lfu`. Give all nodes the same one.
     pub maxmemory_policy: String,
+    /// The keyspace notifications to publish until `CONFIG SET` changes them, as Redis class
+    /// letters such as `KEA`. Default: none. Give all nodes the same value.
+    pub notify_keyspace_events: Option<String>,
     /// The databases (`default`, `db1` to `db15`) that get the `single` layout when this node
     /// bootstraps a cluster or restarts as its only node.
     pub single_layout: Vec<String>,
@@ -89,6 +93,7 @@ impl From<Settings> for NodeConfig {
             pipeline_len_max: quarter.clamp(16 << 20, 512 << 20),
             settings,
             maxmemory_policy: "allkeys-lfu".to_owned(),
+            notify_keyspace_events: None,
             single_layout: Vec::new(),
             is_single_evicted: false,
             tls_cert_file: None,
@@ -169,10 +174,21 @@ impl NodeConfig {
             );
             return Err(SettingsError::new("single-layout", reason));
         }
+        self.event_classes()?;
         self.check_tls()?;
         self.check_admin()?;
         self.check_memcached()?;
         self.check_bootstrap_expect()
+    }
+
+    /// Parses `notify_keyspace_events`.
+    pub(crate) fn event_classes(&self) -> Result<EventClasses, SettingsError> {
+        let letters = self.notify_keyspace_events.as_deref().unwrap_or_default();
+        letters.parse().map_err(|_| {
+            let reason =
+                format!("`{letters}` has an unknown class: use letters of Ag$lshzxeKEtmdn");
+            SettingsError::new("notify-keyspace-events", reason)
+        })
     }
 
     fn check_tls(&self) -> Result<(), SettingsError> {

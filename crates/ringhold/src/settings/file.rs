@@ -161,6 +161,9 @@ file_with_settings! {
         /// `maxmemory-policy`: the eviction policy of the Redis databases.
         #[serde(default, deserialize_with = "text")]
         pub maxmemory_policy: Option<String>,
+        /// `notify-keyspace-events`: see [`super::NodeConfig::notify_keyspace_events`].
+        #[serde(default, deserialize_with = "text")]
+        pub notify_keyspace_events: Option<String>,
         /// `single-layout`: the databases that keep all their keys in one slot.
         #[serde(default, deserialize_with = "texts")]
         pub single_layout: Option<Vec<String>>,

@@ -1,7 +1,10 @@
 //! Tests blocking commands, pub/sub and tracking over sockets. tests/differential covers the
 //! replies, and the simulator covers faults.
 
-use crate::cluster::{await_all, await_three_voters, replicated, start};
+use ringhold::Node;
+use ringhold::settings::NodeConfig;
+
+use crate::cluster::{await_all, await_three_voters, named, replicated, start};
 use crate::multi_step::keys_of;
 use crate::routing::resp;
 use crate::{Client, send};
@@ -85,6 +88,22 @@ fn expiry_among_live_entries_is_announced() {
     (0..600).for_each(|it| call(&mut writer, &format!("SET {{k}}{it} v EX 500"), "+OK"));
     call(&mut writer, "PEXPIRE {k}7 20", ":1");
     expect(&mut subscriber, "message __keyevent@0__:expired {k}7");
+    node.stop();
+}
+
+#[test]
+fn configured_events_apply_until_config_set() {
+    let mut config = NodeConfig::from(named("a", &[]));
+    config.notify_keyspace_events = Some("E?".to_owned());
+    assert!(config.check().unwrap_err().to_string().contains("notify-keyspace-events"));
+    config.notify_keyspace_events = Some("E$".to_owned());
+    let node = Node::start_with(&config).expect("the node starts");
+    let [mut writer, mut subscriber] = [(); 2].map(|()| resp(&node));
+    call(&mut subscriber, "PSUBSCRIBE __key*", "psubscribe __key* :1");
+    call(&mut writer, "SET k v", "+OK");
+    expect(&mut subscriber, "pmessage __key* __keyevent@0__:set k");
+    call(&mut writer, "CONFIG SET notify-keyspace-events Eg\r\nSET k v\r\nDEL k", "+OK +OK :1");
+    expect(&mut subscriber, "pmessage __key* __keyevent@0__:del k");
     node.stop();
 }
 
