@@ -137,10 +137,21 @@ def events(family):
     return steps
 
 
-# The events of these families differ from Valkey's, as docs/guide/messaging.md describes.
-OTHER_EVENTS = ("streams", "stream-groups", "bitmaps", "hyperloglog")
+def rare_events(rng):
+    """Yields cases that the grammar seldom or never produces."""
+    yield 2, ["CONFIG", "SET", "notify-keyspace-events", "KAn"], ["PSUBSCRIBE", "__key*"]
+    key = f"k{rng.randrange(1000)}"
+    script = """BITFIELD @ OVERFLOW FAIL SET u2 8 9; BITFIELD @ OVERFLOW FAIL SET u2 80 9 GET u1 0;
+        BITFIELD @ OVERFLOW FAIL SET u2 800 9 SET u1 0 0; DEL @; PFADD @ a; PFADD other b;
+        EXPIRE @ 999; PFMERGE @ other; MOVE @ 1; XADD @ MAXLEN 0 1 f v; XSETID @ 1;
+        XGROUP CREATE @ g 0; XGROUP SETID @ g 0; XREADGROUP GROUP g c BLOCK 1 STREAMS @ >;
+        MOVE @ 1; MOVE @ 2; SELECT 2; MOVE @ 0"""
+    for command in script.replace("@", key).split(";"):
+        yield 0, command.split()
+
+
 FAMILIES = {f"events of {it}": events(it) for it in grammar.FAMILIES}
-FAMILIES |= {"pubsub": pubsub, "blocking": blocking, "tracking": tracking}
+FAMILIES |= {"pubsub": pubsub, "blocking": blocking, "tracking": tracking, "rare events": rare_events}
 # A stalled host can cause a failover. These errors and a full invalidation then are correct.
 FAILOVER = r"TRYAGAIN|INDOUBT|CLUSTERDOWN|invalidate'\), \('[_$]'"
 
@@ -184,7 +195,6 @@ def main():
     parser.add_argument("ringhold", help="path of the ringhold binary")
     parser.add_argument("--seeds", type=int, default=20, help="sequences per family")
     parser.add_argument("--first-seed", type=int, default=0)
-    parser.add_argument("--all", action="store_true", help="include the known differences")
     args = parser.parse_args()
     seeds, results = range(args.first_seed, args.first_seed + args.seeds), []
     for count in (1, 3):
@@ -192,12 +202,11 @@ def main():
             reference = servers.valkey("valkey-server")
             # Valkey checks timeouts at this rate.
             reference.pipeline([["CONFIG", "SET", "hz", "500"]])
-            first, peer = servers.ringhold(args.ringhold, "n0")
+            # MOVE crosses nodes only between databases with different layouts.
+            first, peer = servers.ringhold(args.ringhold, "n0", "--single-layout", "db1,db2")
             others = [servers.ringhold(args.ringhold, f"n{it}", "--join", peer) for it in range(1, count)]
             nodes = ([first] + [it[0] for it in others]) * (3 // count)
             for family in FAMILIES:
-                if family.removeprefix("events of ") in OTHER_EVENTS and not args.all:
-                    continue
                 for seed in seeds:
                     for _ in range(5):
                         text = difference(family, seed, [reference] * 3, nodes)

@@ -93,7 +93,7 @@ pub(crate) use connection::REDIS_VERSION;
 pub(crate) use connection::changes_protocol;
 pub(crate) use deferral::Deferred;
 pub(crate) use info::has_keyspace_section;
-pub(crate) use internal::{ANY_HEADER, header_for_rename, header_for_result, kind_of_header};
+pub(crate) use internal::{ANY_HEADER, header_for_import, header_for_result, kind_of_header};
 pub(crate) use key_counts::KeyCounts;
 pub(crate) use keys::copy_options;
 pub(crate) use lcs::LcsOptions;

@@ -10,6 +10,7 @@ use super::string_call::{Draft, StringCall};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::number::parse_i64;
+use crate::routing::merge::elements;
 
 /// Maximum number of operations in one `BITFIELD`, which holds its shard's lock throughout.
 const OPERATIONS_MAX: usize = 100_000;
@@ -156,6 +157,14 @@ pub(super) fn written_len(id: CommandId, args: Args<'_>) -> Option<usize> {
         return Some(Field::bit(args.get(2)).ok()?.bytes().end);
     }
     len_for(&parse_operations(args.from(2)).ok()?)
+}
+
+/// Returns whether a `BITFIELD` with this reply has written a field. A write that fails on overflow
+/// only extends the string.
+pub(super) fn has_written(args: Args<'_>, reply: &[u8]) -> bool {
+    let operations = parse_operations(args.from(2)).unwrap_or_default();
+    let mut results = operations.iter().zip(elements(reply));
+    results.any(|(it, result)| it.action != Action::Get && result.starts_with(b":"))
 }
 
 /// Runs the operations and appends one reply for each.

@@ -4,7 +4,7 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Group, Routing, Steps};
 use smallvec::{SmallVec, smallvec};
 
-use super::internal;
+use super::{bitfields, internal};
 use crate::args::Args;
 use crate::messaging::events::{DEL, Event, SET};
 use crate::routing::merge::{elements, head};
@@ -38,7 +38,8 @@ impl Facts<'_> {
     /// Returns whether the command has its event even though it has left the value as it was.
     pub(super) fn announces_no_change(&self) -> bool {
         match self.collection_event() {
-            "ltrim" => true,
+            "ltrim" | "xsetid" => true,
+            "xgroup" => self.args.is(1, "setid"),
             "hexpire" if self.id == CommandId::HGetEx => {
                 self.expires_at_once().is_some()
                     && elements(self.reply).iter().any(|it| matches!(head(it), Some(Item::Bulk(_))))
@@ -69,6 +70,11 @@ impl Facts<'_> {
         let (command, is_deleted) = (self.id.command(), outcome == KeyOutcome::Deleted);
         let class = match command.group {
             _ if self.id == CommandId::Sort => b'l',
+            _ if self.id == CommandId::BitField
+                && !bitfields::has_written(self.args, self.reply) =>
+            {
+                return SmallVec::new();
+            }
             Group::Stream => {
                 return self.stream_event().map(|name| (b't', name)).into_iter().collect();
             }
@@ -100,7 +106,9 @@ impl Facts<'_> {
         Some(match self.id {
             C::Rename | C::RenameNx => (b'g', if is_source { "rename_from" } else { "rename_to" }),
             C::Move => (b'g', if is_source { "move_from" } else { "move_to" }),
-            C::Cluster if self.args.is(1, "key-delete") => (b'g', "rename_from"),
+            C::Cluster if self.args.is(1, "key-delete") => {
+                (b'g', if self.args.is(4, "move") { "move_from" } else { "rename_from" })
+            }
             _ if !matches!(outcome, KeyOutcome::Written { .. }) => return None,
             C::SetBit | C::BitField => (b'$', "setbit"),
             C::PfAdd | C::PfMerge => (b'$', "pfadd"),

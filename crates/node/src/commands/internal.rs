@@ -62,10 +62,15 @@ impl Header {
     }
 }
 
-/// The version in the header of an import whose source is deleted next. No entry has it.
-const MOVED: Version = Version(0);
+/// The version in the header of an import for a rename. No entry has this or the next three.
+const RENAMED: Version = Version(0);
 /// The version in the header of a computed value, which gets its namespace's default TTL.
 const COMPUTED: Version = Version(1);
+/// The version in the header of an import for `MOVE`. That command has steps only between different
+/// layouts, so releases without layouts never see it.
+const MOVED: Version = Version(2);
+/// The version in the header of the result of `PFMERGE` for an existing key.
+const MERGED: Version = Version(3);
 /// The expected header of an unconditional import. It is too short to be a real one.
 pub(crate) const ANY_HEADER: &[u8] = b"*";
 
@@ -82,16 +87,25 @@ pub(crate) fn kind_of_header(exported: &[u8]) -> Option<Kind> {
     Kind::of(Header::from_bytes(exported).ok()?.kind)
 }
 
-/// Returns an exported header, marked for the import of a rename.
-pub(crate) fn header_for_rename(exported: &[u8]) -> Option<Vec<u8>> {
-    Header::from_bytes(exported).ok().map(|header| Header { version: MOVED, ..header }.to_bytes())
+/// Returns an exported header, marked for an import by command `id`.
+#[expect(clippy::wildcard_enum_match_arm, reason = "an unmarked import is a copy")]
+pub(crate) fn header_for_import(exported: &[u8], id: CommandId) -> Option<Vec<u8>> {
+    let version = match id {
+        CommandId::Rename | CommandId::RenameNx => RENAMED,
+        CommandId::Move => MOVED,
+        CommandId::PfMerge => MERGED,
+        _ => return Some(exported.to_vec()),
+    };
+    Header::from_bytes(exported).ok().map(|header| Header { version, ..header }.to_bytes())
 }
 
 /// Returns the command that an import with this header is a step of.
 pub(super) fn importing_command(header: &[u8]) -> Option<CommandId> {
     let header = Header::from_bytes(header).ok()?;
     match header.version {
-        MOVED => Some(CommandId::Rename),
+        RENAMED => Some(CommandId::Rename),
+        MOVED => Some(CommandId::Move),
+        MERGED => Some(CommandId::PfMerge),
         COMPUTED => ringhold_wire::resp::table::find(&header.content_type)
             .filter(|id| *id != CommandId::Cluster),
         _ => Some(CommandId::Copy),
@@ -146,7 +160,7 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         header.ok_or(Failure::SYNTAX)?;
     let contents =
         Kind::of(kind).map(|it| Delta::parse(it, value).ok_or(Failure::SYNTAX)).transpose()?;
-    let source = if version == MOVED { Source::Removed } else { Source::Kept };
+    let source = if matches!(version, RENAMED | MOVED) { Source::Removed } else { Source::Kept };
     let deadlines = if version == COMPUTED {
         call.with_editor(target.key, |editor| editor.default_deadlines())
     } else {
@@ -178,7 +192,7 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
-/// `CLUSTER KEY-DELETE key expected`
+/// `CLUSTER KEY-DELETE key expected [MOVE]`. The option only selects the keyspace notification.
 fn delete<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let (target, expected, node) = (call.target(2, ValueType::Any), call.args.get(3), call.node);
     let mut is_same = false;

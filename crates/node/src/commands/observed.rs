@@ -6,12 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_cluster::codec::Decode;
+use ringhold_store::collection::Kind;
+use ringhold_store::entry::Lookup;
 use ringhold_wire::resp::table::{CommandId, Flags, Group};
 
 use super::atomic::LockScope;
 use super::event_names::Facts;
+use super::streams::SideEffect;
 use super::{Call, CommandResult, blocking, event_names};
 use crate::error::Failure;
+use crate::messaging::KeyId;
 use crate::messaging::caller::Caller;
 use crate::messaging::events::EventClasses;
 use crate::shard::access::ShardLocks;
@@ -61,6 +65,8 @@ pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> C
                 });
             }
         }
+        let side_effect = classes.has(b't').then(|| SideEffect::of(id, call.args)).flatten();
+        let counts_before = call.side_effect_counts(side_effect, &keys);
         let start = call.out.bytes.len();
         let result = match caller.attempt {
             Some(attempt) => blocking::run_attempt(id, (caller.client, attempt), call),
@@ -68,7 +74,7 @@ pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> C
         };
         let mut outcomes = BTreeMap::new();
         let unix_ms = call.wall_time().unix_ms();
-        for (idx, key) in keys {
+        for &(idx, key) in &keys {
             if let Some(reader) = party.filter(|_| is_read && caller.tracks_reads) {
                 call.node.broker.track(reader, key.id(), key.bytes, call.now.instant);
             }
@@ -90,6 +96,7 @@ pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> C
                 outcomes.remove(&key.id());
             }
         }
+        call.announce_side_effect(side_effect, &keys, counts_before);
         result
     })
 }
@@ -108,6 +115,39 @@ impl<'a, C: ShardLocks> Call<'a, '_, C> {
             keys.reverse();
         }
         keys
+    }
+
+    /// Returns the [count](SideEffect::count_in) of each key that holds a stream.
+    fn side_effect_counts(
+        &self,
+        effect: Option<SideEffect<'_>>,
+        keys: &[(usize, Key<'_>)],
+    ) -> BTreeMap<KeyId, u64> {
+        let Some(effect) = effect else { return BTreeMap::new() };
+        let counts = keys.iter().filter_map(|&(_, key)| {
+            self.access.read(key.at.slot, |shard| {
+                let Lookup::Hit(entry) = shard.peek(key, self.now) else { return None };
+                let view = entry.collection(shard.clock(key.at.slot, self.now))?;
+                (view.kind() == Kind::Stream).then(|| (key.id(), effect.count_in(view)))
+            })
+        });
+        counts.collect()
+    }
+
+    /// Announces `effect` once for each key whose count has increased.
+    fn announce_side_effect(
+        &mut self,
+        effect: Option<SideEffect<'_>>,
+        keys: &[(usize, Key<'_>)],
+        mut before: BTreeMap<KeyId, u64>,
+    ) {
+        let Some(event) = effect.map(SideEffect::event) else { return };
+        let mut after = self.side_effect_counts(effect, keys);
+        for &(_, key) in keys {
+            if after.remove(&key.id()).unwrap_or(0) > before.remove(&key.id()).unwrap_or(0) {
+                self.access.write(key.at.slot, |shard, _| shard.announce(event, key));
+            }
+        }
     }
 }
 

@@ -13,6 +13,7 @@ mod manage;
 mod pending;
 pub(crate) mod read;
 mod records;
+mod side_effect;
 mod stream;
 
 use std::borrow::Cow;
@@ -26,6 +27,7 @@ pub(super) use info::xinfo;
 pub(super) use manage::xgroup;
 pub(super) use pending::{xack, xpending};
 pub(super) use read::xread;
+pub(super) use side_effect::SideEffect;
 pub(super) use stream::Stream;
 
 const NO_KEY: Failure = Failure::text("ERR no such key");

@@ -39,7 +39,7 @@ pub(crate) struct ReadRequest<'a> {
     pub(crate) key_idxs: Range<usize>,
     /// The group of `XREADGROUP`.
     pub(crate) group: Option<&'a [u8]>,
-    consumer: &'a [u8],
+    pub(super) consumer: &'a [u8],
     count: usize,
     is_no_ack: bool,
 }

@@ -19,7 +19,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::{MultiStepCommand, Next, Request, StepError, error};
 use crate::args::Args;
-use crate::commands::{copy_options, header_for_rename, parse_database};
+use crate::commands::{copy_options, header_for_import, parse_database};
 use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::merge::{WriteProgress, elements, head};
@@ -139,8 +139,7 @@ impl Copying {
             return None;
         };
         self.source.header = header.to_vec();
-        let header =
-            if self.id == CommandId::Copy { header.to_vec() } else { header_for_rename(header)? };
+        let header = header_for_import(header, self.id)?;
         self.state = State::Writing;
         let Endpoint { slot, namespace, key, header: expected } = &self.target;
         let args: [&[u8]; 6] = [b"CLUSTER", b"KEY-IMPORT", key, expected, &header, value];
@@ -150,7 +149,8 @@ impl Copying {
     fn delete(&mut self) -> Next {
         self.state = State::Deleting;
         let Endpoint { slot, namespace, key, header } = &self.source;
-        let args: [&[u8]; 4] = [b"CLUSTER", b"KEY-DELETE", key, header];
+        let mut args: Vec<&[u8]> = vec![b"CLUSTER", b"KEY-DELETE", key, header];
+        args.extend((self.id == CommandId::Move).then_some(&b"MOVE"[..]));
         Next::Step(vec![Request::write(*slot, *namespace, &args)])
     }
 

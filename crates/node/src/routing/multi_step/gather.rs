@@ -22,7 +22,9 @@ use super::{MultiStepCommand, Next, Request, StepError, error};
 use crate::args::Args;
 use crate::commands::collection::{CHANGED_MAX, Limits, Task};
 use crate::commands::gather::{self, Sources};
-use crate::commands::{ANY_HEADER, header_for_result, kind_of_header, layout, replicated_len_max};
+use crate::commands::{
+    ANY_HEADER, header_for_import, header_for_result, kind_of_header, layout, replicated_len_max,
+};
 use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::merge::{elements, head};
@@ -183,7 +185,8 @@ impl Gathering {
         let Some(key) = destination.map(|idx| args.get(idx)) else { return Ok(Next::Reply(reply)) };
         let expected = self.sources.get(key).map_or(ANY_HEADER, |source| &source.header);
         let keeps_ttl = id == CommandId::PfMerge && !expected.is_empty();
-        let header = if keeps_ttl { expected } else { &header_for_result(kind, id) };
+        let kept = keeps_ttl.then(|| header_for_import(expected, id)).flatten();
+        let header = &kept.unwrap_or_else(|| header_for_result(kind, id));
         let import = [b"CLUSTER", &b"KEY-IMPORT"[..], key, expected, header, value];
         let request = Request::write(Slot::of_key(key), self.namespace, &import);
         self.sources.values_mut().for_each(|source| *source = Fetched::default());

@@ -277,7 +277,7 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         complexity: O_SLOTS, summary: "Describes the state of the cluster.",
     }
     {
-        name: "cluster|key-delete", arity: 4, since: "8.2.0", flags: ADMIN.and(W),
+        name: "cluster|key-delete", arity: -4, since: "8.2.0", flags: ADMIN.and(W),
         keys: CHANGE_SECOND,
         traits: Traits::INTERNAL,
         syntax: "key expected",
