@@ -136,8 +136,8 @@ fn run<C: ShardLocks>(exchange: Exchange<'_>, call: &mut Call<'_, '_, C>) -> Com
             call.counts.error("ERR");
             request.format.envelope().refuse(invalid, out);
         }
-        Operation::Flush | Operation::Authenticate => {
-            unreachable!("a flush runs as FLUSHDB, and a login has returned")
+        Operation::Flush | Operation::ResetStats | Operation::Authenticate => {
+            unreachable!("a flush and a reset run as RESP commands, and a login has returned")
         }
         Operation::Get(_)
         | Operation::Describe

@@ -59,6 +59,8 @@ pub enum Operation {
     Flush,
     /// Reports statistics.
     Stats,
+    /// Zeroes the statistics.
+    ResetStats,
     /// Reports the server's version.
     Version,
     /// Only replies: `mn`, `verbosity`, or the end of a list of keys.

@@ -73,8 +73,8 @@ impl RequestBatch {
             } else if memcache::key_of(Exchange { request: &request, input }).is_empty() {
                 request.operation = Operation::Invalid(Invalid::Base64);
             }
-            if let Operation::Flush = request.operation {
-                self.push_flush(start, session);
+            if let Operation::Flush | Operation::ResetStats = request.operation {
+                self.push_as_resp(&request.operation, start, session);
             } else {
                 let (number, is_write) = (self.memcache.len(), request.operation.is_write());
                 let kind = RequestKind::Memcache { number, key, namespace, is_write };
@@ -88,14 +88,20 @@ impl RequestBatch {
         (start, has_more)
     }
 
-    /// Adds a flush as `FLUSHDB`, which reaches every primary.
+    /// Adds a flush as `FLUSHDB`, which reaches every primary, or a reset as `CONFIG RESETSTAT`.
     #[cold]
-    fn push_flush(&mut self, start: usize, session: &RespSession) {
-        let (name_start, first) = (self.inline.len(), self.ranges.len());
-        self.inline.extend_from_slice(b"FLUSHDB");
-        self.ranges.push(name_start..self.inline.len());
-        let (args, command, namespace) =
-            (first..first + 1, Some(CommandId::FlushDb), session.namespace);
+    fn push_as_resp(&mut self, operation: &Operation, start: usize, session: &RespSession) {
+        let (id, argv): (_, &[&str]) = if let Operation::Flush = operation {
+            (CommandId::FlushDb, &["FLUSHDB"])
+        } else {
+            (CommandId::Config, &["CONFIG", "RESETSTAT"])
+        };
+        let first = self.ranges.len();
+        for arg in argv {
+            self.ranges.push(self.inline.len()..self.inline.len() + arg.len());
+            self.inline.extend_from_slice(arg.as_bytes());
+        }
+        let (args, command, namespace) = (first..self.ranges.len(), Some(id), session.namespace);
         let kind = RequestKind::Resp { args, command, key: None, namespace, is_inline: true };
         self.requests.push(Request::new(start, kind));
     }
@@ -142,8 +148,8 @@ impl RequestBatch {
         batch: BatchContext<'_, C>,
         ctx: Option<RouteContext<'_, C>>,
     ) -> RouteOutcome {
-        let format = &self.memcache_at(self.requests[idx].start).request.format;
-        let (envelope, is_end) = (format.envelope(), *format == Format::End);
+        let request = &self.memcache_at(self.requests[idx].start).request;
+        let (envelope, is_end) = (request.envelope(), request.format == Format::End);
         // The end of a list depends on whether any of its keys fails.
         if is_end && self.has_pending_replies(session)
             || session.reply_queue.as_ref().is_some_and(|it| it.has_barrier() || it.is_full())

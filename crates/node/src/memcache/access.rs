@@ -51,6 +51,7 @@ pub(crate) fn equivalents(operation: &Operation) -> &'static [(CommandId, KeyAcc
             (true, Some(_)) => &[(CommandId::DecrBy, ReadWrite), (CommandId::Expire, Write)],
         },
         Operation::Flush => &[(CommandId::FlushDb, Write)],
+        Operation::ResetStats => &[(CommandId::Config, Write)],
         Operation::Stats => &[(CommandId::Info, Read)],
         Operation::Authenticate => &[(CommandId::Auth, Read)],
         Operation::Version
@@ -87,8 +88,8 @@ pub(crate) fn admit(
         let name = id.command().name;
         return Err(Failure::owned(format!("ERR disabled by --disable-command {name}")));
     }
-    // A flush is authorized and audited when it runs as `FLUSHDB`.
-    if is_login || matches!(operation, Operation::Flush) {
+    // A flush and a reset are authorized and audited when they run as RESP commands.
+    if is_login || matches!(operation, Operation::Flush | Operation::ResetStats) {
         return Ok(());
     }
     let key = super::key_of(exchange);

@@ -25,10 +25,14 @@ fn set_users(world: &World, text: &str) {
     world.node.users.change_local(&world.node.namespaces, |known| *known = users_of(text).local());
 }
 
-fn send(world: &mut World, bytes: &[u8]) -> Vec<u8> {
-    let (mut chunks, mut replies) = (bytes.chunks(10_000), Vec::new());
-    while let Some(chunk) = if world.one.0.has_work() { Some(&[][..]) } else { chunks.next() } {
-        world.run_batch(chunk);
+fn send(world: &mut World, mut bytes: &[u8]) -> Vec<u8> {
+    let mut replies = Vec::new();
+    while world.one.0.has_work() || !bytes.is_empty() {
+        let len_max = if world.one.0.has_work() { 0 } else { bytes.len().min(10_000) };
+        world.batch.begin();
+        let len = len_max.min(world.batch.read_buffer(&mut world.one.0).len());
+        world.run_batch(&bytes[..len]);
+        bytes = &bytes[len..];
         copy_output(world.batch.output(), world.batch.output_of(0), &mut replies);
     }
     replies
@@ -180,14 +184,18 @@ fn refresh_passes_to_another_client_if_the_winner_fails() {
 fn text_client_logs_in_and_gets_its_permissions() {
     let world = &mut connect(true).with_single_db1();
     set_users(world, "user u on >secret +get +set ~a* %R~r bind=db1");
-    for lines in ["get a", "get a b", "flush_all", "stats", "ms a 1; v", "set a 0 0 1; v"] {
+    for lines in
+        ["get a", "get a b", "flush_all", "stats", "stats reset", "ms a 1; v", "set a 0 0 1; v"]
+    {
         check(world, lines, "CLIENT_ERROR NOAUTH…");
     }
     check(world, "set x 0 0 7; u wrong", "CLIENT_ERROR WRONGPASS…");
     let lines = format!("set x 0 0 8; u secret; ms a 5000; {}; mg a s; mg r", "v".repeat(5000));
     check(world, &lines, "STORED; HD; HD s5000; EN");
     let writes = ["ms r 1; v", "mg r N1", "gat 1 a", "delete a", "incr a 1", "flush_all"];
-    for lines in ["get b", "get r b r", "mg aw== b", "stats"].into_iter().chain(writes) {
+    for lines in
+        ["get b", "get r b r", "mg aw== b", "stats", "stats reset"].into_iter().chain(writes)
+    {
         check(world, lines, "CLIENT_ERROR NOPERM…");
     }
     set_users(world, "user default on nopass +@all ~*");
@@ -254,4 +262,12 @@ fn stats_count_keys_and_requests() {
     for stat in ["cmd_get 3", "get_hits 1", "get_misses 2", "cmd_set 1", "curr_items 1"] {
         assert!(stats.contains(&format!("STAT {stat};")), "{stat}: {stats}");
     }
+}
+
+#[test]
+fn stats_reset_zeroes_the_counters() {
+    let world = &mut connect(false);
+    check(world, "get a b; stats reset; get a", "END; RESET; END");
+    assert!(run(world, "stats").contains("STAT get_misses 1;"));
+    assert_eq!(binary_status(&mut connect(false), 0x10, "reset", ""), 0);
 }

@@ -106,7 +106,10 @@ impl Header {
     pub(super) fn request(&self, input: &[u8], body: Range<usize>) -> Request {
         let key_start = body.start.saturating_add(self.extras_len);
         let key = key_start..key_start.saturating_add(self.key_len);
-        let operation = self.operation(input.get(body.start..key_start).unwrap_or_default());
+        let mut operation = self.operation(input.get(body.start..key_start).unwrap_or_default());
+        if matches!(operation, Operation::Stats) && input.get(key.clone()) == Some(b"reset") {
+            operation = Operation::ResetStats;
+        }
         Request { operation, value: key.end..body.end, key, format: Format::Binary(self.format) }
     }
 

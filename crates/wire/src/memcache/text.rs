@@ -192,6 +192,7 @@ impl<'a> Parser<'a> {
                 self.finish()?;
                 level.map(|_| Operation::Noop).ok_or(Invalid::Unknown)
             }
+            b"stats" if self.optional() == Some(b"reset") => Ok(Operation::ResetStats),
             b"stats" => Ok(Operation::Stats),
             b"version" => Ok(Operation::Version),
             b"quit" => {

@@ -3,13 +3,15 @@
 use alloc::vec::Vec;
 
 use crate::memcache::binary::Head;
-use crate::memcache::{BinaryFormat, Format, Invalid};
+use crate::memcache::{BinaryFormat, Format, Invalid, Operation, Request};
 
 /// The part of a [`Format`] that an error or a bare `OK` needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Envelope {
     /// A line of text.
     Text,
+    /// A line of text, with `RESET` in place of `OK`.
+    Reset,
     /// Nothing.
     Silent,
     /// Nothing yet. An error ends the reply to a list of keys, so the caller must send it in place
@@ -53,11 +55,23 @@ impl Format {
     }
 }
 
+impl Request {
+    /// Returns the envelope for a reply that is translated from RESP.
+    #[must_use]
+    pub const fn envelope(&self) -> Envelope {
+        match (&self.operation, &self.format) {
+            (Operation::ResetStats, Format::Line) => Envelope::Reset,
+            (_, format) => format.envelope(),
+        }
+    }
+}
+
 impl Envelope {
     /// Appends the reply to a successful request without a key.
     pub fn ok(self, out: &mut Vec<u8>) {
         match self {
             Self::Text => out.extend_from_slice(b"OK\r\n"),
+            Self::Reset => out.extend_from_slice(b"RESET\r\n"),
             Self::Binary(binary) if !binary.is_quiet() => binary.write(Head::default(), b"", out),
             Self::Binary(_) | Self::Silent | Self::Listed => {}
         }
@@ -70,11 +84,14 @@ impl Envelope {
             (Self::Binary(binary), _) => {
                 return binary.write(Head { status: kind as u16, ..Head::default() }, message, out);
             }
-            (Self::Text, ErrorKind::Unknown) => return out.extend_from_slice(b"ERROR\r\n"),
-            (Self::Text, ErrorKind::Invalid | ErrorKind::NotNumeric | ErrorKind::Denied) => {
-                b"CLIENT_ERROR "
+            (Self::Text | Self::Reset, ErrorKind::Unknown) => {
+                return out.extend_from_slice(b"ERROR\r\n");
             }
-            (Self::Text, _) => b"SERVER_ERROR ",
+            (
+                Self::Text | Self::Reset,
+                ErrorKind::Invalid | ErrorKind::NotNumeric | ErrorKind::Denied,
+            ) => b"CLIENT_ERROR ",
+            (Self::Text | Self::Reset, _) => b"SERVER_ERROR ",
         };
         [class, message, b"\r\n"].iter().for_each(|part| out.extend_from_slice(part));
     }
