@@ -41,7 +41,8 @@ fn read_all(client: &mut Client, request: &str) -> Vec<String> {
 fn flags_versions_and_leases_survive_transfer_and_failover() {
     let first = start("a", &[]);
     let store = |client: &mut Client, numbers: std::ops::Range<u32>| {
-        numbers.for_each(|it| client.send(format!("set key{it} {it} 0 1 noreply\r\nv\r\n")));
+        // Unlike `noreply`, `q` shows errors, so a refused write cannot pass for a lost one.
+        numbers.for_each(|it| client.send(format!("ms key{it} 1 F{it} q\r\nv\r\n")));
         check(client, "mn", "MN");
     };
     let client = &mut connect(&first);
@@ -55,7 +56,8 @@ fn flags_versions_and_leases_survive_transfer_and_failover() {
     let request = (0..100).fold("gets".to_owned(), |line, it| format!("{line} key{it}"));
     let before = read_all(client, &request);
     for number in 0..100 {
-        assert!(before[2 * number].starts_with(&format!("VALUE key{number} {number} 1 ")));
+        let line = &before[2 * number];
+        assert!(line.starts_with(&format!("VALUE key{number} {number} 1 ")), "key{number}: {line}");
     }
     let cas = before[0].rsplit(' ').next().unwrap();
     let (_, head, _) = send(http, "GET /v1/keys/key0", "", "");
