@@ -282,7 +282,9 @@ impl System for Rolling {
         }
         (self.cluster.design, self.cluster.mode) = (Some(design), Some(mix.mode));
         let fill_percent = match mix.values {
-            Values::Strings | Values::Messaging => pick(&mut prng, &FILL_PERCENTS),
+            Values::Strings => pick(&mut prng, &FILL_PERCENTS),
+            // Queues cannot be used without writes, so their cache is never full.
+            Values::Messaging => pick(&mut prng, &FILL_PERCENTS_COLLECTIONS[..3]),
             Values::Collections => pick(&mut prng, &FILL_PERCENTS_COLLECTIONS),
         };
         let capacity = memory::LIMIT * u64::from(mix.nodes) / u64::from(replicas);
