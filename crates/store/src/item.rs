@@ -335,7 +335,7 @@ pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
 
 /// Returns the value's offset in the item at the start of `bytes`, provided that the item has the
 /// given key and value length and no optional fields.
-#[inline]
+#[inline(always)]
 pub(crate) fn plain_value_offset(bytes: &[u8], key: &[u8], value_len: usize) -> Option<usize> {
     let item = Item::new(bytes);
     let is_plain = item.flags & !CREDIT_MASK == u16::from(KIND_BYTES) << KIND_SHIFT;

@@ -21,7 +21,6 @@ use crate::state::NodeState;
 
 /// Decodes the RESP commands in the range `bytes` of the input. Returns the offset of the first
 /// undecoded byte.
-#[inline(always)]
 pub(super) fn decode_resp(
     batch: &mut RequestBatch,
     node: &NodeState,
@@ -91,7 +90,6 @@ pub(super) fn decode_resp(
 /// Returns the offset after them.
 ///
 /// Each of them has a key, because [`push_resp`] remembers only commands with a key.
-#[inline(always)]
 fn decode_repeated(
     batch: &mut RequestBatch,
     node: &NodeState,
