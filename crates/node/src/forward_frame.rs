@@ -7,6 +7,7 @@
 //! ```text
 //! frame   = 1 ticket map namespace protocol bytes   request
 //!         | 3 ticket map namespace protocol bytes   read that also requests a hot-key lease
+//!         | 5 ticket map namespace protocol bytes   request that is chained to the previous ticket
 //!         | 2 ticket map outcome                    reply
 //! ticket  = 8 bytes, little-endian: identifies the reply's position in the client's reply order
 //! map     = 8 bytes, little-endian: for a request on all slots of a member, the index of the
@@ -37,6 +38,7 @@ pub(crate) const SHORT_LEN_MAX: usize = 1024;
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 const REQUEST_WITH_LEASE: u8 = 3;
+const REQUEST_CHAINED: u8 = 5;
 
 /// Packs a worker index, a connection index and a sequence number into a ticket.
 #[must_use]
@@ -81,6 +83,18 @@ pub enum ClientProtocol {
 
 encoded_enum!(ClientProtocol, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http, 5 => Memcache });
 
+/// The variants of a request frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum RequestMode {
+    /// An ordinary request.
+    Plain = REQUEST,
+    /// The sender requests a hot-key lease, to serve the reply to other clients too.
+    WantsLease = REQUEST_WITH_LEASE,
+    /// The request may run only if the one with the previous ticket has. It needs feature version 2.
+    Chained = REQUEST_CHAINED,
+}
+
 /// A client request forwarded to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardedRequest<'a> {
@@ -93,8 +107,8 @@ pub struct ForwardedRequest<'a> {
     pub namespace: NamespaceId,
     /// Encoding of the request and its reply.
     pub protocol: ClientProtocol,
-    /// Whether the sender requests a hot-key lease, to serve the reply to other clients too.
-    pub wants_lease: bool,
+    /// The variant of the frame.
+    pub mode: RequestMode,
     /// The request as the client sent it.
     pub bytes: &'a [u8],
 }
@@ -159,7 +173,7 @@ impl<'a> Frame<'a> {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
         match self {
             Self::ForwardedRequest(request) => {
-                out.push(if request.wants_lease { REQUEST_WITH_LEASE } else { REQUEST });
+                out.push(request.mode as u8);
                 out.extend_from_slice(&request.ticket.0.to_le_bytes());
                 out.extend_from_slice(&request.map.0.to_le_bytes());
                 request.namespace.encode(out);
@@ -202,16 +216,21 @@ impl<'a> Frame<'a> {
         let ticket = Ticket(u64::from_le_bytes(reader.array()?));
         let map = MapIdx(u64::from_le_bytes(reader.array()?));
         let frame = match tag {
-            REQUEST | REQUEST_WITH_LEASE => {
+            REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED => {
                 let namespace = NamespaceId::decode(&mut reader)?;
                 let protocol = ClientProtocol::decode(&mut reader)?;
-                let (wants_lease, bytes) = (tag == REQUEST_WITH_LEASE, reader.bytes()?);
+                let mode = match tag {
+                    REQUEST_WITH_LEASE => RequestMode::WantsLease,
+                    REQUEST_CHAINED => RequestMode::Chained,
+                    _ => RequestMode::Plain,
+                };
+                let bytes = reader.bytes()?;
                 Self::ForwardedRequest(ForwardedRequest {
                     ticket,
                     map,
                     namespace,
                     protocol,
-                    wants_lease,
+                    mode,
                     bytes,
                 })
             }
@@ -241,6 +260,11 @@ pub(crate) fn set_ticket(frame: &mut [u8], ticket: Ticket) {
     }
 }
 
+/// Makes an encoded request plain if it is chained, and returns whether it was.
+pub(crate) fn unchain(frame: &mut [u8]) -> bool {
+    frame.first_mut().filter(|tag| **tag == REQUEST_CHAINED).map(|tag| *tag = REQUEST).is_some()
+}
+
 /// Overwrites the map index of an encoded request.
 pub(crate) fn set_map(frame: &mut [u8], map: MapIdx) {
     if let Some(place) = frame.get_mut(9..17) {
@@ -253,7 +277,7 @@ pub(crate) fn set_map(frame: &mut [u8], map: MapIdx) {
 pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     let (&tag, rest) = frame.split_first()?;
     let ticket = Ticket(u64::from_le_bytes(*rest.first_chunk()?));
-    matches!(tag, REQUEST | REQUEST_WITH_LEASE).then_some(ticket)
+    matches!(tag, REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED).then_some(ticket)
 }
 
 /// Size class of a reply longer than [`SHORT_LEN_MAX`]. Each class has its own memory budget, so
@@ -306,7 +330,9 @@ pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
     let (&tag, rest) = frame.split_first()?;
     let requester = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
     match tag {
-        REQUEST | REQUEST_WITH_LEASE => (requester + from.node.0 as usize).checked_rem(workers),
+        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED => {
+            (requester + from.node.0 as usize).checked_rem(workers)
+        }
         REPLY => (requester <= workers).then_some(requester),
         _ => None,
     }
@@ -323,12 +349,13 @@ mod tests {
             map: MapIdx(4),
             namespace: NamespaceId(2),
             protocol: ClientProtocol::Resp3,
-            wants_lease: false,
+            mode: RequestMode::Plain,
             bytes: b"*1\r\n$4\r\nPING\r\n",
         };
         for frame in [
             Frame::ForwardedRequest(request),
-            Frame::ForwardedRequest(ForwardedRequest { wants_lease: true, ..request }),
+            Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::WantsLease, ..request }),
+            Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::Chained, ..request }),
             Frame::Reply {
                 ticket: request.ticket,
                 map: MapIdx(0),

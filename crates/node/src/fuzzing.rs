@@ -270,7 +270,7 @@ mod tests {
     use ringhold_types::time::UnixTime;
 
     use super::*;
-    use crate::forward_frame::{ClientProtocol, ForwardedRequest, Outcome, ticket};
+    use crate::forward_frame::{ClientProtocol, ForwardedRequest, Outcome, RequestMode, ticket};
 
     /// Calls `read` with `seed` and with random mutations of it: bit flips, truncations and
     /// insertions.
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn mutated_peer_input_is_decoded_or_rejected() {
         let request = ForwardedRequest {
-            wants_lease: false,
+            mode: RequestMode::Plain,
             ticket: ticket(1, 2, 3),
             map: MapIdx(4),
             namespace: NamespaceId(0),

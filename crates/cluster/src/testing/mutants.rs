@@ -116,6 +116,8 @@ rules! {
     Receipts,
     /// A blocked command registers again when its slot gets another primary.
     WakeOnMove,
+    /// A primary refuses a chained request unless it has executed the one before it.
+    ChainOrder,
     /// A woken waiter that does not pop passes the wake-up to the next one.
     PassWakeUp,
     /// Tracking clients drop everything when a slot gets another primary.

@@ -9,7 +9,7 @@ use ringhold_wire::resp::table::{CommandId, Routing, Traits};
 use super::forward::CacheHit;
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::forward_frame::{ForwardedRequest, ticket};
+use crate::forward_frame::{ForwardedRequest, RequestMode, ticket};
 use crate::layout::{Gate, is_gated};
 use crate::routing::client_context::ClientContext;
 use crate::session::reply_queue::direct::Target;
@@ -43,20 +43,38 @@ impl RequestBatch {
         let bytes = self.requests[idx].start..self.start_after(idx, read);
         let target = self.direct_target(idx, session, ctx);
         let Some(target) = target.filter(|_| bytes.len() <= REQUEST_LEN_MAX) else { return false };
-        let wants_lease = match self.read_hot_key(idx, read, session, target.is_write, ctx) {
-            Ok(wants_lease) => wants_lease,
-            Err(CacheHit) => return true,
+        let mode = if let Some(queue) =
+            session.reply_queue.as_ref().filter(|it| it.conflicts_with(&[target.slot]))
+        {
+            let is_supported = ctx
+                .view
+                .map
+                .node(target.primary.node)
+                .is_some_and(|it| !it.announced.is_outdated());
+            if !(is_supported
+                && queue.may_chain(target.slot, self.ticket_next)
+                && self.released_end == self.output.position())
+            {
+                return false;
+            }
+            RequestMode::Chained
+        } else {
+            match self.read_hot_key(idx, read, session, target.is_write, ctx) {
+                Ok(true) => RequestMode::WantsLease,
+                Ok(false) => RequestMode::Plain,
+                Err(CacheHit) => return true,
+            }
         };
         let (ticket, now) =
             (ticket(self.worker, read.connection, self.take_tickets(1)), ctx.now.instant);
-        if let Some(at) = self.requests[idx].key().filter(|_| wants_lease) {
+        if let Some(at) = self.requests[idx].key().filter(|_| mode == RequestMode::WantsLease) {
             self.hot_keys.record_lease_request(at.hash, ticket, now);
         }
         self.counts.add(Counter::Forwarded, session.is_client().into());
         self.queue_output(session, now);
         let ClientContext { namespace, protocol, .. } = ClientContext::of(session);
         let (map, bytes) = (MapIdx(0), &self.input[bytes]);
-        let request = ForwardedRequest { ticket, map, namespace, protocol, wants_lease, bytes };
+        let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
         let queue = session.reply_queue.as_mut().expect("the output has been queued");
         ctx.shards
             .send_copy(target.primary, queue.push_direct(request, target, ctx.view.map.idx, now));
@@ -73,10 +91,7 @@ impl RequestBatch {
         if session.forwarded.is_some()
             || session.incoming.is_some()
             || node.layouts().is_any_frozen()
-            || session
-                .reply_queue
-                .as_ref()
-                .is_some_and(|it| it.is_full() || it.has_barrier() || it.conflicts_with(&[slot]))
+            || session.reply_queue.as_ref().is_some_and(|it| it.is_full() || it.has_barrier())
             || self.is_inspected(session) && self.permitted_end(idx..idx + 1, session, node) == idx
         {
             return None;

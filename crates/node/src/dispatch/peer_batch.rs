@@ -6,7 +6,10 @@
 
 use std::sync::Arc;
 
-use ringhold_types::id::{Member, NamespaceId};
+use ringhold_cluster::replication::Ticket;
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Now, UnixTime};
 use smallvec::SmallVec;
 
@@ -17,7 +20,11 @@ use super::route::RouteContext;
 use super::{ConnectionInput, ConnectionOutput, RequestBatch};
 use crate::client_registry::ClientRecord;
 use crate::commands::BatchContext;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, PEER_SESSION_FIRST, SHORT_LEN_MAX};
+use crate::forward_frame::{
+    ClientProtocol, ForwardedRequest, Outcome, PEER_SESSION_FIRST, RequestMode, SHORT_LEN_MAX,
+    ticket_after, worker_of,
+};
+use crate::output::OutputPosition;
 use crate::session::reply_queue::Dependency;
 use crate::session::{Disposition, ForwardedOrigin, ProtocolState, Session};
 use crate::shard::access::ShardLocks;
@@ -28,6 +35,7 @@ use crate::state::NodeState;
 pub(super) struct PeerBatch {
     arrivals: Vec<Arrival>,
     sessions: SharedSessions,
+    chains: Chains,
 }
 
 #[derive(Debug)]
@@ -35,6 +43,7 @@ struct Arrival {
     requester: Requester,
     origin: ForwardedOrigin,
     namespace: NamespaceId,
+    mode: RequestMode,
     /// The request's own session, if decoding has left state in it.
     session: Option<Box<Session>>,
 }
@@ -66,6 +75,32 @@ impl SharedSessions {
     }
 }
 
+/// The ticket that may follow the last executed request of each remote worker. Workers that share
+/// an entry at worst have a chained request refused.
+#[derive(Debug, Default)]
+struct Chains(Vec<Option<(Member, Ticket)>>);
+
+impl Chains {
+    const LEN: usize = 256;
+
+    fn idx_of(requester: Requester) -> usize {
+        (requester.member.node.0 as usize * 17 + worker_of(requester.ticket)) % Self::LEN
+    }
+
+    #[inline]
+    fn record(&mut self, executed: Requester) {
+        if self.0.is_empty() {
+            self.0.resize(Self::LEN, None);
+        }
+        self.0[Self::idx_of(executed)] = Some((executed.member, ticket_after(executed.ticket, 1)));
+    }
+
+    fn is_continued_by(&self, next: Requester) -> bool {
+        self.0.get(Self::idx_of(next)) == Some(&Some((next.member, next.ticket)))
+            || without(Rule::ChainOrder)
+    }
+}
+
 impl RequestBatch {
     /// Decodes a request from member `from`. The batch must not contain connections, and must be
     /// run with [`Self::execute_forwarded`].
@@ -75,12 +110,13 @@ impl RequestBatch {
         request: &ForwardedRequest<'_>,
         node: &NodeState,
     ) {
-        let &ForwardedRequest { ticket, map, namespace, protocol, bytes, .. } = request;
+        let &ForwardedRequest { ticket, map, namespace, protocol, mode, bytes } = request;
         let requester = Requester { member: from, is_local: false, ticket, map, protocol };
         let mut arrival = Arrival {
             requester,
             origin: ForwardedOrigin::of(from, request),
             namespace,
+            mode,
             session: None,
         };
         let end = self.input_len + bytes.len();
@@ -127,43 +163,35 @@ impl RequestBatch {
         let (batch, mut block, mut waiting) =
             (BatchContext { shards, node, now }, Block::empty(), Vec::new());
         for (read, mut arrival) in reads.iter_mut().zip(peers.arrivals.drain(..)) {
-            let mut session =
-                arrival.session.take().unwrap_or_else(|| peers.sessions.take(&arrival));
             let is_local = ctx.is_some_and(|it| it.view.me == arrival.requester.member);
             let (to, from) = (Requester { is_local, ..arrival.requester }, self.output.position());
+            if arrival.mode == RequestMode::Chained && !peers.chains.is_continued_by(to) {
+                mark("forward.chain-refused");
+                peer_sessions.reply(to, Outcome::NotPrimary(MapIdx(0)), shards);
+                continue;
+            }
+            let mut session =
+                arrival.session.take().unwrap_or_else(|| peers.sessions.take(&arrival));
             (read.connection, self.released_end) = (peer_sessions.next_idx(), from);
             self.sampler.record_batch();
             let consumed = self.execute_read(read, &mut session, &mut block, batch, ctx);
-            if consumed == read.bytes.end
+            let is_complete = consumed == read.bytes.end;
+            if is_complete && matches!(session.forwarded_outcome(&[]), Some(Outcome::Done(_))) {
+                peers.chains.record(to);
+            }
+            if is_complete
                 && self.is_reusable(read, &session, node)
                 && self.reply_without_session(&session, to, peer_sessions, shards)
             {
                 peers.sessions.by_protocol[to.protocol as usize] = Some(session);
                 continue;
             }
-            self.finish_read(
-                read,
-                Executed { consumed, from },
-                &mut session,
-                &mut block,
-                (batch, ctx),
-            );
+            let executed = Executed { consumed, from };
+            self.finish_read(read, executed, &mut session, &mut block, (batch, ctx));
             if session.has_watches() {
                 block.release();
             }
-            peer_sessions.insert(to, Waiting::Session(session, Vec::new()));
-            let (connection, inserts) = (read.connection, &self.output.inserts[from.inserts..]);
-            let output = ConnectionOutput {
-                connection,
-                from: from.bytes,
-                to: self.output.bytes.len(),
-                inserts,
-            };
-            if peer_sessions.collect(self, output, shards, node) {
-                waiting.push(connection);
-            } else {
-                self.undelivered.end_session(connection);
-            }
+            waiting.extend(self.keep_session(session, to, from, peer_sessions, batch));
         }
         block.release();
         self.flush_dirty_shards(shards, now);
@@ -171,6 +199,28 @@ impl RequestBatch {
         self.flush_counts(node);
         self.begin();
         waiting
+    }
+
+    /// Hands a session, whose output starts at `from`, to `peer_sessions`. Returns its index unless
+    /// its reply is already complete.
+    fn keep_session<C: ShardLocks>(
+        &mut self,
+        session: Box<Session>,
+        to: Requester,
+        from: OutputPosition,
+        peer_sessions: &mut PeerSessions,
+        batch: BatchContext<'_, C>,
+    ) -> Option<usize> {
+        let (connection, inserts) =
+            (peer_sessions.next_idx(), &self.output.inserts[from.inserts..]);
+        peer_sessions.insert(to, Waiting::Session(session, Vec::new()));
+        let output =
+            ConnectionOutput { connection, from: from.bytes, to: self.output.bytes.len(), inserts };
+        if peer_sessions.collect(self, output, batch.shards, batch.node) {
+            return Some(connection);
+        }
+        self.undelivered.end_session(connection);
+        None
     }
 
     /// Returns whether the executed request `read` has left no state in `session`.

@@ -7,7 +7,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use crate::args::Args;
 use crate::commands::parse_database;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, Frame, ticket};
+use crate::forward_frame::{ClientProtocol, ForwardedRequest, Frame, RequestMode, ticket};
 use crate::routing::split::encode_args;
 use crate::session::{ProtocolState, Session};
 
@@ -82,7 +82,8 @@ impl ClientContext {
             return Self { is_no_touch: false, ..self }.frame(&[NO_TOUCH, bytes].concat(), false);
         }
         let (ticket, map) = (ticket(0, 0, 0), MapIdx(0));
-        let request = ForwardedRequest { ticket, map, namespace, protocol, wants_lease, bytes };
+        let mode = if wants_lease { RequestMode::WantsLease } else { RequestMode::Plain };
+        let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
         Frame::ForwardedRequest(request).to_bytes()
     }
 }

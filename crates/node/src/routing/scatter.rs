@@ -273,6 +273,7 @@ pub(crate) struct RunningCommand {
 
 /// The parts of a forwarded request and the rule for merging their replies.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct Scatter {
     parts: Vec<Part>,
     merge: Merge,
@@ -287,6 +288,8 @@ pub(crate) struct Scatter {
     /// Whether the request touches more than one slot. The routes of its parts may not name all of
     /// those slots.
     pub(crate) is_multi_slot: bool,
+    /// Whether the request must not be resent before the one ahead of it has finished.
+    pub(crate) is_chained: bool,
     /// Total bytes of the retained replies.
     pub(crate) replies_len: usize,
     /// Number of leading parts that are known to be finished.
@@ -314,6 +317,7 @@ impl Scatter {
             tickets,
             running: None,
             is_multi_slot: false,
+            is_chained: false,
             replies_len: 0,
             finished_count: 0,
             has_progressed: false,

@@ -17,14 +17,18 @@ use crate::buffer_budget::BufferBudget;
 use crate::client_registry::ClientRecord;
 use crate::commands::{self, http};
 use crate::error::Fault;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, Outcome, SHORT_LEN_MAX};
+use crate::forward_frame::{ClientProtocol, ForwardedRequest, Outcome, RequestMode, SHORT_LEN_MAX};
 use crate::output::Output;
 use crate::session::reply_queue::{Claim, Progress, RETRY_INTERVAL, ReplyFormatter, ReplyQueue};
 use crate::state::NodeState;
 
 impl ForwardedOrigin {
     pub(crate) fn of(from: Member, request: &ForwardedRequest<'_>) -> Self {
-        let lease = if request.wants_lease { HotKeyLease::Requested } else { HotKeyLease::No };
+        let lease = if request.mode == RequestMode::WantsLease {
+            HotKeyLease::Requested
+        } else {
+            HotKeyLease::No
+        };
         Self { from, map: request.map, lease, ..Self::default() }
     }
 }

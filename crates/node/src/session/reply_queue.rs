@@ -516,10 +516,21 @@ impl ReplyQueue {
     ) {
         self.follow_map(view.map.idx);
         if self.scatter_count > 0 {
-            for reply in self.replies.iter_mut().filter(|reply| !reply.is_finished()) {
-                if let Some(parts) = reply.pending_reply.dependency.scatter_mut() {
-                    parts.poll(now, &mut reply.since, view, &mut send);
+            // Whether an earlier request of the current chain is unfinished.
+            let mut is_blocked = false;
+            for reply in &mut self.replies {
+                let is_finished = reply.is_finished();
+                let parts = reply.pending_reply.dependency.scatter_mut();
+                // A direct request either starts a chain, is unfinished, or proves that the rest has run.
+                is_blocked &= parts.as_ref().is_some_and(|parts| parts.is_chained);
+                match parts.filter(|_| !is_finished) {
+                    Some(parts) if is_blocked && parts.has_unsent() => reply.since = now,
+                    Some(parts) if !is_blocked => {
+                        parts.poll(now, &mut reply.since, view, &mut send);
+                    }
+                    Some(_) | None => {}
                 }
+                is_blocked |= !reply.is_finished();
             }
         }
         while let Some(at) = self.replies.iter().position(|reply| !reply.is_finished())

@@ -9,7 +9,7 @@
 mod collections;
 mod http;
 mod near_cache;
-mod resp;
+pub(super) mod resp;
 
 use std::rc::Rc;
 
@@ -76,6 +76,8 @@ enum Role {
 enum RequestForm {
     /// A single request.
     Plain,
+    /// An `MGET` that also reads missing keys of other slots.
+    Padded,
     /// `MULTI`, the commands, and `EXEC`.
     Transaction,
     /// `WATCH` and `GET`, followed by a [`RequestForm::Transaction`].
@@ -395,6 +397,12 @@ impl Client {
             && (self.prng.chance(1, 2) || has_collections && self.spans_slots(&operation))
         {
             RequestForm::Transaction
+        } else if matches!(operation, Operation::GetMany(_))
+            && protocol == Protocol::Resp
+            && !has_collections
+            && self.calls.is_multiple_of(3)
+        {
+            RequestForm::Padded
         } else {
             RequestForm::Plain
         };

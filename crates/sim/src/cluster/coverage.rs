@@ -174,6 +174,7 @@ pub const MINIMUMS_COLLECTIONS: &[Minimum] =
 
 /// Requirements for `--values messaging`.
 pub const MINIMUMS_MESSAGING: &[Minimum] = &[
+    minimum("forward.chain-refused", 50),
     minimum("messaging.calm", 100),
     minimum("messaging.popped", 100),
     minimum("messaging.received", 100),

@@ -3,6 +3,10 @@
 //! Such a *direct* request allocates nothing. Its frame, and later its reply, are ranges of one
 //! buffer per queue. Any other event turns it into a [`Scatter`], which handles all failures.
 //!
+//! A request for the slot of the write just before it is *chained*: it is sent without waiting, and
+//! the primary refuses it unless it has executed that write. A refused request is sent again once
+//! the earlier ones of its chain have finished. Nothing is chained to a read, which may be repeated.
+//!
 //! Invariant: all unanswered direct requests were routed by the same map.
 
 use std::ops::Range;
@@ -12,13 +16,15 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::{Dependency, Part, PendingReply, Reply, ReplyQueue, Route, Scatter};
-use crate::forward_frame::{ForwardedRequest, Frame, connection_and_number_of};
+use crate::forward_frame::{ForwardedRequest, Frame, connection_and_number_of, unchain};
 use crate::routing::merge::Merge;
 
 /// How long the first replies of a pipeline wait for the rest, so that one system call sends all.
 pub(super) const GATHER_TIME_MAX: Duration = Duration::from_millis(5);
 /// Unused bytes that the buffer may have in addition to as many as are in use.
 const SLACK_LEN: usize = 16 * 1024;
+/// No request is chained once a queue has this many, because a refused chain is resent one by one.
+const CHAIN_LEN_MAX: usize = 256;
 const FILTER_WORDS: usize = 16;
 
 /// The destination of a direct request.
@@ -100,6 +106,15 @@ impl ReplyQueue {
                 .any(|it| it.target.slot == slot)
     }
 
+    /// Returns whether a request for `slot` with ticket `number` can be chained to the last entry.
+    pub(crate) fn may_chain(&self, slot: Slot, number: u32) -> bool {
+        let last = self.replies.back().filter(|it| it.ticket_next() == number);
+        self.directs.count < CHAIN_LEN_MAX
+            && last
+                .and_then(Reply::unanswered)
+                .is_some_and(|it| it.target.slot == slot && it.target.is_write)
+    }
+
     /// Stores the reply for ticket `number`. Returns false unless a direct request awaits it.
     #[inline]
     pub(super) fn answer_direct(&mut self, number: u32, bytes: &[u8]) -> bool {
@@ -118,9 +133,11 @@ impl ReplyQueue {
     pub(super) fn promote(&mut self, at: usize) {
         let Some(reply) = self.replies.get_mut(at) else { return };
         let Some(Direct { target, bytes, .. }) = reply.unanswered() else { return };
-        let frame = self.directs.buffer[bytes.clone()].to_vec();
+        let mut frame = self.directs.buffer[bytes.clone()].to_vec();
+        let is_chained = unchain(&mut frame);
         let part = Part::new(frame, Route::Slot(target.slot), target.is_write);
-        let parts = Scatter::new(vec![part.sent(target.primary, reply.since)], Merge::One);
+        let mut parts = Scatter::new(vec![part.sent(target.primary, reply.since)], Merge::One);
+        parts.is_chained = is_chained;
         reply.pending_reply.dependency = Dependency::Peers(Box::new(parts));
         self.directs.count -= 1;
         self.directs.unanswered_count -= 1;

@@ -760,10 +760,10 @@ fn stamp_of_an_abandoned_timeline_is_forgotten() {
 
 #[test]
 fn receipt_that_is_dropped_early_leaves_its_slot_in_doubt() {
-    let (mut shard, id) = (bare_shard(), ReceiptId::default());
+    let (mut shard, id, other) = (bare_shard(), ReceiptId::default(), Slot::of_key(b"a"));
     shard.log.receipts.insert(Slot::MIN, id, &vec![0; 1 << 20], &shard.store, START);
-    shard.log.receipts.insert(Slot::MAX, id, b"+", &shard.store, START);
-    assert_eq!([Slot::MIN, Slot::MAX].map(|it| shard.lacks_receipts(it)), [true, false]);
+    shard.log.receipts.insert(other, id, b"+", &shard.store, START);
+    assert_eq!([Slot::MIN, other].map(|it| shard.lacks_receipts(it)), [true, false]);
     shard.log.receipts.tick(&shard.store, later(RECEIPT_TTL));
-    assert_eq!([Slot::MIN, Slot::MAX].map(|it| shard.lacks_receipts(it)), [false, false]);
+    assert_eq!([Slot::MIN, other].map(|it| shard.lacks_receipts(it)), [false, false]);
 }

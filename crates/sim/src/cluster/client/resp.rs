@@ -9,8 +9,12 @@ use super::{ParsedReply, RequestForm, decode_value, done, encode_value};
 use crate::cluster::{name_of, votes};
 use crate::history::{Key, Operation, Value};
 use crate::machine::HostId;
+use crate::workload::GROUP_LEN;
 
-pub(super) fn write_command(args: &[&[u8]], out: &mut Vec<u8>) {
+/// The groups of keys whose slots a [`RequestForm::Padded`] adds.
+const PADDING_GROUPS: [u32; 4] = [1, 2, 3, 4];
+
+pub(in crate::cluster) fn write_command(args: &[&[u8]], out: &mut Vec<u8>) {
     write!(out, "*{}\r\n", args.len()).expect("writing to a Vec cannot fail");
     for word in args {
         write!(out, "${}\r\n", word.len()).expect("writing to a Vec cannot fail");
@@ -48,6 +52,12 @@ pub(super) fn request(operation: &Operation, form: RequestForm, out: &mut Vec<u8
             let args =
                 pairs.iter().zip(&texts).flat_map(|(pair, text)| [name(&pair.0), text.as_bytes()]);
             write_command(&std::iter::once(&b"MSET"[..]).chain(args).collect::<Vec<_>>());
+        }
+        (Operation::GetMany(keys), RequestForm::Padded) => {
+            let missing =
+                PADDING_GROUPS.map(|it| [name(&Key(it * GROUP_LEN)), b"-missing"].concat());
+            let names = missing.iter().map(Vec::as_slice).chain(keys.iter().map(name));
+            write_command(&std::iter::once(&b"MGET"[..]).chain(names).collect::<Vec<_>>());
         }
         (Operation::GetMany(keys), _) => {
             write_command(
@@ -131,7 +141,10 @@ pub(super) fn parse_reply(
         assert_eq!(parse_value(&mut text)?, RespValue::Simple("OK".to_owned()), "SELECT failed");
     }
     let count = match (form, operation) {
-        (RequestForm::Plain | RequestForm::Lease | RequestForm::Fill(_), _) => 1,
+        (
+            RequestForm::Plain | RequestForm::Padded | RequestForm::Lease | RequestForm::Fill(_),
+            _,
+        ) => 1,
         (RequestForm::Watch, _) => 2,
         (RequestForm::Transaction, Operation::SetMany(pairs)) => pairs.len() + 2,
         (RequestForm::Transaction, _) => 3,
@@ -139,7 +152,13 @@ pub(super) fn parse_reply(
     let mut replies = (0..count).map(|_| parse_value(&mut text)).collect::<Option<Vec<_>>>()?;
     assert!(text.is_empty(), "received more replies than requests");
     stream.clear();
-    let last = replies.pop().expect("there is at least one reply");
+    let mut last = replies.pop().expect("there is at least one reply");
+    if let (RequestForm::Padded, RespValue::Array(Some(values))) = (form, &mut last) {
+        assert!(
+            values.drain(..PADDING_GROUPS.len()).all(|it| it == RespValue::Bulk(None)),
+            "a missing key has a value"
+        );
+    }
     Some(match (form, operation) {
         (RequestForm::Watch, Operation::Cas { expected, .. }) => {
             watch_reply(&replies, last, *expected)

@@ -12,7 +12,7 @@ use ringhold_types::id::{Incarnation, MapIdx, NamespaceId};
 use ringhold_types::slot::SLOTS;
 
 use super::*;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, Frame, Outcome, ticket};
+use crate::forward_frame::{ClientProtocol, ForwardedRequest, Frame, Outcome, RequestMode, ticket};
 use crate::membership::controller::Destination;
 
 const TICK: Duration = Duration::from_millis(10);
@@ -312,8 +312,8 @@ fn queued_requests_are_returned_when_a_link_is_cut() {
     net.cut = Some([0, 1]);
     let (ticket, protocol) = (ticket(0, 1, 7), ClientProtocol::Resp2);
     let bytes = b"PING\r\n";
-    let (map, namespace, wants_lease) = (MapIdx(0), NamespaceId(0), false);
-    let request = ForwardedRequest { ticket, map, namespace, protocol, wants_lease, bytes };
+    let (map, namespace, mode) = (MapIdx(0), NamespaceId(0), RequestMode::Plain);
+    let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
     let (frame, to, mut out) =
         (Frame::ForwardedRequest(request).to_bytes(), net.members[1], Vec::new());
     net.peers[0].send_request(net.now, to, frame.clone(), &net.map, &mut out);

@@ -4,7 +4,7 @@ use ringhold_types::id::NamespaceId;
 
 use super::*;
 use crate::args::Args;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, ticket};
+use crate::forward_frame::{ClientProtocol, ForwardedRequest, RequestMode, ticket};
 use crate::routing::client_context::ClientContext;
 use crate::session::reply_queue::direct::{GATHER_TIME_MAX, Target};
 
@@ -15,7 +15,11 @@ impl Fixture {
             map: MapIdx(0),
             namespace: NamespaceId::DEFAULT,
             protocol: ClientProtocol::Resp2,
-            wants_lease: false,
+            mode: if self.queue.may_chain(Slot::MIN, number) {
+                RequestMode::Chained
+            } else {
+                RequestMode::Plain
+            },
             bytes: b"request",
         };
         let target = Target { primary: FIRST_MEMBER, slot: Slot::MIN, is_write };
@@ -65,6 +69,23 @@ fn direct_request_handles_any_three_events_like_a_scatter() {
             assert_eq!(got, expected, "case {case:o}");
         }
     }
+}
+
+#[test]
+fn refused_chain_is_resent_in_order() {
+    let mut fixture = Fixture::new();
+    (0..4).for_each(|number| fixture.push_direct(number, number < 3));
+    assert!(!fixture.queue.may_chain(Slot::MIN, 4), "the last one is a read");
+    for number in [0, 2, 3] {
+        fixture.queue.on_reply(number, MapIdx(0), Outcome::NotPrimary(MapIdx(0)));
+    }
+    fixture.queue.discard_reply(1);
+    for (count, number) in (1..).zip([0, 2, 3]) {
+        fixture.now = fixture.now.after(HOLD_TIMEOUT / 2);
+        fixture.look();
+        assert!(fixture.sent == count && fixture.answer(number, "+"));
+    }
+    fixture.expect_output("+-INDOUBT ;++");
 }
 
 #[test]
