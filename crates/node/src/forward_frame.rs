@@ -91,7 +91,8 @@ pub enum RequestMode {
     Plain = REQUEST,
     /// The sender requests a hot-key lease, to serve the reply to other clients too.
     WantsLease = REQUEST_WITH_LEASE,
-    /// The request may run only if the one with the previous ticket has. It needs feature version 2.
+    /// The request may run only if the one with the previous ticket has. It needs feature version
+    /// 2.
     Chained = REQUEST_CHAINED,
 }
 

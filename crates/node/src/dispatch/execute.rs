@@ -112,7 +112,8 @@ impl RequestBatch {
         self.flush_counts(node);
     }
 
-    /// Saves a connection's remaining input, releases its ready replies and schedules its next poll.
+    /// Saves a connection's remaining input, releases its ready replies and schedules its next
+    /// poll.
     #[inline(always)]
     pub(super) fn finish_read<'c, C: ShardLocks>(
         &mut self,

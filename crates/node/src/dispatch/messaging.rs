@@ -95,7 +95,8 @@ impl RequestBatch {
             // Ending a wait touches no entry.
             let is_over = resp.record.is_unblocked()
                 || resp.blocked().is_some_and(|it| it.is_expired(batch.now.instant));
-            // A new round in a frozen namespace would be routed by a layout that is about to change.
+            // A new round in a frozen namespace would be routed by a layout that is about to
+            // change.
             let is_same_round = resp.interception.is_some() || session.is_asleep();
             let may_attempt = is_over || is_same_round || !self.is_frozen(idx, session, batch.node);
             return may_attempt

@@ -521,7 +521,8 @@ impl ReplyQueue {
             for reply in &mut self.replies {
                 let is_finished = reply.is_finished();
                 let parts = reply.pending_reply.dependency.scatter_mut();
-                // A direct request either starts a chain, is unfinished, or proves that the rest has run.
+                // A direct request either starts a chain, is unfinished, or proves that the rest
+                // has run.
                 is_blocked &= parts.as_ref().is_some_and(|parts| parts.is_chained);
                 match parts.filter(|_| !is_finished) {
                     Some(parts) if is_blocked && parts.has_unsent() => reply.since = now,

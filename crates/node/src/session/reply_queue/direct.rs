@@ -5,7 +5,8 @@
 //!
 //! A request for the slot of the write just before it is *chained*: it is sent without waiting, and
 //! the primary refuses it unless it has executed that write. A refused request is sent again once
-//! the earlier ones of its chain have finished. Nothing is chained to a read, which may be repeated.
+//! the earlier ones of its chain have finished. Nothing is chained to a read, which may be
+//! repeated.
 //!
 //! Invariant: all unanswered direct requests were routed by the same map.
 
@@ -66,7 +67,8 @@ impl Reply {
 }
 
 impl ReplyQueue {
-    /// Appends a request that map `map` has routed, and returns the frame that the caller must send.
+    /// Appends a request that map `map` has routed, and returns the frame that the caller must
+    /// send.
     #[inline]
     pub(crate) fn push_direct(
         &mut self,
