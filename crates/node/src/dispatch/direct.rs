@@ -12,6 +12,7 @@ use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::forward_frame::{ForwardedRequest, RequestMode, ticket};
 use crate::layout::{Gate, is_gated};
 use crate::routing::client_context::ClientContext;
+use crate::routing::split::{self, Kind};
 use crate::session::reply_queue::direct::Target;
 use crate::session::{ProtocolState, Session};
 use crate::shard::access::ShardLocks;
@@ -59,7 +60,7 @@ impl RequestBatch {
             }
             RequestMode::Chained
         } else {
-            match self.read_hot_key(idx, read, session, target.is_write, ctx) {
+            match self.read_hot_key(idx, read, session, target.kind != Kind::Read, ctx) {
                 Ok(true) => RequestMode::WantsLease,
                 Ok(false) => RequestMode::Plain,
                 Err(CacheHit) => return true,
@@ -98,25 +99,28 @@ impl RequestBatch {
         }
         let primary =
             view.map.slot(slot).primary.filter(|it| *it != view.me && view.map.is_alive(*it))?;
-        let is_write = match (&self.requests[idx].kind, &session.protocol) {
+        let kind = match (&self.requests[idx].kind, &session.protocol) {
             (RequestKind::Resp { command: Some(id), namespace, .. }, ProtocolState::Resp(resp))
                 if resp.is_plain()
                     && !resp.is_cluster_view
                     && *namespace == resp.namespace
                     && self.is_self_contained(idx, node) =>
             {
-                id.command().is_write()
+                match (id, self.command_of(idx)?.1) {
+                    (CommandId::Get, _) => Kind::Read,
+                    (id, args) => split::kind(*id, args),
+                }
             }
             // The general path escapes slashes, and omits the body of an error for `HEAD`.
             (RequestKind::Http { plain: Some(plain), head, is_keep_alive: true, .. }, _)
                 if plain.method != Method::Head
                     && !self.input[head.clone()][plain.key.clone()].contains(&b'/') =>
             {
-                plain.method != Method::Get
+                if plain.method == Method::Get { Kind::Read } else { Kind::Write }
             }
             _ => return None,
         };
-        Some(Target { primary, slot, is_write })
+        Some(Target { primary, slot, kind })
     }
 
     /// Returns whether command `idx` uses only its first key, and nothing of its connection but the

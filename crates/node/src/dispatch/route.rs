@@ -136,6 +136,10 @@ impl RequestBatch {
             self.held_requests.retain(|held| held.1 != read.connection);
             return step;
         }
+        if let (Scope::Slots(_), Some((CommandId::MGet, _))) = (&scope, self.command_of(idx)) {
+            // On hold, a group of keys would block all of its slots. Its sender splits it instead.
+            return self.forward_or_redirect(idx, read, session, footprint, ctx);
+        }
         for &slot in scope.slots() {
             if !self.held_requests.contains(&(slot, read.connection)) {
                 self.held_requests.push((slot, read.connection));

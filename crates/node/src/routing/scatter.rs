@@ -498,7 +498,10 @@ impl Scatter {
             return false;
         }
         let is_served = matches!(outcome, Outcome::Done(bytes) if !bytes.starts_with(b"-"));
-        if !is_served && self.ungroup(number) {
+        if !is_served
+            && self
+                .ungroup(number, (outcome == Outcome::RetryLater).then(|| at.after(RETRY_INTERVAL)))
+        {
             return true;
         }
         let part = &mut self.parts[number];

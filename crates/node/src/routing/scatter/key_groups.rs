@@ -9,6 +9,7 @@ use std::ops::Range;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::Instant;
 
 use super::{Part, Route, Scatter, State};
 use crate::args::Args;
@@ -86,13 +87,19 @@ impl Scatter {
     }
 
     /// Replaces part `number` by one part per slot. Returns false if it is not a group.
-    pub(super) fn ungroup(&mut self, number: usize) -> bool {
+    pub(super) fn ungroup(&mut self, number: usize, deferred_until: Option<Instant>) -> bool {
         let groups = self.groups.as_deref().filter(|groups| number < groups.count);
         let (Some(groups), Merge::Interleave(part_order)) = (groups, &mut self.merge) else {
             return false;
         };
         mark("forward.ungrouped");
+        let first = self.parts.len();
         groups.split(number, |slot| slot, part_order, &mut self.parts);
+        if let Some(time) = deferred_until {
+            self.parts[first..].iter_mut().for_each(|part| part.state = State::Deferred(time));
+        }
+        // The new parts get a retry period of their own.
+        self.has_progressed = true;
         self.parts[number].state = State::Replied(b"*0\r\n".to_vec());
         self.set_tickets(ticket_of(&self.parts[0].frame).expect("a part is a request"));
         true

@@ -6,7 +6,7 @@
 //! A request for the slot of the write just before it is *chained*: it is sent without waiting, and
 //! the primary refuses it unless it has executed that write. A refused request is sent again once
 //! the earlier ones of its chain have finished. Nothing is chained to a read, which may be
-//! repeated.
+//! repeated, or to a write that returns a value, whose reply cannot be discarded.
 //!
 //! Invariant: all unanswered direct requests were routed by the same map.
 
@@ -19,6 +19,7 @@ use ringhold_types::time::{Duration, Instant};
 use super::{Dependency, Part, PendingReply, Reply, ReplyQueue, Route, Scatter};
 use crate::forward_frame::{ForwardedRequest, Frame, connection_and_number_of, unchain};
 use crate::routing::merge::Merge;
+use crate::routing::split::Kind;
 
 /// How long the first replies of a pipeline wait for the rest, so that one system call sends all.
 pub(super) const GATHER_TIME_MAX: Duration = Duration::from_millis(5);
@@ -33,7 +34,7 @@ const FILTER_WORDS: usize = 16;
 pub(crate) struct Target {
     pub(crate) primary: Member,
     pub(crate) slot: Slot,
-    pub(crate) is_write: bool,
+    pub(crate) kind: Kind,
 }
 
 #[derive(Debug)]
@@ -114,7 +115,7 @@ impl ReplyQueue {
         self.directs.count < CHAIN_LEN_MAX
             && last
                 .and_then(Reply::unanswered)
-                .is_some_and(|it| it.target.slot == slot && it.target.is_write)
+                .is_some_and(|it| it.target.slot == slot && it.target.kind == Kind::Write)
     }
 
     /// Stores the reply for ticket `number`. Returns false unless a direct request awaits it.
@@ -137,7 +138,7 @@ impl ReplyQueue {
         let Some(Direct { target, bytes, .. }) = reply.unanswered() else { return };
         let mut frame = self.directs.buffer[bytes.clone()].to_vec();
         let is_chained = unchain(&mut frame);
-        let part = Part::new(frame, Route::Slot(target.slot), target.is_write);
+        let part = Part::new(frame, Route::Slot(target.slot), target.kind != Kind::Read);
         let mut parts = Scatter::new(vec![part.sent(target.primary, reply.since)], Merge::One);
         parts.is_chained = is_chained;
         reply.pending_reply.dependency = Dependency::Peers(Box::new(parts));

@@ -22,7 +22,11 @@ impl Fixture {
             },
             bytes: b"request",
         };
-        let target = Target { primary: FIRST_MEMBER, slot: Slot::MIN, is_write };
+        let target = Target {
+            primary: FIRST_MEMBER,
+            slot: Slot::MIN,
+            kind: if is_write { Kind::Write } else { Kind::Read },
+        };
         self.queue.push_direct(request, target, self.view.map.idx, self.now);
     }
 
@@ -132,6 +136,11 @@ fn queue_that_never_empties_keeps_a_bounded_buffer() {
 
 #[test]
 fn refused_group_of_keys_is_sent_again_by_slot() {
+    check_refused_group(Outcome::NotPrimary(MapIdx(1)), 3);
+    check_refused_group(Outcome::RetryLater, 1);
+}
+
+fn check_refused_group(refusal: Outcome<'_>, sent_without_memory: usize) {
     let mut fixture = Fixture::new();
     let args = Args { input: b"MGETab{a}", ranges: &[0..4, 4..5, 5..6, 6..9] };
     let parts = crate::tests::with_locator(|it| {
@@ -140,7 +149,11 @@ fn refused_group_of_keys_is_sent_again_by_slot() {
     fixture.push(0, Dependency::Peers(Box::new(parts.expect("there are few keys"))), "");
     fixture.look();
     assert_eq!(fixture.sent, 1);
-    fixture.queue.on_reply(0, MapIdx(0), Outcome::NotPrimary(MapIdx(1)));
+    fixture.now = fixture.now.after(2 * HOLD_TIMEOUT);
+    fixture.queue.on_reply(0, MapIdx(0), refusal);
+    fixture.look();
+    assert_eq!(fixture.sent, sent_without_memory);
+    fixture.queue.resume(Resume::Next, fixture.now, || true);
     fixture.look();
     assert_eq!(fixture.sent, 3);
     assert!(fixture.answer(2, "*1\r\n:2\r\n") && fixture.answer(1, "*2\r\n:1\r\n:3\r\n"));
