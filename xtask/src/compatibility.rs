@@ -83,7 +83,8 @@ and for the commands that are rejected.
 
 The cluster view (`--resp-cluster`) implements the Redis Cluster protocol with one database,
 including `MOVED`, `CROSSSLOT`, `CLUSTER SLOTS`, `CLUSTER SHARDS` and `CLUSTER NODES`. Replicas are
-not listed and never serve reads, and `ASK` is never sent. The cluster moves slots by itself, so
+listed and serve reads only with [`--replica-reads`](guide/replica-reads.md).
+`ASK` is never sent. The cluster moves slots by itself, so
 `CLUSTER` has no subcommands that change slot assignments.
 
 A cluster can return these errors:

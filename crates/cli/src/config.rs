@@ -138,6 +138,7 @@ fn other_rows(config: &NodeConfig, log: LogArgs, file: &ConfigFile) -> Vec<Setti
             config.notify_keyspace_events.clone().into(),
             file.notify_keyspace_events.is_some(),
         ),
+        ("replica-reads", config.has_replica_reads.into(), file.replica_reads.is_some()),
         ("single-layout", config.single_layout.clone().into(), file.single_layout.is_some()),
         ("log-level", log.level().as_str().to_lowercase().into(), file.log_level.is_some()),
         ("log-format", log_format.into(), file.log_format.is_some()),

@@ -56,6 +56,8 @@ pub struct NodeState {
     pub server_names: Vec<String>,
     /// RESP commands that are rejected as unknown.
     pub disabled_commands: DisabledCommands,
+    /// Whether `READONLY` clients may read from backups.
+    pub has_replica_reads: bool,
     /// The namespaces.
     pub namespaces: Namespaces,
     /// The content types of values.

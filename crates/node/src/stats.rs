@@ -42,6 +42,8 @@ pub enum Counter {
     CrossSlotTransactions,
     /// Requests and parts of requests that were sent to other nodes, including retries.
     Forwarded,
+    /// `READONLY` reads that this node served as a backup.
+    ReplicaReads,
     /// Reads of other nodes' hot keys that were served locally under a hot-key lease.
     LeasedReads,
 }

@@ -143,6 +143,7 @@ impl World {
                 .expect("FLUSHALL is a command"),
             namespaces: crate::namespaces::Namespaces::default(),
             content_types: Arc::default(),
+            has_replica_reads: false,
             tunables: Tunables::new(0, 1),
             broker: Arc::default(),
             clients: Clients::default(),

@@ -17,6 +17,7 @@ pub mod memory;
 mod messaging;
 pub mod node;
 pub(crate) mod operator;
+mod replica_reads;
 pub(crate) mod replicas;
 pub mod restarts;
 pub(crate) mod rolling;
@@ -334,6 +335,10 @@ impl Cluster {
     /// Sets the conditions that nodes read when they start.
     fn configure(&mut self, world: &mut World, mix: &Mix) {
         self.mode = Some(mix.mode);
+        // A sole backup never has uncommitted operations.
+        if mix.values == Values::ReplicaReads && mix.seed % 4 < 2 {
+            self.conditions.settings.set(Some(Settings { replicas: 3, ..Settings::DEFAULT }));
+        }
         if mix.values == Values::Collections && mix.seed % 4 < 2 {
             let settings = Settings { transfer_rate: SLOW_TRANSFER_RATE, ..Settings::DEFAULT };
             self.conditions.settings.set(Some(settings));
@@ -368,6 +373,9 @@ impl Cluster {
                 })
             };
             world.add_host(HostKind::Client, Box::new(factory));
+        }
+        if mix.values == Values::ReplicaReads {
+            replica_reads::add_clients(world, mix, &self.conditions);
         }
         if mix.values == Values::Messaging {
             messaging::add_clients(world, mix, &self.conditions);
@@ -612,7 +620,9 @@ impl System for Cluster {
     }
 
     fn after_step(&mut self, world: &World, host: HostId) -> Result<(), Anomaly> {
-        let Some(node) = world.host(host).machine::<Node>() else { return Ok(()) };
+        let Some(node) = world.host(host).machine::<Node>() else {
+            return self.check_replica_read(world, host);
+        };
         let map = node.controller().map();
         self.invariants.observe_map(map);
         if map.home(NamespaceId::DEFAULT).is_some() {

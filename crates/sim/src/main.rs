@@ -286,6 +286,7 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     print_totals(&entry, &totals, begin.elapsed().as_secs_f64());
     let missed = totals.coverage.unmet(match args.values {
         Values::Strings => (entry.make)().minimums(),
+        Values::ReplicaReads => cluster::coverage::MINIMUMS_REPLICA_READS,
         Values::Messaging => cluster::coverage::MINIMUMS_MESSAGING,
         Values::Collections => cluster::coverage::MINIMUMS_COLLECTIONS,
     });

@@ -73,6 +73,7 @@ pub fn flags(overrides: &Overrides) -> String {
     flags.push_str(match overrides.values {
         Values::Strings => "",
         Values::Collections => " --values collections",
+        Values::ReplicaReads => " --values replica-reads",
         Values::Messaging => " --values messaging",
     });
     if let Some(clients) = overrides.clients {

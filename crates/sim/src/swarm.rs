@@ -31,6 +31,8 @@ pub enum Values {
     Collections,
     /// Strings, and in addition blocking queues, pub/sub and client tracking.
     Messaging,
+    /// Strings, and in addition counters that `READONLY` clients read from backups.
+    ReplicaReads,
 }
 
 /// The ranges from which the mixes of a system are drawn.

@@ -122,6 +122,11 @@ pub(crate) struct ServeArgs {
     /// Keyspace notifications to publish, as Redis class letters such as KEA [default: none]
     #[arg(long, env = "RINGHOLD_NOTIFY_KEYSPACE_EVENTS", value_name = "CLASSES")]
     notify_keyspace_events: Option<String>,
+    /// Let READONLY cluster clients read from backups, which can be up to 275 ms out of date when
+    /// a slot's replicas change. Requires a second --resp-cluster port [default: false]
+    #[arg(long, env = "RINGHOLD_REPLICA_READS", value_name = "true|false", num_args = 0..=1)]
+    #[arg(require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
+    replica_reads: Option<bool>,
     /// Databases of a new cluster that keep all their keys in one slot, like one Redis: default,
     /// db1 to db15. They evict only if --maxmemory-policy is given
     #[arg(long, env = "RINGHOLD_SINGLE_LAYOUT", value_name = "NAMES", value_delimiter = ',')]
@@ -298,6 +303,7 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
     }
     let events = args.notify_keyspace_events.or(file.notify_keyspace_events);
     config.notify_keyspace_events = events.map(|it| it.trim().to_owned());
+    config.has_replica_reads = args.replica_reads.or(file.replica_reads) == Some(true);
     let single = args.single_layout.or(file.single_layout).into_iter().flatten();
     config.single_layout =
         single.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();

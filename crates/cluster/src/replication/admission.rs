@@ -6,6 +6,7 @@ use ringhold_types::time::Instant;
 
 use super::replica::{Phase, RequiredSet, Role};
 use super::{Admission, LAG_LEN_MAX, LAG_MAX, Replicas};
+use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
 impl Replicas {
@@ -89,6 +90,33 @@ impl Replicas {
             return true;
         }
         self.may_read(slot, now).is_ok() && self.gate(slot, &[key]).is_none()
+    }
+
+    /// Returns whether this member, as a backup of `slot`, holds only committed operations and
+    /// lacks none that committed more than one lease ago (docs/design/replication.md, section
+    /// 12.1). `now` must have been read after the request was received.
+    #[must_use]
+    pub fn may_read_as_backup(&self, slot: Slot, now: Instant) -> bool {
+        let (replica, view) = (self.replica(slot), &self.view);
+        let config = view.map.slot(slot);
+        let is_in_sync = replica.role == Role::Backup
+            && !replica.is_invalid
+            && config.isr.contains(&view.me)
+            && (replica.generation, replica.promised) == (config.generation, config.epoch)
+            && replica.auth_ver <= view.map.idx;
+        if !is_in_sync || !self.has_meta_lease(now) {
+            return false;
+        }
+        if replica.commit != replica.log.last().seq && !without(Rule::BackupReadCommit) {
+            mark("replica-read.uncommitted");
+            return false;
+        }
+        // A transfer target can join and take over before any in-sync member sees a newer map.
+        let targets = config.transfer_targets.iter().map(|target| target.member);
+        let mut others = config.isr.iter().copied().chain(targets).filter(|it| *it != view.me);
+        let is_leased = others.all(|member| now < view.leases.held_until(member));
+        mark(if is_leased { "replica-read.admitted" } else { "replica-read.no-lease" });
+        is_leased || without(Rule::BackupReadLease)
     }
 
     /// Returns whether the unacknowledged writes to `slot` exceed the size or age limit, so that

@@ -26,6 +26,10 @@ rules! {
     Fence,
     /// A read requires a lease from every required member.
     ReadLease,
+    /// A read on a backup requires a lease from every other replica.
+    BackupReadLease,
+    /// A backup serves no read while it has uncommitted operations.
+    BackupReadCommit,
     /// A read lease is valid only if the holder's map is at least as new as the grantor's.
     LeaseIdx,
     /// No lease is granted while the shards receive a new map and their fence deadlines.

@@ -1,18 +1,17 @@
 //! `CLUSTER` and related commands, which present the cluster through the Redis Cluster protocol on
 //! the listener for that view.
 //!
-//! Every node is the primary of some slots, so every node appears as a master. Backups do not
-//! appear as separate nodes. `READONLY` lets other nodes serve reads of hot keys, with the same
-//! consistency as the primary. Reply formats follow Redis 7.2 (redis.io, "Redis cluster
-//! specification" and the command pages).
+//! Every node is the primary of some slots, so every node appears as a master. Backups appear only
+//! in `CLUSTER SLOTS`, and only with `--replica-reads`. Reply formats follow Redis 7.2 (redis.io,
+//! "Redis cluster specification" and the command pages).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use ringhold_cluster::map::Map;
 use ringhold_cluster::map::node::{Addresses, NodeRecord};
 use ringhold_cluster::map::view::View;
+use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
@@ -23,6 +22,7 @@ use sha2::{Digest, Sha256};
 use super::{Call, CommandResult, command, internal, load, reports};
 use crate::error::Failure;
 use crate::shard::access::ShardLocks;
+use crate::state::NodeState;
 
 const CLUSTER_DISABLED: Failure = Failure::text("ERR This instance has cluster support disabled");
 const UNKNOWN_NODE: &str = "ERR Unknown node ";
@@ -82,7 +82,10 @@ fn topology<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         .ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
-        b"slots" => slots(&view, &mut call.reply()),
+        b"slots" if call.node.has_replica_reads => {
+            slots(&view.map, &replica_entries(&view.map), &mut call.reply())
+        }
+        b"slots" => slots(&view.map, &BTreeMap::new(), &mut call.reply()),
         b"shards" => shards(&view, &mut call.reply()),
         b"nodes" => {
             let text = nodes(&view);
@@ -131,11 +134,17 @@ pub(super) fn accept<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
     Ok(())
 }
 
-/// `READONLY`, `READWRITE`: sets whether a node other than the primary may serve reads of hot keys.
+/// `READONLY`, `READWRITE`: sets whether a node other than the primary may serve reads.
 pub(super) fn set_read_only<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     accept(call)?;
     call.session.is_read_only = call.args.is(0, "readonly");
     Ok(())
+}
+
+/// Returns the zone by which clients choose a replica, if this node has one and serves such reads.
+pub(super) fn availability_zone(node: &NodeState) -> Option<Arc<str>> {
+    let view = node.has_replica_reads.then(|| node.latest_view.get())??;
+    Some(Arc::clone(&view.map.node(view.me.node)?.announced.zone)).filter(|zone| !zone.is_empty())
 }
 
 fn slot<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Slot, Failure> {
@@ -181,7 +190,11 @@ fn id_of(map: &Map, member: Member) -> String {
 
 /// Returns the host and port of the first address.
 fn endpoint(addresses: &Addresses) -> Option<(&str, u16)> {
-    let (host, port) = addresses.0.first()?.rsplit_once(':')?;
+    split_address(addresses.0.first()?)
+}
+
+fn split_address(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_start_matches('[').trim_end_matches(']'), port.parse().ok()?))
 }
 
@@ -192,19 +205,26 @@ fn endpoint_of(map: &Map, member: Member) -> (&str, u16) {
 
 /// Returns the ranges of consecutive slots that share a live primary, as `(first, last, primary)`.
 fn ranges(map: &Map) -> Vec<(u16, u16, Member)> {
-    let mut ranges: Vec<(u16, u16, Member)> = Vec::new();
+    ranges_by(map, |primary, _| primary)
+}
+
+/// Returns the ranges of consecutive slots that have a live primary and equal `owners_of`.
+fn ranges_by<T: PartialEq>(
+    map: &Map,
+    owners_of: impl Fn(Member, &SlotConfig) -> T,
+) -> Vec<(u16, u16, T)> {
+    let mut ranges: Vec<(u16, u16, T)> = Vec::new();
     // Clients hash keys themselves, so the owner of a `single` database appears to own every slot.
     let home = map.home(NamespaceId::DEFAULT);
     for slot in Slot::all() {
-        let Some(primary) =
-            map.slot(home.unwrap_or(slot)).primary.filter(|member| map.is_alive(*member))
-        else {
+        let config = map.slot(home.unwrap_or(slot));
+        let Some(primary) = config.primary.filter(|member| map.is_alive(*member)) else {
             continue;
         };
-        let number = slot.number();
+        let (number, owners) = (slot.number(), owners_of(primary, config));
         match ranges.last_mut() {
-            Some((_, last, member)) if *member == primary && *last + 1 == number => *last = number,
-            _ => ranges.push((number, number, primary)),
+            Some((_, last, known)) if *known == owners && *last + 1 == number => *last = number,
+            _ => ranges.push((number, number, owners)),
         }
     }
     ranges
@@ -218,22 +238,50 @@ fn advertised_members(view: &View, ranges: &[(u16, u16, Member)]) -> Vec<Member>
     view.map.members().filter(|member| *member == view.me || has_slots(member)).collect()
 }
 
-fn slots(view: &Arc<View>, reply: &mut Encoder<'_>) {
-    let map = &view.map;
-    let ranges = ranges(map);
+/// A node in the reply to `CLUSTER SLOTS`.
+struct SlotsEntry<'a> {
+    endpoint: (&'a str, u16),
+    id: String,
+}
+
+/// Returns the members that can be listed as replicas.
+///
+/// Clients keep one role per address and ID, and would leave a node that they have seen as a replica
+/// out of `SCAN` or `FLUSHALL`. A replica therefore has the node's second port and its own ID.
+fn replica_entries(map: &Map) -> BTreeMap<Member, SlotsEntry<'_>> {
+    let entry = |member: Member| {
+        let record = map.node(member.node).filter(|it| !it.state.is_draining())?;
+        let mut endpoints =
+            record.announced.resp_cluster.0.iter().filter_map(|it| split_address(it));
+        let (_, first_port) = endpoints.next()?;
+        let endpoint = endpoints.find(|(_, port)| *port != first_port)?;
+        Some((member, SlotsEntry { endpoint, id: id_of(map, member).chars().rev().collect() }))
+    };
+    map.members().filter_map(entry).collect()
+}
+
+fn slots(map: &Map, replicas: &BTreeMap<Member, SlotsEntry<'_>>, reply: &mut Encoder<'_>) {
+    let ranges = ranges_by(map, |primary, config| {
+        let backups = config.isr.iter().filter(|it| **it != primary && replicas.contains_key(it));
+        (primary, Vec::from_iter(backups.copied()))
+    });
     // Compute each ID once: there are thousands of ranges but few members.
-    let ids: BTreeMap<Member, String> = map.members().map(|it| (it, id_of(map, it))).collect();
+    let entry = |it| (it, SlotsEntry { endpoint: endpoint_of(map, it), id: id_of(map, it) });
+    let primaries = BTreeMap::from_iter(map.members().map(entry));
     reply.array(ranges.len());
-    for (first, last, primary) in ranges {
-        let (host, port) = endpoint_of(map, primary);
-        reply.array(3);
+    for (first, last, (primary, backups)) in ranges {
+        reply.array(3 + backups.len());
         reply.integer(i64::from(first));
         reply.integer(i64::from(last));
-        reply.array(4);
-        reply.bulk(host.as_bytes());
-        reply.integer(i64::from(port));
-        reply.bulk(ids.get(&primary).map_or(&[][..], |id| id.as_bytes()));
-        reply.array(0);
+        let entries =
+            std::iter::once(&primaries[&primary]).chain(backups.iter().map(|it| &replicas[it]));
+        for SlotsEntry { endpoint: (host, port), id } in entries {
+            reply.array(4);
+            reply.bulk(host.as_bytes());
+            reply.integer(i64::from(*port));
+            reply.bulk(id.as_bytes());
+            reply.array(0);
+        }
     }
 }
 

@@ -176,8 +176,9 @@ pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
     }
     let id = i64::try_from(call.session.record.id).unwrap_or(i64::MAX);
     let mode = if call.session.is_cluster_view { "cluster" } else { "standalone" };
+    let zone = super::cluster::availability_zone(call.node);
     let mut reply = call.reply();
-    reply.map(7);
+    reply.map(7 + usize::from(zone.is_some()));
     for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
@@ -192,6 +193,10 @@ pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
     }
     reply.bulk(b"modules");
     reply.array(0);
+    if let Some(zone) = zone {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.as_bytes());
+    }
     Ok(())
 }
 

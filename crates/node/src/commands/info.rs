@@ -96,6 +96,9 @@ fn server<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("process_id", node.process.id.load(Relaxed));
     lines.add("run_id", &node.run_id);
     lines.add("tcp_port", node.resp_port);
+    if let Some(zone) = super::cluster::availability_zone(node) {
+        lines.add("availability_zone", zone);
+    }
     // Clients that are given a RESP address find the HTTP API through this field.
     if let Some(view) = node.latest_view.get()
         && let Some(record) = view.map.node(view.me.node)

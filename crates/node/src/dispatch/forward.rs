@@ -54,7 +54,10 @@ impl RequestBatch {
             origin.redirect_map = Some(ctx.view.map.idx);
             return RouteOutcome::Done;
         }
-        if !footprint.is_write && self.read_backup(idx, session, ctx) {
+        if !footprint.is_write
+            && (self.read_backup(idx, session, ctx)
+                || self.read_replica(idx, session, footprint.scope, ctx))
+        {
             session.end_hold();
             return RouteOutcome::Done;
         }
@@ -90,16 +93,16 @@ impl RequestBatch {
             Ok(wants_lease) => wants_lease,
             Err(CacheHit) => return RouteOutcome::Done,
         };
-        if session.is_cluster_view()
+        let is_redirected = session.is_cluster_view()
             && !wants_lease
-            && !are_primaries_current(ctx.view, scope.slots())
-        {
+            && !self.is_replica_read(idx, session, scope, ctx);
+        if is_redirected && !are_primaries_current(ctx.view, scope.slots()) {
             let since = *session.held_since.get_or_insert(ctx.now.instant);
             if ctx.now.instant.since(since) < REDIRECT_DELAY_MAX {
                 return RouteOutcome::Held;
             }
         }
-        let split_result = if session.is_cluster_view() && !wants_lease {
+        let split_result = if is_redirected {
             Err(match scope.slots() {
                 [slot] => {
                     cluster::moved(&ctx.view.map, *slot, self.slot_for_client(idx).unwrap_or(*slot))

@@ -9,6 +9,7 @@ mod admission;
 mod clocks;
 mod memory;
 mod patches;
+mod replica_read;
 mod scan;
 mod slot_store;
 mod step;

@@ -97,7 +97,7 @@ impl<'a> Surroundings<'a> {
         };
         self.check_members()?;
         let for_clients = |announced: &Option<String>, listened| match announced {
-            Some(address) => Addresses([Arc::from(address.as_str())].into_iter().collect()),
+            Some(address) => Addresses(address.splitn(2, ',').map(Arc::from).collect()),
             None => self.client_addresses(listened),
         };
         Ok(Announced {

@@ -302,6 +302,7 @@ pub(super) fn state(
             &settings.maxmemory_policy,
         ),
         content_types: Arc::default(),
+        has_replica_reads: settings.has_replica_reads,
         tunables: Tunables::new(idle_ms, settings.connections_max),
         broker: Arc::default(),
         clients: Clients::default(),

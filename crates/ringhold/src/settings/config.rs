@@ -28,7 +28,8 @@ pub struct NodeConfig {
     pub announce_http: Option<String>,
     /// Like `announce_http`, for RESP clients in single-server mode.
     pub announce_resp: Option<String>,
-    /// Like `announce_http`, for Redis Cluster clients.
+    /// Like `announce_http`, for Redis Cluster clients. A second address, after a comma, is the one
+    /// for replica reads.
     pub announce_resp_cluster: Option<String>,
     /// The number of nodes, including this one, that must be up at the [`Settings::join`] addresses
     /// before they bootstrap a cluster. Setting it implies [`Alone::BOOTSTRAP`].
@@ -50,6 +51,10 @@ pub struct NodeConfig {
     /// The keyspace notifications to publish until `CONFIG SET` changes them, as Redis class
     /// letters such as `KEA`. Default: none. Give all nodes the same value.
     pub notify_keyspace_events: Option<String>,
+    /// Whether Redis Cluster clients may read from backups after `READONLY`. A backup that has just
+    /// been removed can return data that is up to 275 ms out of date. Requires a second port in
+    /// `resp_cluster`. Default: false. Give all nodes the same value.
+    pub has_replica_reads: bool,
     /// The databases (`default`, `db1` to `db15`) that get the `single` layout when this node
     /// bootstraps a cluster or restarts as its only node.
     pub single_layout: Vec<String>,
@@ -94,6 +99,7 @@ impl From<Settings> for NodeConfig {
             settings,
             maxmemory_policy: "allkeys-lfu".to_owned(),
             notify_keyspace_events: None,
+            has_replica_reads: false,
             single_layout: Vec::new(),
             is_single_evicted: false,
             tls_cert_file: None,
@@ -156,7 +162,8 @@ impl NodeConfig {
             ("announce-resp-cluster", &self.announce_resp_cluster, &self.resp_cluster),
         ] {
             let Some(address) = address else { continue };
-            check_announced(setting, address)?;
+            let count = if setting == "announce-resp-cluster" { 2 } else { 1 };
+            address.splitn(count, ',').try_for_each(|it| check_announced(setting, it))?;
             if listeners.is_empty() {
                 let listener = setting.trim_start_matches("announce-");
                 let reason = format!("`{listener}` has no address: set one, or omit `{setting}`");
@@ -175,10 +182,30 @@ impl NodeConfig {
             return Err(SettingsError::new("single-layout", reason));
         }
         self.event_classes()?;
+        self.check_replica_port()?;
         self.check_tls()?;
         self.check_admin()?;
         self.check_memcached()?;
         self.check_bootstrap_expect()
+    }
+
+    /// Checks that the node has a port at which it can be listed as a replica.
+    fn check_replica_port(&self) -> Result<(), SettingsError> {
+        let ports: Vec<u16> = match &self.announce_resp_cluster {
+            Some(list) => {
+                list.split(',').filter_map(|it| it.rsplit(':').next()?.parse().ok()).collect()
+            }
+            None => Vec::from_iter(self.resp_cluster.iter().filter_map(|it| match it {
+                ListenAddress::Tcp(address) => Some(address.port()),
+                ListenAddress::Unix(_) => None,
+            })),
+        };
+        if !self.has_replica_reads || ports.iter().skip(1).any(|it| *it == 0 || *it != ports[0]) {
+            return Ok(());
+        }
+        let reason = "requires a second port in `resp-cluster`, and in `announce-resp-cluster` if \
+                      that is set, such as 127.0.0.1:7389,127.0.0.1:7390";
+        Err(SettingsError::new("replica-reads", reason.to_owned()))
     }
 
     /// Parses `notify_keyspace_events`.

@@ -164,6 +164,9 @@ file_with_settings! {
         /// `notify-keyspace-events`: see [`super::NodeConfig::notify_keyspace_events`].
         #[serde(default, deserialize_with = "text")]
         pub notify_keyspace_events: Option<String>,
+        /// `replica-reads`: see [`super::NodeConfig::has_replica_reads`].
+        #[serde(default, deserialize_with = "switch")]
+        pub replica_reads: Option<bool>,
         /// `single-layout`: the databases that keep all their keys in one slot.
         #[serde(default, deserialize_with = "texts")]
         pub single_layout: Option<Vec<String>>,

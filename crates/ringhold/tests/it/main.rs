@@ -32,6 +32,7 @@ mod one_server;
 mod operations;
 mod peer_versions;
 mod permissions;
+mod replica_reads;
 mod request_bodies;
 mod resp;
 mod routing;

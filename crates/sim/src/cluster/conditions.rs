@@ -14,6 +14,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 
 use super::messaging::Ledger;
+use super::replica_reads::ReadLog;
 use crate::history::Layout;
 use crate::time::SECOND;
 use crate::world::World;
@@ -49,6 +50,8 @@ pub struct Conditions {
     pub rebuild_delay: Cell<Option<Duration>>,
     /// The observations of the messaging clients, if the run has them.
     pub(super) ledger: RefCell<Ledger>,
+    /// The observations of the replica read clients, if the run has them.
+    pub(super) read_log: RefCell<ReadLog>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
 }

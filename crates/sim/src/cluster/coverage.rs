@@ -172,6 +172,13 @@ pub const MINIMUMS_SINGLE: &[Minimum] = &[
 pub const MINIMUMS_COLLECTIONS: &[Minimum] =
     &[minimum("collection.chunked", 50), minimum("collection.edited-in-transfer", 10)];
 
+/// Requirements for `--values replica-reads`.
+pub const MINIMUMS_REPLICA_READS: &[Minimum] = &[
+    minimum("replica-read.admitted", 100),
+    minimum("replica-read.no-lease", 50),
+    minimum("replica-read.uncommitted", 10),
+];
+
 /// Requirements for `--values messaging`.
 pub const MINIMUMS_MESSAGING: &[Minimum] = &[
     minimum("forward.chain-refused", 50),

@@ -284,7 +284,9 @@ impl System for Rolling {
         let fill_percent = match mix.values {
             Values::Strings => pick(&mut prng, &FILL_PERCENTS),
             // Queues cannot be used without writes, so their cache is never full.
-            Values::Messaging => pick(&mut prng, &FILL_PERCENTS_COLLECTIONS[..3]),
+            Values::Messaging | Values::ReplicaReads => {
+                pick(&mut prng, &FILL_PERCENTS_COLLECTIONS[..3])
+            }
             Values::Collections => pick(&mut prng, &FILL_PERCENTS_COLLECTIONS),
         };
         let capacity = memory::LIMIT * u64::from(mix.nodes) / u64::from(replicas);

@@ -133,6 +133,7 @@ impl Worker {
             disabled_commands: DisabledCommands::default(),
             namespaces: Namespaces::default(),
             content_types,
+            has_replica_reads: true,
             tunables: Tunables::new(0, usize::MAX),
             broker: Arc::default(),
             clients: Clients::default(),

@@ -35,7 +35,7 @@ impl Replication {
     /// Returns the acknowledgment mode of a namespace. `None`, which stands for several namespaces
     /// or an unknown one, counts as strict.
     #[inline]
-    fn ack_of(&self, namespace: Option<NamespaceId>) -> AckMode {
+    pub(super) fn ack_of(&self, namespace: Option<NamespaceId>) -> AckMode {
         if self.modes.is_empty() {
             return AckMode::Strict;
         }

@@ -78,6 +78,11 @@ impl Clocks {
         self.ahead.get(&slot).map_or(0, |ahead| ahead.slewed(now)).max(now.unix_micros)
     }
 
+    /// Returns the clock that `slot` would have if this member took it over at `now`.
+    pub(super) fn of_backup(&self, slot: Slot, now: Now) -> u64 {
+        self.seen[slot.index() >> self.shards_log2].slewed(now).max(self.of(slot, now))
+    }
+
     /// Records that the remote primary of `slot` reported `clock_us`.
     pub(super) fn observe(&mut self, slot: Slot, clock_us: u64, now: Now) {
         let furthest_us = self.furthest_seen.slewed(now);

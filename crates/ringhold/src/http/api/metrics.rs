@@ -29,7 +29,7 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The counters that have no labels: source, name and help text.
 #[rustfmt::skip]
-const COUNTERS: [(Counter, &str, &str); 11] = [
+const COUNTERS: [(Counter, &str, &str); 12] = [
     (Counter::Errors, "request_errors", "RESP commands that returned an error."),
     (Counter::Hits, "hits", "Key lookups that found the key."),
     (Counter::Misses, "misses", "Key lookups that did not find the key."),
@@ -38,6 +38,7 @@ const COUNTERS: [(Counter, &str, &str); 11] = [
     (Counter::LeasedReads, "hot_key_lease_reads",
         "Reads of other nodes' hot keys served locally under a lease."),
     (Counter::LeasedReads, "borrowed_reads", "Deprecated alias of ringhold_hot_key_lease_reads."),
+    (Counter::ReplicaReads, "replica_reads", "READONLY reads that this node served as a backup."),
     (Counter::CrossSlotTransactions, "cross_slot_transactions",
         "Transactions in a cluster whose keys were in several slots."),
     (Counter::BytesIn, "received_bytes", "Bytes received from clients."),

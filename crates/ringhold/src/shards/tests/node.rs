@@ -67,6 +67,7 @@ impl World {
             disabled_commands: DisabledCommands::default(),
             namespaces: Namespaces::default(),
             content_types: Arc::default(),
+            has_replica_reads: false,
             tunables: Tunables::new(0, 1),
             broker: Arc::default(),
             clients: Clients::default(),

@@ -1,0 +1,61 @@
+//! Tests `READONLY` reads on a backup over sockets. The simulator covers faults.
+
+use std::time::Instant;
+
+use ringhold::Node;
+use ringhold::settings::NodeConfig;
+
+use crate::cluster::{await_all, named, replicated};
+use crate::multi_step::{check, keys_of};
+use crate::routing::http;
+use crate::{Client, DEADLINE, send, tcp};
+
+fn start(name: &str, join: &[&Node]) -> Node {
+    let mut config = NodeConfig::from(named(name, join));
+    config.has_replica_reads = true;
+    assert!(config.check().unwrap_err().to_string().contains("second"));
+    config.settings.resp_cluster.extend_from_within(..);
+    Node::start_with(&config).expect("the node starts")
+}
+
+fn replica_reads(node: &Node) -> String {
+    let (.., metrics) = send(&mut http(node), "GET /metrics", "", "");
+    let line = metrics.lines().find(|it| it.starts_with("ringhold_replica_reads_total"));
+    line.expect("the metric exists").to_owned()
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
+fn backup_serves_reads_after_readonly() {
+    let primary = start("a", &[]);
+    let backup = start("b", &[&primary]);
+    await_all(&[&primary, &backup], "two replicas", |it| replicated(it, 2));
+    let [text, hash, set, missing] = keys_of(&primary);
+    let writer = &mut Client::connect(&primary.resp_cluster()[0]);
+    let reader = &mut Client::connect(&backup.resp_cluster()[1]);
+    check(writer, &format!("SET {text} v; HSET {hash} f 1; SADD {set} m"), "+OK; :1; :1");
+    reader.send(format!("GET {text}\r\nREADONLY\r\nDEL {text}\r\n"));
+    for prefix in ["-MOVED", "+OK", "-MOVED"] {
+        assert!(reader.line().starts_with(prefix));
+    }
+    for (command, reply) in [
+        (format!("MGET {text} {{{text}}}other"), "*2; $1; v; $-1"),
+        (format!("HGET {hash} f"), "$1; 1"),
+        (format!("SUNION {set}"), "*1; $1; m"),
+        (format!("PFCOUNT {missing}"), ":0"),
+    ] {
+        // The backup forwards reads while a heartbeat is late.
+        let (before, began) = (replica_reads(&backup), Instant::now());
+        while replica_reads(&backup) == before {
+            assert!(began.elapsed() < DEADLINE, "{command} is always forwarded");
+            check(reader, &command, reply);
+        }
+    }
+    check(reader, &format!("TOUCH {text}; STRLEN {text}"), ":1; :1");
+
+    reader.send("CLUSTER SLOTS\r\nQUIT\r\n");
+    let slots = reader.rest();
+    for address in primary.resp_cluster().iter().chain(backup.resp_cluster()) {
+        assert!(slots.contains(&format!(":{}\r\n$40", tcp(address).port())));
+    }
+}
