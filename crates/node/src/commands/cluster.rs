@@ -246,8 +246,8 @@ struct SlotsEntry<'a> {
 
 /// Returns the members that can be listed as replicas.
 ///
-/// Clients keep one role per address and ID, and would leave a node that they have seen as a replica
-/// out of `SCAN` or `FLUSHALL`. A replica therefore has the node's second port and its own ID.
+/// Clients keep one role per address and ID, and would leave a node that they have seen as a
+/// replica out of `SCAN` or `FLUSHALL`. A replica therefore has the second port and its own ID.
 fn replica_entries(map: &Map) -> BTreeMap<Member, SlotsEntry<'_>> {
     let entry = |member: Member| {
         let record = map.node(member.node).filter(|it| !it.state.is_draining())?;
