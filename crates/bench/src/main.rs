@@ -21,6 +21,7 @@ mod redis_failover;
 mod report;
 mod servers;
 mod shards;
+mod size;
 mod tls;
 mod transports;
 
@@ -43,6 +44,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench operations [--rounds N]
        cargo xtask bench idle [--rounds N] [--rate N]
        cargo xtask bench library [--rounds N] [--fills N] [--kills N]
+       cargo xtask bench size [--nodes N] [--restarts N] [--first-port N] [--binary FILE]
        cargo xtask bench tls [--rounds N] [--secs N] [--keys N] [--binary FILE] [--redis PROGRAM]
        cargo xtask bench transports [--rounds N]
        cargo xtask bench memcached [--rounds N] [--secs N] [--binary FILE]
@@ -81,6 +83,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["library", ref flags @ ..] => library::run(&root, library::Plan::parse(flags)?)?,
         ["memcached", ref flags @ ..] => memcached::run(&root, flags)?,
         ["messaging", ref flags @ ..] => messaging::run(&root, flags)?,
+        ["size", ref flags @ ..] => size::run(&root, flags)?,
         ["tls", ref flags @ ..] => tls::run(&root, flags)?,
         ["transports", ref flags @ ..] => transports::run(&root, transports::parse(flags)?)?,
         ["placement", ref flags @ ..] => placement::run(&root, placement::Plan::parse(flags)?)?,

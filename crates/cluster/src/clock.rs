@@ -23,12 +23,15 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::control_message::Control;
 use crate::failover::detector::{ClockReading, HeartbeatMessage};
+use crate::failover::neighbors;
 use crate::map::view::View;
 use crate::replication::message::{Body, Message};
 use crate::timing::STAMP_DELAY_MAX_US;
 
 /// Interval between two messages to a peer.
 const SEND_INTERVAL: Duration = Duration::from_millis(500);
+/// The peers that get heartbeats only on demand get one message per this interval between them.
+const SEND_INTERVAL_SHARED: Duration = Duration::from_millis(250);
 /// Clocks that differ by at most this many milliseconds count as equal. Clocks that NTP keeps in
 /// sync are therefore never adjusted, and a deadline reads back exactly as it was set.
 const TOLERANCE_MS: u64 = 50;
@@ -55,6 +58,8 @@ pub struct ClockSync {
     /// The origin of this node's timeline, or `None` until it starts or adopts one.
     origin_us: Option<u64>,
     peers: BTreeMap<Member, Peer>,
+    /// The peers that get heartbeats only on demand.
+    on_demand: BTreeSet<Member>,
     /// The last offset of each former peer, and when it left.
     absent: BTreeMap<NodeId, (i64, Instant)>,
     /// Since when the median has differed from the wall time.
@@ -95,6 +100,7 @@ impl ClockSync {
     /// Applies a newer view, in which this node exchanges heartbeats with `peers`.
     pub fn set_view(&mut self, view: &View, peers: &BTreeSet<Member>) {
         self.set_peers(peers);
+        self.on_demand = peers - &neighbors::permanent_peers(&view.map, view.me);
         let mut primaries = view.map.configs().map(|(config, _)| config.primary);
         if self.origin_us.is_none() && primaries.any(|primary| primary == Some(view.me)) {
             self.start_timeline();
@@ -147,7 +153,11 @@ impl ClockSync {
         });
         let due = self.peers.iter_mut().filter(|(_, peer)| peer.send_at <= now.instant);
         let send = |(member, peer): (&Member, &mut Peer)| {
-            peer.send_at = now.instant.after(SEND_INTERVAL);
+            let interval = match u32::try_from(self.on_demand.len()) {
+                Ok(count) if self.on_demand.contains(member) => SEND_INTERVAL_SHARED * count,
+                Ok(_) | Err(_) => SEND_INTERVAL,
+            };
+            peer.send_at = now.instant.after(interval);
             let reading = reading.filter(|_| peer.accepts_readings);
             let beat = reading.map_or(OFFER, |reading| HeartbeatMessage::Clock { reading });
             (*member, Control::Beat { beat })

@@ -20,7 +20,8 @@ use crate::replication::MigrationStep;
 pub enum Control {
     /// A peer heartbeat or its reply.
     Beat { beat: HeartbeatMessage },
-    /// A heartbeat to the metadata leader.
+    /// A heartbeat to the metadata leader. From the leader, number 0 is an alert that lists the
+    /// members that may have failed.
     MetaBeat {
         /// Heartbeat number, echoed in the reply.
         id: u64,

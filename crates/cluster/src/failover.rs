@@ -3,7 +3,9 @@
 pub(crate) mod arbiter;
 pub(crate) mod dead_nodes;
 pub mod detector;
+pub mod monitoring;
 pub mod neighbors;
+pub mod overload;
 pub mod proposer;
 
 use ringhold_types::id::Member;

@@ -9,6 +9,7 @@
 
 pub mod explain;
 mod migration;
+mod pacing;
 mod priority;
 mod rebuild;
 mod restore;
@@ -35,6 +36,7 @@ use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::HEARTBEAT_PERIOD;
 use migration::MigrationPlan;
+use pacing::JoinBatch;
 use rebuild::RebuildDelay;
 
 /// Time after which a granted metadata lease has expired on every node's clock (section 13).
@@ -86,6 +88,9 @@ pub struct Leader {
     /// Members whose process has exited but which the map still lists as alive.
     exited: BTreeSet<Member>,
     polled_at: Option<Instant>,
+    joins: JoinBatch,
+    /// The time that is added to timeouts ([`crate::failover::overload`]).
+    slack: Duration,
 }
 
 impl Leader {
@@ -103,6 +108,8 @@ impl Leader {
             balancer: Balancer::new(now),
             exited: BTreeSet::new(),
             polled_at: None,
+            joins: JoinBatch::default(),
+            slack: Duration::ZERO,
         }
     }
 
@@ -135,6 +142,17 @@ impl Leader {
     #[must_use]
     pub fn is_responsive(&self, now: Instant, member: Member) -> bool {
         self.arbiter.is_fresh(now, member)
+    }
+
+    /// Extends the times after which a member is doubted or absent by `slack`.
+    pub fn set_slack(&mut self, slack: Duration) {
+        self.slack = slack;
+    }
+
+    /// Returns the members that may have failed, and that all their peers should therefore monitor.
+    #[must_use]
+    pub fn doubted(&self, now: Instant, map: &Map) -> Vec<Member> {
+        self.arbiter.doubted(now, map, self.slack).union(&self.exited).copied().collect()
     }
 
     /// Handles a metadata heartbeat from `member`, which lists the peers that it cannot reach.
@@ -245,12 +263,16 @@ impl Leader {
             let heard_at =
                 self.arbiter.heard_at(member).unwrap_or_else(|| self.arbiter.elected_at());
             member == self.own
-                || now.since(heard_at) < ABSENT_AFTER && !self.exited.contains(&member)
+                || now.since(heard_at) < ABSENT_AFTER + self.slack && !self.exited.contains(&member)
         };
         let data_nodes = map.nodes().filter(|(_, record)| record.is_live_data_node());
         let eligible =
             data_nodes.map(|(id, record)| record.member(id)).filter(|it| is_present(*it));
-        if self.migrations.update_targets(map, eligible.collect()) {
+        let eligible: Vec<Member> = eligible.collect();
+        // The loss of a member does not wait for a batch of joins.
+        let is_batching = self.joins.poll(now, map, self.slack)
+            && self.migrations.eligible().iter().all(|it| eligible.binary_search(it).is_ok());
+        if !is_batching && self.migrations.update_targets(map, eligible) {
             self.rebuild.restart();
         }
         // A new leader counts every member as present, including the one whose loss it replaces.
@@ -259,7 +281,8 @@ impl Leader {
             self.rebuild.note_unheard(now);
         }
         let deferred = self.rebuild.poll(now, map, &self.migrations, &mut out.report_requests);
-        self.migrations.poll(map, self.term, deferred, out);
+        self.migrations.poll(map, deferred);
+        self.migrations.emit(now, self.term, out);
         self.declare_exited_dead(now, map, &mut out.commands);
         self.balancer.poll(now, map, &mut out.commands);
     }

@@ -36,6 +36,9 @@ use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
 use slot_owners::Table;
 
+/// Up to this many members, a cluster spends messages freely to react quickly. A larger one bounds
+/// the work of each node (docs/design/scaling.md).
+pub const SMALL_MEMBERS_MAX: usize = 9;
 /// Maximum size of an in-sync set: the regular replicas plus their replacements during migration.
 pub(crate) const ISR_MAX: usize = 12;
 /// Maximum number of members that sync one slot at the same time.
@@ -433,6 +436,12 @@ impl Map {
     /// Returns the live members in node id order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
         self.nodes().filter(|(_, record)| record.is_alive).map(|(id, record)| record.member(id))
+    }
+
+    /// Returns whether the cluster has more than [`SMALL_MEMBERS_MAX`] live members.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        self.members().nth(SMALL_MEMBERS_MAX).is_some()
     }
 
     /// Checks the map's invariants.

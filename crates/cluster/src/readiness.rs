@@ -19,6 +19,8 @@ use crate::map::{Map, SlotConfig};
 
 /// Time without a transfer after which a member that holds slots has all that the leader gives it.
 const SYNC_IDLE_MIN: Duration = Duration::from_secs(2);
+/// Interval at which a member of a large cluster runs placement while it is plainly still syncing.
+const RECOUNT_INTERVAL_LARGE: Duration = Duration::from_secs(10);
 
 /// A member's part in the quorum, according to the leader's last reply and the member's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -184,6 +186,8 @@ pub struct Readiness {
     progress: Option<Progress>,
     /// Since when the starting member has held slots and has not been a transfer target.
     sync_idle_since: Option<Instant>,
+    /// The last number of missing slots other than zero, and when it was computed.
+    missing: Option<(usize, Instant)>,
 }
 
 impl Readiness {
@@ -230,11 +234,20 @@ impl Readiness {
         if self.sync_idle_since.is_some_and(|since| now.since(since) >= SYNC_IDLE_MIN) {
             return 0;
         }
+        if let Some((count, at)) = self.missing
+            && !is_idle
+            && seen.map.is_large()
+            && now.since(at) < RECOUNT_INTERVAL_LARGE
+        {
+            return count;
+        }
         let progress = self.progress.get_or_insert_with(|| Progress::of(now, seen.map));
-        match progress.remaining(now, seen.map, seen.has_quorum) {
+        let count = match progress.remaining(now, seen.map, seen.has_quorum) {
             0 => 0,
             _ => progress.missing_on(seen.me),
-        }
+        };
+        self.missing = (count > 0).then_some((count, now));
+        count
     }
 }
 

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::clock::ClockSync;
+use ringhold_cluster::failover::monitoring::Reason;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::takeover::Replicas;
@@ -387,6 +388,7 @@ impl MemberMachine {
                 let initial_outputs = std::mem::take(&mut self.initial_outputs);
                 self.handle_controller_outputs(now, initial_outputs, shards, out);
             }
+            Input::Tick if !self.controller.is_tick_due(now.instant) => {}
             Input::Tick => self.tick(now, shards, out),
             Input::ClockJumped => self.step_controller(now, CoreInput::ClockJumped, shards, out),
             Input::Transfer { len } => self.transfer(now, len, shards),
@@ -676,6 +678,10 @@ impl MemberMachine {
         for (to, control) in self.clock.tick() {
             let (to, map) = (Destination::Member(to), self.controller.map());
             self.peers.send_control(now.instant, to, &control, map, &mut peer);
+        }
+        let is_expected = |member| self.controller.expects_traffic_from(member);
+        for member in self.peers.review_contacts(now.instant, is_expected) {
+            self.controller.watch(now.instant, member, Reason::LinkInDoubt);
         }
         self.peers.tick(now.instant, self.controller.map(), &mut peer);
         self.controller.set_relayed(self.peers.relayed_members().collect());

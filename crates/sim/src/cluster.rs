@@ -72,6 +72,7 @@ pub(crate) const KEYS_MAX: u32 = 256;
 /// Number of slots in most runs, starting at slot 0. The cost of simulating a fault grows with the
 /// number of slots, and all slots behave alike.
 pub(crate) const SLOTS_FEW: u16 = 256;
+const SLOTS_PER_NODE_MIN: u32 = 16;
 /// One seed in this many uses the full number of slots.
 const SEEDS_PER_FULL: u64 = 64;
 /// With one fault at a time, one seed in this many replaces each dead process with a new node.
@@ -552,6 +553,8 @@ impl System for Cluster {
         self.configure(world, mix);
         let hosts = mix.nodes;
         let slots_min = if self.variant == Variant::Single { votes::SLOTS_MIN } else { SLOTS_FEW };
+        // Give each node enough slots to share some with nodes other than its neighbors.
+        let slots_min = slots_min.max(u16::try_from(hosts * SLOTS_PER_NODE_MIN).unwrap_or(SLOTS));
         let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { slots_min };
         let has_specific_faults = mix.kinds.has(FaultKind::Own);
         // Only with one fault at a time: replacing a majority of the voters at once needs an
@@ -589,7 +592,7 @@ impl System for Cluster {
             && !matches!(self.variant, Variant::OneLink | Variant::Takeover)
             && !replaces_nodes
         {
-            let nodes = u8::try_from(hosts).expect("the node count fits in a u8");
+            let nodes = u8::try_from(hosts).unwrap_or(u8::MAX);
             let has_modes = has_specific_faults && self.variant != Variant::Relaxed;
             let factory = move |birth: &StartContext<'_>| -> Box<dyn Machine> {
                 Box::new(Operator::new(birth.seed, nodes, has_modes))

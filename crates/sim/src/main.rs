@@ -85,6 +85,9 @@ struct Args {
     /// What the clients of a cluster store
     #[arg(long, value_enum, default_value_t)]
     values: Values,
+    /// Number of nodes, instead of a random number from the system's range
+    #[arg(long, value_parser = clap::value_parser!(u32).range(3..=1000))]
+    nodes: Option<u32>,
     /// Number of clients
     #[arg(long)]
     clients: Option<u32>,
@@ -220,6 +223,7 @@ fn overrides_of(args: &Args) -> Overrides {
     Overrides {
         without: args.without.unwrap_or_default(),
         duration_ms: args.duration_ms,
+        nodes: args.nodes,
         clients: args.clients,
         values: args.values,
         mode: args.mode,

@@ -75,6 +75,9 @@ pub fn flags(overrides: &Overrides) -> String {
         Values::Collections => " --values collections",
         Values::Messaging => " --values messaging",
     });
+    if let Some(nodes) = overrides.nodes {
+        write!(flags, " --nodes {nodes}").expect("writing to a string cannot fail");
+    }
     if let Some(clients) = overrides.clients {
         write!(flags, " --clients {clients}").expect("writing to a string cannot fail");
     }

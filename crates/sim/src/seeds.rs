@@ -2,8 +2,8 @@
 //! a rare case.
 //!
 //! A line has the system, the seed and optional command-line flags (`--without`, `--duration-ms`,
-//! `--clients`, `--mode`). `#` starts a comment, which explains why the seed is listed. Seeds of a
-//! flawed system must fail.
+//! `--nodes`, `--clients`, `--mode`). `#` starts a comment, which explains why the seed is listed.
+//! Seeds of a flawed system must fail.
 //!
 //! ```text
 //! register 17                        # a reset during a vote
@@ -53,6 +53,7 @@ fn apply_flag(overrides: &mut Overrides, flag: &str, value: &str) -> Option<()> 
         "--without" => overrides.without = kinds(value)?,
         "--duration-ms" => overrides.duration_ms = Some(value.parse().ok()?),
         "--values" => overrides.values = clap::ValueEnum::from_str(value, false).ok()?,
+        "--nodes" => overrides.nodes = Some(value.parse().ok()?),
         "--clients" => overrides.clients = Some(value.parse().ok()?),
         "--mode" => overrides.mode = Some(mode(value)?),
         _ => return None,

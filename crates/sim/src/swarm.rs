@@ -63,6 +63,8 @@ pub struct Overrides {
     pub without: KindSet,
     /// Length of the fault injection period, in simulated milliseconds.
     pub duration_ms: Option<u64>,
+    /// Number of nodes.
+    pub nodes: Option<u32>,
     /// Number of clients.
     pub clients: Option<u32>,
     /// What the clients of a cluster store.
@@ -145,7 +147,7 @@ impl Mix {
             fault_length_max: Duration::from_nanos(length_max.min(nanos(profile.fault_length_max))),
             heal_max: profile.heal_max,
             duration: overrides.duration_ms.map_or(profile.duration, Duration::from_millis),
-            nodes,
+            nodes: overrides.nodes.unwrap_or(nodes),
             clients,
             keys,
             values: overrides.values,

@@ -23,9 +23,9 @@
 //!                           ended, or the reporter is not heard for 5 periods
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ringhold_types::id::Member;
+use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::failover::{FailureReport, Suspicions, neighbors};
@@ -47,6 +47,8 @@ pub(crate) struct Arbiter {
     own: Member,
     elected_at: Instant,
     reported: BTreeMap<Member, LastHeartbeat>,
+    /// The index of the map whose dead members were last removed from `reported`.
+    pruned_idx: MapIdx,
     holds: BTreeMap<FailureReport, Hold>,
 }
 
@@ -94,7 +96,13 @@ impl Arbiter {
     /// Creates the arbiter of the member `own`, which was elected leader at `now`.
     #[must_use]
     pub(crate) fn new(own: Member, now: Instant) -> Self {
-        Self { own, elected_at: now, reported: BTreeMap::new(), holds: BTreeMap::new() }
+        Self {
+            own,
+            elected_at: now,
+            reported: BTreeMap::new(),
+            pruned_idx: MapIdx(0),
+            holds: BTreeMap::new(),
+        }
     }
 
     /// Returns the time at which this leader was elected.
@@ -121,6 +129,17 @@ impl Arbiter {
         self.heard_at(member).is_some_and(|at| now.since(at) < FRESH)
     }
 
+    /// Returns the members that have sent no heartbeat for [`FRESH`] plus `slack`, or with which a
+    /// responsive member has lost contact.
+    pub(crate) fn doubted(&self, now: Instant, map: &Map, slack: Duration) -> BTreeSet<Member> {
+        let unheard = map.members().filter(|member| {
+            now.since(self.heard_at(*member).unwrap_or(self.elected_at)) >= FRESH + slack
+        });
+        let fresh = self.reported.values().filter(|it| now.since(it.at) < FRESH);
+        let lost = fresh.flat_map(|it| it.suspicions.suspects.iter().chain(&it.suspicions.relayed));
+        unheard.chain(lost.copied().filter(|member| map.is_alive(*member))).collect()
+    }
+
     /// Records a metadata heartbeat and decides the reports that are due. Appends accepted commands
     /// to `granted`.
     pub(crate) fn on_heartbeat(
@@ -131,7 +150,9 @@ impl Arbiter {
         map: &Map,
         granted: &mut Vec<Command>,
     ) {
-        self.reported.retain(|reported, _| map.is_alive(*reported));
+        if std::mem::replace(&mut self.pruned_idx, map.idx) != map.idx {
+            self.reported.retain(|reported, _| map.is_alive(*reported));
+        }
         if !map.is_alive(member) {
             return;
         }
@@ -176,7 +197,8 @@ impl Arbiter {
         let is_heard = self.is_fresh(now, suspect);
         let is_mine = by == self.own && !without(Rule::LeaderHold);
         let is_new = now.since(self.elected_at) < FRESH && !without(Rule::ElectionHold);
-        let has_witness = || neighbors::peers(map, suspect).iter().any(|&member| member != by);
+        let has_witness =
+            || neighbors::permanent_peers(map, suspect).iter().any(|&member| member != by);
         let is_held = is_heard || (is_mine || is_new) && has_witness();
         if !is_held {
             mark(if is_mine || is_new {
@@ -255,7 +277,7 @@ impl Arbiter {
             };
             // Usually no member hears it, so this cheap test avoids computing its peers.
             map.members().any(|witness| hears_it(&witness))
-                && neighbors::peers(map, other).iter().any(hears_it)
+                && neighbors::permanent_peers(map, other).iter().any(hears_it)
         });
         reported + unresponsive.count()
     }

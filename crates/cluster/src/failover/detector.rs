@@ -102,6 +102,8 @@ pub struct Heartbeats {
     ticked_at: Instant,
     /// No peer is suspected of a timeout before this time.
     grace_until: Instant,
+    /// The time that is added to the timeouts ([`super::overload`]).
+    slack: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,6 +113,7 @@ struct Peer {
     heard_at: Instant,
     /// The send time of the latest heartbeat to which the peer replied.
     replied_at: Instant,
+    has_replied: bool,
     /// Whether the peer's process is gone: a connection was reset and the reconnect was refused.
     is_refused: bool,
 }
@@ -136,6 +139,7 @@ impl Heartbeats {
             parked: Vec::new(),
             ticked_at: now,
             grace_until: now.after(DETECT),
+            slack: Duration::ZERO,
         }
     }
 
@@ -145,10 +149,43 @@ impl Heartbeats {
         self.peers.retain(|_, peer| members.contains(&peer.member));
         let since = if without(Rule::TimerAtRegistration) { Instant(0) } else { now };
         for &member in members {
-            let new = Peer { member, heard_at: since, replied_at: since, is_refused: false };
-            self.peers.entry(member.node).or_insert(new);
+            self.add_peer(since, member);
         }
         self.parked.retain(|(member, ..)| members.contains(member));
+    }
+
+    pub(super) fn add_peer(&mut self, now: Instant, member: Member) {
+        let new =
+            Peer { member, heard_at: now, replied_at: now, has_replied: false, is_refused: false };
+        self.peers.entry(member.node).or_insert(new);
+    }
+
+    pub(super) fn remove_peer(&mut self, member: Member) {
+        self.peers.remove(&member.node);
+    }
+
+    /// Returns whether this node currently exchanges heartbeats with `member`.
+    #[must_use]
+    pub fn has_peer(&self, member: Member) -> bool {
+        self.peers.get(&member.node).is_some_and(|peer| peer.member == member)
+    }
+
+    /// Returns whether `member` has replied to a recent heartbeat.
+    pub(super) fn is_responsive(&self, now: Instant, member: Member) -> bool {
+        self.peers.get(&member.node).is_some_and(|peer| {
+            peer.has_replied && !peer.is_refused && now.since(peer.replied_at) < LEASE + self.slack
+        })
+    }
+
+    /// Returns the send time of heartbeat `id`, if it is recent.
+    #[must_use]
+    pub fn sent_at(&self, id: u64) -> Option<Instant> {
+        self.sent.iter().rev().find(|(known, _)| *known == id).map(|(_, at)| *at)
+    }
+
+    /// Extends the timeouts of failure detection, but not the leases, by `slack`.
+    pub fn set_slack(&mut self, slack: Duration) {
+        self.slack = slack;
     }
 
     /// Returns the members with which this node exchanges heartbeats.
@@ -231,11 +268,11 @@ impl Heartbeats {
                 Reaction::Reply(HeartbeatMessage::Reply { id, idx: applied() })
             }
             HeartbeatMessage::Reply { id, idx } => {
-                let sent = self.sent.iter().find(|(known, _)| *known == id);
-                let Some(&(_, sent_at)) = sent else { return Reaction::None };
+                let Some(sent_at) = self.sent_at(id) else { return Reaction::None };
                 let peer = self.peers.get_mut(&from.node).filter(|peer| peer.member == from);
                 let Some(peer) = peer else { return Reaction::None };
                 peer.replied_at = peer.replied_at.max(sent_at);
+                peer.has_replied = true;
                 if idx <= applied() || without(Rule::LeaseIdx) {
                     leases.hold(from, sent_at.after(LEASE));
                     return Reaction::None;
@@ -267,8 +304,8 @@ impl Heartbeats {
 
     fn has_failed(&self, now: Instant, peer: &Peer) -> bool {
         let is_unresponsive = now > self.grace_until
-            && (now.since(peer.heard_at) > DETECT
-                || now.since(peer.replied_at) > DETECT + 2 * HEARTBEAT_PERIOD
+            && (now.since(peer.heard_at) > DETECT + self.slack
+                || now.since(peer.replied_at) > DETECT + self.slack + 2 * HEARTBEAT_PERIOD
                     && !without(Rule::RoundTrip));
         peer.is_refused || is_unresponsive
     }

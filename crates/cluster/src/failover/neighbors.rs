@@ -14,6 +14,24 @@ use crate::map::{Map, SlotConfig};
 /// Number of neighbors on each side. With four, all members of a cluster of up to nine monitor each
 /// other, including those in the same zone, which share no slots.
 const NEIGHBORS: usize = 4;
+/// Up to this many members, all peers are permanent, so no read has to wait for a lease.
+const ALL_PERMANENT_MEMBERS_MAX: usize = 16;
+/// Number of neighbors on each side that a member of a larger cluster monitors at all times. Fewer
+/// suffice there, because a suspicion makes the leader alert the suspect's other peers.
+const NEIGHBORS_PERMANENT: usize = 2;
+
+/// Returns the [`peers`] that `member` monitors even when it is idle: all of them, or only its
+/// closest neighbors above [`ALL_PERMANENT_MEMBERS_MAX`] members.
+#[must_use]
+pub fn permanent_peers(map: &Map, member: Member) -> BTreeSet<Member> {
+    if map.members().count() <= ALL_PERMANENT_MEMBERS_MAX {
+        return peers(map, member);
+    }
+    let members: Vec<Member> = map.members().collect();
+    let Ok(own) = members.binary_search(&member) else { return BTreeSet::new() };
+    let offsets = (1..=NEIGHBORS_PERMANENT).flat_map(|it| [it, members.len() - it]);
+    offsets.map(|offset| members[(own + offset) % members.len()]).collect()
+}
 
 /// Returns the heartbeat peers of `member`, or an empty set if it is not alive. Visits each
 /// distinct slot configuration at most once, and stops early when all members are peers.

@@ -14,7 +14,9 @@ use ringhold_ring::placement::{Override, Placement, Request, place_first_slots};
 use ringhold_types::id::Member;
 use ringhold_types::limits::REPLICAS_MAX;
 use ringhold_types::slot::Slot;
+use ringhold_types::time::{Duration, Instant};
 
+use super::pacing::Streams;
 use super::priority::{DrainStage, Priorities};
 use super::restore::restored_owners;
 use super::{Groups, LeaderOutput, MigrationOrder};
@@ -22,6 +24,9 @@ use crate::map::command::{Batch, Command};
 use crate::map::node::NodeRecord;
 use crate::map::{Map, SlotConfig, TRANSFER_TARGETS_MAX};
 use crate::replication::MigrationStep;
+
+/// Pause per command or order before they are repeated, which bounds the leader's message rate.
+const PAUSE_PER_STEP: Duration = Duration::from_micros(500);
 
 /// The current migration plan.
 ///
@@ -32,6 +37,8 @@ use crate::replication::MigrationStep;
 pub(super) struct MigrationPlan {
     /// The map that the plan is based on.
     map: Map,
+    /// The map for which placement last ran. It lags during a batch of joins.
+    placed: Map,
     /// Members that may own slots in this plan. Empty if there is no plan yet.
     eligible: Vec<Member>,
     /// Target owners of each slot.
@@ -45,6 +52,10 @@ pub(super) struct MigrationPlan {
     /// The steps as commands and orders. They are repeated until the map changes.
     commands: Vec<Command>,
     orders: Vec<MigrationOrder>,
+    /// Whether `commands` and `orders` are outdated.
+    is_output_stale: bool,
+    emit_at: Instant,
+    streams: Streams,
 }
 
 impl Default for MigrationPlan {
@@ -52,6 +63,7 @@ impl Default for MigrationPlan {
     fn default() -> Self {
         Self {
             map: Map::unknown(),
+            placed: Map::unknown(),
             eligible: Vec::new(),
             targets: Vec::new(),
             stage: DrainStage::Rest,
@@ -60,6 +72,9 @@ impl Default for MigrationPlan {
             groups: Groups::default(),
             commands: Vec::new(),
             orders: Vec::new(),
+            is_output_stale: false,
+            emit_at: Instant(0),
+            streams: Streams::default(),
         }
     }
 }
@@ -93,25 +108,19 @@ impl MigrationPlan {
             return false;
         }
         let is_new = eligible != self.eligible
-            || map.settings != self.map.settings
-            || map.nodes != self.map.nodes;
+            || map.settings != self.placed.settings
+            || map.nodes != self.placed.nodes;
         if is_new {
             self.targets = target_owners(map, &eligible);
-            self.eligible = eligible;
+            (self.eligible, self.placed) = (eligible, map.clone());
             self.steps.clear();
         }
         is_new
     }
 
-    /// Emits the commands and orders that move slots toward their target owners. The members in
+    /// Updates the steps that move slots toward their target owners. The members in
     /// `deferred` get only the new replicas that cannot wait.
-    pub(super) fn poll(
-        &mut self,
-        map: &Map,
-        term: u64,
-        deferred: &BTreeSet<Member>,
-        out: &mut LeaderOutput,
-    ) {
+    pub(super) fn poll(&mut self, map: &Map, deferred: &BTreeSet<Member>) {
         if self.eligible.is_empty() {
             return;
         }
@@ -139,8 +148,20 @@ impl MigrationPlan {
         }
         if is_new || map.idx != older.idx {
             self.map = map.clone();
-            self.rebuild_output(map, term);
+            self.is_output_stale = true;
         }
+    }
+
+    /// Emits the steps as commands and orders, unless that was done too recently.
+    pub(super) fn emit(&mut self, now: Instant, term: u64, out: &mut LeaderOutput) {
+        if now < self.emit_at {
+            return;
+        }
+        if std::mem::take(&mut self.is_output_stale) || self.streams.is_review_due(now) {
+            self.rebuild_output(now, term);
+        }
+        let count = u32::try_from(self.commands.len() + self.orders.len()).unwrap_or(u32::MAX);
+        self.emit_at = now.after(PAUSE_PER_STEP * count);
         out.commands.extend(self.commands.iter().cloned());
         out.orders.extend(self.orders.iter().cloned());
     }
@@ -190,20 +211,27 @@ impl MigrationPlan {
     }
 
     /// Rebuilds the commands and orders from the grouped steps.
-    fn rebuild_output(&mut self, map: &Map, term: u64) {
+    fn rebuild_output(&mut self, now: Instant, term: u64) {
+        let map = &self.map;
         self.groups.retain(|_, slots| !slots.is_empty());
         self.commands.clear();
         self.orders.clear();
-        let is_syncing = |member: Member| {
-            map.configs().any(|(config, _)| config.transfer_id_of(member).is_some())
+        let transfers = || {
+            let configs = map.configs().map(|(config, _)| config);
+            configs.flat_map(|it| it.transfer_targets.iter().map(|to| (it.primary, to.member)))
         };
+        let syncing: BTreeSet<Member> = transfers().map(|(_, target)| target).collect();
+        let streams = transfers().filter_map(|(source, target)| Some((source?, target)));
+        // A stream from or to a lost member makes no progress and must not delay the repair.
+        let is_live = |it: &(Member, Member)| map.is_alive(it.0) && self.eligible.contains(&it.1);
+        self.streams.update(now, streams.filter(is_live));
         for (step, slots) in &self.groups {
             // Requests for a slot wait during its hand-over, which is slow if the recipient is
             // still syncing other slots. Postpone the hand-over in that case, unless the primary is
             // leaving.
             if let Step::Order(primary, MigrationStep::HandOver { to }) = step
                 && self.eligible.contains(primary)
-                && is_syncing(*to)
+                && syncing.contains(to)
             {
                 continue;
             }
@@ -211,8 +239,10 @@ impl MigrationPlan {
             match step {
                 Step::Reset(to) => self.commands.push(Command::Reset { batch, to: *to, term }),
                 Step::Sync(members) => {
-                    let members = members.to_vec();
-                    self.commands.push(Command::SetTransferTargets { batch, members, term });
+                    for (members, slots) in self.streams.limit(now, map, slots, members) {
+                        let batch = Batch { slots, as_of: map.idx };
+                        self.commands.push(Command::SetTransferTargets { batch, members, term });
+                    }
                 }
                 Step::Order(primary, action) => {
                     self.orders.push(MigrationOrder { primary: *primary, action: *action, batch });

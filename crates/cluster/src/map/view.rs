@@ -76,6 +76,8 @@ pub struct Leases {
     /// Number of times that the clock has misbehaved.
     clock_faults: Arc<AtomicU64>,
     meta_until: Deadline,
+    /// Whether any peer's `is_wanted` may be set.
+    is_any_wanted: Arc<AtomicBool>,
     peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -102,6 +104,8 @@ struct Peer {
     /// The incarnation that granted the lease in `held_until`.
     member: Member,
     held_until: Deadline,
+    /// Whether this node has depended on the peer since [`Leases::take_wanted`].
+    is_wanted: Arc<AtomicBool>,
     /// End of the last lease granted to any incarnation of the node. An older incarnation may still
     /// rely on its lease.
     granted_until: Deadline,
@@ -135,16 +139,48 @@ impl Leases {
             is_distrusted: Arc::clone(&self.is_distrusted),
             clock_faults: Arc::clone(&self.clock_faults),
             meta_until: self.meta_until.clone(),
+            is_any_wanted: Arc::clone(&self.is_any_wanted),
             peers,
         }
     }
 
-    /// Returns the expiry time of the read lease held from `member`.
+    /// Returns the expiry time of the read lease held from `member`, and requests its renewal.
     #[inline]
     #[must_use]
     pub fn held_until(&self, member: Member) -> Instant {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
-        peer.map_or(Instant(0), |peer| peer.held_until.get())
+        peer.inspect(|peer| self.mark_wanted(peer)).map_or(Instant(0), |peer| peer.held_until.get())
+    }
+
+    /// Requests heartbeats to `member`, which a large cluster sends only on demand.
+    pub(crate) fn want(&self, member: Member) {
+        if let Some(peer) = self.peers.get(&member.node) {
+            self.mark_wanted(peer);
+        }
+    }
+
+    #[inline]
+    fn mark_wanted(&self, peer: &Peer) {
+        // Every read passes here, so avoid writing to a cache line that all workers share.
+        if !peer.is_wanted.load(Ordering::Relaxed) {
+            peer.is_wanted.store(true, Ordering::SeqCst);
+            self.is_any_wanted.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Returns whether a request has depended on a peer since the last tick.
+    #[must_use]
+    pub fn is_any_wanted(&self) -> bool {
+        self.is_any_wanted.load(Ordering::Relaxed)
+    }
+
+    /// Returns the members to which heartbeats have been requested since the last call.
+    pub(crate) fn take_wanted(&self) -> Vec<Member> {
+        if !self.is_any_wanted.swap(false, Ordering::SeqCst) {
+            return Vec::new();
+        }
+        let wanted = self.peers.values().filter(|it| it.is_wanted.swap(false, Ordering::SeqCst));
+        wanted.map(|peer| peer.member).collect()
     }
 
     /// Returns the expiry time of the last read lease granted to `node`.
@@ -189,11 +225,16 @@ impl Leases {
         }
     }
 
-    /// Returns whether `member` has reported that it applied at least this map index.
+    /// Returns whether `member` has reported that it applied at least this map index. If not,
+    /// requests a heartbeat to find out.
     #[must_use]
     pub fn has_applied(&self, member: Member, MapIdx(idx): MapIdx) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
-        peer.is_some_and(|peer| peer.applied.load(Ordering::Relaxed) >= idx)
+        let has_applied = peer.is_some_and(|peer| peer.applied.load(Ordering::Relaxed) >= idx);
+        if !has_applied {
+            self.want(member);
+        }
+        has_applied
     }
 
     /// Records that `member` has applied this map index.

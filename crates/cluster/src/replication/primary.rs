@@ -675,6 +675,7 @@ impl Replicas {
                     follower.sent_at = now;
                     let sid = follower.sid;
                     self.send_sync(slot, member, sid, out);
+                    self.view.leases.want(member);
                 }
                 Some(_) => {}
             }
@@ -703,6 +704,7 @@ impl Replicas {
             if follower.matched < last.seq {
                 follower.next = follower.matched.next();
                 is_behind = true;
+                leases.want(follower.member);
             } else if follower.commit_sent < commit {
                 follower.commit_sent = commit;
                 let (sid, stamp) = (follower.sid, store.stamp(slot));

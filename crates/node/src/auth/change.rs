@@ -82,7 +82,9 @@ impl PendingChange {
     ) -> Result<Option<usize>, Failure> {
         if let Some(idx) = self.committed {
             let peers = neighbors::peers(&view.map, view.me);
-            let is_spread = peers.into_iter().all(|peer| view.leases.has_applied(peer, idx));
+            // Check every peer, so that the missing heartbeats are all requested at once.
+            let lagging = peers.into_iter().filter(|peer| !view.leases.has_applied(*peer, idx));
+            let is_spread = lagging.count() == 0;
             return Ok((is_spread || now >= self.deadline).then_some(self.change.names.len()));
         }
         if now >= self.deadline {

@@ -10,10 +10,13 @@
 //! is sent the committed entries. All three are members once registered.
 
 mod exits;
+mod heartbeats;
 mod joining;
 mod leader_duties;
 mod leader_tracker;
 mod load;
+mod map_exchange;
+mod pace;
 mod recall;
 mod removals;
 mod surveys;
@@ -27,8 +30,10 @@ use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::detector::{HeartbeatMessage, Heartbeats, LocalStatus, Reaction};
+use ringhold_cluster::failover::detector::{HeartbeatMessage, Heartbeats, LocalStatus};
+use ringhold_cluster::failover::monitoring::{Monitoring, Reason};
 use ringhold_cluster::failover::neighbors;
+use ringhold_cluster::failover::overload::Overload;
 use ringhold_cluster::failover::proposer::{
     FailoverProposer, PROPOSAL_RETRY_INTERVAL, REPORT_WINDOW,
 };
@@ -40,7 +45,7 @@ use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::map::{BootstrapParams, FIRST_MEMBER, Map};
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_cluster::meta::membership::RaftId;
-use ringhold_cluster::meta::observers::{CatchUp, Committed, History, Observed, observe};
+use ringhold_cluster::meta::observers::History;
 use ringhold_cluster::meta::output::Persist;
 use ringhold_cluster::meta::{Durability, MetaLog};
 use ringhold_cluster::replication::{Proposal, Proposals};
@@ -51,8 +56,9 @@ use ringhold_types::time::{Duration, Instant};
 use crate::membership::Rejoin;
 use crate::membership::survey::{Finding, Survey};
 use exits::{CONTACT_GAP_MAX, Exits};
-use leader_duties::{LeaderState, MetaBeat};
+use leader_duties::{ALERT_ID, LeaderState, MetaBeat};
 use leader_tracker::MetaAck;
+use pace::Pace;
 use surveys::Surveys;
 
 /// Interval between retries of leader queries, map requests and registration.
@@ -210,10 +216,18 @@ pub struct Controller {
     /// Each member's latest heartbeat that was deferred while a view was being applied.
     deferred_beats: BTreeMap<Member, HeartbeatMessage>,
     heartbeats: Heartbeats,
+    monitoring: Monitoring,
+    overload: Overload,
+    pace: Pace,
+    started_at: Instant,
+    log_ticked_at: Instant,
+    map_requested_at: Instant,
     failover: FailoverProposer,
     proposals: BTreeMap<Proposal, Instant>,
     leader: Option<(u64, Member)>,
     leader_queried_at: Instant,
+    /// The number of leader queries so far, which rotates their recipients.
+    query_count: u64,
     meta_id: u64,
     meta_sent: VecDeque<(u64, Instant)>,
     meta_sent_at: Instant,
@@ -317,10 +331,17 @@ impl Controller {
             applied: MapIdx(0),
             deferred_beats: BTreeMap::new(),
             heartbeats: Heartbeats::new(now),
+            monitoring: Monitoring::default(),
+            overload: Overload::default(),
+            pace: Pace::default(),
+            started_at: now,
+            log_ticked_at: now,
+            map_requested_at: Instant(0),
             failover: FailoverProposer::default(),
             proposals: BTreeMap::new(),
             leader: None,
             leader_queried_at: Instant(0),
+            query_count: 0,
             meta_id: 0,
             meta_sent: VecDeque::new(),
             meta_sent_at: Instant(0),
@@ -377,10 +398,10 @@ impl Controller {
         self.leader.map(|(_, member)| member)
     }
 
-    /// Returns the members that this node exchanges heartbeats with.
+    /// Returns the members that this node exchanges heartbeats with, at least on demand.
     #[must_use]
     pub(crate) fn peers(&self) -> BTreeSet<Member> {
-        self.heartbeats.peers().collect()
+        self.monitoring.peers()
     }
 
     /// Returns whether this node is a voter or may have to replace one, according to the metadata
@@ -395,6 +416,15 @@ impl Controller {
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         if self.is_superseded {
             return;
+        }
+        if matches!(
+            input,
+            Input::Heard { .. }
+                | Input::Propose { .. }
+                | Input::Operate { .. }
+                | Input::Applied { .. }
+        ) {
+            self.pace.busy_at = now;
         }
         match input {
             Input::Tick { is_low_on_memory } => self.tick(now, is_low_on_memory, out),
@@ -421,16 +451,9 @@ impl Controller {
             self.distrust_clock();
         }
         self.drop_old_log();
-        if let Some(beat) =
-            self.heartbeats.tick(now, LocalStatus { applied: self.applied, is_low_on_memory })
-        {
-            for peer in self.heartbeats.peers().collect::<Vec<_>>() {
-                send(Destination::Member(peer), Control::Beat { beat }, out);
-            }
-        }
-        if self.log.as_ref().is_some_and(|log| !log.is_persisting()) {
-            self.with_log(now, out, MetaLog::tick);
-        }
+        self.update_pace(now);
+        self.send_heartbeats(now, LocalStatus { applied: self.applied, is_low_on_memory }, out);
+        self.tick_log(now, out);
         if self.campaign_at.is_some_and(|at| now >= at) {
             self.campaign_at = None;
             if self.log.as_ref().is_some_and(|log| !log.is_persisting()) {
@@ -454,7 +477,9 @@ impl Controller {
         }
         self.tick_leading(now, out);
         self.recall_next(now, out);
-        self.exits.tick(now, &self.map, self.heartbeats.overdue(now, CONTACT_GAP_MAX));
+        // Without continuous heartbeats, this node cannot rule out that a peer has reported it.
+        let overdue = self.heartbeats.overdue(now, CONTACT_GAP_MAX);
+        self.exits.tick(now, &self.map, overdue.chain(self.monitoring.on_demand()));
         self.survey_if_due(now, out);
     }
 
@@ -502,11 +527,16 @@ impl Controller {
             (Control::Beat { beat }, Sender::Member(member)) => {
                 self.on_beat(now, member, beat, out);
             }
+            (Control::MetaBeat { id: ALERT_ID, suspicions, .. }, Sender::Member(_)) => {
+                for member in suspicions.suspects {
+                    self.watch(now, member, Reason::PeerInDoubt);
+                }
+            }
             (Control::MetaBeat { id, suspicions, map_idx }, Sender::Member(member)) => {
                 self.on_meta_beat(now, member, MetaBeat { id, suspicions, map_idx }, out);
             }
             (Control::MetaBeatReply { id, term, is_voter }, Sender::Member(member)) => {
-                self.on_meta_ack(member, MetaAck { id, term, is_voter });
+                self.on_meta_ack(now, member, MetaAck { id, term, is_voter });
             }
             (Control::LeaderQuery, _) => self.send_leader(reply_to(from), out),
             (Control::LeaderIs { term, leader }, _) => self.learn_leader(term, leader),
@@ -517,6 +547,7 @@ impl Controller {
                 self.on_proposal(now, from, command, suspect, out);
             }
             (Control::MigrationOrder { action: want, batch }, Sender::Member(_)) => {
+                self.pace.busy_at = now;
                 if let Some(primary) = self.me {
                     out.push(Output::Migrate {
                         order: MigrationOrder { primary, action: want, batch },
@@ -549,38 +580,6 @@ impl Controller {
         }
     }
 
-    fn on_beat(
-        &mut self,
-        now: Instant,
-        from: Member,
-        beat: HeartbeatMessage,
-        out: &mut Vec<Output>,
-    ) {
-        let is_applying = self.applied != self.view.map.idx && !without(Rule::FenceOrder);
-        if matches!(beat, HeartbeatMessage::Request { .. }) && is_applying {
-            // The shards are computing their fences. Defer the reply so as not to grant a lease
-            // that they would miss.
-            self.deferred_beats.insert(from, beat);
-            return;
-        }
-        if let HeartbeatMessage::Request { idx, .. } = beat
-            && !self.map.is_alive(from)
-        {
-            // The sender still follows a log that the cluster has abandoned. Send the map so that
-            // it finds out.
-            self.send_map(Destination::Member(from), idx, out);
-        }
-        let applied = self.applied;
-        let leases = Arc::clone(&self.view.leases);
-        match self.heartbeats.receive(now, from, beat, &leases, || applied) {
-            Reaction::None => {}
-            Reaction::Reply(beat) => send(Destination::Member(from), Control::Beat { beat }, out),
-            Reaction::RequestMap => {
-                send(Destination::Member(from), Control::MapRequest { map_idx: self.map.idx }, out);
-            }
-        }
-    }
-
     /// Invalidates all leases. Only heartbeats sent from now on can renew them.
     fn distrust_clock(&mut self) {
         self.heartbeats.discard_outstanding();
@@ -593,6 +592,7 @@ impl Controller {
 
     fn refused(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
         self.note_process_exit(now, member);
+        self.watch(now, member, Reason::Check);
         self.heartbeats.refused(member);
         self.on_probed(now, member, ProbeOutcome::Refused, out);
         if self.leader() != Some(member) {
@@ -617,7 +617,7 @@ impl Controller {
     }
 
     /// Sends the shards' proposals to the leader, each kind at most once per
-    /// [`PROPOSAL_RETRY_INTERVAL`].
+    /// [`PROPOSAL_RETRY_INTERVAL`] plus the time for which the leader may collect them.
     fn propose(
         &mut self,
         now: Instant,
@@ -626,7 +626,8 @@ impl Controller {
         out: &mut Vec<Output>,
     ) {
         let Some(me) = self.me else { return };
-        self.proposals.retain(|_, at| now.since(*at) < PROPOSAL_RETRY_INTERVAL);
+        let interval = PROPOSAL_RETRY_INTERVAL + self.entry_interval();
+        self.proposals.retain(|_, at| now.since(*at) < interval);
         for (proposal, slots) in proposals {
             if self.proposals.contains_key(&proposal) {
                 continue;
@@ -677,7 +678,9 @@ impl Controller {
         }
         let leases = Arc::new(self.view.leases.for_map(&self.map));
         self.view = Arc::new(View { map: Arc::clone(&self.map), me, leases });
-        self.heartbeats.set_peers(now, &neighbors::peers(&self.map, me));
+        let (all, permanent) =
+            (neighbors::peers(&self.map, me), neighbors::permanent_peers(&self.map, me));
+        self.monitoring.set_peers(now, &all, permanent, &mut self.heartbeats);
         self.admit_known_voters();
         if without(Rule::AppliedByShards) {
             self.applied = self.view.map.idx;
@@ -699,61 +702,6 @@ impl Controller {
         let (node, record) = self.map.node_by_name(&self.identity.name)?;
         let is_me = record.announced.nonce == self.identity.announced.nonce;
         is_me.then(|| record.member(node))
-    }
-
-    /// Returns whether `to` accepts the map and the leader from this process. Members accept them
-    /// only from other members.
-    fn is_trusted_by(&self, to: Destination) -> bool {
-        self.me.is_some() || matches!(to, Destination::Unregistered(_))
-    }
-
-    fn send_leader(&self, to: Destination, out: &mut Vec<Output>) {
-        if let Some((term, leader)) = self.leader.filter(|_| self.is_trusted_by(to)) {
-            send(to, Control::LeaderIs { term, leader }, out);
-        }
-    }
-
-    fn send_map(&self, to: Destination, have: MapIdx, out: &mut Vec<Output>) {
-        if self.map.idx <= have || !self.is_trusted_by(to) {
-            return;
-        }
-        // The local log may lag behind a map that was received from another node.
-        let log = self.log.as_ref().filter(|log| log.map().idx == self.map.idx);
-        match log.map_or_else(|| self.history.since(have, &self.map), |log| log.since(have)) {
-            CatchUp::Entries(entries) => send(to, Control::MapEntries { entries }, out),
-            CatchUp::Map(map) => send(to, Control::MapSnapshot { map }, out),
-        }
-    }
-
-    fn on_entries(
-        &mut self,
-        now: Instant,
-        from: Sender,
-        entries: &[Committed],
-        out: &mut Vec<Output>,
-    ) {
-        for entry in entries {
-            match observe(&mut self.map, entry) {
-                Ok(Observed::Applied { .. }) => self.history.push(entry.clone()),
-                Ok(Observed::AlreadyApplied) => {}
-                Ok(Observed::Gap { have }) => {
-                    send(reply_to(from), Control::MapRequest { map_idx: have }, out);
-                    break;
-                }
-                Err(_) => return out.push(Output::ProtocolViolation { from }),
-            }
-        }
-        self.publish(now, out);
-    }
-
-    fn on_map(&mut self, now: Instant, map: Arc<Map>, out: &mut Vec<Output>) {
-        let is_ours = self.map.idx == MapIdx(0) || map.cluster == self.map.cluster;
-        // A committed map is valid even if the local log does not have its entries yet.
-        if map.idx > self.map.idx && is_ours {
-            self.map = map;
-            self.history.clear();
-            self.publish(now, out);
-        }
     }
 }
 

@@ -41,6 +41,10 @@ pub const RECALL_WAIT_EXTENDED: Duration = Duration::from_secs(1);
 const GREETING_WAIT: Duration = Duration::from_millis(500);
 /// Delay between two rounds.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Number of processes that a round may reach without a longer delay, and the delay for each further
+/// one. Nodes that start together all survey each other, at one handshake per pair.
+const PROMPT_PROCESSES_MAX: usize = 8;
+const RETRY_DELAY_PER_PROCESS: Duration = Duration::from_millis(50);
 /// How long an address that gives no clear answer, or a name that does not resolve, delays a
 /// bootstrap. An abandoned cluster is avoided for as long.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -324,7 +328,9 @@ impl Discovery {
 
     /// Handles the findings of the last [`Step::Survey`].
     pub fn on_findings(&mut self, now: Instant, findings: &[Finding]) {
-        self.next_round = Some(now.after(RETRY_DELAY));
+        let reached = findings.iter().filter(|it| !matches!(it.reply, Reply::Refused));
+        let delay = reached.skip(PROMPT_PROCESSES_MAX).map(|_| RETRY_DELAY_PER_PROCESS).sum();
+        self.next_round = Some(now.after(RETRY_DELAY).after(delay));
         self.callers.retain(|_, (at, _)| now.since(*at) < CALLER_TTL);
         self.outcome = if let Some(found) = self.best_cluster(now, findings) {
             Some(Outcome::Found(found))

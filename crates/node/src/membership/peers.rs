@@ -14,12 +14,13 @@
 
 mod frames;
 mod hello;
+mod link;
 mod recall;
 mod relay;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -32,13 +33,13 @@ use ringhold_cluster::replication::message::Message;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
-use crate::forward_frame::ticket_of;
 use crate::membership::controller::{Destination, ProbeOutcome, Sender};
 use crate::membership::survey::NodeStatus;
 use frames::messages_of;
 pub use frames::{Channel, Frames, messages_in};
 use hello::Hello;
 pub use hello::{Lane, PEER_VERSION, map_request, parse_version_mismatch, version_mismatch_reply};
+use link::Link;
 pub use recall::{InboundPurpose, RECALL_ACCEPTED, Recall};
 use relay::Contacts;
 
@@ -66,67 +67,6 @@ enum Target {
     Probe(Member),
     /// A recall to the address of a missing node.
     Recall(NodeId),
-}
-
-#[derive(Debug)]
-struct Link {
-    address: Arc<str>,
-    connection: Option<u64>,
-    is_open: bool,
-    /// Whether an open connection broke, so that frames in flight may have been lost.
-    was_lost: bool,
-    opened_at: Instant,
-    retry_at: Instant,
-    queue: VecDeque<Vec<u8>>,
-    /// Memory used by `queue`, in bytes.
-    queue_len: usize,
-}
-
-impl Link {
-    fn new(address: Arc<str>) -> Self {
-        Self {
-            address,
-            connection: None,
-            is_open: false,
-            was_lost: false,
-            opened_at: Instant(0),
-            retry_at: Instant(0),
-            queue: VecDeque::new(),
-            queue_len: 0,
-        }
-    }
-
-    /// Queues a frame until the connection opens. Returns the frame if the queue is full.
-    fn enqueue(&mut self, mut frame: Vec<u8>, target: Target) -> Result<(), Vec<u8>> {
-        let len = self.queue_len.saturating_add(frame.len() + FRAME_OVERHEAD);
-        // Many clients may send requests, or be owed replies, before the connection is open.
-        let count_max =
-            if let Target::Member(_, Lane::Requests) = target { usize::MAX } else { QUEUE_MAX };
-        if self.queue.len() >= count_max || len > QUEUE_LEN_MAX && !self.queue.is_empty() {
-            return Err(frame);
-        }
-        self.queue_len = len;
-        // The frame was encoded into an oversized buffer.
-        frame.shrink_to_fit();
-        self.queue.push_back(frame);
-        Ok(())
-    }
-
-    /// Removes and returns the queued requests. Replies stay queued, because nothing would resend
-    /// them.
-    fn take_requests(&mut self) -> Vec<Vec<u8>> {
-        let mut requests = self.take_queue();
-        let is_reply = |frame: &mut Vec<u8>| ticket_of(frame).is_none();
-        self.queue = requests.extract_if(.., is_reply).collect();
-        self.queue_len = self.queue.iter().map(|frame| frame.len() + FRAME_OVERHEAD).sum();
-        requests
-    }
-
-    /// Removes and returns all queued frames.
-    fn take_queue(&mut self) -> Vec<Vec<u8>> {
-        self.queue_len = 0;
-        std::mem::take(&mut self.queue).into()
-    }
 }
 
 /// An action requested by [`Peers`], or an event on one of its connections.
@@ -480,6 +420,7 @@ impl Peers {
         self.outbound.insert(connection, target);
         let link = self.links.entry(target).or_insert_with(|| Link::new(Arc::clone(&address)));
         (link.connection, link.address) = (Some(connection), Arc::clone(&address));
+        link.dialed_at = now;
         out.push(PeerOutput::Connect { connection, address });
     }
 
@@ -541,7 +482,7 @@ impl Peers {
             return out.push(PeerOutput::Send { connection, frame: hello.to_bytes() });
         };
         link.is_open = true;
-        link.opened_at = now;
+        (link.opened_at, link.wasted) = (now, Duration::ZERO);
         if lane == Lane::Recall {
             let frame = Recall::frame(&hello, &link.take_queue().concat());
             return out.push(PeerOutput::Send { connection, frame });
@@ -610,6 +551,10 @@ impl Peers {
             self.dial(now, target, map, out);
         } else {
             link.retry_at = now.after(RECONNECT_DELAY);
+            // Joining processes yield to members and voters.
+            if !was_open && self.me.is_none() && !matches!(target, Target::Voter(_)) {
+                link.back_off(now, self.raft_id.0);
+            }
             if let (Target::Member(member, _), true) = (target, was_open) {
                 out.push(PeerOutput::Rejected { member });
             }

@@ -27,6 +27,8 @@ pub(crate) use waiting_room::WaitingRoom;
 
 /// Interval between polls. The wait for a recall is only a few times as long.
 const POLL_PERIOD: Duration = Duration::from_millis(5);
+/// Interval between polls while a survey runs. Its end wakes the thread.
+const POLL_PERIOD_SURVEYING: Duration = Duration::from_millis(50);
 
 /// The error returned when no node supplied the cluster map in time.
 #[derive(Debug)]
@@ -90,14 +92,17 @@ pub(super) fn discover(
         BootstrapListener::open(listener, context.security).map_err(ClusterError::System)?;
     let surveyor = Surveyor::new(Arc::clone(context.security), listener.waker());
     let mut discovery = Discovery::new(boot_time(), params);
-    let mut unreachable = None;
+    let (mut unreachable, mut poll_period) = (None, POLL_PERIOD);
     loop {
         if listener.has_connections() {
             discovery.on_open_connection(boot_time());
         }
         match discovery.poll(boot_time()) {
             Step::Wait => {}
-            Step::Survey(survey) => surveyor.start(survey),
+            Step::Survey(survey) => {
+                surveyor.start(survey);
+                poll_period = POLL_PERIOD_SURVEYING;
+            }
             Step::Done(outcome) => {
                 if let (Outcome::Alone, Some(tried), false) = (&outcome, &unreachable, has_log) {
                     log_bootstrap(policy, tried);
@@ -106,9 +111,10 @@ pub(super) fn discover(
             }
         }
         let on_frame = |frame: &[u8]| discovery.on_frame(boot_time(), frame);
-        listener.poll_once(POLL_PERIOD, on_frame).map_err(ClusterError::System)?;
+        listener.poll_once(poll_period, on_frame).map_err(ClusterError::System)?;
         waiting_room.serve();
         if let Some(reports) = surveyor.take() {
+            poll_period = POLL_PERIOD;
             let findings: Vec<Finding> = reports.iter().map(|it| it.0.clone()).collect();
             discovery.on_findings(boot_time(), &findings);
             let is_misconfigured = context.rejoin.is_none() && is_misconfigured(&reports, &seeds);

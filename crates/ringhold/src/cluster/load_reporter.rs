@@ -17,11 +17,14 @@ use ringhold_node::commands::load_report;
 use ringhold_node::shard::access::Access;
 use ringhold_types::time::Now;
 
+use crate::clock::boot_time;
 use crate::process::measure_capacity;
 use crate::shared::Shared;
 
 /// Delay between two steps of a report. Each step takes tens of microseconds.
 const PAUSE: Duration = Duration::from_millis(1);
+/// Minimum work between two pauses. On an idle node, waking up costs more than a step.
+const WORK_MIN: Duration = Duration::from_micros(50);
 
 /// A handle to the thread that builds the reports. Dropping it stops the thread.
 #[derive(Debug)]
@@ -60,9 +63,13 @@ impl LoadReporter {
             for now in std::iter::once(now).chain(requests) {
                 measure_capacity(&shared.node.process, shared.node.workers);
                 let access = Access::each(&shared.shards);
+                let mut resumed_at = boot_time();
                 let pause = || {
-                    if !skips_pauses.load(Ordering::Relaxed) {
+                    if boot_time().since(resumed_at) >= WORK_MIN
+                        && !skips_pauses.load(Ordering::Relaxed)
+                    {
                         park_timeout(PAUSE);
+                        resumed_at = boot_time();
                     }
                 };
                 let now = shared.node.clock.at(now.instant);

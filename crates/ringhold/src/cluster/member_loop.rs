@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -229,12 +229,20 @@ impl MemberLoop {
         if self.clock.has_jumped() {
             self.step(now, Input::ClockJumped);
         }
+        if now.instant >= self.next_tick && !self.machine.controller().is_tick_due(now.instant) {
+            self.next_tick = now.instant.after(TICK);
+            if events.is_empty() && !wait.is_zero() && !self.machine.is_transferring() {
+                return Ok(());
+            }
+        }
         if !wait.is_zero() && now.instant >= due && self.machine.is_transferring() {
             let pace = self.pace(now.instant);
             self.throttle.note_late(now.instant.since(due), pace);
         }
         events.iter().for_each(|event| self.connections.on_event(event));
-        self.connections.resume_released();
+        if now.instant >= self.next_tick || events.iter().any(|event| event.token() == WAKER) {
+            self.connections.resume_released();
+        }
         self.connections.accept(now.instant);
         self.report_connection_changes(now);
         self.read_frames(now);
@@ -243,7 +251,7 @@ impl MemberLoop {
             self.step(now, Input::Persisted);
         }
         for (connection, addresses) in self.names.results(now.instant) {
-            self.connections.dial(now.instant, connection, &addresses);
+            self.dial(now.instant, connection, &addresses);
         }
         if let Some(reports) = self.surveyor.take() {
             let findings = reports.into_iter().map(|(finding, _)| finding).collect();
@@ -265,6 +273,11 @@ impl MemberLoop {
 
     fn step(&mut self, now: Now, input: Input<'_>) {
         self.machine.step(now, input, &mut self.shards, &mut self.outputs);
+    }
+
+    fn dial(&mut self, now: Instant, connection: u64, addresses: &[SocketAddr]) {
+        let timeout_start = now.after(self.machine.controller().dial_slack());
+        self.connections.dial(timeout_start, connection, addresses);
     }
 
     fn read_frames(&mut self, now: Now) {
@@ -364,6 +377,8 @@ impl MemberLoop {
         let leases = &self.machine.controller().view().leases;
         self.shared.shards.outbox.measure_delays(now.instant, leases);
         self.step(now, Input::Tick);
+        let period_min = self.machine.controller().tick_period_min();
+        self.next_tick = self.next_tick.max(now.instant.after(period_min));
         self.step_layouts(now);
         self.clock_log.tick(&self.shared.node.clock, now);
         let is_due =
@@ -557,7 +572,7 @@ impl MemberLoop {
         let deliver = |from, frame: &[u8]| outbox.route_received(from, frame.to_vec());
         match output {
             Output::Connect { connection, address } => match address.parse() {
-                Ok(address) => self.connections.dial(now.instant, connection, &[address]),
+                Ok(address) => self.dial(now.instant, connection, &[address]),
                 Err(_) => self.names.resolve(now.instant, connection, address),
             },
             Output::Send { connection, frame } => {

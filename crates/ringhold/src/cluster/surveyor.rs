@@ -180,6 +180,8 @@ fn exchange(
     let deadline = boot_time().after(HANDSHAKE_TIMEOUT);
     let mut tunnel = loop {
         read(stream, &mut input, NO_HANDSHAKE)?;
+        // The process runs but may be busy. Giving up now would waste its work and ask for more.
+        stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let outcome = negotiation.advance(&mut input, &mut output);
         let written = stream.write_all(&std::mem::take(&mut output));
         let established = outcome.map_err(io::Error::other)?;

@@ -118,7 +118,7 @@ impl HighWaterMark {
         live: &[LiveMember<'_>],
         slot: Slot,
     ) -> Result<(), (&'static str, Member)> {
-        let mut oldest: Option<(Epoch, Member)> = None;
+        let mut serving = Vec::new();
         for one in live {
             let Some(replicas) = one.node.shards().replicas(slot) else { continue };
             if replicas.role(slot) != Role::Primary(Phase::Serving) {
@@ -127,13 +127,18 @@ impl HighWaterMark {
             let config = replicas.view().map.slot(slot);
             self.epoch = self.epoch.max(config.epoch);
             self.commit = self.commit.max((config.generation, replicas.commit(slot)));
-            if oldest.is_none_or(|it| config.epoch < it.0)
-                && replicas.may_read(slot, one.now).is_ok()
-            {
-                oldest = Some((config.epoch, one.me));
-            }
+            serving.push((config.epoch, one));
         }
-        oldest.filter(|it| it.0 < self.epoch).map_or(Ok(()), |it| Err(("two-primaries", it.1)))
+        // Try a read only on outdated primaries, because it also requests the renewal of leases.
+        let stale = serving.into_iter().find(|(epoch, one)| {
+            *epoch < self.epoch
+                && one
+                    .node
+                    .shards()
+                    .replicas(slot)
+                    .is_some_and(|it| it.may_read(slot, one.now).is_ok())
+        });
+        stale.map_or(Ok(()), |(_, one)| Err(("two-primaries", one.me)))
     }
 
     /// Checks S3 and S5: every in-sync replica has all committed operations, and of two such

@@ -67,6 +67,8 @@ const REBUILD_DELAY: Duration = Duration::from_secs(1);
 const TRANSFER_LEN: usize = 256 * 1024;
 /// Seed of the key hash.
 pub(crate) const HASH_SEED: u64 = 1;
+/// Maximum number of seeds of a node.
+const SEEDS_MAX: usize = 8;
 /// Cluster size at which each pair of hosts shares a zone. The initial voters then share a zone
 /// too, so one of them is replaced.
 const ZONED_HOSTS: u32 = 6;
@@ -178,7 +180,7 @@ impl Node {
             None if birth.host.0 == 0 && birth.incarnation == 0 => Origin::Bootstrap(bootstrap),
             None => Origin::Join,
         };
-        let others = (0..hosts).filter(|&host| host != birth.host.0);
+        let others = (0..hosts).filter(|&host| host != birth.host.0).take(SEEDS_MAX);
         let found: Vec<Arc<str>> = others.map(|host| Arc::from(format!("{host}"))).collect();
         let seeds = Seeds { configured: found.clone(), found, ..Seeds::default() };
         let memory = Memory::new(HASH_SEED);

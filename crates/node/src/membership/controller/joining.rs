@@ -3,24 +3,36 @@
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
 use super::{Controller, Destination, Output, RETRY_INTERVAL, last_incarnation, send};
 
+/// The interval between attempts is the time waited so far, divided by this.
+const BACKOFF_DIVISOR: u32 = 4;
+/// Maximum interval between attempts. The leader forgets a claim on a name after a second.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(200);
+/// Interval after which another member is asked, in case the seeds are gone. Each costs a handshake.
+const ROTATION_PERIOD: Duration = Duration::from_secs(1);
+
 impl Controller {
-    /// Requests the map and the leader from the seeds and known members, and sends the leader a
-    /// registration. Called until this process appears in the map.
+    /// Requests the map and the leader, and sends the leader a registration. Called until this
+    /// process appears in the map.
+    ///
+    /// Many processes may join at once, so each asks only a few nodes at a time, and less often the
+    /// longer it has waited.
     pub(super) fn try_to_register(&mut self, now: Instant, out: &mut Vec<Output>) {
-        if now.since(self.leader_queried_at) < RETRY_INTERVAL {
+        let waited = now.since(self.started_at);
+        let interval = (waited / BACKOFF_DIVISOR).clamp(RETRY_INTERVAL, RETRY_INTERVAL_MAX);
+        if now.since(self.leader_queried_at) < interval {
             return;
         }
         self.leader_queried_at = now;
-        let have = self.map.idx;
-        send(Destination::Seeds, Control::MapRequest { map_idx: have }, out);
-        send(Destination::Seeds, Control::LeaderQuery, out);
-        for member in self.map.members().collect::<Vec<_>>() {
-            send(Destination::Member(member), Control::MapRequest { map_idx: have }, out);
-            send(Destination::Member(member), Control::LeaderQuery, out);
+        let turn = (waited.as_millis() / ROTATION_PERIOD.as_millis()).checked_sub(1);
+        let next = turn.and_then(|turn| self.member_in_turn(turn));
+        let members = next.filter(|it| Some(*it) != self.leader()).into_iter().chain(self.leader());
+        for to in members.map(Destination::Member).chain([Destination::Seeds]) {
+            send(to, Control::MapRequest { map_idx: self.map.idx }, out);
+            send(to, Control::LeaderQuery, out);
         }
         if self.map.idx.0 == 0 {
             return;

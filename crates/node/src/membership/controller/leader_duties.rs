@@ -17,7 +17,7 @@ use ringhold_cluster::meta::message::MetaMessage;
 use ringhold_cluster::meta::observers::Committed;
 use ringhold_cluster::meta::output::MetaOut;
 use ringhold_types::id::{MapIdx, Member};
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
 use super::removals::DelayedRemovals;
 use super::{Controller, Destination, Output, ProbeOutcome, Sender, member_of, reply_to, send};
@@ -30,6 +30,17 @@ const COMMANDS_MAX: usize = 1024;
 const WAITING_MAX: usize = 4096;
 /// Maximum number of read-index rounds waiting for a quorum.
 const ROUNDS_MAX: usize = 64;
+/// The heartbeat id that marks an alert from the leader. Real ids start at 1, and an older build
+/// ignores a heartbeat from its leader.
+pub(super) const ALERT_ID: u64 = 0;
+/// Interval between log entries in a large cluster, per node. Every node applies every entry.
+const ENTRY_INTERVAL_PER_NODE: Duration = Duration::from_micros(500);
+/// Maximum interval between log entries. Requests wait this long during a handover.
+const ENTRY_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// Slack divided by this is added to the intervals between log entries and between follower ticks.
+const SLACK_DIVISOR: u32 = 25;
+/// Minimum interval at which a large cluster's leader resends entries to a lagging member.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A member's heartbeat to the metadata leader.
 pub(super) struct MetaBeat {
@@ -52,6 +63,9 @@ pub(super) struct LeaderState {
     claims: BTreeMap<Member, NameClaim>,
     pub(super) voters_checked_at: Instant,
     removals: DelayedRemovals,
+    proposed_at: Instant,
+    /// When entries were last resent to each member, within [`CATCH_UP_INTERVAL`].
+    caught_up_at: BTreeMap<Member, Instant>,
 }
 
 #[derive(Debug)]
@@ -97,6 +111,25 @@ impl Controller {
         }
     }
 
+    /// Ticks the log. An overloaded follower ticks less often, which extends its election timeout.
+    pub(super) fn tick_log(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let Some(log) = self.log.as_ref().filter(|log| !log.is_persisting()) else { return };
+        let is_following = !log.is_leader() && log.leader().is_some() && self.leader.is_some();
+        if !is_following || now.since(self.log_ticked_at) >= self.slack() / SLACK_DIVISOR {
+            self.log_ticked_at = now;
+            self.with_log(now, out, MetaLog::tick);
+        }
+    }
+
+    /// Returns the time for which the leader collects commands into one entry.
+    pub(super) fn entry_interval(&self) -> Duration {
+        if !self.map.is_large() {
+            return Duration::ZERO;
+        }
+        let count = u32::try_from(self.map.nodes().count()).unwrap_or(u32::MAX);
+        (ENTRY_INTERVAL_PER_NODE * count + self.slack() / SLACK_DIVISOR).min(ENTRY_INTERVAL_MAX)
+    }
+
     /// Steps the metadata log and handles its outputs.
     pub(super) fn with_log(
         &mut self,
@@ -120,7 +153,7 @@ impl Controller {
             self.notify_observers(&entries, out);
             self.publish(now, out);
         }
-        self.follow_leadership(now);
+        self.follow_leadership(now, out);
         for read in meta.reads {
             self.acknowledge_round(now, read.context, out);
         }
@@ -145,7 +178,7 @@ impl Controller {
     }
 
     /// Creates or drops the leader state to match the log's leadership.
-    fn follow_leadership(&mut self, now: Instant) {
+    fn follow_leadership(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(log) = &self.log else { return };
         let term = log.term();
         let leader = log.leader();
@@ -160,7 +193,13 @@ impl Controller {
                     claims: BTreeMap::new(),
                     voters_checked_at: now,
                     removals: DelayedRemovals::default(),
+                    proposed_at: Instant(0),
+                    caught_up_at: BTreeMap::new(),
                 });
+                // The members of a large cluster ask only a few peers for the leader.
+                for member in self.map.members().filter(|it| *it != me && self.map.is_large()) {
+                    send(Destination::Member(member), Control::LeaderIs { term, leader: me }, out);
+                }
             }
             self.leader = Some((term, me));
             return;
@@ -235,8 +274,13 @@ impl Controller {
         if leading.waiting.len() < WAITING_MAX {
             leading.waiting.push((member, id));
         }
+        // The entries are usually in flight, and every queued heartbeat would repeat them.
+        let is_recent = leading.caught_up_at.contains_key(&member);
+        if !is_recent && map_idx < self.map.idx && self.map.is_large() {
+            leading.caught_up_at.insert(member, now);
+        }
         self.handle_lead_outputs(now, lead_out, out);
-        if Some(member) != self.me {
+        if Some(member) != self.me && !is_recent {
             self.send_map(Destination::Member(member), map_idx, out);
         }
     }
@@ -247,6 +291,8 @@ impl Controller {
         let Some(leading) = &mut self.leading else { return };
         let term = leading.lead.term();
         let beats = leading.rounds.remove(&round).unwrap_or_default();
+        let doubted =
+            if self.map.is_large() { leading.lead.doubted(now, &self.map) } else { Vec::new() };
         let is_short_of_voters = self.is_short_of_voters(now);
         for (member, id) in beats {
             let raft_id = self.raft_id_of(member);
@@ -258,6 +304,11 @@ impl Controller {
             let is_staying = self.map.node(member.node).is_some_and(|it| !it.state.is_draining());
             let is_voter = is_voter || is_short_of_voters && is_staying;
             self.send_or_handle(now, member, Control::MetaBeatReply { id, term, is_voter }, out);
+            if !doubted.is_empty() {
+                let suspicions = Suspicions { suspects: doubted.clone(), relayed: Vec::new() };
+                let alert = Control::MetaBeat { id: ALERT_ID, suspicions, map_idx: self.map.idx };
+                self.send_or_handle(now, member, alert, out);
+            }
         }
     }
 
@@ -374,7 +425,10 @@ impl Controller {
 
     pub(super) fn tick_leading(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_persisting()) else { return };
+        let slack = self.slack();
         let Some(leading) = &mut self.leading else { return };
+        leading.lead.set_slack(slack);
+        leading.caught_up_at.retain(|_, at| now.since(*at) < CATCH_UP_INTERVAL);
         let map = &self.map;
         let voters =
             || log.membership().voters.iter().filter_map(|id| member_of(map, *id)).collect();
@@ -439,6 +493,10 @@ impl Controller {
         if log.is_persisting() || log.last_idx() != log.map().idx.0 {
             return;
         }
+        if self.leading.as_ref().is_some_and(|it| now.since(it.proposed_at) < self.entry_interval())
+        {
+            return;
+        }
         let term = log.term();
         let mut commands = std::mem::take(&mut self.commands);
         // Drop commands that would not change the map.
@@ -452,6 +510,9 @@ impl Controller {
         }
         if commands.is_empty() {
             return;
+        }
+        if let Some(leading) = &mut self.leading {
+            leading.proposed_at = now;
         }
         let mut outcome = Ok(());
         self.with_log(now, out, |log, meta| {

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::Suspicions;
+use ringhold_cluster::failover::monitoring::Reason;
+use ringhold_cluster::failover::{Suspicions, neighbors};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::timing::{HEARTBEAT_PERIOD, META_LEASE};
 use ringhold_types::id::Member;
@@ -16,6 +17,8 @@ const META_SENT_MAX: usize = 64;
 /// Time without an acknowledgment from the leader after which a node asks its peers for the current
 /// leader.
 pub(super) const LEADER_TIMEOUT: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
+/// Time without a leader after which a small cluster, too, asks less often. An election takes less.
+const URGENT_TIME: Duration = Duration::from_secs(2);
 
 /// The metadata leader's reply to a heartbeat.
 #[derive(Clone, Copy, Debug)]
@@ -31,11 +34,8 @@ impl Controller {
     /// unknown or unresponsive.
     pub(super) fn send_meta_heartbeat(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
         let is_lost = now.since(self.meta_acked_at) > LEADER_TIMEOUT || self.leader.is_none();
-        if is_lost && now.since(self.leader_queried_at) >= RETRY_INTERVAL {
-            self.leader_queried_at = now;
-            for member in self.map.members().filter(|member| *member != me).collect::<Vec<_>>() {
-                send(Destination::Member(member), Control::LeaderQuery, out);
-            }
+        if is_lost {
+            self.query_leader(now, me, out);
         }
         let suspects: BTreeSet<Member> = self.heartbeats.suspects(now).collect();
         let is_new = !suspects.is_subset(&self.reported_suspects);
@@ -60,10 +60,54 @@ impl Controller {
         }
     }
 
-    pub(super) fn on_meta_ack(&mut self, from: Member, MetaAck { id, term, is_voter }: MetaAck) {
+    /// Asks for the leader. If all members of a large cluster asked each other, a slow leader would
+    /// cause enough traffic to stay slow.
+    fn query_leader(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
+        let is_large = self.map.is_large();
+        let interval = if is_large {
+            LEADER_TIMEOUT + self.slack()
+        } else {
+            let lost_for = now.since(self.meta_acked_at.max(self.started_at));
+            if lost_for < URGENT_TIME { RETRY_INTERVAL } else { HEARTBEAT_PERIOD * 2 }
+        };
+        if now.since(self.leader_queried_at) < interval {
+            return;
+        }
+        self.leader_queried_at = now;
+        let members = if is_large {
+            // The leader cannot send an alert about itself.
+            self.leader().into_iter().for_each(|it| self.watch(now, it, Reason::PeerInDoubt));
+            let mut members = neighbors::permanent_peers(&self.map, me);
+            self.query_count += 1;
+            members.extend(
+                self.member_in_turn(self.query_count.into()).filter(|_| !self.has_leader(now)),
+            );
+            members
+        } else {
+            self.map.members().collect()
+        };
+        for member in members.into_iter().filter(|member| *member != me) {
+            send(Destination::Member(member), Control::LeaderQuery, out);
+        }
+    }
+
+    /// Returns the members in rotation. Different processes start at different members.
+    pub(super) fn member_in_turn(&self, turn: u128) -> Option<Member> {
+        let count = self.map.members().count() as u128;
+        let at = (u128::from(self.identity.seed) + turn).checked_rem(count)?;
+        self.map.members().nth(usize::try_from(at).ok()?)
+    }
+
+    pub(super) fn on_meta_ack(
+        &mut self,
+        now: Instant,
+        from: Member,
+        MetaAck { id, term, is_voter }: MetaAck,
+    ) {
         let Some(&(_, sent_at)) = self.meta_sent.iter().find(|(known, _)| *known == id) else {
             return;
         };
+        self.overload.note_reply(now, from, sent_at);
         self.learn_leader(term, from);
         self.lost_sole_voter = None;
         self.is_voter = is_voter;

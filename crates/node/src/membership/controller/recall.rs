@@ -32,6 +32,10 @@ impl Controller {
 
     /// Returns whether this node is responsible for sending recalls.
     fn should_send_recalls(&self, now: Instant) -> bool {
+        if self.map.is_large() && self.log.is_none() {
+            // Leave a short outage to the voters.
+            return !self.has_leader(now);
+        }
         let has_leader = self.leader.is_some() && now.since(self.meta_acked_at) <= LEADER_TIMEOUT;
         self.leading.is_some() || !has_leader
     }

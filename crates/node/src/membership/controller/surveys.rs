@@ -29,6 +29,13 @@ const REGISTRATION_WAIT: Duration = Duration::from_millis(250);
 /// large leaderless cluster linear in its size.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_PER_ADDRESS: Duration = Duration::from_millis(50);
+/// The same increase for the members without a log, above [`PROMPT_NODES_MAX`] nodes.
+const PAUSE_PER_ADDRESS_OBSERVER: Duration = Duration::from_millis(200);
+/// The pause of a joining process in such a cluster. The map does not show how many are joining.
+const PAUSE_JOINING: Duration = Duration::from_secs(8);
+/// In a cluster with more nodes, the first survey waits for one pause per additional node. A survey
+/// costs a handshake per node, so it must not be the reaction to a leader that is merely slow.
+const PROMPT_NODES_MAX: usize = 7;
 /// Additional pause while the cluster has a leader.
 const PAUSE_WITH_LEADER: Duration = Duration::from_secs(1);
 /// How long a contact from another process or cluster is remembered.
@@ -44,6 +51,8 @@ pub(super) struct Surveys {
     seeds: Seeds,
     /// When the next survey may start, or `None` while one is running.
     next_at: Option<Instant>,
+    /// Since when this process has had neither a leader nor a map newer than this one.
+    stalled_since: Option<(Instant, MapIdx)>,
     /// The addresses of processes that the map does not account for, and when they made contact.
     contacts: BTreeMap<Arc<str>, Instant>,
     /// See [`ClusterState::callers`]. Addresses learned from others are not passed on, so a stale
@@ -154,9 +163,27 @@ impl Controller {
         (!record.is_alive || is_suspect).then_some(&record.name)
     }
 
+    fn pause_for(&self, address_count: usize) -> Duration {
+        let pause = if self.log.is_some() || self.map.members().count() <= PROMPT_NODES_MAX {
+            PAUSE_PER_ADDRESS
+        } else if self.me.is_some() {
+            PAUSE_PER_ADDRESS_OBSERVER
+        } else {
+            return PAUSE_JOINING;
+        };
+        pause.saturating_mul(u32::try_from(address_count).unwrap_or(u32::MAX))
+    }
+
     /// Starts a survey if one is due and there is a reason for it.
     pub(super) fn survey_if_due(&mut self, now: Instant, out: &mut Vec<Output>) {
         let is_troubled = self.me.is_none() || !self.has_leader(now);
+        let stalled = self.surveys.stalled_since.filter(|(_, idx)| *idx == self.map.idx);
+        self.surveys.stalled_since = is_troubled.then(|| stalled.unwrap_or((now, self.map.idx)));
+        if let Some((since, _)) = self.surveys.stalled_since
+            && now.since(since) < self.pause_for(self.map.members().skip(PROMPT_NODES_MAX).count())
+        {
+            return;
+        }
         let is_watching = self.leading.is_some()
             && (self.surveys.seeds.may_bootstrap || self.missing_first_node(now).is_some());
         let surveys = &mut self.surveys;
@@ -200,9 +227,12 @@ impl Controller {
         findings: &[Finding],
         out: &mut Vec<Output>,
     ) {
-        let count = u32::try_from(findings.len()).unwrap_or(u32::MAX);
-        let idle = if self.has_leader(now) { PAUSE_WITH_LEADER } else { Duration::ZERO };
-        let pause = PAUSE_MIN + PAUSE_PER_ADDRESS.saturating_mul(count) + idle;
+        let mut states = findings.iter().filter_map(|it| it.reply.status()?.state());
+        let has_leader = self.has_leader(now)
+            || self.me.is_none()
+                && states.any(|it| it.has_leader && it.cluster == self.map.cluster);
+        let idle = if has_leader { PAUSE_WITH_LEADER } else { Duration::ZERO };
+        let pause = PAUSE_MIN + self.pause_for(findings.len()) + idle;
         self.surveys.next_at = Some(now.after(pause));
         let Surveys { recalled_by, found_at_seeds, recalled_at_seeds, .. } = &mut self.surveys;
         for clusters in [recalled_by, found_at_seeds, recalled_at_seeds] {

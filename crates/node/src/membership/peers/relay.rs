@@ -324,6 +324,24 @@ impl Peers {
         self.contacts.members.values().all(|it| !it.is_relayed && !it.is_link_in_doubt())
     }
 
+    /// Resets the silence of the members from which no traffic `is_expected`, and returns the
+    /// members whose link is in doubt.
+    pub(crate) fn review_contacts(
+        &mut self,
+        now: Instant,
+        is_expected: impl Fn(Member) -> bool,
+    ) -> Vec<Member> {
+        let mut doubted = Vec::new();
+        for (&member, contact) in &mut self.contacts.members {
+            if contact.is_link_in_doubt() {
+                doubted.push(member);
+            } else if !is_expected(member) {
+                contact.heard(now);
+            }
+        }
+        doubted
+    }
+
     /// Returns the members whose traffic is entirely relayed.
     pub(crate) fn relayed_members(&self) -> impl Iterator<Item = Member> + '_ {
         self.contacts.members.iter().filter(|(_, contact)| contact.is_relayed).map(|(it, _)| *it)

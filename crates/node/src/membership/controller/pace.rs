@@ -1,0 +1,62 @@
+//! Lets the observers of a large cluster skip ticks while they are idle or overloaded
+//! (docs/design/scaling.md).
+//!
+//! Ticks drive heartbeats, retries and polls, so skipping them slows all of these down together.
+//! Voters never skip one, because Raft counts ticks.
+
+use ringhold_cluster::meta::TICK_MS;
+use ringhold_cluster::timing::HEARTBEAT_PERIOD;
+use ringhold_types::time::{Duration, Instant};
+
+use super::Controller;
+
+const TICK: Duration = Duration::from_millis(TICK_MS);
+/// Time without requests, map changes or doubts after which a node is idle. It outlasts a fence.
+const IDLE_AFTER: Duration = Duration::from_millis(500);
+/// An overloaded node ticks once per its slack divided by this.
+const SLACK_DIVISOR: u32 = 20;
+/// Maximum interval between ticks, at which leases are still renewed in time.
+const PERIOD_MAX: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
+
+/// The times that decide when the next tick is needed.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// When this node last had work that a tick continues.
+    pub(super) busy_at: Instant,
+    ticked_at: Instant,
+    /// The interval between ticks while this node is busy, and while it is idle.
+    period_busy: Duration,
+    period_idle: Duration,
+}
+
+impl Controller {
+    /// Returns whether this node needs the tick at `now`. The caller may skip it otherwise.
+    #[must_use]
+    pub fn is_tick_due(&self, now: Instant) -> bool {
+        let Pace { busy_at, ticked_at, period_busy, period_idle } = self.pace;
+        let is_busy = ticked_at.since(busy_at) < IDLE_AFTER || self.view.leases.is_any_wanted();
+        now.since(ticked_at) >= if is_busy { period_busy } else { period_idle }
+    }
+
+    /// Returns the time after a tick before which no other one is due.
+    #[must_use]
+    pub fn tick_period_min(&self) -> Duration {
+        self.pace.period_busy
+    }
+
+    /// Measures the delay of this tick and schedules the next one.
+    pub(super) fn update_pace(&mut self, now: Instant) {
+        self.overload.tick(now, self.pace.period_idle.max(TICK));
+        if self.view.leases.is_any_wanted() || !self.reported_suspects.is_empty() {
+            self.pace.busy_at = now;
+        }
+        self.pace.ticked_at = now;
+        (self.pace.period_busy, self.pace.period_idle) =
+            if self.log.is_none() && self.map.is_large() {
+                let period = (self.slack() / SLACK_DIVISOR).min(PERIOD_MAX);
+                (period, period.max(HEARTBEAT_PERIOD))
+            } else {
+                (Duration::ZERO, Duration::ZERO)
+            };
+    }
+}
