@@ -16,7 +16,7 @@ mod restore;
 pub mod target;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +47,12 @@ const ABSENT_AFTER: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum time since its election before a suspected leader steps down.
 const TENURE_MIN: Duration = HEARTBEAT_PERIOD.saturating_mul(10);
+/// In a large cluster, placement waits this long after an election or a failure, so that it does
+/// not delay the failover.
+const FAILOVER_TIME: Duration = Duration::from_millis(500);
+/// In a large cluster, a leader steps down only after it has been suspected for this long. Two of
+/// many members are often late, above all while they connect to a new leader.
+const STEP_DOWN_DELAY: Duration = Duration::from_secs(1);
 
 /// An order from the leader to a primary about a batch of slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +95,10 @@ pub struct Leader {
     exited: BTreeSet<Member>,
     polled_at: Option<Instant>,
     joins: JoinBatch,
+    /// Since when there has been no plan, or one that includes a failed member.
+    failure_at: Option<Instant>,
+    /// Since when at least two members have lost contact with this leader.
+    suspected_at: Option<Instant>,
     /// The time that is added to timeouts ([`crate::failover::overload`]).
     slack: Duration,
 }
@@ -109,6 +119,8 @@ impl Leader {
             exited: BTreeSet::new(),
             polled_at: None,
             joins: JoinBatch::default(),
+            failure_at: None,
+            suspected_at: None,
             slack: Duration::ZERO,
         }
     }
@@ -259,6 +271,13 @@ impl Leader {
         self.polled_at = Some(now);
         let heard = |member| self.arbiter.heard_at(member);
         self.deaths.declare(now, map, self.term, heard, &mut out.commands);
+        self.migrate(now, map, out);
+        self.declare_exited_dead(now, map, &mut out.commands);
+        self.balancer.poll(now, map, &mut out.commands);
+    }
+
+    /// Updates the placement and emits the steps toward it.
+    fn migrate(&mut self, now: Instant, map: &Map, out: &mut LeaderOutput) {
         let is_present = |member: Member| {
             let heard_at =
                 self.arbiter.heard_at(member).unwrap_or_else(|| self.arbiter.elected_at());
@@ -269,9 +288,18 @@ impl Leader {
         let eligible =
             data_nodes.map(|(id, record)| record.member(id)).filter(|it| is_present(*it));
         let eligible: Vec<Member> = eligible.collect();
+        let planned = self.migrations.eligible();
+        let is_lost = |it: &Member| eligible.binary_search(it).is_err();
+        let has_failure =
+            planned.is_empty() || planned.iter().any(|it| is_lost(it) && !is_leaving(map, *it));
+        self.failure_at = has_failure.then(|| self.failure_at.unwrap_or(now));
         // The loss of a member does not wait for a batch of joins.
-        let is_batching = self.joins.poll(now, map, self.slack)
-            && self.migrations.eligible().iter().all(|it| eligible.binary_search(it).is_ok());
+        let is_batching = self.joins.poll(now, map, self.slack) && !planned.iter().any(is_lost);
+        let is_failing_over =
+            map.is_large() && self.failure_at.is_some_and(|at| now.since(at) < FAILOVER_TIME);
+        if is_failing_over || is_batching && planned.is_empty() {
+            return;
+        }
         if !is_batching && self.migrations.update_targets(map, eligible) {
             self.rebuild.restart();
         }
@@ -283,8 +311,6 @@ impl Leader {
         let deferred = self.rebuild.poll(now, map, &self.migrations, &mut out.report_requests);
         self.migrations.poll(map, deferred);
         self.migrations.emit(now, self.term, out);
-        self.declare_exited_dead(now, map, &mut out.commands);
-        self.balancer.poll(now, map, &mut out.commands);
     }
 
     /// Declares dead the members whose process has exited and that hold no slots. Their leases no
@@ -305,7 +331,7 @@ impl Leader {
     /// Returns the voter that should take over leadership, if this leader's node is leaving or at
     /// least two members suspect it.
     fn successor(
-        &self,
+        &mut self,
         now: Instant,
         map: &Map,
         voters: impl FnOnce() -> BTreeSet<Member>,
@@ -316,7 +342,10 @@ impl Leader {
         }
         let is_settled = now.since(self.arbiter.elected_at()) >= TENURE_MIN;
         let own_suspicions = self.arbiter.lost_contact_count(now, self.own, map);
-        if !is_settled || own_suspicions < 2 || without(Rule::LeaderStepDown) {
+        self.suspected_at = (own_suspicions >= 2).then(|| self.suspected_at.unwrap_or(now));
+        let delay = if map.is_large() { STEP_DOWN_DELAY + self.slack } else { Duration::ZERO };
+        let is_suspected = self.suspected_at.is_some_and(|at| now.since(at) >= delay);
+        if !is_settled || !is_suspected || without(Rule::LeaderStepDown) {
             return None;
         }
         let others = voters().into_iter().filter(|&member| member != self.own);

@@ -145,6 +145,24 @@ pub fn place(request: &Request<'_>) -> Result<Placement, RingError> {
 ///
 /// The same as [`place`], except that any number of slots is accepted.
 pub fn place_first_slots(request: &Request<'_>) -> Result<Placement, RingError> {
+    place_until(request, |_, _| false)
+}
+
+/// Like [`place_first_slots`], for a caller that must not stall. Tries a second order of slots only
+/// if the first moves too many replicas, and never a third.
+///
+/// # Errors
+///
+/// The same as [`place_first_slots`].
+pub fn place_quickly(request: &Request<'_>) -> Result<Placement, RingError> {
+    place_until(request, |placed, attempt| placed.replicas.is_near_minimum() || attempt > 0)
+}
+
+/// Tries orders of slots until a result is near the minimum or `is_last` accepts it and its number.
+fn place_until(
+    request: &Request<'_>,
+    is_last: impl Fn(&Placement, u64) -> bool,
+) -> Result<Placement, RingError> {
     node::check_replicas(request.replicas)?;
     node::check(request.nodes)?;
     let nodes = request.nodes.len();
@@ -166,9 +184,13 @@ pub fn place_first_slots(request: &Request<'_>) -> Result<Placement, RingError> 
         if placed.is_near_minimal() {
             return Ok(placed);
         }
+        let is_last = is_last(&placed, seed);
         let count = |it: &Placement| (it.replicas.made, it.primaries.made);
         if best.as_ref().is_none_or(|best| count(&placed) < count(best)) {
             best = Some(placed);
+        }
+        if is_last {
+            break;
         }
     }
     best.ok_or(RingError::Empty)

@@ -45,11 +45,11 @@ pub fn peers(map: &Map, member: Member) -> BTreeSet<Member> {
         are_peers[(own + members.len() - distance) % members.len()] = true;
     }
     for (config, _) in map.configs() {
-        if are_peers.iter().all(|is_peer| *is_peer) {
-            break;
-        }
         if !holders(config).any(|it| it == member) {
             continue;
+        }
+        if are_peers.iter().all(|is_peer| *is_peer) {
+            break;
         }
         for at in holders(config).filter_map(|other| members.binary_search(&other).ok()) {
             are_peers[at] = true;

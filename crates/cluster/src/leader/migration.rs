@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrayvec::ArrayVec;
 use ringhold_ring::node::Node;
 use ringhold_ring::owners::{NodeIdx, Owners};
-use ringhold_ring::placement::{Override, Placement, Request, place_first_slots};
+use ringhold_ring::placement::{Override, Placement, Request, place_first_slots, place_quickly};
 use ringhold_types::id::Member;
 use ringhold_types::limits::REPLICAS_MAX;
 use ringhold_types::slot::Slot;
@@ -364,7 +364,8 @@ pub(super) fn target_owners(map: &Map, eligible: &[Member]) -> Vec<TargetOwners>
         replicas: map.settings.replicas,
         overrides: &overrides,
     };
-    let Ok(Placement { owners, .. }) = place_first_slots(&request) else { return Vec::new() };
+    let place = if map.is_large() { place_quickly } else { place_first_slots };
+    let Ok(Placement { owners, .. }) = place(&request) else { return Vec::new() };
     let named = |owners: &Owners| {
         owners.iter().filter_map(|node| members.get(node.index()).copied()).collect()
     };

@@ -1,8 +1,5 @@
 //! Bounds the migration work that the leader starts at once (docs/design/scaling.md).
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::BTreeMap;
 
 use ringhold_types::id::{Member, NodeId};

@@ -1,5 +1,6 @@
 //! Tests of the leader: declaring members dead, arbitrating failure reports, and migrating slots.
 
+mod large;
 mod load;
 mod restart;
 
@@ -26,8 +27,13 @@ use crate::timing::{HEARTBEAT_PERIOD, META_DEAD};
 const TERM: u64 = 3;
 const TICK: Duration = Duration::from_millis(10);
 
-const fn member(node: u32) -> Member {
+pub(crate) const fn member(node: u32) -> Member {
     Member { node: NodeId(node), incarnation: Incarnation(1) }
+}
+
+/// Returns the map of a cluster whose first node has all slots.
+pub(crate) fn map_of(nodes: u32) -> Map {
+    Fixture::of(nodes).map
 }
 
 fn announced(nonce: u32) -> Announcement {

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use ringhold_types::id::Generation;
+use ringhold_types::id::{Generation, Member};
 
 use crate::map::{Map, SlotConfig};
 
@@ -51,12 +51,17 @@ impl SlotCounts {
     pub fn of(map: &Map) -> Self {
         let wanted = usize::from(map.settings.replicas);
         let data_nodes = map.nodes().filter(|(_, record)| record.is_data_node()).count();
+        let live: Vec<Member> = map.members().collect();
+        let is_alive = |member: &Member| {
+            live.binary_search_by_key(&member.node, |it| it.node)
+                .is_ok_and(|at| live[at] == *member)
+        };
         let mut slots = Self::default();
         for (config, count) in map.configs() {
             slots.resets += config.generation.resets() * u64::from(count);
             let count = usize::from(count);
-            let replicas = config.isr.iter().filter(|member| map.is_alive(**member)).count();
-            let is_served = config.primary.is_some_and(|primary| map.is_alive(primary));
+            let replicas = config.isr.iter().filter(|member| is_alive(member)).count();
+            let is_served = config.primary.is_some_and(|primary| is_alive(&primary));
             slots.served += if is_served { count } else { 0 };
             slots.replicated += if replicas >= wanted { count } else { 0 };
             slots.degraded += if replicas < wanted.min(data_nodes) { count } else { 0 };

@@ -251,14 +251,18 @@ impl Table {
         };
         let is_shared = Arc::ptr_eq(&self.row_indices, &older.row_indices)
             && Arc::ptr_eq(&self.rows, &older.rows);
-        // Most slots keep their row index, so compare each row only once.
-        let rows = self.rows.all.iter().zip(&older.rows.all).take_while(|_| !is_shared);
+        // Most slots keep their row index, so compare each row only once, unless there are more
+        // rows than slots to check.
+        let is_by_row = self.rows.all.len() <= COUNT >> log2;
+        let rows =
+            self.rows.all.iter().zip(&older.rows.all).take_while(|_| is_by_row && !is_shared);
         let are_same: Vec<bool> = rows.clone().map(|(new, old)| is_same(new, old)).collect();
         // Unless a row has been reused, a slot with the same row index is unchanged.
         let is_reused = |((new, old), is_same): ((&Row, &Row), &bool)| {
             !is_same && new.count > 0 && old.count > 0
         };
-        let must_check_each = log2 > SPARSE_LOG2 || rows.zip(&are_same).any(is_reused);
+        let must_check_each =
+            !is_by_row || log2 > SPARSE_LOG2 || rows.zip(&are_same).any(is_reused);
         let len = BLOCK.max(1 << log2);
         let (rest, rest_before) = (self.row(COUNT - 1), older.row(COUNT - 1));
         let end = if is_shared {
@@ -277,7 +281,7 @@ impl Table {
         let slots = blocks.flat_map(move |at| (at + first..at + len).step_by(1 << log2));
         slots.filter_map(move |slot| {
             let (new, old) = (self.row_index(slot), older.row_index(slot));
-            let is_same = if new == old {
+            let is_same = if is_by_row && new == old {
                 are_same[new]
             } else {
                 is_same(&self.rows.all[new], &older.rows.all[old])

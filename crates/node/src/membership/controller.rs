@@ -465,7 +465,7 @@ impl Controller {
             Some(me) => {
                 self.send_meta_heartbeat(now, me, out);
                 let suspects: Vec<Member> = self.heartbeats.suspects(now).collect();
-                let right_until = self.meta_acked_at.after(REPORT_WINDOW);
+                let right_until = self.meta_acked_at.after(REPORT_WINDOW + self.slack());
                 let map = Arc::clone(&self.view.map);
                 let failure_reports =
                     self.failover.report_failures(now, me, &map, suspects.into_iter(), right_until);

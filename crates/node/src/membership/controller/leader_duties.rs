@@ -37,7 +37,7 @@ pub(super) const ALERT_ID: u64 = 0;
 const ENTRY_INTERVAL_PER_NODE: Duration = Duration::from_micros(500);
 /// Maximum interval between log entries. Requests wait this long during a handover.
 const ENTRY_INTERVAL_MAX: Duration = Duration::from_millis(250);
-/// Slack divided by this is added to the intervals between log entries and between follower ticks.
+/// Slack divided by this is added to the intervals between log entries and between Raft ticks.
 const SLACK_DIVISOR: u32 = 25;
 /// Minimum interval at which a large cluster's leader resends entries to a lagging member.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
@@ -111,11 +111,12 @@ impl Controller {
         }
     }
 
-    /// Ticks the log. An overloaded follower ticks less often, which extends its election timeout.
+    /// Ticks the log. While a large cluster has a leader, ticks are skipped to extend Raft's
+    /// timeouts, because replacing a busy leader only repeats its work.
     pub(super) fn tick_log(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_persisting()) else { return };
-        let is_following = !log.is_leader() && log.leader().is_some() && self.leader.is_some();
-        if !is_following || now.since(self.log_ticked_at) >= self.slack() / SLACK_DIVISOR {
+        let has_leader = log.leader().is_some() && self.leader.is_some();
+        if !has_leader || now.since(self.log_ticked_at) >= self.entry_interval() / 2 {
             self.log_ticked_at = now;
             self.with_log(now, out, MetaLog::tick);
         }
@@ -257,6 +258,7 @@ impl Controller {
         MetaBeat { id, suspicions, map_idx }: MetaBeat,
         out: &mut Vec<Output>,
     ) {
+        let slack = self.slack();
         let Some(leading) = &mut self.leading else {
             if self.leader() != Some(member) {
                 self.send_leader(Destination::Member(member), out);
@@ -267,7 +269,7 @@ impl Controller {
         // A leader without a quorum must not influence what its successor may commit, so it ignores
         // its own suspicions.
         let confirmed_at = self.meta_acked_at.max(leading.lead.elected_at());
-        if Some(member) != self.me || now < confirmed_at.after(REPORT_WINDOW) {
+        if Some(member) != self.me || now < confirmed_at.after(REPORT_WINDOW + slack) {
             leading.lead.on_heartbeat(now, member, suspicions, &self.map, &mut lead_out);
         }
         leading.removals.confirm(member, map_idx);
@@ -499,8 +501,14 @@ impl Controller {
         }
         let term = log.term();
         let mut commands = std::mem::take(&mut self.commands);
-        // Drop commands that would not change the map.
-        commands.retain(|command| self.map.is_changed_by(term, command));
+        // Drop commands that would not change the map. Testing one that does copies the slot table,
+        // so a large cluster tests only up to the first of those.
+        let mut keeps_rest = false;
+        commands.retain(|command| {
+            let is_kept = keeps_rest || self.map.is_changed_by(term, command);
+            keeps_rest = is_kept && self.map.is_large();
+            is_kept
+        });
         // An outdated process must be able to decode the entry that registers it.
         let is_outdated = |it: &Command| matches!(it, Command::Register { announced, .. } if announced.is_outdated());
         if commands.iter().any(is_outdated) {

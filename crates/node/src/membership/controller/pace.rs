@@ -11,7 +11,7 @@ use ringhold_types::time::{Duration, Instant};
 use super::Controller;
 
 const TICK: Duration = Duration::from_millis(TICK_MS);
-/// Time without requests, map changes or doubts after which a node is idle. It outlasts a fence.
+/// Time without replication, map changes or doubts after which a node is idle. It outlasts a fence.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// An overloaded node ticks once per its slack divided by this.
 const SLACK_DIVISOR: u32 = 20;
@@ -24,24 +24,37 @@ pub(super) struct Pace {
     /// When this node last had work that a tick continues.
     pub(super) busy_at: Instant,
     ticked_at: Instant,
-    /// The interval between ticks while this node is busy, and while it is idle.
+    /// The interval between ticks while requests depend on peers, while the node is otherwise busy,
+    /// and while it is idle.
+    period_min: Duration,
     period_busy: Duration,
     period_idle: Duration,
+}
+
+impl Pace {
+    /// Returns the longest time that may pass after the last tick.
+    fn period(&self) -> Duration {
+        if self.ticked_at.since(self.busy_at) < IDLE_AFTER {
+            self.period_busy
+        } else {
+            self.period_idle
+        }
+    }
 }
 
 impl Controller {
     /// Returns whether this node needs the tick at `now`. The caller may skip it otherwise.
     #[must_use]
     pub fn is_tick_due(&self, now: Instant) -> bool {
-        let Pace { busy_at, ticked_at, period_busy, period_idle } = self.pace;
-        let is_busy = ticked_at.since(busy_at) < IDLE_AFTER || self.view.leases.is_any_wanted();
-        now.since(ticked_at) >= if is_busy { period_busy } else { period_idle }
+        let elapsed = now.since(self.pace.ticked_at);
+        elapsed >= self.pace.period()
+            || elapsed >= self.pace.period_min && self.view.leases.is_any_wanted()
     }
 
     /// Returns the time after a tick before which no other one is due.
     #[must_use]
     pub fn tick_period_min(&self) -> Duration {
-        self.pace.period_busy
+        self.pace.period_min
     }
 
     /// Measures the delay of this tick and schedules the next one.
@@ -50,13 +63,14 @@ impl Controller {
         if self.view.leases.is_any_wanted() || !self.reported_suspects.is_empty() {
             self.pace.busy_at = now;
         }
-        self.pace.ticked_at = now;
-        (self.pace.period_busy, self.pace.period_idle) =
-            if self.log.is_none() && self.map.is_large() {
-                let period = (self.slack() / SLACK_DIVISOR).min(PERIOD_MAX);
-                (period, period.max(HEARTBEAT_PERIOD))
-            } else {
-                (Duration::ZERO, Duration::ZERO)
-            };
+        let slowed = (self.slack() / SLACK_DIVISOR).min(PERIOD_MAX);
+        let [period_min, period_busy, period_idle] = if self.log.is_some() || !self.map.is_large() {
+            [Duration::ZERO; 3]
+        } else if self.monitoring.on_demand().next().is_none() {
+            [slowed, slowed, slowed.max(HEARTBEAT_PERIOD)]
+        } else {
+            [slowed, slowed.max(HEARTBEAT_PERIOD), PERIOD_MAX]
+        };
+        self.pace = Pace { ticked_at: now, period_min, period_busy, period_idle, ..self.pace };
     }
 }
