@@ -390,7 +390,7 @@ fn draining_leader_transfers_leadership_to_a_remaining_voter() {
         fixture.apply(Command::SetNode { node, state: NodeState::Draining, weight });
     }
     fixture.advance(TICK, &all);
-    let successor = |voters: &[Member]| {
+    let mut successor = |voters: &[Member]| {
         fixture.leader.successor(fixture.now, &fixture.map, || voters.iter().copied().collect())
     };
     assert_eq!(successor(&all), Some(member(3)));
