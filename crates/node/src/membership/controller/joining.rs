@@ -21,6 +21,10 @@ impl Controller {
     /// Many processes may join at once, so each asks only a few nodes at a time, and less often the
     /// longer it has waited.
     pub(super) fn try_to_register(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if self.leader_queried_at == Instant(0) {
+            // The wait counts from the first attempt, however long ago the controller was created.
+            self.started_at = now;
+        }
         let waited = now.since(self.started_at);
         let interval = (waited / BACKOFF_DIVISOR).clamp(RETRY_INTERVAL, RETRY_INTERVAL_MAX);
         if now.since(self.leader_queried_at) < interval {
