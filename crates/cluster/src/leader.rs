@@ -9,13 +9,14 @@
 
 pub mod explain;
 mod migration;
+mod pacing;
 mod priority;
 mod rebuild;
 mod restore;
 pub mod target;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +36,7 @@ use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::HEARTBEAT_PERIOD;
 use migration::MigrationPlan;
+use pacing::JoinBatch;
 use rebuild::RebuildDelay;
 
 /// Time after which a granted metadata lease has expired on every node's clock (section 13).
@@ -45,6 +47,12 @@ const ABSENT_AFTER: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum time since its election before a suspected leader steps down.
 const TENURE_MIN: Duration = HEARTBEAT_PERIOD.saturating_mul(10);
+/// In a large cluster, placement waits this long after an election or a failure, so that it does
+/// not delay the failover.
+const FAILOVER_TIME: Duration = Duration::from_millis(500);
+/// In a large cluster, a leader steps down only after it has been suspected for this long. Two of
+/// many members are often late, above all while they connect to a new leader.
+const STEP_DOWN_DELAY: Duration = Duration::from_secs(1);
 
 /// An order from the leader to a primary about a batch of slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +94,13 @@ pub struct Leader {
     /// Members whose process has exited but which the map still lists as alive.
     exited: BTreeSet<Member>,
     polled_at: Option<Instant>,
+    joins: JoinBatch,
+    /// Since when there has been no plan, or one that includes a failed member.
+    failure_at: Option<Instant>,
+    /// Since when at least two members have lost contact with this leader.
+    suspected_at: Option<Instant>,
+    /// The time that is added to timeouts ([`crate::failover::overload`]).
+    slack: Duration,
 }
 
 impl Leader {
@@ -103,6 +118,10 @@ impl Leader {
             balancer: Balancer::new(now),
             exited: BTreeSet::new(),
             polled_at: None,
+            joins: JoinBatch::default(),
+            failure_at: None,
+            suspected_at: None,
+            slack: Duration::ZERO,
         }
     }
 
@@ -135,6 +154,17 @@ impl Leader {
     #[must_use]
     pub fn is_responsive(&self, now: Instant, member: Member) -> bool {
         self.arbiter.is_fresh(now, member)
+    }
+
+    /// Extends the times after which a member is doubted or absent by `slack`.
+    pub fn set_slack(&mut self, slack: Duration) {
+        self.slack = slack;
+    }
+
+    /// Returns the members that may have failed, and that all their peers should therefore monitor.
+    #[must_use]
+    pub fn doubted(&self, now: Instant, map: &Map) -> Vec<Member> {
+        self.arbiter.doubted(now, map, self.slack).union(&self.exited).copied().collect()
     }
 
     /// Handles a metadata heartbeat from `member`, which lists the peers that it cannot reach.
@@ -241,16 +271,36 @@ impl Leader {
         self.polled_at = Some(now);
         let heard = |member| self.arbiter.heard_at(member);
         self.deaths.declare(now, map, self.term, heard, &mut out.commands);
+        self.migrate(now, map, out);
+        self.declare_exited_dead(now, map, &mut out.commands);
+        self.balancer.poll(now, map, &mut out.commands);
+    }
+
+    /// Updates the placement and emits the steps toward it.
+    fn migrate(&mut self, now: Instant, map: &Map, out: &mut LeaderOutput) {
         let is_present = |member: Member| {
             let heard_at =
                 self.arbiter.heard_at(member).unwrap_or_else(|| self.arbiter.elected_at());
             member == self.own
-                || now.since(heard_at) < ABSENT_AFTER && !self.exited.contains(&member)
+                || now.since(heard_at) < ABSENT_AFTER + self.slack && !self.exited.contains(&member)
         };
         let data_nodes = map.nodes().filter(|(_, record)| record.is_live_data_node());
         let eligible =
             data_nodes.map(|(id, record)| record.member(id)).filter(|it| is_present(*it));
-        if self.migrations.update_targets(map, eligible.collect()) {
+        let eligible: Vec<Member> = eligible.collect();
+        let planned = self.migrations.eligible();
+        let is_lost = |it: &Member| eligible.binary_search(it).is_err();
+        let has_failure =
+            planned.is_empty() || planned.iter().any(|it| is_lost(it) && !is_leaving(map, *it));
+        self.failure_at = has_failure.then(|| self.failure_at.unwrap_or(now));
+        // The loss of a member does not wait for a batch of joins.
+        let is_batching = self.joins.poll(now, map, self.slack) && !planned.iter().any(is_lost);
+        let is_failing_over =
+            map.is_large() && self.failure_at.is_some_and(|at| now.since(at) < FAILOVER_TIME);
+        if is_failing_over || is_batching && planned.is_empty() {
+            return;
+        }
+        if !is_batching && self.migrations.update_targets(map, eligible) {
             self.rebuild.restart();
         }
         // A new leader counts every member as present, including the one whose loss it replaces.
@@ -259,9 +309,8 @@ impl Leader {
             self.rebuild.note_unheard(now);
         }
         let deferred = self.rebuild.poll(now, map, &self.migrations, &mut out.report_requests);
-        self.migrations.poll(map, self.term, deferred, out);
-        self.declare_exited_dead(now, map, &mut out.commands);
-        self.balancer.poll(now, map, &mut out.commands);
+        self.migrations.poll(map, deferred);
+        self.migrations.emit(now, self.term, out);
     }
 
     /// Declares dead the members whose process has exited and that hold no slots. Their leases no
@@ -282,7 +331,7 @@ impl Leader {
     /// Returns the voter that should take over leadership, if this leader's node is leaving or at
     /// least two members suspect it.
     fn successor(
-        &self,
+        &mut self,
         now: Instant,
         map: &Map,
         voters: impl FnOnce() -> BTreeSet<Member>,
@@ -293,7 +342,10 @@ impl Leader {
         }
         let is_settled = now.since(self.arbiter.elected_at()) >= TENURE_MIN;
         let own_suspicions = self.arbiter.lost_contact_count(now, self.own, map);
-        if !is_settled || own_suspicions < 2 || without(Rule::LeaderStepDown) {
+        self.suspected_at = (own_suspicions >= 2).then(|| self.suspected_at.unwrap_or(now));
+        let delay = if map.is_large() { STEP_DOWN_DELAY + self.slack } else { Duration::ZERO };
+        let is_suspected = self.suspected_at.is_some_and(|at| now.since(at) >= delay);
+        if !is_settled || !is_suspected || without(Rule::LeaderStepDown) {
             return None;
         }
         let others = voters().into_iter().filter(|&member| member != self.own);
