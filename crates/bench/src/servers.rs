@@ -231,6 +231,7 @@ pub(crate) fn cpu_nanos(pid: u32) -> anyhow::Result<u64> {
 }
 
 /// Returns the path in `RINGHOLD_EXE`, or builds the release binary and returns its path.
+#[expect(clippy::disallowed_methods, reason = "the scripts in .ci read the same variable")]
 pub(crate) fn build(root: &Path) -> anyhow::Result<String> {
     if let Ok(path) = std::env::var("RINGHOLD_EXE") {
         return Ok(path);

@@ -199,7 +199,8 @@ impl Heartbeats {
     /// its leases.
     pub fn tick(&mut self, now: Instant, status: LocalStatus) -> Option<HeartbeatMessage> {
         let LocalStatus { applied: idx, is_low_on_memory } = status;
-        if now.since(self.ticked_at) > TICK_DELAY_MAX {
+        // With slack, ticks are further apart by design, and the timeouts cover a longer stall.
+        if now.since(self.ticked_at) > TICK_DELAY_MAX + self.slack / 4 {
             // This node stalled, so messages from peers may still be unread in its sockets.
             self.grace_until = self.grace_until.max(now.after(2 * HEARTBEAT_PERIOD));
         }

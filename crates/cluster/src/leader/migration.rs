@@ -110,6 +110,10 @@ impl MigrationPlan {
         let is_new = eligible != self.eligible
             || map.settings != self.placed.settings
             || map.nodes != self.placed.nodes;
+        if self.eligible.iter().any(|member| !eligible.contains(member)) {
+            // Repairs must not wait for the pause after the previous plan's orders.
+            self.emit_at = Instant(0);
+        }
         if is_new {
             self.targets = target_owners(map, &eligible);
             (self.eligible, self.placed) = (eligible, map.clone());

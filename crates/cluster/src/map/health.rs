@@ -51,11 +51,11 @@ impl SlotCounts {
     pub fn of(map: &Map) -> Self {
         let wanted = usize::from(map.settings.replicas);
         let data_nodes = map.nodes().filter(|(_, record)| record.is_data_node()).count();
-        let live: Vec<Member> = map.members().collect();
-        let is_alive = |member: &Member| {
-            live.binary_search_by_key(&member.node, |it| it.node)
-                .is_ok_and(|at| live[at] == *member)
-        };
+        // Every node counts every map, so most lookups must avoid the tree of nodes.
+        let (mut live, place) = ([None; 256], |member: &Member| member.node.0 as usize % 256);
+        map.members().for_each(|member| live[place(&member)] = Some(member));
+        let is_alive =
+            |member: &Member| live[place(member)] == Some(*member) || map.is_alive(*member);
         let mut slots = Self::default();
         for (config, count) in map.configs() {
             slots.resets += config.generation.resets() * u64::from(count);

@@ -153,7 +153,7 @@ impl Leases {
     }
 
     /// Requests heartbeats to `member`, which a large cluster sends only on demand.
-    pub(crate) fn want(&self, member: Member) {
+    pub fn want(&self, member: Member) {
         if let Some(peer) = self.peers.get(&member.node) {
             self.mark_wanted(peer);
         }

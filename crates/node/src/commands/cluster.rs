@@ -83,7 +83,7 @@ fn topology<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"slots" if call.node.has_replica_reads => {
-            slots(&view.map, &replica_entries(&view.map), &mut call.reply())
+            slots(&view.map, &replica_entries(&view.map), &mut call.reply());
         }
         b"slots" => slots(&view.map, &BTreeMap::new(), &mut call.reply()),
         b"shards" => shards(&view, &mut call.reply()),

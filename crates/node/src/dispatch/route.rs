@@ -212,7 +212,10 @@ impl RequestBatch {
             Err(Admission::Elsewhere(_)) => {
                 self.forward_or_redirect(idx, read, session, footprint, ctx)
             }
-            Err(Admission::Held) => self.hold(idx, session, Fault::NotServed, ctx),
+            Err(Admission::Held) => {
+                request_leases(footprint.scope, ctx.view);
+                self.hold(idx, session, Fault::NotServed, ctx)
+            }
             Err(Admission::Throttled) => self.throttle(idx, session, slots, ctx),
             Err(Admission::TooFewReplicas) => self.hold(idx, session, Fault::TooFewReplicas, ctx),
         }
@@ -545,6 +548,17 @@ impl RequestBatch {
             | RequestKind::HandOver
             | RequestKind::HttpContinue => false,
         }
+    }
+}
+
+/// Requests all read leases for `scope` together. A large cluster renews them on demand, and
+/// admission stops at the first that is missing.
+fn request_leases(scope: &Scope, view: &View) {
+    if *scope == Scope::AllSlots {
+        view.map.members().for_each(|member| view.leases.want(member));
+    }
+    for &slot in scope.slots() {
+        view.map.slot(slot).isr.iter().for_each(|member| view.leases.want(*member));
     }
 }
 

@@ -41,8 +41,8 @@ pub const RECALL_WAIT_EXTENDED: Duration = Duration::from_secs(1);
 const GREETING_WAIT: Duration = Duration::from_millis(500);
 /// Delay between two rounds.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Number of processes that a round may reach without a longer delay, and the delay for each further
-/// one. Nodes that start together all survey each other, at one handshake per pair.
+/// Number of processes that a round may reach without a longer delay, and the delay for each
+/// further one. Nodes that start together all survey each other, at one handshake per pair.
 const PROMPT_PROCESSES_MAX: usize = 8;
 const RETRY_DELAY_PER_PROCESS: Duration = Duration::from_millis(50);
 /// How long an address that gives no clear answer, or a name that does not resolve, delays a

@@ -13,7 +13,7 @@ use crate::{Client, DEADLINE, send, tcp};
 fn start(name: &str, join: &[&Node]) -> Node {
     let mut config = NodeConfig::from(named(name, join));
     config.has_replica_reads = true;
-    assert!(config.check().unwrap_err().to_string().contains("second"));
+    assert!(config.check().is_err_and(|error| error.to_string().contains("second")));
     config.settings.resp_cluster.extend_from_within(..);
     Node::start_with(&config).expect("the node starts")
 }

@@ -389,23 +389,7 @@ impl Client {
             | Operation::Incr(_) => self.preferred_protocol,
         };
         let protocol = if protocol == Protocol::Http { protocol } else { self.resp };
-        let form = if matches!(operation, Operation::Cas { expected: Value::ABSENT, .. }) {
-            RequestForm::Lease
-        } else if matches!(operation, Operation::Cas { .. }) && protocol != Protocol::Http {
-            RequestForm::Watch
-        } else if matches!(operation, Operation::SetMany(_))
-            && (self.prng.chance(1, 2) || has_collections && self.spans_slots(&operation))
-        {
-            RequestForm::Transaction
-        } else if matches!(operation, Operation::GetMany(_))
-            && protocol == Protocol::Resp
-            && !has_collections
-            && self.calls.is_multiple_of(3)
-        {
-            RequestForm::Padded
-        } else {
-            RequestForm::Plain
-        };
+        let form = self.choose_form(&operation, protocol);
         let call = self.calls;
         self.calls += 1;
         out.push(Output::Invoked { call: CallId(call), operation: operation.clone() });
@@ -516,6 +500,27 @@ impl Client {
                 }
             }
             out.send(conn, bytes);
+        }
+    }
+
+    fn choose_form(&mut self, operation: &Operation, protocol: Protocol) -> RequestForm {
+        let has_collections = self.has_collections();
+        if matches!(operation, Operation::Cas { expected: Value::ABSENT, .. }) {
+            RequestForm::Lease
+        } else if matches!(operation, Operation::Cas { .. }) && protocol != Protocol::Http {
+            RequestForm::Watch
+        } else if matches!(operation, Operation::SetMany(_))
+            && (self.prng.chance(1, 2) || has_collections && self.spans_slots(operation))
+        {
+            RequestForm::Transaction
+        } else if matches!(operation, Operation::GetMany(_))
+            && protocol == Protocol::Resp
+            && !has_collections
+            && self.calls.is_multiple_of(3)
+        {
+            RequestForm::Padded
+        } else {
+            RequestForm::Plain
         }
     }
 

@@ -11,7 +11,8 @@ use super::{Controller, Destination, Output, RETRY_INTERVAL, last_incarnation, s
 const BACKOFF_DIVISOR: u32 = 4;
 /// Maximum interval between attempts. The leader forgets a claim on a name after a second.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(200);
-/// Interval after which another member is asked, in case the seeds are gone. Each costs a handshake.
+/// Interval after which another member is asked, in case the seeds are gone. Each costs a
+/// handshake.
 const ROTATION_PERIOD: Duration = Duration::from_secs(1);
 
 impl Controller {
