@@ -141,10 +141,7 @@ fn authorities(pem: &[u8]) -> Result<Trust, SettingsError> {
 
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but is much smaller to build")]
 fn provider() -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
-    // The first group is used, and P-384 would dominate the start of a large cluster.
-    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-    Arc::new(provider)
+    Arc::new(ring::default_provider())
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
