@@ -30,17 +30,21 @@ const CHANGES: u64 = 50;
 pub(crate) struct Plan<'a> {
     part: Option<&'a str>,
     rounds: usize,
+    /// The transfer rates of the `latency` part, in MiB/s.
+    rates_mib: Vec<u64>,
 }
 
 impl<'a> Plan<'a> {
     pub(crate) fn parse(flags: &[&'a str]) -> anyhow::Result<Self> {
-        let mut plan = Self { part: None, rounds: 5 };
+        let mut plan =
+            Self { part: None, rounds: 5, rates_mib: moves::TRANSFER_RATES_MIB.to_vec() };
         for pair in flags.chunks(2) {
             match *pair {
                 ["--part", part] if PARTS.contains(&part) => plan.part = Some(part),
                 ["--rounds", count] => plan.rounds = count.parse().context("--rounds")?,
+                ["--rate-mib", rate] => plan.rates_mib = vec![rate.parse().context("--rate-mib")?],
                 _ => {
-                    bail!("usage: bench cluster [--part forward|set|move|latency|map] [--rounds N]")
+                    bail!("{}", crate::USAGE)
                 }
             }
         }
@@ -62,7 +66,7 @@ pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
             "forward" => forwarding::run(&binary, plan.rounds)?,
             "set" => writes::run(&binary, plan.rounds)?,
             "move" => moves::speed(&binary, plan.rounds)?,
-            "latency" => moves::latency(&binary, plan.rounds)?,
+            "latency" => moves::latency(&binary, plan.rounds, &plan.rates_mib)?,
             _ => map_propagation(&binary)?,
         };
         text.push_str(&page);

@@ -39,7 +39,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench failover [--rounds N] [--fault kill|stop|pause|vanish|cut|deaf|mute|link]
        cargo xtask bench beside
        cargo xtask bench balance [--part load|shift|spread|memory]
-       cargo xtask bench cluster [--part forward|set|move|latency|map] [--rounds N]
+       cargo xtask bench cluster [--part forward|set|move|latency|map] [--rounds N] [--rate-mib N]
        cargo xtask bench collections [--part cpu|memory|growth]
        cargo xtask bench operations [--rounds N]
        cargo xtask bench idle [--rounds N] [--rate N]

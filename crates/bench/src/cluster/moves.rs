@@ -31,7 +31,7 @@ const SPEED_MIN: f64 = 200.0;
 /// A `transfer_rate` that no node can reach, in MiB/s.
 const UNLIMITED: u64 = 1 << 20;
 /// Transfer rates at which client latency is measured, in MiB/s: the default and two lower ones.
-const TRANSFER_RATES_MIB: [u64; 3] = [64, 8, 1];
+pub(super) const TRANSFER_RATES_MIB: [u64; 3] = [64, 8, 1];
 /// Client requests per second during a migration.
 const RATE: u32 = 5000;
 const SLOWDOWN_MAX: f64 = 2.0;
@@ -102,7 +102,11 @@ pub(super) fn speed(binary: &str, rounds: usize) -> anyhow::Result<(String, Valu
 }
 
 /// Measures client latency during a migration. Returns the report text and its figures.
-pub(super) fn latency(binary: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
+pub(super) fn latency(
+    binary: &str,
+    rounds: usize,
+    rates_mib: &[u64],
+) -> anyhow::Result<(String, Value)> {
     let Dataset { value_len: len, entries } = VALUES[0];
     let mut text = format!(
         "## Client latency during migration\n\nA fourth node joins three nodes that hold \
@@ -114,26 +118,29 @@ pub(super) fn latency(binary: &str, rounds: usize) -> anyhow::Result<(String, Va
          memory as the fourth node did, at the same rate. The longer a migration lasts, the less \
          its start and end affect a percentile. Figures are medians of {rounds} rounds.\n\n| \
          `transfer_rate`, MiB/s | fourth node | seconds | p99 idle, ms | p99 during, ms | during \
-         / idle | target: ≤ {SLOWDOWN_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
+         / idle | during / control, target: ≤ {SLOWDOWN_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
         IDLE.as_secs()
     );
     let mut figures = json!({});
-    for rate in TRANSFER_RATES_MIB {
+    for &rate in rates_mib {
         let [first, added_s, added, control, second, drained_s, drained] =
             in_rounds(rounds, || ScaleOut::new(binary, VALUES[0], rate)?.measure_latency())?;
         let rows = [
             ("added", &added_s, &first, added),
             ("drained", &drained_s, &first, drained.clone()),
             (BY_LATER_IDLE, &drained_s, &second, drained),
-            ("control", &added_s, &first, control),
+            ("control", &added_s, &first, control.clone()),
         ];
         for (label, took, idle, p99) in rows {
             figures[rate.to_string()][label] =
                 json!({ "took_s": took, "idle_ms": idle, "p99_ms": p99 });
             let slower: Vec<f64> = p99.iter().zip(idle).map(|(it, idle)| it / idle).collect();
-            let is_met = median(&slower) <= SLOWDOWN_MAX;
-            let verdict =
-                if ["control", BY_LATER_IDLE].contains(&label) { "" } else { verdict(is_met) };
+            let ratios = Vec::from_iter(p99.iter().zip(&control).map(|(it, control)| it / control));
+            let verdict = if ["control", BY_LATER_IDLE].contains(&label) {
+                String::new()
+            } else {
+                format!("{}: {}", with_spread(&ratios, 1), verdict(median(&ratios) <= SLOWDOWN_MAX))
+            };
             let [took, idle, p99] = [took, idle, &p99].map(|all| median(all));
             let times = format!("{took:.1} | {idle:.2} | {p99:.2}");
             let slower = with_spread(&slower, 1);
