@@ -40,11 +40,12 @@ fn cluster_passes_with_one_fault_at_a_time() {
 
 #[test]
 fn cut_link_does_not_stall_clients() {
-    let mut relays = 0;
+    let system = crate::cluster::ENTRIES.iter().find(|it| it.name == "cluster-one-link");
+    let (system, mut relays) = (system.expect("the system exists"), 0);
     for seed in 0..6 {
         let mode = Some(Mode::OneAtATime);
         let overrides = Overrides { duration_ms: Some(12_000), mode, ..Overrides::default() };
-        let report = run(&crate::cluster::ENTRIES[3], seed, &overrides, false);
+        let report = run(system, seed, &overrides, false);
         assert!(report.anomaly.is_none(), "seed {seed}: {:?}", report.anomaly);
         relays += report.coverage.of("relay.started");
     }
