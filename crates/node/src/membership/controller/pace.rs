@@ -18,7 +18,7 @@ const SLACK_DIVISOR: u32 = 20;
 /// Maximum interval between ticks, at which leases are still renewed in time.
 const PERIOD_MAX: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
 
-/// The times that decide when the next tick is needed.
+/// The schedule of the next tick.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     /// When this node last had work that a tick continues.
