@@ -123,6 +123,7 @@ fn other_rows(config: &NodeConfig, log: LogArgs, file: &ConfigFile) -> Vec<Setti
             config.join_timeout.unwrap_or_default().as_secs().into(),
             file.join_timeout.is_some(),
         ),
+        ("script-timeout", config.script_timeout.as_secs().into(), file.script_timeout.is_some()),
         ("rebuild-delay", config.rebuild_delay.as_secs().into(), file.rebuild_delay.is_some()),
         (
             "max-pipeline",

@@ -15,13 +15,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use ringhold_types::time::{Duration, Instant};
 
+use crate::limits::{MESSAGE_LEN_CEILING, REPLY_LEN_MAX};
+
 /// Default limit on the bytes that all connections together buffer beyond their free allowances.
 pub const BUFFER_LEN_MAX_DEFAULT: usize = 64 * 1024 * 1024;
 /// Free allowance of each connection, in bytes. It applies separately to requests and to replies.
 pub const FREE_LEN_MAX: usize = 64 * 1024;
-/// Bytes by which replies that cannot be deferred may exceed the limit: twice the maximum reply
-/// size.
-const RESERVE_LEN: usize = 128 * 1024 * 1024;
 /// How long a connection waits for the budget while no connection makes progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -30,6 +29,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct BufferBudget {
     bytes: AtomicUsize,
     len_max: usize,
+    reply_len_max: usize,
     /// Whether a waiting connection currently has priority.
     is_priority_taken: AtomicBool,
     /// Wrapping progress counter, incremented when a buffer changes size or a client reads part of
@@ -57,9 +57,23 @@ impl BufferBudget {
         Self {
             bytes: AtomicUsize::new(0),
             len_max,
+            reply_len_max: REPLY_LEN_MAX,
             is_priority_taken: AtomicBool::new(false),
             progress_count: AtomicU64::new(0),
         }
+    }
+
+    /// Allows longer replies on a node with a memory limit of `memory_bytes`.
+    #[must_use]
+    pub fn for_memory(self, memory_bytes: u64) -> Self {
+        let half = usize::try_from(memory_bytes / 2).unwrap_or(usize::MAX);
+        Self { reply_len_max: half.clamp(REPLY_LEN_MAX, MESSAGE_LEN_CEILING), ..self }
+    }
+
+    /// Returns the maximum bytes of a reply that is built in memory.
+    #[inline]
+    pub(crate) fn reply_len_max(&self) -> usize {
+        self.reply_len_max
     }
 
     /// Records that one connection's buffered data changed from `before` to `after` bytes.
@@ -117,10 +131,11 @@ impl BufferBudget {
         len <= FREE_LEN_MAX || others == 0 || others.saturating_add(len) <= self.len_max
     }
 
-    /// Returns whether the reserve for replies that cannot be deferred is also used up.
+    /// Returns whether the reserve for replies that cannot be deferred is also used up. It holds
+    /// one reply of the maximum length, and other replies in addition.
     #[must_use]
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.bytes() >= self.len_max.saturating_add(RESERVE_LEN)
+        self.bytes() >= self.len_max.saturating_add(self.reply_len_max + REPLY_LEN_MAX)
     }
 
     /// Gives the caller priority unless another connection has it. On success, the caller must
@@ -174,11 +189,11 @@ mod tests {
         budget.change(FREE_LEN_MAX, FREE_LEN_MAX + 100_000);
         assert!(budget.is_full() && budget.has_capacity(FREE_LEN_MAX, 9));
         assert!(!budget.has_capacity(FREE_LEN_MAX + 1, 0));
-        budget.change(FREE_LEN_MAX + 100_000, FREE_LEN_MAX + RESERVE_LEN);
+        budget.change(FREE_LEN_MAX + 100_000, FREE_LEN_MAX + 2 * REPLY_LEN_MAX);
         assert!(!budget.is_exhausted());
         budget.change(0, FREE_LEN_MAX + 100_000);
         assert!(budget.is_exhausted());
-        budget.change(FREE_LEN_MAX + RESERVE_LEN, 0);
+        budget.change(FREE_LEN_MAX + 2 * REPLY_LEN_MAX, 0);
         budget.change(FREE_LEN_MAX + 100_000, 0);
         budget.change(FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT - 100_000, 1);
         assert_eq!(budget.bytes(), 0);

@@ -43,6 +43,7 @@ pub(crate) mod layout;
 mod lcs;
 mod lists;
 mod load;
+pub(crate) mod long_read;
 mod object;
 mod observed;
 mod ops;
@@ -51,8 +52,8 @@ mod pairs;
 mod pubsub;
 mod ranges;
 mod reports;
+mod request_limits;
 mod restore;
-mod rewrite_limit;
 mod scripts;
 mod server;
 mod sets;
@@ -102,7 +103,7 @@ pub(crate) use keys::copy_options;
 pub(crate) use lcs::LcsOptions;
 pub use load::{load_report, load_text};
 pub(crate) use pairs::{Pairs, SlotPairs};
-pub(crate) use rewrite_limit::replicated_len_max;
+pub(crate) use request_limits::Limits;
 pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
 pub(crate) use tracking::redirect_id;
 pub use transactions::unwatch_all;
@@ -185,9 +186,9 @@ pub(crate) fn command<C: ShardLocks>(
             call.session.reply_mode = before;
             return Err(Deferred);
         }
-        Err(Failure(text)) => {
+        Err(Failure { text, .. }) => {
             call.out.truncate(mark.0, mark.1);
-            call.session.listing = None;
+            call.session.long_read = None;
             call.counts.error(&text);
             call.reply().error(&text);
             Disposition::Open
@@ -283,7 +284,11 @@ fn admit<C: ShardLocks>(
         }
         check_keys(sub, call.args)?;
     }
-    if call.session.is_in_subscribed_mode() && !id.is_allowed_while_subscribed() {
+    // A script calls in RESP2 even if its subscribed client uses RESP3.
+    if call.session.is_in_subscribed_mode()
+        && !id.is_allowed_while_subscribed()
+        && call.access.transaction.is_none()
+    {
         return Err(Failure::owned(format!(
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
              are allowed in this context",

@@ -32,7 +32,6 @@ mod memcache;
 mod messaging;
 mod monitor;
 mod multi_step;
-mod pacing;
 mod peer_backpressure;
 mod peer_batch;
 mod pending;

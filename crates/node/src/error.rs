@@ -8,9 +8,24 @@ use ringhold_wire::resp::table::Command;
 
 use crate::glob::PatternTooLong;
 
-/// A command error: the text of the RESP error reply, starting with its code.
+/// A command error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure(pub Cow<'static, str>);
+pub struct Failure {
+    /// The text of the RESP error reply, starting with its code.
+    pub text: Cow<'static, str>,
+    kind: FailureKind,
+}
+
+/// Determines what a failure means for the request that contains the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FailureKind {
+    /// The command is wrong, as it would be on Redis. Earlier writes of the request stay.
+    Request,
+    /// The node refuses a valid command. The whole request is rolled back.
+    Limit,
+    /// The command runs again later, and the client sees no error.
+    Deferred,
+}
 
 impl Failure {
     /// The command does not accept this combination of arguments.
@@ -29,10 +44,11 @@ impl Failure {
     pub(crate) const NEGATIVE_TIMEOUT: Self = Self::text("ERR timeout is negative");
     /// Memory is full and no entry can be evicted.
     pub(crate) const OUT_OF_MEMORY: Self =
-        Self::text("OOM command not allowed when used memory > 'maxmemory'.");
+        Self::limit_text("OOM command not allowed when used memory > 'maxmemory'.");
     /// Memory is temporarily full. A retry may succeed.
-    pub(crate) const TRY_AGAIN: Self =
-        Self::text("TRYAGAIN there is no room yet: out of memory while eviction catches up, retry");
+    pub(crate) const TRY_AGAIN: Self = Self::limit_text(
+        "TRYAGAIN there is no room yet: out of memory while eviction catches up, retry",
+    );
 
     /// A connection would exceed the limit on watched keys.
     pub(crate) const TOO_MANY_WATCHED: Self = Self::text("ERR too many watched keys (16384)");
@@ -42,26 +58,46 @@ impl Failure {
 
     /// The command would exceed the buffer budget. The command is deferred, so clients never see
     /// this error.
-    pub(crate) const OVER_BUDGET: Self = Self::text("TRYAGAIN the reply exceeds the buffer budget");
+    pub(crate) const OVER_BUDGET: Self =
+        Self::deferred("TRYAGAIN the reply exceeds the buffer budget");
 
     /// The command has yielded and resumes in the next batch. Clients never see this error.
-    pub(crate) const UNFINISHED: Self = Self::text("TRYAGAIN the command is still in progress");
+    pub(crate) const UNFINISHED: Self = Self::deferred("TRYAGAIN the command is still in progress");
 
     /// Returns whether the command must be deferred instead of failing.
     pub(crate) fn is_deferred(&self) -> bool {
-        *self == Self::OVER_BUDGET || *self == Self::UNFINISHED
+        self.kind == FailureKind::Deferred
+    }
+
+    /// Returns whether the node has refused the command for a reason of its own.
+    pub(crate) fn is_limit(&self) -> bool {
+        self.kind == FailureKind::Limit
+    }
+
+    /// Creates the failure for a limit of the node, which rolls back the whole request.
+    pub(crate) const fn limit(text: String) -> Self {
+        Self { text: Cow::Owned(text), kind: FailureKind::Limit }
+    }
+
+    /// Like [`Self::limit`], with a static message.
+    pub(crate) const fn limit_text(text: &'static str) -> Self {
+        Self { text: Cow::Borrowed(text), kind: FailureKind::Limit }
+    }
+
+    const fn deferred(text: &'static str) -> Self {
+        Self { text: Cow::Borrowed(text), kind: FailureKind::Deferred }
     }
 
     /// Creates a failure from a static message.
     #[must_use]
     pub const fn text(text: &'static str) -> Self {
-        Self(Cow::Borrowed(text))
+        Self { text: Cow::Borrowed(text), kind: FailureKind::Request }
     }
 
     /// Creates a failure from a formatted message.
     #[must_use]
     pub(crate) const fn owned(text: String) -> Self {
-        Self(Cow::Owned(text))
+        Self { text: Cow::Owned(text), kind: FailureKind::Request }
     }
 
     /// Creates the Redis error for a wrong number of arguments.
@@ -79,7 +115,7 @@ impl Failure {
 
 impl From<PatternTooLong> for Failure {
     fn from(PatternTooLong { len, max }: PatternTooLong) -> Self {
-        Self::owned(format!("ERR pattern of {len} bytes exceeds the limit of {max} bytes"))
+        Self::limit(format!("ERR pattern of {len} bytes exceeds the limit of {max} bytes"))
     }
 }
 
@@ -88,16 +124,16 @@ impl From<UpdateError> for Failure {
         match error {
             UpdateError::Full { retry: true } | UpdateError::NeedRoom { .. } => Self::TRY_AGAIN,
             UpdateError::Full { retry: false } => Self::OUT_OF_MEMORY,
-            UpdateError::TooManySpaces { max } => Self::owned(format!(
+            UpdateError::TooManySpaces { max } => Self::limit(format!(
                 "ERR there are already {max} namespaces with entries, which is the limit"
             )),
-            UpdateError::TooLarge { len, max } => Self::owned(format!(
+            UpdateError::TooLarge { len, max } => Self::limit(format!(
                 "ERR value of {} exceeds the limit of {} (--max-value)",
                 ByteSize::from(len),
                 ByteSize::from(max)
             )),
             UpdateError::KeyTooLong { len, max } => {
-                Self::owned(format!("ERR key of {len} bytes exceeds the limit of {max} bytes"))
+                Self::limit(format!("ERR key of {len} bytes exceeds the limit of {max} bytes"))
             }
         }
     }

@@ -8,13 +8,14 @@ mod cache;
 #[cfg_attr(not(feature = "scripts"), path = "script/no_engine.rs")]
 mod engine;
 mod key_analysis;
+mod kill;
 mod source;
 
 use std::cell::Cell;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
-use ringhold_types::time::{Duration, Instant};
+use ringhold_types::time::Duration;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
 
@@ -23,14 +24,19 @@ use crate::error::Failure;
 use crate::output::Output;
 
 pub(crate) use engine::Engine;
+use kill::KillSwitch;
 pub(crate) use source::{Digest, Script, Shebang};
 
-/// Work budget of one script. A unit is about a nanosecond, or one byte that a command touches.
-pub(crate) const WORK_MAX: u64 = 100_000_000;
+/// The default time limit of a script or a transaction.
+pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// The highest time limit. A longer request would look like a stuck worker.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const TIMED_OUT: Failure = Failure::limit_text(
+    "ERR the request exceeded its time limit and had no effect: process less data per call, or \
+     raise --script-timeout.",
+);
 /// The reply to a digest that is not in the cache. Some clients compare the whole text.
 pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-/// Minimum time from a run that exceeds its budget to the next run of that script, in a cluster.
-const SUSPENSION: Duration = Duration::from_secs(1);
 /// Number of engines that a node keeps. Further concurrent scripts get a temporary one.
 const ENGINES_MAX: usize = 256;
 
@@ -43,14 +49,15 @@ thread_local! {
 #[derive(Clone, Copy, Debug)]
 pub struct Hooks {
     /// Returns the CPU time of the calling thread, within a few milliseconds. It must be cheap.
-    pub cpu_time: fn() -> Duration,
+    /// Without it, counted work stands for time.
+    pub cpu_time: Option<fn() -> Duration>,
     /// Logs a message of `redis.log`. Levels range from 0 (debug) to 3 (warning).
     pub log: fn(level: i64, message: &str),
 }
 
 impl Default for Hooks {
     fn default() -> Self {
-        Self { cpu_time: || Duration::ZERO, log: |_, _| {} }
+        Self { cpu_time: None, log: |_, _| {} }
     }
 }
 
@@ -60,13 +67,19 @@ pub(crate) trait Host {
     fn is_permitted(&self, id: CommandId, args: Args<'_>) -> bool;
 
     /// Executes a command, writes its whole reply or error to the bytes of the empty `reply`, and
-    /// returns the work done.
-    fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Output) -> u64;
+    /// returns the work done. A failure ends the script, which cannot catch it.
+    fn call(
+        &mut self,
+        args: Args<'_>,
+        protocol: Protocol,
+        reply: &mut Output,
+    ) -> Result<u64, Failure>;
 }
 
 /// The resources that one compilation or run may use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
+    /// The time limit in units of work, each of which is about a nanosecond.
     pub(crate) work_max: u64,
     pub(crate) heap_len_max: usize,
 }
@@ -78,6 +91,7 @@ pub(crate) struct Invocation<'a> {
     pub(crate) key_count: usize,
     /// The protocol of the client, in which the result is encoded.
     pub(crate) protocol: Protocol,
+    pub(crate) reply_len_max: usize,
     /// The seed of `math.random`.
     pub(crate) seed: u64,
     pub(crate) limits: Limits,
@@ -88,8 +102,9 @@ pub struct Scripts {
     pub(crate) cache: cache::Cache,
     engines: Box<[PooledEngine]>,
     hooks: Hooks,
-    /// The instant at which the last suspension ends.
-    suspended_until: AtomicU64,
+    /// The time limit of a script or a transaction, in nanoseconds.
+    timeout_ns: AtomicU64,
+    pub(crate) kill_switch: Arc<KillSwitch>,
 }
 
 /// An engine that is created on first use, aligned so that threads share no cache line.
@@ -100,25 +115,23 @@ struct PooledEngine(Mutex<Option<Box<Engine>>>);
 impl Scripts {
     /// Creates an empty cache, and no engine yet.
     #[must_use]
-    pub fn new(hooks: Hooks) -> Self {
+    pub fn new(hooks: Hooks, timeout: Duration) -> Self {
         let engines = (0..ENGINES_MAX).map(|_| PooledEngine::default()).collect();
-        Self { cache: cache::Cache::default(), engines, hooks, suspended_until: AtomicU64::new(0) }
+        let (cache, timeout_ns) = (cache::Cache::default(), AtomicU64::new(nanos(timeout)));
+        Self { cache, engines, hooks, timeout_ns, kill_switch: Arc::default() }
     }
 
-    /// Suspends a script that exceeded its budget, so that it cannot keep its shard locked.
-    pub(crate) fn suspend(&self, script: &Script, now: Instant) {
-        for until in [&script.suspended_until, &self.suspended_until] {
-            until.fetch_max(now.after(SUSPENSION).0, Ordering::Relaxed);
-        }
+    pub(crate) fn timeout_ns(&self) -> u64 {
+        self.timeout_ns.load(Ordering::Relaxed)
     }
 
-    #[inline]
-    pub(crate) fn has_suspended(&self, now: Instant) -> bool {
-        now.0 < self.suspended_until.load(Ordering::Relaxed)
+    pub(crate) fn set_timeout(&self, timeout: Duration) {
+        self.timeout_ns.store(nanos(timeout), Ordering::Relaxed);
     }
 
-    pub(crate) fn is_suspended(&self, digest: Digest, now: Instant) -> bool {
-        self.cache.get(digest).is_some_and(|it| now.0 < it.suspended_until.load(Ordering::Relaxed))
+    /// Reads the clock of the time limit: the thread's CPU time, or else the request's `work`.
+    pub(crate) fn clock_ns(&self, work: u64) -> u64 {
+        self.hooks.cpu_time.map_or(work, |cpu_time| nanos(cpu_time()))
     }
 
     /// Calls `body` with an idle engine. Never blocks, so the caller may hold shard locks.
@@ -131,7 +144,7 @@ impl Scripts {
             .find_map(|idx| self.engines[idx].0.try_lock().ok().inspect(|_| ENGINE_IDX.set(idx)));
         let mut engine = match guard.as_mut().and_then(|pooled| pooled.take()) {
             Some(engine) => engine,
-            None => Box::new(Engine::new(self.hooks)?),
+            None => Box::new(Engine::new(self.hooks, &self.kill_switch)?),
         };
         let result = body(&mut engine);
         if let Some(pooled) = guard.as_deref_mut().filter(|_| engine.trim()) {
@@ -143,7 +156,7 @@ impl Scripts {
 
 impl Default for Scripts {
     fn default() -> Self {
-        Self::new(Hooks::default())
+        Self::new(Hooks::default(), TIMEOUT_DEFAULT)
     }
 }
 
@@ -151,4 +164,8 @@ impl std::fmt::Debug for Scripts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Scripts").finish_non_exhaustive()
     }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -22,6 +22,7 @@ mod removals;
 mod replicated;
 pub(crate) mod slot_walk;
 mod snapshots;
+pub(crate) mod transaction;
 pub(crate) mod watch;
 mod watches;
 
@@ -53,6 +54,8 @@ use crate::shard::receipts::Receipts;
 use crate::shard::watch::Watches;
 use removals::Removals;
 use replicated::Replication;
+#[cfg(all(test, feature = "scripts"))]
+pub(crate) use replicated::tests as replicated_tests;
 
 /// A key with its slot and hash, which are computed once per request.
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +103,8 @@ struct ShardLog {
     leases: Leases,
     observer: Observer,
     receipts: Receipts,
+    /// `Some` while the shard takes part in a transaction.
+    participation: Option<transaction::Participation>,
     /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
     marks: Option<Box<ChangeMarks>>,
     /// The id of the latest transfer of a collection in chunks.
@@ -127,24 +132,6 @@ pub struct Removed {
     pub expired: u64,
     /// Number of entries that were evicted to free memory.
     pub evicted: u64,
-}
-
-impl ShardLog {
-    /// Reports a change to near caches, `WATCH`, fill leases and the broker. Most shards have none
-    /// of them, so the write path pays one branch for all observers.
-    #[inline(never)]
-    fn notify_observers(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
-        if let Some(marks) = &mut self.marks {
-            marks.mark_change(slot, change);
-        }
-        if !self.watches.is_empty() {
-            self.notify_watches(namespace, slot, change);
-        }
-        if !self.leases.is_empty() {
-            self.end_leases(namespace, slot, change);
-        }
-        self.notify_broker(namespace, slot, change);
-    }
 }
 
 impl Log for ShardLog {
@@ -179,6 +166,7 @@ impl Log for ShardLog {
             Change::Put { .. } | Change::Edit { .. } | Change::Touch { .. } | Change::Clear => {}
         }
         if self.marks.is_some()
+            | self.participation.is_some()
             | !self.watches.is_empty()
             | !self.leases.is_empty()
             | self.observer.active_broker().is_some()
@@ -240,7 +228,7 @@ impl ShardLog {
         }
     }
 
-    /// Reports a change to the watches of the affected keys.
+    /// Reports a change from another primary to the watches of the affected keys.
     #[cold]
     fn notify_watches(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         match change {
@@ -251,18 +239,6 @@ impl ShardLog {
                 self.watches.note_change(namespace, self.seed.hash(key), false);
             }
             Change::Clear => self.watches.note_clear(namespace, slot),
-        }
-    }
-
-    /// Ends the fill leases of keys that a client has written or deleted.
-    #[cold]
-    fn end_leases(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
-        match change {
-            Change::Put { key, .. } | Change::Edit { key, .. } | Change::Delete { key } => {
-                self.leases.end(namespace, self.seed.hash(key));
-            }
-            Change::Touch { .. } | Change::Expire { .. } | Change::Evict { .. } => {}
-            Change::Clear => self.leases.end_slot(namespace, slot),
         }
     }
 }
@@ -287,6 +263,7 @@ impl ShardState {
                 leases: Leases::new(Arc::clone(budget)),
                 observer: Observer::default(),
                 receipts: Receipts::default(),
+                participation: None,
                 marks: None,
                 last_transfer_id: 0,
                 loading: BTreeMap::new(),
@@ -407,7 +384,9 @@ impl ShardState {
         // them is short of memory.
         let eviction = self.store.eviction(key.namespace);
         let is_backup_full = matches!(&self.log.mode, OrderingMode::Replicated(replication)
-            if eviction != Eviction::All && replication.is_replica_low_on_memory(key.at.slot));
+            if eviction != Eviction::All
+                && !self.store.may_use_headroom()
+                && replication.is_replica_low_on_memory(key.at.slot));
         let decide = |old: Option<EntryRef<'_>>| {
             let decision = decide(old);
             is_delete = matches!(decision, Decision::Delete);
@@ -428,7 +407,10 @@ impl ShardState {
         }
         // Deleting a missing key must also end its fill lease, on every replica. The lease holder
         // has loaded data that is now stale and may complete the fill on another node.
-        if is_delete && !self.log.leases.is_empty() && self.log.leases.end(key.namespace, at.hash) {
+        if is_delete
+            && outcome == Ok(Outcome::Kept)
+            && self.log.leases.has_key(key.namespace, at.hash)
+        {
             self.log.append(key.namespace, at.slot, Change::Delete { key: bytes });
         }
         outcome

@@ -6,9 +6,12 @@ mod collections;
 mod commands;
 mod dump;
 mod layouts;
+mod long_reads;
 mod memcache;
 mod multi_step;
 mod patches;
+#[cfg(feature = "scripts")]
+mod rollback;
 #[cfg(feature = "scripts")]
 mod scripts;
 mod snapshots;
@@ -432,6 +435,10 @@ fn send_all(world: &mut World, mut bytes: &[u8]) -> String {
         world.run_batch(&bytes[..len]);
         bytes = &bytes[len..];
         replies.extend_from_slice(&world.batch.output().bytes);
+        while world.one.0.has_work() {
+            world.run_batch(b"");
+            replies.extend_from_slice(&world.batch.output().bytes);
+        }
     }
     String::from_utf8(replies).expect("replies are UTF-8")
 }

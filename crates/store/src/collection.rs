@@ -9,6 +9,7 @@
 
 mod delta;
 mod element;
+mod inverse;
 mod leaf;
 mod ordered;
 mod packed;
@@ -27,6 +28,7 @@ use crate::hash::HashSeed;
 use delta::Edit;
 pub use delta::{Delta, DeltaWriter};
 pub use element::{Element, Kind};
+pub(crate) use inverse::Inverse;
 pub use ordered::Splice;
 pub use packed::{PACKED_LEN_MAX, is_valid_packed};
 pub use transfer::Chunk;
@@ -107,21 +109,38 @@ impl Collection {
     /// replica in [transfer] holds only a prefix.
     pub(crate) fn apply(&mut self, delta: Delta<'_>, garbage: &mut Garbage) {
         assert!(delta.kind() == self.kind, "a delta has the type of its collection");
-        if self.kind == Kind::Stream {
-            return delta.edits().for_each(|edit| self.edit_ordered(&edit, garbage));
-        }
+        delta.edits().for_each(|edit| self.edit(edit, garbage));
+    }
+
+    /// Like [`Collection::apply`], and adds the way back to `inverse`.
+    pub(crate) fn apply_reversibly(
+        &mut self,
+        delta: Delta<'_>,
+        inverse: &mut Inverse,
+        garbage: &mut Garbage,
+    ) {
+        assert!(delta.kind() == self.kind, "a delta has the type of its collection");
         for edit in delta.edits() {
-            self.cursors.iter_mut().for_each(|cursor| cursor.follow(&edit));
-            let (len, list) = (self.by_position.count(), &mut self.by_position);
-            match edit {
-                Edit::Put(element) if self.kind == Kind::List => list.insert(len, [element, &[]]),
-                Edit::Put(element) => self.put(element, garbage),
-                Edit::Remove(name) => self.remove(name, garbage),
-                Edit::Insert(idx, _) if idx > len => {}
-                Edit::Insert(idx, element) => list.insert(idx, [element, &[]]),
-                Edit::RemoveRange(it) => list.remove(it.start.min(len)..it.end.min(len), garbage),
-                Edit::Splice(_) | Edit::RemoveSpan(_) => unreachable!("only streams have these"),
-            }
+            inverse.record(&edit, self);
+            self.edit(edit, garbage);
+        }
+    }
+
+    #[inline]
+    fn edit(&mut self, edit: Edit<'_>, garbage: &mut Garbage) {
+        if self.kind == Kind::Stream {
+            return self.edit_ordered(&edit, garbage);
+        }
+        self.cursors.iter_mut().for_each(|cursor| cursor.follow(&edit));
+        let (len, list) = (self.by_position.count(), &mut self.by_position);
+        match edit {
+            Edit::Put(element) if self.kind == Kind::List => list.insert(len, [element, &[]]),
+            Edit::Put(element) => self.put(element, garbage),
+            Edit::Remove(name) => self.remove(name, garbage),
+            Edit::Insert(idx, _) if idx > len => {}
+            Edit::Insert(idx, element) => list.insert(idx, [element, &[]]),
+            Edit::RemoveRange(it) => list.remove(it.start.min(len)..it.end.min(len), garbage),
+            Edit::Splice(_) | Edit::RemoveSpan(_) => unreachable!("only streams have these"),
         }
     }
 

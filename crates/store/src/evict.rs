@@ -332,6 +332,10 @@ impl NamespaceStore {
         mode: EvacuationMode,
     ) -> bool {
         context.work.evacuations += 1;
+        // The items of a slot that a transaction has cleared look dead, but a rollback needs them.
+        if context.journal.cleared_bytes.contains_key(&self.ns) {
+            return false;
+        }
         self.dequeue(id);
         let Segment { len, queue, creation_seq, .. } = self.segs[id as usize];
         let (len, (paused_seq, paused_at)) = (len as usize, self.evict_cursors[queue.idx()]);

@@ -375,7 +375,19 @@ pub(crate) struct ItemDraft<'a> {
     pub(crate) credit: u8,
 }
 
-impl ItemDraft<'_> {
+impl<'a> ItemDraft<'a> {
+    /// Returns a draft with the metadata of `item`.
+    pub(crate) fn like(item: Item<'a>, payload: Payload<'a>) -> Self {
+        Self {
+            payload,
+            kind: item.kind(),
+            deadlines: item.deadlines(),
+            client_flags: item.client_flags(),
+            content_type: item.content_type(),
+            credit: item.credit(),
+        }
+    }
+
     /// Returns the content type text to store after the value, if any.
     fn text(&self) -> Option<&[u8]> {
         match self.content_type {

@@ -23,6 +23,7 @@ mod insert;
 mod item;
 #[cfg(any(test, fuzzing))]
 pub mod item;
+mod journal;
 pub mod large;
 mod namespace;
 mod pins;

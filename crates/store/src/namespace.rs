@@ -23,6 +23,7 @@ use crate::ghost::Ghosts;
 use crate::handles::{Handles, LargeEntry, LargeValue};
 use crate::hash::{HashSeed, KeyHash};
 use crate::item::Item;
+use crate::journal::Journal;
 use crate::pins::Pins;
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
 use crate::shard::{EVACUATIONS_MAX, Stats};
@@ -54,6 +55,7 @@ const TABLE_ENTRIES_MOVED_MAX: u64 = 32 * 1024;
 
 /// State shared by all namespaces of a shard.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct ShardContext {
     pub(crate) idx: usize,
     pub(crate) geometry: Geometry,
@@ -64,6 +66,9 @@ pub(crate) struct ShardContext {
     /// The remains of removed collections, which remain charged to the shard until they are freed.
     pub(crate) garbage: Garbage,
     pub(crate) pins: Pins,
+    pub(crate) journal: Journal,
+    /// Whether allocations succeed even past the limit and the quotas.
+    pub(crate) may_overdraw: bool,
     pub(crate) roles: Box<[Role]>,
     /// Counter that gives segment creations and slot clears a total order.
     pub(crate) creation_seq: u64,
@@ -178,11 +183,23 @@ impl ShardContext {
     /// failure.
     pub(crate) fn charge(&mut self, bytes: u64, budget_class: BudgetClass) -> bool {
         self.charge_with(|context| context.budget.charge_shard(context.idx, bytes, budget_class))
+            || self.overdraw(bytes)
     }
 
     /// Charges `bytes` for the pages of an incoming value, freeing pooled buffers if necessary.
     pub(crate) fn charge_pages(&mut self, bytes: u64, budget_class: BudgetClass) -> bool {
         self.charge_with(|context| context.budget.charge_pages(bytes, budget_class))
+            || self.may_overdraw.then(|| self.budget.charge_unchecked(bytes)).is_some()
+    }
+
+    /// Charges `bytes` to this shard past the limit, and returns whether that is allowed.
+    fn overdraw(&self, bytes: u64) -> bool {
+        self.may_overdraw.then(|| self.budget.correct_shard(self.idx, 0, bytes)).is_some()
+    }
+
+    /// Returns the bytes that a write of entries that may not be evicted must leave free.
+    pub(crate) fn headroom(&self) -> u64 {
+        self.budget.headroom() >> u32::from(self.journal.may_use_headroom)
     }
 
     fn charge_with(&mut self, charge: impl Fn(&Self) -> bool) -> bool {
@@ -227,7 +244,8 @@ impl ShardContext {
         if self.pool.len() > keep {
             return self.pool.pop();
         }
-        let charged = self.budget.charge_shard(self.idx, self.seg_bytes(), budget_class);
+        let charged = self.budget.charge_shard(self.idx, self.seg_bytes(), budget_class)
+            || self.overdraw(self.seg_bytes());
         // Allocate zeroed memory: the block allocator serves only zeroed requests from huge pages
         // (docs/design/engine.md).
         charged.then(|| alloc::vec![0; self.geometry.seg_len].into_boxed_slice())
@@ -397,12 +415,14 @@ impl NamespaceStore {
     /// Returns whether another `bytes` fit in the namespace's quota. Entries of backup slots do not
     /// count.
     pub(crate) fn is_within_quota(&self, context: &ShardContext, bytes: u64) -> bool {
-        let Some(quota) = self.quota else { return true };
+        let Some(quota) = self.quota.filter(|_| !context.may_overdraw) else { return true };
+        let cleared = context.journal.cleared_bytes.get(&self.ns).copied().unwrap_or(0);
         let backups = self.usage.queue(Queue::Backup).bytes(context.seg_bytes());
         // Without eviction, new deadlines and keys are the way out of a full quota. The dead space
         // that they leave is compacted from an eighth on.
-        let may_exceed = context.is_relocating && self.eviction != Eviction::All;
-        let excess = if may_exceed { quota / 4 } else { 0 };
+        let may_exceed = (context.is_relocating || context.journal.may_use_headroom)
+            && self.eviction != Eviction::All;
+        let excess = cleared + if may_exceed { quota / 4 } else { 0 };
         (self.charged_bytes - backups).saturating_add(bytes) <= quota.saturating_add(excess)
     }
 
@@ -558,7 +578,10 @@ impl NamespaceStore {
         if !matches!(&large_entry.value, LargeValue::Pages(large) if !large.is_patched) {
             self.stop_sparing(context, handle);
         }
-        context.discard(large_entry.value);
+        let (owner, value) = ((self.ns, handle), large_entry.value);
+        if let Some(value) = context.journal.keep_if_claimed(owner, value, &context.budget) {
+            context.discard(value);
+        }
     }
 
     /// Records that the earliest field deadline of a hash changed from `before` to `after`.

@@ -1,32 +1,28 @@
-//! The keys that a running script has used. Evicting one of them would break its atomicity, whereas
-//! evicting any other key is the same as evicting it before the script.
+//! The keys that a running transaction has used. Evicting one of them would break its atomicity,
+//! whereas evicting any other key is the same as evicting it before the transaction.
 
-use alloc::collections::BTreeSet;
+use hashbrown::HashTable;
 
-/// A set of key hashes that does not allocate for the first one.
+/// A set of up to this capacity is kept for the next transaction.
+const RETAINED_MAX: usize = 128;
+
+/// A set of key hashes.
 #[derive(Debug, Default)]
-pub(crate) struct Pins {
-    first: Option<u64>,
-    others: BTreeSet<u64>,
-}
+pub(crate) struct Pins(HashTable<u64>);
 
 impl Pins {
     #[inline]
     pub(crate) fn add(&mut self, hash: u64) {
-        if *self.first.get_or_insert(hash) != hash {
-            self.others.insert(hash);
-        }
+        self.0.entry(hash, |it| *it == hash, |it| *it).or_insert(hash);
     }
 
     #[inline]
     pub(crate) fn contains(&self, hash: u64) -> bool {
-        self.first.is_some_and(|first| first == hash || self.others.contains(&hash))
+        !self.0.is_empty() && self.0.find(hash, |it| *it == hash).is_some()
     }
 
     #[inline]
     pub(crate) fn clear(&mut self) {
-        if self.first.take().is_some() && !self.others.is_empty() {
-            self.others.clear();
-        }
+        if self.0.capacity() > RETAINED_MAX { *self = Self::default() } else { self.0.clear() }
     }
 }

@@ -14,6 +14,7 @@ mod roles;
 mod sampling;
 #[cfg(test)]
 mod tests;
+mod transaction;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -31,6 +32,7 @@ use crate::entry::{EntryRef, Eviction, Log, Lookup, Role, UpdateError};
 use crate::evict::EvacuationMode;
 use crate::expiry::TickBudget;
 use crate::hash::{HashSeed, KeyHash};
+use crate::journal::Journal;
 pub use crate::namespace::WorkCounters;
 use crate::namespace::{DetachedTable, NamespaceStore, SPARE_BUFFERS, ShardContext};
 use crate::pins::Pins;
@@ -143,6 +145,8 @@ impl Shard {
             pool: Vec::new(),
             garbage: Garbage::default(),
             pins: Pins::default(),
+            journal: Journal::default(),
+            may_overdraw: false,
             roles,
             creation_seq: 0,
             work: WorkCounters::default(),
@@ -288,6 +292,9 @@ impl Shard {
             cleared_seq: self.normal.creation_seq,
             next_fragment: 0,
         });
+        if self.normal.journal.is_open {
+            self.save_cleared_table(ns, slot);
+        }
         self.report_protected();
     }
 
@@ -405,18 +412,6 @@ impl Shard {
         }
     }
 
-    /// Protects a key from eviction until [`Shard::unpin_all`].
-    #[inline]
-    pub fn pin(&mut self, key_hash: KeyHash) {
-        self.normal.pins.add(key_hash.hash);
-    }
-
-    /// Ends the protection of all pinned keys.
-    #[inline]
-    pub fn unpin_all(&mut self) {
-        self.normal.pins.clear();
-    }
-
     /// Returns this node's role for `slot`.
     #[must_use]
     pub fn role(&self, slot: Slot) -> Role {
@@ -454,6 +449,7 @@ impl Shard {
         if eviction != Eviction::All {
             self.protected.push((ns, eviction));
         }
+        self.report_protected();
         let Some(idx) = store_idx else { return Ok(true) };
         self.stores[idx].quota = quota;
         self.stores[idx].eviction = eviction;
@@ -769,6 +765,7 @@ impl Shard {
 
 impl Drop for Shard {
     fn drop(&mut self) {
+        self.protected.clear();
         for store in core::mem::take(&mut self.stores) {
             store.release_all(&mut self.normal);
         }

@@ -198,6 +198,11 @@ pub(crate) struct ServeArgs {
     /// [default: a quarter of the memory outside --memory, up to 512MiB]
     #[arg(long, env = "RINGHOLD_MAX_PIPELINE", value_name = "AMOUNT")]
     max_pipeline: Option<ByteCount>,
+    /// Stop and roll back a script or a transaction after this many seconds of CPU time, at most 60
+    /// [default: 10]
+    #[arg(long, env = "RINGHOLD_SCRIPT_TIMEOUT", value_name = "DURATION")]
+    #[arg(value_parser = seconds)]
+    script_timeout: Option<u64>,
     /// Close a connection after this many seconds without a request; 0 means never [default: 0]
     #[arg(long, env = "RINGHOLD_IDLE_TIMEOUT", value_name = "DURATION")]
     #[arg(value_parser = seconds)]
@@ -301,6 +306,10 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<NodeConfig> {
         args.max_in_flight.or(file.max_in_flight).map_or(buffers.in_flight_len_max, len_of);
     config.pipeline_len_max =
         args.max_pipeline.or(file.max_pipeline).map_or(buffers.pipeline_len_max, len_of);
+    config.script_timeout = args
+        .script_timeout
+        .or(file.script_timeout)
+        .map_or(config.script_timeout, Duration::from_secs);
     if let Some(policy) = args.maxmemory_policy.or(file.maxmemory_policy) {
         config.maxmemory_policy = policy.trim().to_ascii_lowercase();
         config.is_single_evicted = true;

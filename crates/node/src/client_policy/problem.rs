@@ -133,7 +133,7 @@ mod tests {
             (Failure::OVERFLOW, 409, "overflow"),
             (Failure::SYNTAX, 400, "bad-command"),
         ] {
-            let Failure(text) = failure;
+            let Failure { text, .. } = failure;
             let actual = classify(text.as_bytes());
             assert_eq!(actual, ErrorClass { status, code, closes_connection: false }, "{text}");
         }

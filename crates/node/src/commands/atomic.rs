@@ -1,9 +1,12 @@
-//! Runs multi-key commands and transactions with all their shards locked.
+//! Runs multi-key commands and transactions with all their shards locked, and rolls them back
+//! if they reach a limit of the node.
 
 use ringhold_types::slot::Slot;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Flags};
 
-use super::Call;
+use super::event_names::moves_list_element;
+use super::{Call, CommandResult, timing};
+use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::split;
 use crate::session::queue::Queue;
@@ -47,6 +50,71 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
         });
         self.access.add_work(locked.take_work());
         result
+    }
+
+    /// Like [`Self::atomically`], but `body` has no effect if it ends with a
+    /// [limit](Failure::is_limit). Inside another transaction, that one is rolled back instead.
+    pub(super) fn transact<R>(
+        &mut self,
+        scope: LockScope<'_>,
+        body: impl FnOnce(&mut Call<'_, 'c, C>) -> Result<R, Failure>,
+    ) -> Result<R, Failure> {
+        self.atomically(scope, |call| {
+            let is_outermost = call.access.transaction.is_none();
+            if is_outermost {
+                call.access.begin();
+            }
+            let result = body(call);
+            match &result {
+                _ if !is_outermost => {}
+                Err(failure) if failure.is_limit() => call.roll_back(),
+                Ok(_) | Err(_) => call.commit(),
+            }
+            result
+        })
+    }
+
+    fn commit(&mut self) {
+        self.access.commit(self.now, &mut |message| {
+            let awaited = &mut self.session.messaging().awaited;
+            self.node.broker.publish(message, awaited, self.now.instant);
+        });
+    }
+
+    fn roll_back(&mut self) {
+        self.access.roll_back(self.now);
+        self.session.messaging.iter_mut().for_each(|it| it.unpublished.clear());
+    }
+
+    /// Runs command `id` as one of the commands of a transaction.
+    pub(super) fn run_in_transaction(&mut self, id: CommandId) -> CommandResult {
+        self.enlist(id);
+        timing::run_timed(id, self)?;
+        let Some(transaction) = &self.access.transaction else { return Ok(()) };
+        self.limits().admit_operation(transaction.operation_len)?;
+        self.limits().admit_scratch(transaction.undo_len)
+    }
+
+    /// Prepares an open transaction for command `id`, and protects its keys from eviction.
+    pub(super) fn enlist(&mut self, id: CommandId) {
+        let (command, Some(transaction)) = (id.command(), &mut self.access.transaction) else {
+            return;
+        };
+        if command.is_write() && !id.runs_script() && !id.publishes() {
+            // As in Redis, full memory does not stop a request that starts by removing data.
+            let adds_data = command.flags.has(Flags::DENYOOM) && !moves_list_element(id);
+            transaction.may_use_headroom.get_or_insert(!adds_data);
+        }
+        let foreign = self.locator().foreign_key(id, self.args).map(|(namespace, _)| namespace);
+        for namespace in foreign.into_iter().chain([self.session.namespace]) {
+            for key in self.args.keys(command) {
+                let at = self.key_in(namespace, key).at;
+                // The source and destination of a `COPY` each belong to only one of its databases.
+                if self.access.holds(at.slot) {
+                    self.access.write(at.slot, |shard, _| shard.store_mut().pin(at.hash));
+                }
+            }
+        }
     }
 
     /// Returns the shard indices of `scope`, unordered and with repeats.

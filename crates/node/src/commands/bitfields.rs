@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use ringhold_wire::resp::table::CommandId;
-
 use super::CommandResult;
 use super::entry::ValueType;
 use super::string_call::{Draft, StringCall};
@@ -149,14 +147,6 @@ fn parse_operations(mut args: Args<'_>) -> Result<Vec<Operation>, Failure> {
 /// Returns the length that covers all written fields, or `None` if there are only reads.
 fn len_for(operations: &[Operation]) -> Option<usize> {
     operations.iter().filter(|it| it.action != Action::Get).map(|it| it.field.bytes().end).max()
-}
-
-/// Returns the length to which a `SETBIT` or `BITFIELD` extends its string.
-pub(super) fn written_len(id: CommandId, args: Args<'_>) -> Option<usize> {
-    if id == CommandId::SetBit {
-        return Some(Field::bit(args.get(2)).ok()?.bytes().end);
-    }
-    len_for(&parse_operations(args.from(2)).ok()?)
 }
 
 /// Returns whether a `BITFIELD` with this reply has written a field. A write that fails on overflow

@@ -6,7 +6,6 @@ use std::ops::Range;
 use ringhold_store::entry::ValueRef;
 
 use super::CommandResult;
-use super::collection::Limits;
 use super::gather::Sources;
 use super::ranges::range;
 use super::string_call::{StringCall, chunk_at, chunks};
@@ -99,11 +98,7 @@ fn find(value: ValueRef<'_>, bits: &Range<usize>, wants_one: bool) -> Option<usi
 }
 
 /// Returns the result of `BITOP operation destination key [key …]`, and its work.
-pub(super) fn combine(
-    args: Args<'_>,
-    sources: &dyn Sources,
-    limits: Limits,
-) -> Result<(Vec<u8>, usize), Failure> {
+pub(super) fn combine(args: Args<'_>, sources: &dyn Sources) -> Result<(Vec<u8>, usize), Failure> {
     let apply: fn(&mut [u8], &[u8]) = match args.get(1).to_ascii_lowercase().as_slice() {
         b"and" => |result, other| result.iter_mut().zip(other).for_each(|(a, b)| *a &= b),
         b"or" => |result, other| result.iter_mut().zip(other).for_each(|(a, b)| *a |= b),
@@ -119,7 +114,7 @@ pub(super) fn combine(
     let read = |key| Ok(sources.string(key)?.unwrap_or(ValueRef::Bytes(&[])));
     let values = args.from(3).values().map(read).collect::<Result<Vec<_>, Failure>>()?;
     let lens = || values.iter().map(ValueRef::len);
-    limits.admit_string_work(lens().sum())?;
+    super::request_limits::admit_string_work(lens().sum())?;
     let mut result = vec![0; lens().max().unwrap_or(0)];
     if args.is(1, "and") {
         result[..lens().min().unwrap_or(0)].fill(u8::MAX);

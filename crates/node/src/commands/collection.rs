@@ -22,9 +22,8 @@ use ringhold_wire::resp::table::CommandId;
 use super::atomic::LockScope;
 use super::keys::Source;
 use super::options::Expiry;
-use super::rewrite_limit::replicated_len_max;
 use super::wall_time::WallTime;
-use super::{Call, CommandResult};
+use super::{Call, CommandResult, Limits};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::shard::access::{OtherShards, ShardLocks, with_eviction};
@@ -32,9 +31,9 @@ use crate::shard::collections::NewCollection;
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 use crate::stats::Counter;
-pub(crate) use task::{CHANGED_MAX, Limits, Shape, Task};
+pub(crate) use task::{Shape, Task};
 
-const TOO_MANY_ELEMENTS: Failure = Failure::text(
+const TOO_MANY_ELEMENTS: Failure = Failure::limit_text(
     "ERR the collection would exceed 2147483647 elements: spread them over several keys",
 );
 
@@ -66,7 +65,7 @@ pub(super) trait CollectionCall<'a> {
     /// evicted to free memory for the edit.
     fn edit(&mut self, idx: usize, kind: Kind, decide: Decide<'_>) -> Result<Lengths, Failure>;
 
-    /// Runs `body` with all keys of command `id` locked.
+    /// Runs `body` as a transaction on the keys of command `id`.
     fn with_keys_locked(
         &mut self,
         id: CommandId,
@@ -101,8 +100,10 @@ impl<'a, C: ShardLocks> CollectionCall<'a> for Call<'a, '_, C> {
 
     fn view(&mut self, idx: usize, kind: Kind, read: Decide<'_>) -> CommandResult {
         let (key, now, limits) = (self.key(idx), self.now, self.limits());
+        let (mut progress, start) = (self.resume(), self.out.bytes.len());
+        let step_count = self.step_count(progress.as_deref());
         let mut task = Task::new(kind, &mut self.out.bytes, self.session.protocol, limits);
-        let (mut is_hit, mut has_expired) = (false, false);
+        let (mut is_hit, mut has_expired, mut state) = (false, false, Default::default());
         let result = self.access.read(key.at.slot, |shard| {
             task.clock = shard.clock(key.at.slot, now);
             let lookup = if self.session.is_no_touch {
@@ -113,6 +114,12 @@ impl<'a, C: ShardLocks> CollectionCall<'a> for Call<'a, '_, C> {
             let (entry, view) = view_of(lookup, kind, task.clock)?;
             is_hit = entry.is_some();
             has_expired = matches!(lookup, Lookup::Expired) || view.expired_count() > 0;
+            state = (entry.map(|it| it.version()).unwrap_or_default(), view.len());
+            // A collection that has changed is read again in one step, so that the read ends.
+            if progress.take_if(|it| it.state != state).is_none() {
+                let done = progress.as_ref().map_or(0, |it| it.examined_count);
+                task.step = done..done.saturating_add(step_count);
+            }
             read(view, &mut task)
         });
         if has_expired {
@@ -120,7 +127,22 @@ impl<'a, C: ShardLocks> CollectionCall<'a> for Call<'a, '_, C> {
         }
         self.access.add_work(task.work());
         self.counts.add(if is_hit { Counter::Hits } else { Counter::Misses }, 1);
-        result
+        let resume_at = task.resume_at;
+        if result.is_err() || progress.is_none() && resume_at.is_none() {
+            return result;
+        }
+        let mut progress = progress.unwrap_or_else(|| self.new_progress());
+        progress.reply.extend_from_slice(&self.out.bytes[start..]);
+        self.out.bytes.truncate(start);
+        limits.admit_reply(progress.reply.len())?;
+        if let Some(examined_count) = resume_at {
+            (progress.examined_count, progress.state) = (examined_count, state);
+            return Err(self.yield_with(progress));
+        }
+        self.out.bytes.append(&mut progress.reply);
+        // The earlier steps are already charged to the buffer budget.
+        self.may_exceed_budget = true;
+        Ok(())
     }
 
     fn edit(&mut self, idx: usize, kind: Kind, decide: Decide<'_>) -> Result<Lengths, Failure> {
@@ -145,15 +167,18 @@ impl<'a, C: ShardLocks> CollectionCall<'a> for Call<'a, '_, C> {
         id: CommandId,
         body: &mut dyn FnMut(&mut dyn CollectionCall<'_>) -> CommandResult,
     ) -> CommandResult {
-        self.atomically(LockScope::Command(id), |call| body(call))
+        self.transact(LockScope::Command(id), |call| {
+            call.enlist(id);
+            body(call)
+        })
     }
 }
 
 impl<C: ShardLocks> Call<'_, '_, C> {
-    /// Returns what is left of the request's limits.
+    /// Returns the limits of the request.
     #[inline]
     pub(super) fn limits(&self) -> Limits {
-        Limits { work_before: self.access.work(), operation_len_max: replicated_len_max(self.node) }
+        Limits::of(self.node)
     }
 
     /// Returns the delta that builds a copy of the collection at `key`, if there is one.
@@ -228,7 +253,6 @@ impl Editor<'_> {
         task.operation_len = self.shard.step_len(key.at.slot);
         let lookup = self.shard.peek(key, now);
         let (entry, view) = view_of(lookup, kind, task.clock)?;
-        task.set_target(view);
         decide(view, task)?;
         let (delta, before) = (task.delta(), view.len());
         let after = if task.is_cleared() {

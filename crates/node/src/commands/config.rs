@@ -17,6 +17,7 @@ use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::CommandId;
 
 /// Applies a new value to a setting. The error describes the accepted values.
@@ -108,7 +109,7 @@ const SETTINGS: &[Setting] = &[
             let classes = text.parse()?;
             if classes != node.broker.events() {
                 super::layout::require_upgrade(EVENTS, node)
-                    .map_err(|it| it.0.replacen("ERR ", "", 1))?;
+                    .map_err(|it| it.text.replacen("ERR ", "", 1))?;
                 node.broker.set_events(classes);
             }
             Ok(())
@@ -118,6 +119,15 @@ const SETTINGS: &[Setting] = &[
     fixed("proto-max-bulk-len", |node| node.geometry.value_len_max.to_string()),
     fixed("replica-read-only", |_| "yes".to_owned()),
     fixed("save", |_| String::new()),
+    Setting {
+        name: "script-timeout",
+        get: |node| Duration::from_nanos(node.scripts.timeout_ns()).as_secs().to_string(),
+        set: Some(|node, text| {
+            let seconds = parse_in_range(text, 1..=crate::script::TIMEOUT_MAX.as_secs())?;
+            node.scripts.set_timeout(Duration::from_secs(seconds));
+            Ok(())
+        }),
+    },
     fixed("slave-read-only", |_| "yes".to_owned()),
     Setting {
         name: "slowlog-log-slower-than",

@@ -6,7 +6,6 @@
 use super::{Call, CommandResult};
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::error::Failure;
-use crate::limits::REPLY_LEN_MAX;
 use crate::shard::access::ShardLocks;
 
 /// Signals that a command must be executed again later, because it would exceed the buffer budget
@@ -19,7 +18,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
     ///
     /// # Errors
     ///
-    /// [`Failure`] if the reply exceeds `REPLY_LEN_MAX` bytes or the buffer budget.
+    /// [`Failure`] if the reply exceeds its limit or the buffer budget.
     pub(super) fn check_reply(&self, start: usize) -> CommandResult {
         self.check_reply_with(start, 0)
     }
@@ -27,9 +26,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
     /// Like `check_reply`, but also counts `copied_len` bytes of large values
     /// ([`Call::copied_len`]).
     pub(super) fn check_reply_with(&self, start: usize, copied_len: usize) -> CommandResult {
-        if self.out.bytes.len() - start + copied_len > REPLY_LEN_MAX {
-            return Err(Failure::text("ERR the reply would exceed 64 MiB, request fewer keys"));
-        }
+        self.limits().admit_reply(self.out.bytes.len() - start + copied_len)?;
         self.check_reply_budget(start)
     }
 

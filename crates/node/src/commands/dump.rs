@@ -43,16 +43,15 @@ pub(super) fn check_len(len: usize) -> CommandResult {
     if len <= VALUE_LEN_MAX {
         return Ok(());
     }
-    Err(Failure::text("ERR the payload would exceed 64 MiB: read the value in ranges"))
+    Err(Failure::limit_text("ERR the payload would exceed 64 MiB: read the value in ranges"))
 }
 
 fn dump_string<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    let (target, limits) = (call.target(1, ValueType::String), call.limits());
+    let target = call.target(1, ValueType::String);
     let usage = if call.session.is_no_touch { Usage::Peek } else { Usage::Touch };
     let payload = call.read(target, usage, |entry, _, _| {
         let value = entry.value();
         check_len(value.len())?;
-        limits.admit_string_work(value.len())?;
         let mut payload = Payload::new(rdb::Kind::String, value.len());
         match value {
             ValueRef::Bytes(bytes) => payload.append(bytes),

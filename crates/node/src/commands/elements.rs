@@ -78,10 +78,7 @@ fn remove(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
 
 /// Replies with all elements of the collection at argument 1.
 pub(super) fn all(call: &mut dyn CollectionCall<'_>, kind: Kind, shape: Shape) -> CommandResult {
-    call.view(1, kind, &mut |view, task| {
-        task.visit(view.expired_count())?;
-        task.elements(shape, view.len(), &mut view.iter())
-    })
+    call.view(1, kind, &mut |view, task| task.range(shape, view, 0..view.stored_len(), End::Front))
 }
 
 struct ScanOptions<'a> {
@@ -197,6 +194,7 @@ pub(super) fn pick<'v>(
         magnitude(count).min(view.len())
     };
     task.search_in(view, wanted)?;
+    task.allocate::<Element<'_>>(wanted)?;
     // A Fisher-Yates shuffle of the ranks that stores only the displaced ones.
     let (mut picked, mut displaced, mut left) = (Vec::new(), BTreeMap::new(), view.stored_len());
     while picked.len() < wanted {

@@ -75,7 +75,7 @@ pub(crate) fn compute(
         return set_operations::compute(id, args, sources, task);
     }
     let query = Query::parse(args.from(3), Form::Stored)?;
-    let (_, mut members) = query.run(sources.typed(args.get(2), &[Kind::SortedSet])?);
+    let mut members = query.run(sources.typed(args.get(2), &[Kind::SortedSet])?);
     members.try_for_each(|member| task.put(member))
 }
 

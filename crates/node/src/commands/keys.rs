@@ -187,7 +187,14 @@ fn write_copy<C: ShardLocks>(
         return Ok(trees.run(call.access, &call.node.hash_seed, now)?);
     }
     let contents = call.contents_of(source)?.expect("the source is locked");
-    call.with_editor(target, |editor| editor.replace(contents.delta(), deadlines, fate))
+    call.transact(LockScope::Slot(target.at.slot), |call| {
+        // Removing the source first leaves its memory to the target.
+        if let Source::Removed = fate {
+            call.access
+                .write(source.at.slot, |it, _| it.update(source, now, |_| Decision::Delete))?;
+        }
+        call.with_editor(target, |editor| editor.replace(contents.delta(), deadlines, fate))
+    })
 }
 
 /// What happens to the source after an entry is written to another key.

@@ -12,8 +12,10 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Now;
+use ringhold_wire::resp::encode::Encoder;
 
 use super::keys::kind_name;
+use super::long_read::Progress;
 use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::glob::Pattern;
@@ -25,11 +27,9 @@ use crate::shard::access::{Access, ShardLocks};
 /// Number of cursor bits that hold the hash fragment.
 const FRAGMENT_BITS: u32 = 26;
 /// Default number of keys that one `SCAN` examines, as in Redis.
-const COUNT_DEFAULT: u64 = 10;
+const COUNT_DEFAULT: usize = 10;
 /// Maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
-const COUNT_MAX: u64 = 1_000_000;
-/// Number of keys that `KEYS` examines before it yields to other connections (about 2 ms).
-pub(crate) const KEYS_STEP: u64 = 10_000;
+const COUNT_MAX: usize = 1_000_000;
 /// Number of empty slots after which a scan lists the remaining non-empty slots in one pass. That
 /// pass costs about as much as visiting this many empty slots.
 const EMPTY_MAX: u64 = 2048;
@@ -180,7 +180,7 @@ pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         if call.args.is(idx, "match") {
             pattern = Some(Pattern::new(call.args.get(idx + 1))?);
         } else if call.args.is(idx, "count") {
-            count = u64::try_from(call.integer(idx + 1)?).unwrap_or(0);
+            count = usize::try_from(call.integer(idx + 1)?).unwrap_or(0);
             if count == 0 {
                 return Err(Failure::SYNTAX);
             }
@@ -191,90 +191,67 @@ pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
         }
         idx += 2;
     }
-    let mut found = Vec::new();
-    let mut keys_len = 0;
-    let locator = call.locator();
-    let next = walk_database(call.access, locator, from, count.min(COUNT_MAX), call.now, |entry| {
-        let is_of_kind =
-            kind.as_ref().is_none_or(|kind| kind_name(entry.kind()).as_bytes() == kind);
-        if is_of_kind && pattern.is_none_or(|pattern| pattern.matches(entry.key())) {
-            keys_len += entry.key().len();
-            found.push(entry.key().to_vec());
-        }
-        keys_len > PAGE_LEN_MAX
-    });
-    let cursor = next.map_or(0, ScanPosition::cursor);
+    let is_listed = &|entry: EntryRef<'_>| {
+        kind.as_ref().is_none_or(|kind| kind_name(entry.kind()).as_bytes() == kind)
+            && pattern.is_none_or(|pattern| pattern.matches(entry.key()))
+    };
+    let found = list(call, from, (count.min(COUNT_MAX), PAGE_LEN_MAX), is_listed)?;
     let mut reply = call.reply();
     reply.array(2);
-    reply.bulk(cursor.to_string().as_bytes());
-    reply.array(found.len());
-    found.iter().for_each(|key| reply.bulk(key));
+    reply.bulk(found.cursor.unwrap_or(0).to_string().as_bytes());
+    reply.array(found.key_count);
+    call.out.bytes.extend_from_slice(&found.reply);
     Ok(())
-}
-
-/// The progress of a `KEYS` command that has yielded to other connections and resumes in the next
-/// batch.
-#[derive(Debug)]
-pub(crate) struct KeysProgress {
-    /// The map index when the command started. Under another map, other nodes may have to run it.
-    map_idx: u64,
-    next: ScanPosition,
-    /// The keys found so far, encoded as RESP.
-    found: Vec<u8>,
-    count: usize,
-}
-
-impl KeysProgress {
-    /// Returns the number of bytes that the connection buffers for this command.
-    pub(crate) fn buffered_len(&self) -> usize {
-        self.found.len()
-    }
 }
 
 /// `KEYS pattern`
 pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
-    let pattern = Pattern::new(call.args.get(1))?;
-    let locator = call.locator();
-    // Transactions must be atomic, and requests from a peer cannot yield.
-    let access = &call.access;
-    let is_single_step =
-        access.is_holding() || access.has_slot_walk() || call.session.record.is_internal();
-    let map_idx = call.node.latest_view.idx();
-    let resumed = call.session.listing.take();
-    let resumed = resumed.filter(|resumed| !is_single_step && resumed.map_idx == map_idx);
-    let new = KeysProgress { map_idx, next: ScanPosition::START, found: Vec::new(), count: 0 };
-    let KeysProgress { next: from, mut found, mut count, .. } =
-        resumed.map_or(new, |resumed| *resumed);
-    let count_max = if is_single_step { u64::MAX } else { KEYS_STEP };
+    let (pattern, limits) = (Pattern::new(call.args.get(1))?, call.limits());
+    let bounds = (usize::MAX, limits.reply_len_max);
+    let found = list(call, ScanPosition::START, bounds, &|entry| pattern.matches(entry.key()))?;
+    limits.admit_reply(found.reply.len())?;
+    call.reply().array(found.key_count);
+    call.out.bytes.extend_from_slice(&found.reply);
+    Ok(())
+}
+
+/// Lists keys from `from` on, as a [long read](super::long_read). Ends after examining `count_max`
+/// keys, or once the listed ones exceed `len_max` bytes.
+fn list<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    from: ScanPosition,
+    (count_max, len_max): (usize, usize),
+    is_listed: &dyn Fn(EntryRef<'_>) -> bool,
+) -> Result<Box<Progress>, Failure> {
+    let mut found = call.resume().unwrap_or_else(|| call.new_progress());
+    let resumed_at = found.cursor.and_then(ScanPosition::of_cursor);
+    let step_count = call.step_count(Some(&found)).min(count_max - found.examined_count) as u64;
     // The keys from earlier steps are already charged to the buffer budget.
-    let (before, mut len) = (found.len(), 0);
-    let mut encoder = ringhold_wire::resp::encode::Encoder::new(&mut found, call.session.protocol);
-    let (mut is_too_long, mut has_capacity) = (false, true);
-    let (node, may_exceed_budget, start) =
-        (call.node, call.may_exceed_budget, call.out.bytes.len());
-    let next = walk_database(call.access, locator, from, count_max, call.now, |entry| {
-        if pattern.matches(entry.key()) {
-            encoder.bulk(entry.key());
-            count += 1;
-            len += entry.key().len() + 16;
-            is_too_long = before + len > crate::limits::REPLY_LEN_MAX;
-            has_capacity &= may_exceed_budget || node.buffer_budget.has_capacity(len, start);
+    let (charged_len, start, locator) = (found.reply.len(), call.out.bytes.len(), call.locator());
+    let (from, mut has_capacity) = (resumed_at.unwrap_or(from), true);
+    let next = walk_database(call.access, locator, from, step_count, call.now, |entry| {
+        found.examined_count += 1;
+        if is_listed(entry) {
+            Encoder::new(&mut found.reply, call.session.protocol).bulk(entry.key());
+            found.key_count += 1;
+            has_capacity &= call.may_exceed_budget
+                || call.node.buffer_budget.has_capacity(found.reply.len() - charged_len, start);
         }
-        is_too_long || !has_capacity
+        found.reply.len() > len_max || !has_capacity
     });
+    found.cursor = next.map(ScanPosition::cursor);
     if !has_capacity {
         return Err(Failure::OVER_BUDGET);
     }
-    if is_too_long {
-        return Err(Failure::text("ERR the reply would exceed 64 MiB, use SCAN"));
+    if next.is_some() && found.examined_count < count_max && found.reply.len() <= len_max {
+        return Err(call.yield_with(found));
     }
-    if let Some(next) = next {
-        call.session.listing = Some(Box::new(KeysProgress { map_idx, next, found, count }));
-        return Err(Failure::UNFINISHED);
+    if resumed_at.is_some() && call.access.has_slot_walk() {
+        // The reply must also wait for the writes that the earlier steps have seen.
+        Slot::all().take(from.slot.index()).for_each(|slot| _ = call.access.visit(slot, |_| ()));
     }
-    call.reply().array(count);
-    call.out.bytes.extend_from_slice(&found);
-    Ok(())
+    call.may_exceed_budget |= resumed_at.is_some();
+    Ok(found)
 }
 
 /// `RANDOMKEY`: returns the first key at or after a pseudo-random slot, seeded by the current time.

@@ -55,7 +55,7 @@ impl<'a, C: ShardLocks> Call<'a, '_, C> {
 
 /// Returns the error for an atomic request whose keys are in several slots of `namespace`.
 pub(crate) fn cross_slot(node: &NodeState, namespace: NamespaceId) -> Failure {
-    Failure::owned(format!(
+    Failure::limit(format!(
         "CROSSSLOT Keys in request don't hash to the same slot: give them one hash tag, as in \
          {{user1}}:a and {{user1}}:b, or empty the database and run `ringhold ns update {} \
          --layout single`",

@@ -85,7 +85,7 @@ impl LcsOptions {
     /// Appends the reply for two strings. Appends nothing if they are too long.
     pub(crate) fn reply(self, one: &[u8], other: &[u8], reply: &mut Encoder<'_>) -> CommandResult {
         if one.len().saturating_mul(other.len().div_ceil(64)) > TABLE_WORDS_MAX {
-            return Err(Failure::text(
+            return Err(Failure::limit_text(
                 "ERR the strings are too long for LCS: the product of their lengths must be below \
                  160 million",
             ));

@@ -101,7 +101,7 @@ pub(super) fn rpoplpush(call: &mut dyn CollectionCall<'_>) -> CommandResult {
     })
 }
 
-/// Pushes before it pops, because a push can fail. That order also rotates a single list.
+/// Pushes before it pops, because the push checks a type. That order also rotates a single list.
 fn move_element(call: &mut dyn CollectionCall<'_>, from: End, to: End) -> CommandResult {
     let mut moved = None;
     call.edit(1, Kind::List, &mut |list, task| {
@@ -110,13 +110,10 @@ fn move_element(call: &mut dyn CollectionCall<'_>, from: End, to: End) -> Comman
     })?;
     let Some(moved) = moved else { return Ok(()) };
     call.edit(2, Kind::List, &mut |list, task| task.insert(push_idx(to, list.len()), &moved))?;
-    let mut remove = |idx, end: End| {
-        call.edit(idx, Kind::List, &mut |list, task| {
-            task.lift_limits();
-            task.remove_ranks(list, end.ranks(0..list.len(), 0..1))
-        })
-    };
-    remove(1, from).map(drop).or_else(|failure| remove(2, to).and(Err(failure)))
+    call.edit(1, Kind::List, &mut |list, task| {
+        task.remove_ranks(list, from.ranks(0..list.len(), 0..1))
+    })?;
+    Ok(())
 }
 
 /// `LRANGE key start stop`
@@ -124,7 +121,7 @@ pub(super) fn lrange(call: &mut dyn CollectionCall<'_>) -> CommandResult {
     let (start, stop) = (call.args().integer(2)?, call.args().integer(3)?);
     call.view(1, Kind::List, &mut |list, task| {
         let ranks = index_range(start, stop, list.len());
-        task.elements(Shape::Names, ranks.len(), &mut list.range(ranks))
+        task.range(Shape::Names, list, ranks, End::Front)
     })
 }
 

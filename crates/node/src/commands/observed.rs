@@ -76,7 +76,7 @@ pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> C
         let unix_ms = call.wall_time().unix_ms();
         for &(idx, key) in &keys {
             if let Some(reader) = party.filter(|_| is_read && caller.tracks_reads) {
-                call.node.broker.track(reader, key.id(), key.bytes, call.now.instant);
+                call.access.write(key.at.slot, |shard, _| shard.track(reader, key, call.now));
             }
             let facts =
                 Facts { id, args: call.args, idx, unix_ms, reply: &call.out.bytes[start..] };

@@ -127,7 +127,7 @@ pub(super) fn msetex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// Writes all pairs if the condition holds, and returns whether it did. Other clients see all
-/// writes at once.
+/// writes at once, or none if memory runs out.
 fn store<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Result<bool, Failure> {
     let pairs = Pairs::parse(id, call.args)?;
     let expiry = match pairs.expiry {
@@ -136,7 +136,7 @@ fn store<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Result<boo
         None => Expiry::Default,
     };
     check_streamed(call)?;
-    call.atomically(LockScope::Command(id), |call| {
+    call.transact(LockScope::Command(id), |call| {
         let exists = |idx| {
             let (key, now) = (call.key(idx), call.now);
             call.access.read(key.at.slot, |shard| matches!(shard.peek(key, now), Lookup::Hit(_)))
@@ -149,8 +149,6 @@ fn store<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Result<boo
     })
 }
 
-/// Writes all pairs. If one fails, the earlier writes remain and the error reports how many
-/// succeeded.
 fn put_all<C: ShardLocks>(
     pairs: &Pairs,
     expiry: Expiry,
@@ -158,19 +156,10 @@ fn put_all<C: ShardLocks>(
 ) -> CommandResult {
     let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
     let ttl_options = TtlOptions::of(expiry, default_ttl);
-    for (done, idx) in pairs.key_idxs().enumerate() {
+    for idx in pairs.key_idxs() {
         let target = call.target(idx, ValueType::Any);
         let new = new_value(call.args, call.large, idx + 1, ttl_options);
-        if let Err(error) = ops::put(call.access, target, new, |_| true) {
-            let (Failure(reason), all) = (Failure::from(error), pairs.idxs.len() / 2);
-            return Err(if done == 0 {
-                Failure(reason)
-            } else {
-                Failure::owned(format!(
-                    "INDOUBT {done} of {all} keys were written before this error: {reason}"
-                ))
-            });
-        }
+        let _unconditional = ops::put(call.access, target, new, |_| true)?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::glob::Pattern;
 use crate::limits::REPLY_LEN_MAX;
 use crate::messaging::{CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, TopicKind};
 use crate::shard::access::ShardLocks;
+use crate::shard::transaction::Notice;
 
 /// Maximum bytes of a pattern from its first `*` on. They are matched at each offset of a channel.
 const PATTERN_TAIL_LEN_MAX: usize = 128;
@@ -50,7 +51,7 @@ pub(super) fn check_name(kind: TopicKind, name: &[u8]) -> CommandResult {
         }
     } else if name.len() > CHANNEL_LEN_MAX {
         let len = name.len();
-        return Err(Failure::owned(format!(
+        return Err(Failure::limit(format!(
             "ERR name of {len} bytes exceeds the limit of {CHANNEL_LEN_MAX} bytes"
         )));
     }
@@ -126,7 +127,7 @@ fn send<C: ShardLocks>(call: &mut Call<'_, '_, C>, kind: MessageKind) -> Command
     let (channel, payload, broker) = (call.args.get(1), call.args.get(2), &call.node.broker);
     check_name(TopicKind::Channel, channel)?;
     if payload.len() > MESSAGE_LEN_MAX {
-        return Err(Failure::text(
+        return Err(Failure::limit_text(
             "ERR the message exceeds 16 MiB: store it under a key and publish the key",
         ));
     }
@@ -135,7 +136,7 @@ fn send<C: ShardLocks>(call: &mut Call<'_, '_, C>, kind: MessageKind) -> Command
     let messaging = call.session.messaging();
     let count = if call.access.is_replicated() {
         if messaging.unpublished_len + len > UNPUBLISHED_LEN_MAX {
-            return Err(Failure::text(
+            return Err(Failure::limit_text(
                 "ERR a script or transaction can publish at most 32 MiB: split it",
             ));
         }
@@ -143,9 +144,14 @@ fn send<C: ShardLocks>(call: &mut Call<'_, '_, C>, kind: MessageKind) -> Command
         messaging.unpublished_len += len;
         messaging.unpublished.push(message);
         count
+    } else if let Some(transaction) = &mut call.access.transaction {
+        let count = broker.receiver_count(&message);
+        transaction.defer(Notice::Published(message));
+        count
     } else {
         broker.publish(message, &mut messaging.awaited, call.now.instant)
     };
+    call.access.transaction.iter_mut().for_each(|it| it.has_effects = true);
     call.access.record_copy(len);
     call.access.record_visits(count.min(u32::MAX.into()));
     call.reply().unsigned(count);
@@ -172,7 +178,7 @@ pub(super) fn pubsub<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
             call.access.record_visits(names.len() as u64);
             names.retain(|name| pattern.matches(name));
             if names.iter().map(|name| name.len()).sum::<usize>() > REPLY_LEN_MAX {
-                return Err(Failure::text(
+                return Err(Failure::limit_text(
                     "ERR the reply would exceed 64 MiB: use a narrower pattern",
                 ));
             }

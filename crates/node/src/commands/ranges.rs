@@ -11,6 +11,7 @@ use std::sync::Arc;
 use ringhold_store::entry::{Lookup, Outcome, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Arrival, Large, LargeWriter, Patch};
 use ringhold_types::entry::{Deadlines, Version};
+use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::encode::Encoder;
 
@@ -93,6 +94,10 @@ pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
     if new.len() == 0 {
         return strlen(call);
     }
+    if offset.saturating_add(new.len()) > VALUE_LEN_CEILING {
+        // Redis refuses this too, so the rest of a transaction still applies.
+        return Err(Failure::owned(TOO_LONG.text.into_owned()));
+    }
     if offset.saturating_add(new.len()) > call.node.geometry.value_len_max {
         return Err(TOO_LONG);
     }
@@ -149,7 +154,7 @@ fn patch<C: ShardLocks>(
 }
 
 pub(super) const TOO_LONG: Failure =
-    Failure::text("ERR string exceeds maximum allowed size (--max-value)");
+    Failure::limit_text("ERR string exceeds maximum allowed size (--max-value)");
 
 /// A segment of a new value.
 #[derive(Clone, Copy, Debug)]

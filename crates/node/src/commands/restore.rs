@@ -10,7 +10,7 @@ use ringhold_wire::rdb::{self, Encoded, Part, RdbError};
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
-use super::collection::{CHANGED_MAX, Task};
+use super::collection::Task;
 use super::entry::{self, ValueType};
 use super::keys::{Source, is_present};
 use super::options::{Base, Expiry};
@@ -21,7 +21,7 @@ use crate::error::Failure;
 use crate::shard::access::{ShardLocks, VISIT_WORK};
 
 /// Maximum number of strings and numbers in a payload. A stream entry has five or more.
-const ITEMS_MAX: usize = 8 * CHANGED_MAX;
+const ITEMS_MAX: usize = 100_000_000;
 
 struct Options {
     may_replace: bool,
@@ -39,7 +39,7 @@ impl From<RdbError> for Failure {
             RdbError::BadChecksum => Self::text("ERR DUMP payload version or checksum are wrong"),
             RdbError::Truncated | RdbError::Invalid(_) => Self::text("ERR Bad data format"),
             RdbError::Unsupported(_) => Self::owned(format!("ERR Bad data format: {error}")),
-            RdbError::TooLarge => Self::text(
+            RdbError::TooLarge => Self::limit_text(
                 "ERR the value is too large for one command: copy it with `ringhold import`",
             ),
         }
@@ -117,7 +117,6 @@ fn write<C: ShardLocks>(call: &mut Call<'_, '_, C>, options: &Options) -> Comman
 fn decode<C: ShardLocks>(call: &mut Call<'_, '_, C>, clock: UnixTime) -> Result<Contents, Failure> {
     let (payload, limits, wall) = (call.args.get(3), call.limits(), call.wall_time());
     let (slot, value_len_max) = (call.key(1).at.slot, call.node.geometry.value_len_max);
-    limits.admit_string_work(payload.len())?;
     call.access.add_work(payload.len() as u64);
     let value = Encoded::from_payload(payload)?;
     let kind = collection_kind(value.kind()?);

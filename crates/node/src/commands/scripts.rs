@@ -7,18 +7,15 @@ use std::sync::Arc;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
-use self::host::ScriptHost;
+use self::host::{Rules, ScriptHost};
 use super::atomic::LockScope;
 use super::{Call, CommandResult};
 use crate::error::Failure;
-use crate::script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script, WORK_MAX};
+use crate::script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script};
 use crate::shard::access::ShardLocks;
 
-/// Work budget of all scripts of a transaction, which holds its locks throughout.
-const TRANSACTION_WORK_MAX: u64 = 2 * WORK_MAX;
-/// Bounds on the heap of a script, in bytes. Between them it is an eighth of the node's memory.
+/// Lower bound of the limit on a script's heap, in bytes. Above it, that is half the node's memory.
 const HEAP_LEN_MIN: usize = 32 << 20;
-const HEAP_LEN_MAX: usize = 128 << 20;
 /// Maximum bytes of sources in one reply to `SCRIPT FETCH`.
 const FETCHED_LEN_MAX: usize = 4 << 20;
 
@@ -70,24 +67,21 @@ fn evaluate<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Command
             args: call.args.from(3),
             key_count,
             protocol: call.session.protocol,
+            reply_len_max: call.limits().reply_len_max,
             seed: call.now.unix_micros,
-            limits: limits(call)?,
+            limits: limits(call),
         };
-        let shebang = script.shebang;
-        let result = call.atomically(scope, |call| {
+        let rules = Rules::new(id, script.shebang, slot, call);
+        let result = call.transact(scope, |call| {
             let (namespace, mut out) =
                 (call.session.namespace, std::mem::take(&mut call.out.bytes));
-            let (start, mut host) = (out.len(), ScriptHost::new(id, shebang, slot, call));
+            let (start, mut host) = (out.len(), ScriptHost::new(rules, call));
             let result = engine.run(idx, &invocation, &mut host, &mut out);
             (call.session.namespace, call.session.protocol) = (namespace, invocation.protocol);
             call.out.bytes = out;
-            call.access.unpin_all();
             result.and_then(|()| returned_error(&call.out.bytes[start..]))
         });
         call.access.add_work(engine.work());
-        if engine.work() == WORK_MAX {
-            call.node.scripts.suspend(engine.script(idx), call.now.instant);
-        }
         result.map_err(make_final)
     })
 }
@@ -100,8 +94,7 @@ fn returned_error(reply: &[u8]) -> CommandResult {
 
 /// Changes a script's own error if a node would take it as a reason to run the script again.
 fn make_final(failure: Failure) -> Failure {
-    let is_repeated = failure.is_deferred() || failure.0 == NO_SCRIPT;
-    if is_repeated { Failure::owned(format!("ERR {}", failure.0)) } else { failure }
+    if failure.text == NO_SCRIPT { Failure::owned(format!("ERR {NO_SCRIPT}")) } else { failure }
 }
 
 /// Returns the engine's index of the script in argument 1, which is compiled if necessary.
@@ -144,26 +137,19 @@ fn compile<C: ShardLocks>(
     engine: &mut Engine,
     call: &mut Call<'_, '_, C>,
 ) -> Result<usize, Failure> {
-    let compiled = engine.compile(script, limits(call)?);
+    let compiled = engine.compile(script, limits(call));
     call.access.add_work(engine.work());
     compiled
 }
 
-/// Returns the limits that remain after the earlier work of the request.
-fn limits<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Result<Limits, Failure> {
-    let work = call.access.take_work();
-    call.access.add_work(work);
-    if work >= TRANSACTION_WORK_MAX {
-        return Err(Failure::text(
-            "ERR the script did not run, because its transaction has used up its work budget: \
-             split it into smaller transactions",
-        ));
+/// Returns the limits that remain after the earlier commands of a transaction.
+fn limits<C: ShardLocks>(call: &Call<'_, '_, C>) -> Limits {
+    let spent_ns = call.access.transaction.as_ref().map_or(0, |it| it.spent_ns);
+    let half = usize::try_from(call.node.geometry.limit / 2).unwrap_or(usize::MAX);
+    Limits {
+        work_max: call.node.scripts.timeout_ns().saturating_sub(spent_ns),
+        heap_len_max: half.max(HEAP_LEN_MIN),
     }
-    let eighth = usize::try_from(call.node.geometry.limit / 8).unwrap_or(usize::MAX);
-    Ok(Limits {
-        work_max: WORK_MAX.min(TRANSACTION_WORK_MAX - work),
-        heap_len_max: eighth.clamp(HEAP_LEN_MIN, HEAP_LEN_MAX),
-    })
 }
 
 fn check_shebang<C: ShardLocks>(
@@ -223,10 +209,21 @@ pub(super) fn script<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
             cache.flush();
             call.reply().ok();
         }
-        b"kill" => return Err(Failure::text("NOTBUSY No scripts in execution right now.")),
+        b"kill" => kill(call)?,
         b"debug" if args.is(2, "no") => call.reply().ok(),
         b"debug" => return Err(Failure::text("ERR there is no script debugger: use redis.log")),
         _ => super::command::help(call, CommandId::Script),
     }
     Ok(())
+}
+
+/// `SCRIPT KILL`, which has already been sent to the other nodes.
+fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+    let peers = call.session.broadcast.as_deref();
+    if call.node.scripts.kill_switch.kill() || peers.is_some_and(|it| it.replies().next().is_some())
+    {
+        call.reply().ok();
+        return Ok(());
+    }
+    Err(Failure::text("NOTBUSY No scripts in execution right now."))
 }

@@ -58,12 +58,6 @@ pub(super) fn spop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 /// `SMOVE source destination member`
 pub(super) fn smove(call: &mut dyn CollectionCall<'_>) -> CommandResult {
     let args = call.args();
-    let remove = |call: &mut dyn CollectionCall<'_>, idx| {
-        call.edit(idx, Kind::Set, &mut |_, task| {
-            task.lift_limits();
-            task.remove(args.get(3))
-        })
-    };
     call.with_keys_locked(CommandId::SMove, &mut |call| {
         let mut is_member = false;
         let source = call.edit(1, Kind::Set, &mut |set, _| {
@@ -71,10 +65,10 @@ pub(super) fn smove(call: &mut dyn CollectionCall<'_>) -> CommandResult {
             Ok(())
         })?;
         if source.before > 0 && args.get(1) != args.get(2) {
-            // Adding nothing still checks the type. Adding comes first because it can fail.
-            let added = add(call, 2, args.from(if is_member { 3 } else { 4 }))?;
-            if is_member && let Err(failure) = remove(call, 1) {
-                return if added > 0 { remove(call, 2).and(Err(failure)) } else { Err(failure) };
+            // Adding nothing still checks the type.
+            add(call, 2, args.from(if is_member { 3 } else { 4 }))?;
+            if is_member {
+                call.edit(1, Kind::Set, &mut |_, task| task.remove(args.get(3)))?;
             }
         }
         call.reply_count(is_member.into())

@@ -173,10 +173,13 @@ impl<'a> Query<'a> {
         Ok(Self { bounds: Bounds::parse(args, by, from)?, from, window, shape })
     }
 
-    /// Returns the number of selected members, and the members.
-    pub(super) fn run<'v>(&self, set: View<'v>) -> (usize, impl Iterator<Item = Element<'v>>) {
-        let ranks = self.from.ranks(self.bounds.ranks(set), self.window.clone());
-        (ranks.len(), self.from.iter(set, ranks))
+    /// Returns the selected members.
+    pub(super) fn run<'v>(&self, set: View<'v>) -> impl Iterator<Item = Element<'v>> {
+        self.from.iter(set, self.ranks(set))
+    }
+
+    fn ranks(&self, set: View<'_>) -> Range<usize> {
+        self.from.ranks(self.bounds.ranks(set), self.window.clone())
     }
 }
 
@@ -185,8 +188,7 @@ fn read(call: &mut dyn CollectionCall<'_>, form: Form) -> CommandResult {
     let query = Query::parse(call.args().from(2), form)?;
     call.view(1, Kind::SortedSet, &mut |set, task| {
         task.search(2)?;
-        let (count, mut members) = query.run(set);
-        task.elements(query.shape, count, &mut members)
+        task.range(query.shape, set, query.ranks(set), query.from)
     })
 }
 

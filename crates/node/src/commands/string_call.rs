@@ -10,12 +10,12 @@ use ringhold_store::large::Patch;
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::Now;
 
-use super::collection::{CollectionCall, Limits};
+use super::collection::CollectionCall;
 use super::entry::{Usage, ValueType};
 use super::ops::ValueFormat;
 use super::options::Expiry;
 use super::ranges::{TOO_LONG, failure_of};
-use super::{Call, CommandResult};
+use super::{Call, CommandResult, Limits};
 use crate::error::Failure;
 use crate::shard::access::{OtherShards, ShardLocks, with_eviction};
 use crate::shard::{Key, ShardState};
@@ -58,7 +58,6 @@ pub(super) trait StringCall<'a>: CollectionCall<'a> {
 
 impl<'a, C: ShardLocks> StringCall<'a> for Call<'a, '_, C> {
     fn read_string(&mut self, read: Read<'_>) -> CommandResult {
-        self.limits().admit_string_work(0)?;
         let usage = if self.session.is_no_touch { Usage::Peek } else { Usage::Touch };
         let work =
             self.read(self.target(1, ValueType::String), usage, |it, _, _| read(it.value()))?;
@@ -159,10 +158,7 @@ impl Editor<'_> {
 
     /// Fails if the request may not write `len` more bytes.
     fn admit(&self, len: usize) -> CommandResult {
-        if self.shard.step_len(self.key.at.slot) + len > self.limits.operation_len_max {
-            return Err(self.limits.operation_too_long());
-        }
-        self.limits.admit_string_work(len)
+        self.limits.admit_operation(self.shard.step_len(self.key.at.slot) + len)
     }
 }
 

@@ -153,7 +153,7 @@ pub(crate) fn set_plain<C: ShardLocks>(
             shard.update(key, now, |_| put_as(Value::Bytes(value), deadlines, ContentType::NONE))
         });
         if let Err(error) = written {
-            let Failure(text) = error.into();
+            let Failure { text, .. } = error.into();
             counts.error(&text);
             counts.failed(CallId::plain(CommandId::Set));
             Encoder::new(&mut out.bytes, Protocol::Two).error(&text);

@@ -1,5 +1,5 @@
 //! Transactions. `MULTI` queues commands. `EXEC` locks all their shards and executes them if no
-//! watched key has changed.
+//! watched key has changed. If one of them reaches a limit of the node, none has any effect.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use ringhold_types::time::Now;
@@ -7,14 +7,12 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
-use super::{
-    Call, CommandResult, connection, internal, layout, parse_database, rewrite_limit, timing,
-};
+use super::{Call, CommandResult, connection, internal, layout, parse_database};
 use crate::args::Args;
 use crate::error::Failure;
-use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::routing::local_commands::{LocalCommands, Place};
 use crate::routing::merge::{elements, head};
+use crate::script::TIMED_OUT;
 use crate::session::queue::Queue;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard::Key;
@@ -142,11 +140,17 @@ pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     }
     layout::admit_queue(&queue, call).map_err(|failure| abort(call, &failure))?;
     call.atomically(LockScope::Transaction(&queue), |call| {
-        rewrite_limit::check(&queue, call).map_err(|failure| abort(call, &failure))?;
-        if !execute(&queue, call) {
+        if !watches_hold(&queue, call) {
             call.reply().null_array();
+            return Ok(());
         }
-        Ok(())
+        let before = (call.session.namespace, call.session.protocol);
+        call.transact(LockScope::Transaction(&queue), |call| execute(&queue, call)).map_err(
+            |failure| {
+                (call.session.namespace, call.session.protocol) = before;
+                abort(call, &failure)
+            },
+        )
     })
 }
 
@@ -169,7 +173,11 @@ pub(crate) fn finish_forwarded<C: ShardLocks>(
             if place == Place::Remote {
                 call.out.bytes.extend_from_slice(remote.unwrap_or(b"$-1\r\n"));
             } else if let Some((id, args)) = commands.next() {
-                run_queued(id, args, &mut replies_len, call);
+                // The other commands have committed, so a limit fails only this one.
+                if let Err(failure) = run_queued(id, args, &mut replies_len, call) {
+                    call.counts.error(&failure.text);
+                    call.reply().error(&failure.text);
+                }
             }
         }
     });
@@ -179,7 +187,7 @@ pub(crate) fn finish_forwarded<C: ShardLocks>(
 /// `EXECABORT` error to reply with.
 pub(super) fn abort<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
-    Failure(reason): &Failure,
+    Failure { text: reason, .. }: &Failure,
 ) -> Failure {
     call.session.queue = None;
     unwatch_all(call.session, call.access);
@@ -187,9 +195,9 @@ pub(super) fn abort<C: ShardLocks>(
     Failure::owned(format!("EXECABORT Transaction discarded because of: {reason}"))
 }
 
-/// Executes the queued commands, whose shards must be locked. Returns false and executes nothing if
-/// a watched key has changed.
-fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
+/// Ends the watches of a transaction whose shards are locked, and returns whether their keys are
+/// unchanged.
+fn watches_hold<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let now = call.now;
     let mut is_changed = !internal::guards_hold(queue, call);
     for ((namespace, _), watched) in &call.session.watched {
@@ -203,13 +211,24 @@ fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
         });
     }
     unwatch_all(call.session, call.access);
-    if is_changed {
-        return false;
-    }
+    !is_changed
+}
+
+/// Executes the queued commands, until one reaches a limit or the time is up.
+fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> CommandResult {
+    let scripts = &call.node.scripts;
+    let (started_ns, timeout_ns) = (scripts.clock_ns(call.access.work()), scripts.timeout_ns());
     let mut replies_len = ReplyLen { start: call.out.bytes.len(), copied_len: 0 };
     call.reply().array(queue.len());
-    queue.iter().for_each(|(id, args)| run_queued(id, args, &mut replies_len, call));
-    true
+    for (id, args) in queue.iter() {
+        let spent_ns = scripts.clock_ns(call.access.work()).saturating_sub(started_ns);
+        if spent_ns >= timeout_ns {
+            return Err(TIMED_OUT);
+        }
+        call.access.transaction.iter_mut().for_each(|it| it.spent_ns = spent_ns);
+        run_queued(id, args, &mut replies_len, call)?;
+    }
+    Ok(())
 }
 
 /// Measures the replies of a transaction.
@@ -220,13 +239,13 @@ struct ReplyLen {
     copied_len: usize,
 }
 
-/// Executes one command of a transaction and appends its reply or error.
+/// Executes one command of a transaction and appends its reply or error. Fails only at a limit.
 fn run_queued<C: ShardLocks>(
     id: CommandId,
     args: Args<'_>,
     replies_len: &mut ReplyLen,
     call: &mut Call<'_, '_, C>,
-) {
+) -> CommandResult {
     let mark = (call.out.bytes.len(), call.out.inserts.len());
     let mut inner = Call {
         node: call.node,
@@ -239,16 +258,19 @@ fn run_queued<C: ShardLocks>(
         counts: &mut *call.counts,
         out: &mut *call.out,
     };
-    // A command whose reply exceeds the limit still takes effect: there is no rollback.
-    let done = timing::run_timed(id, &mut inner).and_then(|()| {
-        let len = call.out.bytes.len() - replies_len.start + replies_len.copied_len;
-        if len > REPLY_LEN_MAX { Err(Failure::text(REPLIES_TOO_LONG)) } else { Ok(()) }
+    let done = inner.run_in_transaction(id);
+    let done = done.and_then(|()| {
+        call.limits().admit_reply(call.out.bytes.len() - replies_len.start + replies_len.copied_len)
     });
-    if let Err(Failure(text)) = done {
+    if let Err(failure) = done {
         call.out.truncate(mark.0, mark.1);
-        call.counts.error(&text);
         call.counts.failed(CallId::of(id, args.get(1)));
-        call.reply().error(&text);
+        if failure.is_limit() {
+            return Err(failure);
+        }
+        call.counts.error(&failure.text);
+        call.reply().error(&failure.text);
     }
     replies_len.copied_len += call.copied_len(mark.1);
+    Ok(())
 }

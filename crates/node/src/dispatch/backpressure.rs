@@ -17,7 +17,7 @@ impl RequestBatch {
     /// batch.
     pub(super) fn defer(&mut self, session: &mut Session, node: &NodeState, now: Now) {
         let is_started =
-            matches!(&session.protocol, ProtocolState::Resp(resp) if resp.listing.is_some());
+            matches!(&session.protocol, ProtocolState::Resp(resp) if resp.long_read.is_some());
         if is_started || session.may_exceed(node) {
             session.has_work = true;
         } else if !session.has_budget_wait_timed_out(node, now) {

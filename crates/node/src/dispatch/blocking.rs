@@ -58,7 +58,7 @@ impl RequestBatch {
         } else if resp.blocked().is_some() {
             Next::Sleep
         } else if let Err(failure) = request.check_key_count() {
-            Next::Reply(error(&failure.0))
+            Next::Reply(error(&failure.text))
         } else {
             begin(&request, resp, batch).begin_round(is_split);
             Next::Attempt
@@ -165,7 +165,7 @@ impl RequestBatch {
         let blocked = blocked_of(resp);
         if is_redirected && !blocked.attempt.is_repeated {
             let named = self.slot_for_client(idx).unwrap_or(slot);
-            return Err(error(&cluster::moved(&ctx.view.map, slot, named).0));
+            return Err(error(&cluster::moved(&ctx.view.map, slot, named).text));
         }
         let not_before = blocked.failing_since.map(|_| ctx.now.instant.after(RETRY_INTERVAL));
         let (id, args) = command.iter().next().expect("an attempt is one command");

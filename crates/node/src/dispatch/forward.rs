@@ -166,7 +166,7 @@ impl RequestBatch {
         &mut self,
         idx: usize,
         session: &mut Session,
-        Failure(text): &Failure,
+        Failure { text, .. }: &Failure,
         ctx: RouteContext<'_, C>,
     ) {
         let from = self.output.position();

@@ -49,7 +49,8 @@ impl RequestBatch {
         let from = self.output.position();
         let mut access = Access::with_slot_walk(shards, SlotWalk::new(view, now, is_write));
         self.execute_one(idx, session, &mut access, node, now);
-        let Some(SlotWalk { refused, gates, .. }) = access.take_slot_walk() else { return Ok(()) };
+        let slot_walk = access.take_slot_walk().filter(|_| !session.is_deferred);
+        let Some(SlotWalk { refused, gates, .. }) = slot_walk else { return Ok(()) };
         // A client that has turned replies off gets no error for a partial result either.
         let has_reply = from != self.output.position();
         let gates = match refused.filter(|_| has_reply) {

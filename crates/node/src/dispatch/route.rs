@@ -88,6 +88,8 @@ impl RequestBatch {
         let step = step.unwrap_or_else(|| self.execute_in_order(idx, read, session, ctx));
         if let (RouteOutcome::Done, ProtocolState::Resp(resp)) = (step, &mut session.protocol) {
             resp.broadcast = None;
+            // A read that has yielded may since have been forwarded or rejected.
+            resp.long_read.take_if(|_| !session.is_deferred);
         }
         let is_head = self.is_head(idx);
         let mut has_forwarded = false;
@@ -156,10 +158,7 @@ impl RequestBatch {
         footprint: Footprint<'_>,
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
-        if self.is_frozen(idx, session, ctx.node)
-            || self.awaits_gate(idx, session, ctx.node)
-            || self.must_be_paced(idx, session, ctx)
-        {
+        if self.is_frozen(idx, session, ctx.node) || self.awaits_gate(idx, session, ctx.node) {
             return self.hold_for_map(idx, session, ctx);
         }
         let slots = footprint.scope.slots();
@@ -333,6 +332,11 @@ impl RequestBatch {
         access.begin_steps(slots.iter().copied());
         self.execute_one(idx, session, &mut access, node, now);
         access.end_steps();
+        if session.is_deferred {
+            // There is no reply to wait for, but the read may have found an expired entry.
+            slots.iter().for_each(|&slot| self.dirty.insert(shards.shard_of(slot)));
+            return Ok(());
+        }
         if session.uses_messaging()
             && self.hold_messages((read.connection, session), from, slots, &mut access, ctx)
         {

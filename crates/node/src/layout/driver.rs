@@ -248,7 +248,7 @@ impl Conversion {
                 }
                 Err(failure) => {
                     *self = Self::Reverting(ScanPosition::START);
-                    let reason = failure.0.to_string();
+                    let reason = failure.text.to_string();
                     out.reports.push((namespace, Report::NotConverted { reason }));
                 }
             },

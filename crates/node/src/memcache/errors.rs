@@ -28,7 +28,7 @@ pub(super) fn of_store(error: UpdateError) -> Failure {
 
 /// Appends and counts a failure, for [`translate`] to rewrite.
 #[cold]
-pub(crate) fn write(Failure(text): &Failure, counts: &mut Counts, out: &mut Output) {
+pub(crate) fn write(Failure { text, .. }: &Failure, counts: &mut Counts, out: &mut Output) {
     write_error(text, counts, out);
 }
 

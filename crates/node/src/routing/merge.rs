@@ -142,7 +142,7 @@ pub(crate) fn merge(
     match rule {
         Merge::One | Merge::PerCommand(_) | Merge::Each => {}
         Merge::Lcs(Ok(options)) => merge_lcs(*options, &part_replies, protocol, out),
-        Merge::Lcs(Err(Failure(text))) | Merge::Fail(Failure(text)) => {
+        Merge::Lcs(Err(Failure { text, .. })) | Merge::Fail(Failure { text, .. }) => {
             Encoder::new(out, protocol).error(text);
         }
         Merge::Written(rule) => merge(rule, part_replies, protocol, out),
@@ -195,7 +195,7 @@ fn merge_lcs(options: LcsOptions, values: &[Vec<u8>], protocol: Protocol, out: &
         _ => &[],
     });
     let mut reply = Encoder::new(out, protocol);
-    if let Err(Failure(text)) = options.reply(one, other, &mut reply) {
+    if let Err(Failure { text, .. }) = options.reply(one, other, &mut reply) {
         reply.error(&text);
     }
 }

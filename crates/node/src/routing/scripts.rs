@@ -33,7 +33,7 @@ pub(crate) fn broadcast(
     if id == CommandId::Exec {
         return queue?.iter().find(|it| is("flush", *it)).map(|(_, args)| encode_command(args));
     }
-    if is("load", (id, args)) || is("flush", (id, args)) {
+    if is("load", (id, args)) || is("flush", (id, args)) || is("kill", (id, args)) {
         return queue.is_none().then(|| encode_command(args));
     }
     let idxs = if is("exists", (id, args)) || is("show", (id, args)) {

@@ -23,8 +23,9 @@ use std::sync::atomic::Ordering;
 
 use ringhold_wire::resp::Protocol;
 
+use self::meter::Meter;
 use self::vm::{Error, Frame, LuaResult, Native, Value, Vm};
-use super::{Digest, Hooks, Host, Invocation, Limits, Script};
+use super::{Digest, Hooks, Host, Invocation, KillSwitch, Limits, Script};
 use crate::error::Failure;
 
 /// Maximum heap of an idle engine, in bytes.
@@ -61,6 +62,7 @@ struct RunState {
     error_line: Cell<Option<i32>>,
     /// The number of calls of `gsub` that are waiting for a replacement.
     gsub_depth: Cell<usize>,
+    log_count: Cell<usize>,
     buffers: RefCell<server::Buffers>,
 }
 
@@ -70,6 +72,7 @@ impl RunState {
         self.random.set(seed);
         self.json.take();
         self.error_line.take();
+        self.log_count.take();
     }
 
     fn protocol(&self) -> Protocol {
@@ -78,8 +81,8 @@ impl RunState {
 }
 
 impl Engine {
-    pub(super) fn new(hooks: Hooks) -> Result<Self, Failure> {
-        let mut vm = Vm::new(hooks);
+    pub(super) fn new(hooks: Hooks, kill_switch: &Arc<KillSwitch>) -> Result<Self, Failure> {
+        let mut vm = Vm::new(Meter::new(hooks, Arc::clone(kill_switch)));
         let limits = Limits { work_max: u64::MAX, heap_len_max: IDLE_HEAP_LEN_MAX };
         vm.enter(limits, None, |lua| install(lua).map_err(|error| failure_of(lua, error, "")))?;
         Ok(Self { vm, scripts: Vec::new(), idxs: BTreeMap::new(), sources_len: 0, run_count: 0 })
@@ -183,7 +186,7 @@ fn install(lua: &mut Frame<'_>) -> LuaResult<()> {
 fn invoke(
     lua: &mut Frame<'_>,
     idx: usize,
-    &Invocation { args, key_count, protocol, .. }: &Invocation<'_>,
+    &Invocation { args, key_count, protocol, reply_len_max, .. }: &Invocation<'_>,
     out: &mut Vec<u8>,
 ) -> LuaResult<()> {
     lua.push_registered(ERROR_HANDLER)?;
@@ -199,14 +202,15 @@ fn invoke(
     }
     lua.push_registered(FIRST_SCRIPT + idx)?;
     lua.call(0, 1, Some(1))?;
-    replies::write_result(lua, protocol, out)
+    replies::write_result(lua, protocol, reply_len_max, out)
 }
 
 /// Converts an error that no script caught. `context` precedes the message of a Lua error.
 #[cold]
 fn failure_of(lua: &mut Frame<'_>, error: Error, context: &str) -> Failure {
-    let text = match (lua.meter().abort_text(), error) {
-        (Some(text), _) | (None, Error::Message(text) | Error::Argument(_, text)) => {
+    let text = match (lua.meter().abort_cause(), error) {
+        (Some(cause), _) => cause.text.into_owned(),
+        (None, Error::Message(text) | Error::Argument(_, text)) => {
             format!("ERR {text}")
         }
         (None, Error::Thrown | Error::Aborted) => match lua.last() {
@@ -221,7 +225,8 @@ fn failure_of(lua: &mut Frame<'_>, error: Error, context: &str) -> Failure {
             Value::Null | Value::Function => "ERR unknown error".into(),
         },
     };
-    Failure::owned(match lua.run_state().error_line.take() {
+    let failure = if lua.meter().is_aborted() { Failure::limit } else { Failure::owned };
+    failure(match lua.run_state().error_line.take() {
         Some(line) => format!("{text} script: on @user_script:{line}."),
         None => text,
     })

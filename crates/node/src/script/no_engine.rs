@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use super::{Digest, Hooks, Host, Invocation, Limits, Script};
+use super::{Digest, Hooks, Host, Invocation, KillSwitch, Limits, Script};
 use crate::error::Failure;
 
 /// An engine that cannot be created.
 pub(crate) enum Engine {}
 
 impl Engine {
-    pub(super) fn new(_: Hooks) -> Result<Self, Failure> {
+    pub(super) fn new(_: Hooks, _: &Arc<KillSwitch>) -> Result<Self, Failure> {
         Err(Failure::text("ERR this node cannot run scripts: build it with the `scripts` feature"))
     }
 

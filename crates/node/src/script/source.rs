@@ -1,7 +1,7 @@
 //! The source of a script, its digest, and the flags of its shebang line.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use sha1::{Digest as _, Sha1};
 
@@ -55,8 +55,6 @@ pub(crate) struct Script {
     pub(super) is_cached: AtomicBool,
     /// Whether the script has run since the cache last considered evicting it.
     pub(super) is_used: AtomicBool,
-    /// The instant at which the script may run again after exceeding its budget.
-    pub(super) suspended_until: AtomicU64,
 }
 
 impl Script {
@@ -70,7 +68,9 @@ impl Script {
     /// Checks the length and the shebang line of `source`, but does not compile it.
     pub(crate) fn new(source: &[u8]) -> Result<Self, Failure> {
         if source.len() > SOURCE_LEN_MAX {
-            return Err(Failure::text("ERR the script exceeds 1 MiB: pass its data as arguments"));
+            return Err(Failure::limit_text(
+                "ERR the script exceeds 1 MiB: pass its data as arguments",
+            ));
         }
         let (mut shebang, mut shebang_len) = (None, 0);
         if source.starts_with(b"#!") {
@@ -88,7 +88,6 @@ impl Script {
             shebang_len,
             is_cached: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
-            suspended_until: AtomicU64::new(0),
         })
     }
 

@@ -73,7 +73,7 @@ impl Session {
         match origin.redirect_map {
             Some(idx) => Some(Outcome::NotPrimary(idx)),
             None if origin.reply_state == PeerReplyState::Deferred => Some(Outcome::RetryLater),
-            None if self.awaits_replies() || self.is_paused => None,
+            None if self.awaits_replies() || self.is_paused || self.has_work => None,
             None => Some(match origin.lease {
                 HotKeyLease::Granted(micros) => Outcome::Leased(micros, reply),
                 HotKeyLease::No | HotKeyLease::Requested => Outcome::Done(reply),

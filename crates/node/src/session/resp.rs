@@ -14,7 +14,7 @@ use ringhold_wire::resp::table::find;
 
 use crate::auth::login::Login;
 use crate::client_registry::{ClientRecord, ClientState};
-use crate::commands::keyspace::KeysProgress;
+use crate::commands::long_read::Progress;
 use crate::dispatch::intercept::Interception;
 use crate::limits::COMMAND_LEN_MAX;
 use crate::memcache::MemcacheSession;
@@ -65,8 +65,8 @@ pub struct RespSession {
     pub(crate) subcommand: u8,
     /// The `WAIT` command that is blocking the connection.
     pub(crate) wait: Option<Wait>,
-    /// The state of a partially executed `KEYS` command.
-    pub(crate) listing: Option<Box<KeysProgress>>,
+    /// The state of a read that has yielded to other clients.
+    pub(crate) long_read: Option<Box<Progress>>,
     /// Set while the next request waits for a reply that is not meant for the client.
     pub(crate) interception: Option<Box<Interception>>,
     /// The other nodes' replies for the next request, if they were asked.
@@ -141,7 +141,7 @@ impl RespSession {
             command: u16::MAX,
             subcommand: u8::MAX,
             wait: None,
-            listing: None,
+            long_read: None,
             interception: None,
             broadcast: None,
             messaging: None,
@@ -185,7 +185,7 @@ impl RespSession {
     pub(crate) fn buffered_len(&self) -> usize {
         self.watched_len
             + self.queue.as_ref().map_or(0, |queue| queue.buffered_len())
-            + self.listing.as_ref().map_or(0, |listing| listing.buffered_len())
+            + self.long_read.as_ref().map_or(0, |long_read| long_read.buffered_len())
     }
 
     /// Returns the state to publish in the client record.

@@ -20,6 +20,7 @@ use ringhold_types::time::Now;
 use crate::forward_frame::SizeClass;
 use crate::shard::ShardState;
 use crate::shard::slot_walk::SlotWalk;
+use crate::shard::transaction::Transaction;
 
 /// The node's shards, each behind its own lock.
 pub trait ShardLocks: 'static {
@@ -96,6 +97,8 @@ pub struct Access<'c, C: ShardLocks> {
     slot_walk: Option<SlotWalk<'c>>,
     /// Work done in addition to reading and writing single entries, in bytes touched.
     work: u64,
+    /// The open transaction, from [`Self::begin`] on.
+    pub(crate) transaction: Option<Transaction>,
 }
 
 /// Work charged for each slot or entry that a scan visits, in bytes.
@@ -112,12 +115,12 @@ impl<'c, C: ShardLocks> Access<'c, C> {
     /// Creates an access that locks each key's shard on demand.
     #[inline]
     pub fn each(shards: &'c C) -> Self {
-        Self { shards, held: Vec::new(), slot_walk: None, work: 0 }
+        Self { shards, held: Vec::new(), slot_walk: None, work: 0, transaction: None }
     }
 
     /// Creates an access for a keyless command on a cluster member.
     pub(crate) fn with_slot_walk(shards: &'c C, slot_walk: SlotWalk<'c>) -> Self {
-        Self { shards, held: Vec::new(), slot_walk: Some(slot_walk), work: 0 }
+        Self { shards, held: Vec::new(), slot_walk: Some(slot_walk), work: 0, transaction: None }
     }
 
     /// Removes and returns the slot walk, which holds the outcome of a keyless command.
@@ -131,7 +134,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         shard_idxs.sort_unstable();
         shard_idxs.dedup();
         let held = shard_idxs.into_iter().map(|idx| (idx, shards.write(idx))).collect();
-        Self { shards, held, slot_walk: None, work: 0 }
+        Self { shards, held, slot_walk: None, work: 0, transaction: None }
     }
 
     /// Makes all changes to each of `slots` one replicated operation, until [`Self::end_steps`].
@@ -145,9 +148,8 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         self.held.iter_mut().for_each(|(_, shard)| shard.end_steps());
     }
 
-    /// Makes the keys that a script has pinned in the held shards evictable again.
-    pub(crate) fn unpin_all(&mut self) {
-        self.held.iter_mut().for_each(|(_, shard)| shard.store_mut().unpin_all());
+    pub(super) fn held_mut(&mut self) -> impl Iterator<Item = &mut ShardState> {
+        self.held.iter_mut().map(|(_, shard)| &mut **shard)
     }
 
     /// Records the work of visiting `count` slots or entries.
@@ -282,7 +284,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
     pub fn change_each(&mut self, mut change: impl FnMut(&mut ShardState, Slot)) {
         let mut slot_walk = self.slot_walk.take();
         for idx in 0..self.shards.count() {
-            self.write_shard(idx, |shard, _| {
+            self.write_shard(idx, None, |shard, _| {
                 for slot in shard.slots() {
                     let may_enter = match &mut slot_walk {
                         Some(slot_walk) => slot_walk.enter(shard, slot),
@@ -325,13 +327,14 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         slot: Slot,
         write: impl FnOnce(&mut ShardState, &dyn OtherShards) -> R,
     ) -> R {
-        self.write_shard(self.shards.shard_of(slot), write)
+        self.write_shard(self.shards.shard_of(slot), Some(slot), write)
     }
 
     #[inline]
     fn write_shard<R>(
         &mut self,
         idx: usize,
+        slot: Option<Slot>,
         write: impl FnOnce(&mut ShardState, &dyn OtherShards) -> R,
     ) -> R {
         if self.held.is_empty() {
@@ -341,10 +344,16 @@ impl<'c, C: ShardLocks> Access<'c, C> {
             Ok(at) => {
                 let (before, rest) = self.held.split_at_mut(at);
                 let (own, after) = rest.split_at_mut(1);
-                write(
-                    &mut own[0].1,
-                    &HeldShards { shards: self.shards, held: RefCell::new([before, after]) },
-                )
+                let others =
+                    HeldShards { shards: self.shards, held: RefCell::new([before, after]) };
+                if let Some(transaction) = &self.transaction {
+                    transaction.enter(&mut own[0].1);
+                }
+                let result = write(&mut own[0].1, &others);
+                if let Some(transaction) = &mut self.transaction {
+                    transaction.leave(&mut own[0].1, slot);
+                }
+                result
             }
             Err(_) => unreachable!("a command touches only the shards of its keys"),
         }

@@ -60,19 +60,17 @@ impl TreesMove<'_> {
         now: Now,
     ) -> Result<(), UpdateError> {
         let Self { source, target, kind, deadlines } = self;
-        let empty = || Collection::of(DeltaWriter::new(kind).delta(), seed);
-        let (mut placeholder, mut moved) =
-            (NewCollection::new(kind, Built::Trees(empty())), empty());
+        let empty = Collection::of(DeltaWriter::new(kind).delta(), seed);
+        let mut placeholder = NewCollection::new(kind, Built::Trees(empty));
         access.write(target.at.slot, |shard, shards| {
             with_eviction(shards, shard, now, |shard| {
                 let decision = Decision::Move(placeholder.put(deadlines));
                 shard.update(target, now, |_| decision)
             })
         })?;
-        let mut swap = |key: Key<'_>| {
-            access.write(key.at.slot, |it, _| it.swap_collection(key, &mut moved, now))
-        };
-        if !(swap(source) && swap(target)) {
+        if exchange_trees(access, [source, target], kind, now) {
+            access.record_exchange([source, target], kind);
+        } else {
             // The source was evicted to free memory for the placeholder.
             access.write(target.at.slot, |shard, _| {
                 shard.update(target, now, |_| Decision::Delete)
@@ -80,6 +78,21 @@ impl TreesMove<'_> {
         }
         Ok(())
     }
+}
+
+/// Exchanges the unpacked collections of two keys in O(1). The second key must have one. Returns
+/// false if the first has none.
+pub(super) fn exchange_trees<C: ShardLocks>(
+    access: &mut Access<'_, C>,
+    [one, other]: [Key<'_>; 2],
+    kind: Kind,
+    now: Now,
+) -> bool {
+    let seed = access.read(one.at.slot, |shard| shard.log.seed);
+    let mut held = Collection::of(DeltaWriter::new(kind).delta(), &seed);
+    [one, other, one]
+        .into_iter()
+        .all(|key| access.write(key.at.slot, |it, _| it.swap_collection(key, &mut held, now)))
 }
 
 impl ShardState {
@@ -169,6 +182,7 @@ impl ShardState {
         let OrderingMode::Replicated(replication) = &self.log.mode else { return false };
         let eviction = self.store.eviction(key.namespace);
         eviction != Eviction::All
+            && !self.store.may_use_headroom()
             && replication.is_replica_low_on_memory(key.at.slot)
             && matches!(self.peek(key, now), Lookup::Hit(it) if !eviction.applies_to(it.deadlines().hard))
     }

@@ -231,6 +231,22 @@ impl Writer {
         bytes.truncate(len);
     }
 
+    /// Returns an operation with only the evictions and expiries of this one.
+    pub(crate) fn removals(&self) -> Self {
+        let (head, changes) = self.buffer.bytes.split_at(self.start);
+        let clock = head.last_chunk().expect("the clock precedes the changes");
+        let mut removals = Self::new(UnixTime(u64::from_le_bytes(*clock)));
+        let mut reader = Reader::new(changes);
+        while !reader.is_empty() {
+            let change = effect(&mut reader).expect("a writer encodes valid changes");
+            if let Effect::Remove { namespace, key } = change {
+                removals.begin(REMOVE, namespace);
+                encode_bytes(key, &mut removals.buffer.bytes);
+            }
+        }
+        removals
+    }
+
     /// Returns the encoded effect.
     #[must_use]
     pub(crate) fn finish(self) -> EffectBytes {
@@ -413,16 +429,17 @@ pub(crate) fn plain_put(bytes: &[u8]) -> Option<PlainPut<'_>> {
     plain(&mut reader).ok().filter(|_| reader.is_empty())
 }
 
+/// Decodes the changes of an effect one by one, up to the first error.
+pub(crate) fn changes(bytes: &[u8]) -> impl Iterator<Item = Effect<'_>> {
+    let mut reader = Reader::new(bytes.get(size_of::<u64>()..).unwrap_or_default());
+    iter::from_fn(move || (!reader.is_empty()).then(|| effect(&mut reader).ok())?)
+}
+
 /// Counts the changes that write an entry and therefore need memory. For invalid input, counts up
 /// to the first error.
 #[must_use]
 pub(crate) fn write_count(bytes: &[u8]) -> usize {
-    let mut reader = Reader::new(bytes);
-    if reader.take(size_of::<u64>()).is_err() {
-        return 0;
-    }
-    let changes = iter::from_fn(|| (!reader.is_empty()).then(|| effect(&mut reader).ok())?);
-    changes
+    changes(bytes)
         .filter(|it| {
             matches!(
                 it,

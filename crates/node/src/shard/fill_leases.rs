@@ -143,6 +143,11 @@ impl Leases {
         self.rows.keys().any(|&(of, _)| of == namespace)
     }
 
+    /// Returns whether the key with this hash has a lease.
+    pub(crate) fn has_key(&self, namespace: NamespaceId, hash: u64) -> bool {
+        self.rows.contains_key(&(namespace, hash))
+    }
+
     /// Returns the namespace, key hash and grant of every lease in `slot`.
     pub(crate) fn of_slot(
         &self,

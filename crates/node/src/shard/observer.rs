@@ -1,7 +1,9 @@
-//! Reports the changes that a primary executes to the node's [`Broker`].
+//! Reports the changes that a primary executes to near caches, watches, fill leases and the node's
+//! [`Broker`].
 //!
-//! Wake-ups and invalidations leave at once. Messages wait for the commit, like replies, because a
-//! subscriber must never hear of a write that a failover then loses.
+//! Wake-ups and invalidations leave at once, or at the end of a [transaction](super::transaction).
+//! Messages wait for the backups, like replies, because a subscriber must never hear of a write
+//! that a failover then loses.
 //!
 //! A change does not say which command made it. A RESP command therefore *captures* its changes and
 //! names their events itself. All other changes get the names of the string commands.
@@ -14,10 +16,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringhold_cluster::replication::{self, Release, Ticket};
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::entry::Change;
+use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
+use super::transaction::{Notice, OwnedKey};
 use super::{Key, OrderingMode, ShardLog, ShardState};
 use crate::messaging::events::{DEL, EXPIRE, Event, PERSIST, SET};
 use crate::messaging::waiters::Line;
@@ -71,6 +75,19 @@ impl KeyOutcome {
     }
 }
 
+/// A change to a key, as its observers see it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyUpdate {
+    outcome: KeyOutcome,
+    /// The type of the written value.
+    kind: Option<u8>,
+    /// Whether the entry expired or was evicted.
+    is_removal: bool,
+    /// As in [`Capture`].
+    skipped: Option<Party>,
+    is_quiet: bool,
+}
+
 /// Messages that are published once every slot that holds them has committed.
 #[derive(Debug)]
 pub(crate) struct HeldMessages {
@@ -111,15 +128,38 @@ impl Observer {
 }
 
 impl ShardLog {
-    pub(super) fn notify_broker(
+    /// Reports a change to all observers. Most shards have none, so the write path pays one branch
+    /// for all of them.
+    #[inline(never)]
+    pub(super) fn notify_observers(
         &mut self,
         namespace: NamespaceId,
         slot: Slot,
         change: &Change<'_>,
     ) {
-        let Some(broker) = self.observer.broker.as_deref().filter(|it| it.is_observing()) else {
-            return;
-        };
+        // A needless mark only makes a near cache read again, so a rollback can leave it.
+        if let Some(marks) = &mut self.marks {
+            marks.mark_change(slot, change);
+        }
+        let is_removal = matches!(change, Change::Expire { .. } | Change::Evict { .. });
+        let mut is_observed = !self.watches.is_empty()
+            || !self.leases.is_empty()
+            || self.observer.active_broker().is_some();
+        if let Some(part) = &mut self.participation {
+            part.has_effects |= !is_removal;
+            is_observed |= part.has_reader;
+        }
+        if is_observed && is_removal {
+            // A removal stays even if the transaction is rolled back.
+            let part = self.participation.take();
+            self.report(namespace, slot, change);
+            self.participation = part;
+        } else if is_observed {
+            self.report(namespace, slot, change);
+        }
+    }
+
+    fn report(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         let (key, outcome, kind) = match *change {
             Change::Put { key, kind, deadlines, .. } => {
                 (key, KeyOutcome::Written { has_ttl: deadlines.hard.is_some() }, Some(kind))
@@ -133,23 +173,16 @@ impl ShardLog {
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
                 (key, KeyOutcome::Deleted, None)
             }
-            Change::Clear => return broker.slot_cleared(),
+            Change::Clear => return self.report_clear(namespace, slot),
         };
         let is_removal = matches!(change, Change::Expire { .. } | Change::Evict { .. });
         let capture = self.observer.capture.as_deref_mut().filter(|_| !is_removal);
         let (skipped, is_quiet) =
             capture.as_ref().map_or((None, false), |it| (it.skipped, it.is_quiet));
-        let affects = &|line| match line {
-            Line::Pop(wanted) => kind == Some(wanted),
-            // A group's readers get an error if the stream is gone.
-            Line::Group(_) => !is_quiet,
-            Line::Read => !is_quiet && kind.is_some(),
-        };
-        let id = KeyId { namespace, hash: self.seed.hash(key) };
-        broker.key_changed(KeyChange { id, key, affects, skipped }, self.now.instant);
+        let key = Key { namespace, bytes: key, at: KeyHash { slot, hash: self.seed.hash(key) } };
         let events: &[Event] = match (change, capture) {
             (_, Some(capture)) => {
-                capture.outcomes.insert(id, outcome);
+                capture.outcomes.insert(key.id(), outcome);
                 &[]
             }
             (Change::Expire { .. }, _) => &[(b'x', "expired")],
@@ -158,17 +191,55 @@ impl ShardLog {
             (Change::Edit { .. }, _) => &[(b'h', "hexpired")],
             _ => outcome.events(),
         };
-        events.iter().for_each(|event| self.announce(*event, namespace, slot, key));
+        self.report_update(key, KeyUpdate { outcome, kind, is_removal, skipped, is_quiet });
+        events.iter().for_each(|event| self.announce(*event, key));
     }
 
-    fn announce(&mut self, event: Event, namespace: NamespaceId, slot: Slot, key: &[u8]) {
+    pub(super) fn report_update(&mut self, key: Key<'_>, update: KeyUpdate) {
+        if let Some(part) = &mut self.participation {
+            return part.notices.push(Notice::Updated(OwnedKey::of(key), update));
+        }
+        let KeyUpdate { outcome, kind, is_removal, skipped, is_quiet } = update;
+        self.watches.note_change(key.namespace, key.at.hash, outcome != KeyOutcome::Deleted);
+        if !is_removal && !matches!(outcome, KeyOutcome::Touched { .. }) {
+            self.leases.end(key.namespace, key.at.hash);
+        }
+        let affects = &|line| match line {
+            Line::Pop(wanted) => kind == Some(wanted),
+            // A group's readers get an error if the stream is gone.
+            Line::Group(_) => !is_quiet,
+            Line::Read => !is_quiet && kind.is_some(),
+        };
+        if let Some(broker) = self.observer.active_broker() {
+            let change = KeyChange { id: key.id(), key: key.bytes, affects, skipped };
+            broker.key_changed(change, self.now.instant);
+        }
+    }
+
+    pub(super) fn report_clear(&mut self, namespace: NamespaceId, slot: Slot) {
+        if let Some(part) = &mut self.participation {
+            return part.notices.push(Notice::Cleared(namespace, slot));
+        }
+        self.watches.note_clear(namespace, slot);
+        self.leases.end_slot(namespace, slot);
+        self.observer.active_broker().inspect(|broker| broker.slot_cleared());
+    }
+
+    fn announce(&mut self, event: Event, key: Key<'_>) {
+        let (namespace, slot) = (key.namespace, key.at.slot);
         let Observer { broker: Some(broker), staged, muted, .. } = &mut self.observer else {
             return;
         };
         if *muted == Some(namespace) && matches!(event, SET | EXPIRE | DEL) {
             return;
         }
-        for message in broker.active_events().messages(event, namespace, key) {
+        if let Some(part) = &mut self.participation {
+            let is_wanted = broker.active_events().has(event.0);
+            return part
+                .notices
+                .extend(is_wanted.then(|| Notice::Announced(OwnedKey::of(key), event)));
+        }
+        for message in broker.active_events().messages(event, namespace, key.bytes) {
             // A miss is no operation, so nothing would flush the shard.
             if matches!(self.mode, OrderingMode::Standalone) || event.0 == b'm' {
                 broker.publish(message, &mut Awaited::new(), self.now.instant);
@@ -203,7 +274,17 @@ impl ShardState {
 
     /// Publishes a keyspace notification once the changes so far are committed.
     pub(crate) fn announce(&mut self, event: Event, key: Key<'_>) {
-        self.log.announce(event, key.namespace, key.at.slot, key.bytes);
+        self.log.announce(event, key);
+    }
+
+    /// Makes the next change to `key` send an invalidation to `reader`.
+    pub(crate) fn track(&mut self, reader: Party, key: Key<'_>, now: Now) {
+        if let Some(part) = &mut self.log.participation {
+            part.has_reader = true;
+            part.notices.push(Notice::Tracked(OwnedKey::of(key), reader));
+        } else if let Some(broker) = &self.log.observer.broker {
+            broker.track(reader, key.id(), key.bytes, now.instant);
+        }
     }
 
     /// Holds `messages` until the operations of `slot` are committed. No step may be open.

@@ -6,6 +6,7 @@
 //! beforehand, by operations on this member's own slots.
 
 mod admission;
+mod bulk;
 mod clocks;
 mod memory;
 mod patches;
@@ -14,7 +15,7 @@ mod scan;
 mod slot_store;
 mod step;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::mem;
 use std::sync::Arc;
@@ -368,8 +369,16 @@ impl ShardState {
 
     /// Returns the encoded length of the changes in the open step of `slot`, in bytes.
     pub(crate) fn step_len(&self, slot: Slot) -> usize {
-        let step = self.replication().and_then(|it| it.steps.iter().find(|it| it.slot == slot));
-        step.and_then(|step| step.writer.as_ref()).map_or(0, |writer| writer.len())
+        let Some(Replication { steps, .. }) = self.replication() else { return 0 };
+        let idx = steps.binary_search_by_key(&slot, |step| step.slot).ok();
+        idx.and_then(|idx| steps[idx].writer.as_ref()).map_or(0, Writer::len)
+    }
+
+    /// Drops the changes of a transaction from the open steps.
+    pub(super) fn roll_back_steps(&mut self) {
+        if let Some(replication) = self.replication_mut() {
+            replication.steps.iter_mut().for_each(Step::roll_back);
+        }
     }
 
     pub(super) fn has_open_step(&self) -> bool {

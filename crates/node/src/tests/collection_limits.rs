@@ -1,11 +1,10 @@
-//! Tests that collections stay within memory, quotas and the work limit.
+//! Tests that collections stay within memory, quotas and the limits of a request.
 
 use ringhold_store::entry::Eviction;
 use ringhold_types::id::NamespaceId;
 
 use super::World;
 use super::commands::{OK, check_in};
-use crate::commands::collection::CHANGED_MAX;
 use crate::shard::access::ShardLocks as _;
 
 const LIMIT: u64 = 16 << 20;
@@ -111,21 +110,27 @@ fn full_memory_without_eviction_refuses_growth_and_allows_removal() {
 }
 
 #[test]
-fn command_past_the_work_limit_is_refused_and_changes_nothing() {
-    let (world, len) = (&mut World::resp(), CHANGED_MAX + 2);
-    world.fill("ZADD z", "# #", 0..len);
-    let refused = [
-        "ZREMRANGEBYRANK z 1 -1",
-        "ZRANDMEMBER z -300000",
-        "COPY z y",
-        "ZUNIONSTORE y 2 z z",
-        "ZRANDMEMBER z -9999999999",
-    ];
-    for command in refused {
-        assert!(world.lines(command)[0].contains("250000"), "{command}");
+fn commands_process_whatever_the_node_can_store() {
+    let world = &mut World::resp();
+    world.fill("ZADD z", "# #", 0..300_000);
+    check_in(
+        world,
+        &[
+            ("COPY z y", ":1"),
+            ("ZUNIONSTORE y 2 z y", ":300000"),
+            ("SORT y DESC LIMIT 0 1", "*1 $6 299999"),
+            ("ZREMRANGEBYRANK y 1 -1", ":299999"),
+        ],
+    );
+    for (command, cause) in [
+        ("ZRANDMEMBER z -9999999999".into(), "too many elements"),
+        ("ZRANDMEMBER z -9999999".into(), "temporary memory"),
+        (format!("ZUNIONSTORE y 20{}", " z".repeat(20)), "temporary memory"),
+        (format!("ZUNIONSTORE y 500{}", " z".repeat(500)), "too many elements"),
+    ] {
+        assert!(world.lines(&command)[0].contains(cause), "{command}");
     }
-    let len = &format!(":{len}");
-    check_in(world, &[("RENAMENX z y", ":1"), ("ZREMRANGEBYRANK y 0 -1", len), ("DBSIZE", ":0")]);
+    check_in(world, &[("ZCARD y", ":1")]);
 }
 
 #[cfg(feature = "scripts")]
@@ -167,5 +172,5 @@ fn scripts_and_transactions_evict_from_all_shards_for_a_growing_collection() {
 fn scans_of_a_packed_collection_count_as_work() {
     let world = &mut World::resp();
     world.fill("SADD q", "#", 0..400);
-    assert!(world.lines(&format!("SINTERCARD 500{}", " q".repeat(500)))[0].contains("too many"));
+    assert!(world.lines("SRANDMEMBER q -20000000")[0].contains("too many"));
 }

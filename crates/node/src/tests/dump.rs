@@ -98,7 +98,7 @@ fn payload_may_exceed_the_value_limit_but_an_element_may_not() {
     let world = &mut World::resp();
     assert_eq!(restore(world, &list_of(9, 1 << 20), "0"), OK);
     for (count, len, error) in
-        [(1, 9 << 20, "--max-value"), (250_001, 0, "ringhold import"), (0, 0, "Bad data")]
+        [(1, 9 << 20, "--max-value"), (33, 1 << 20, "ringhold import"), (0, 0, "Bad data")]
     {
         assert!(restore(world, &list_of(count, len), "0 REPLACE").contains(error), "{error}");
         check_in(world, &[("LLEN k", ":9")]);

@@ -86,7 +86,7 @@ impl Cluster {
         let (mut multi_step, mut next) =
             match MultiStepCommand::begin(id, args, &self.client, placement) {
                 Ok(begun) => begun,
-                Err(failure) => return format!("-{}", failure.0),
+                Err(failure) => return format!("-{}", failure.text),
             };
         let mut events = events.iter().copied();
         loop {

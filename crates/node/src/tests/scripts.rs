@@ -10,6 +10,7 @@ use ringhold_wire::resp::table::COMMANDS;
 
 use super::World;
 use crate::args::Args;
+use crate::error::Failure;
 use crate::output::Output;
 use crate::routing::split::encode_args;
 use crate::script::{Digest, Hooks, Host, Invocation, Limits, Script, Scripts};
@@ -48,7 +49,7 @@ impl Host for NoCommands {
         false
     }
 
-    fn call(&mut self, _: Args<'_>, _: Protocol, _: &mut Output) -> u64 {
+    fn call(&mut self, _: Args<'_>, _: Protocol, _: &mut Output) -> Result<u64, Failure> {
         panic!("the script called a command")
     }
 }
@@ -56,14 +57,21 @@ impl Host for NoCommands {
 /// Runs `code` on an engine, and returns its reply or error and its work.
 fn run(scripts: &Scripts, code: &str, limits: Limits) -> (String, u64) {
     let (args, mut out, mut work) = (Args { input: &[], ranges: &[] }, Vec::new(), 0);
-    let invocation = Invocation { args, key_count: 0, protocol: Protocol::Two, seed: 1, limits };
+    let invocation = Invocation {
+        args,
+        key_count: 0,
+        protocol: Protocol::Two,
+        reply_len_max: 64 << 20,
+        seed: 1,
+        limits,
+    };
     let result = scripts.with_engine(|engine| {
         let idx = engine.compile(&Arc::new(Script::new(code.as_bytes())?), limits)?;
         let result = engine.run(idx, &invocation, &mut NoCommands, &mut out);
         work = engine.work();
         result
     });
-    (result.map_or_else(|it| it.0.into(), |()| String::from_utf8_lossy(&out).into()), work)
+    (result.map_or_else(|it| it.text.into(), |()| String::from_utf8_lossy(&out).into()), work)
 }
 
 #[track_caller]
@@ -91,7 +99,7 @@ fn replies_match_valkey() {
 }
 
 #[test]
-fn work_budget_stops_every_kind_of_loop() {
+fn time_limit_stops_every_kind_of_loop() {
     let tree = "local t = {} for i = 1, 15 do t = {t, t, t, t, t} end return";
     let codes = [
         "while true do end",
@@ -117,7 +125,7 @@ fn work_budget_stops_every_kind_of_loop() {
         &format!("{tree} cmsgpack.pack(t)"),
         &format!("local a {}", "a = a ".repeat(20_000)),
     ];
-    check_stopped(&Scripts::default(), SMALL, "exceeded its work budget", &codes);
+    check_stopped(&Scripts::default(), SMALL, "exceeded its time limit", &codes);
 }
 
 #[test]
@@ -126,7 +134,39 @@ fn cpu_time_stops_instructions_that_cost_more_than_their_charge() {
     let cpu_time = || Duration::from_millis(READINGS.replace(READINGS.get() + 1));
     let code = "local s = ('x'):rep(5e6) for i = 1, 200 do local _ = s < s end";
     let limits = Limits { work_max: 20_000_000, ..SMALL };
-    check_stopped(&Scripts::new(Hooks { cpu_time, ..Hooks::default() }), limits, "budget", &[code]);
+    check_stopped(&with_clock(cpu_time), limits, "time limit", &[code]);
+}
+
+#[test]
+fn estimated_work_does_not_stop_a_script_that_has_time_left() {
+    let mut world = World::resp();
+    world.node.scripts = with_clock(|| Duration::ZERO);
+    world.node.scripts.set_timeout(Duration::from_millis(1));
+    let code =
+        "for n = 1, 50000 do redis.call('zadd', 'k', n, n) end return redis.call('zcard', 'k')";
+    assert_eq!(world.eval(code), ":50000");
+}
+
+#[test]
+fn script_kill_rolls_back_a_long_script_and_spares_a_short_one() {
+    thread_local! {
+        static READINGS: Cell<u64> = const { Cell::new(0) };
+        static OTHER_CLIENT: std::cell::RefCell<World> = World::resp().into();
+    }
+    let mut world = World::resp();
+    world.node.scripts = with_clock(|| {
+        OTHER_CLIENT.with_borrow_mut(|other| other.exchange(b"SCRIPT KILL\r\n"));
+        Duration::from_millis(READINGS.replace(READINGS.get() + 1))
+    });
+    let switch = Arc::clone(&world.node.scripts.kill_switch);
+    OTHER_CLIENT.with_borrow_mut(|other| other.node.scripts.kill_switch = switch);
+    world.check_eval("redis.call('incr', 'k') while true do end", "killed by user");
+    assert!(world.exchange(b"SCRIPT KILL\r\n").starts_with("-NOTBUSY"));
+    assert_eq!(world.eval("for n = 1, 1000 do end return redis.call('incr', 'k')"), ":1");
+}
+
+fn with_clock(cpu_time: fn() -> Duration) -> Scripts {
+    Scripts::new(Hooks { cpu_time: Some(cpu_time), ..Hooks::default() }, Duration::from_secs(10))
 }
 
 #[test]
@@ -311,17 +351,19 @@ fn no_command_reaches_a_shard_that_is_not_locked() {
 }
 
 #[test]
-fn scripts_of_a_transaction_share_a_budget() {
+fn commands_of_a_transaction_share_the_time_limit() {
     let mut world = World::resp();
-    let script = "EVAL \"redis.call('incr', 'k') table.insert({}, -1e9, 1)\" 1 k\r\n";
-    let transaction = format!("MULTI\r\n{}GET k\r\nEXEC\r\n", script.repeat(5));
-    let reply = world.exchange(transaction.as_bytes());
-    assert_eq!(reply.matches("did not run").count(), 3, "{reply}");
-    assert!(reply.ends_with("$1 2"), "{reply}");
-    let (digest, scripts) =
-        (Digest::of(script.split('"').nth(1).unwrap().as_bytes()), &world.node.scripts);
-    assert!(scripts.is_suspended(digest, world.now.instant));
-    assert!(!scripts.has_suspended(world.now.instant.after(Duration::from_secs(1))));
+    world.node.scripts.set_timeout(Duration::from_millis(10));
+    for command in ["EVAL \"for n = 1, 1e5 do end\" 1 k\r\n", "KEYS x\r\n"] {
+        let mut run = |count| {
+            world.exchange(
+                format!("MULTI\r\nINCR k\r\n{}EXEC\r\n", command.repeat(count)).as_bytes(),
+            )
+        };
+        assert!(!run(5).contains("EXECABORT"));
+        assert!(run(50).contains("because of: the request exceeded its time limit"));
+    }
+    world.check("GET k\r\n", "$1\r\n2\r\n");
 }
 
 #[test]
@@ -332,7 +374,7 @@ fn large_values_pass_through_a_script() {
 }
 
 #[test]
-fn full_memory_stops_a_script_before_its_first_write() {
+fn full_memory_refuses_a_script_whole() {
     let mut world = World::resp();
     world.check("CONFIG SET maxmemory-policy noeviction\r\n", "+OK\r\n");
     let code = "local n = redis.call('incr', 'k') redis.call('set', n, ('x'):rep(5e5)) return n";
@@ -345,8 +387,8 @@ fn full_memory_stops_a_script_before_its_first_write() {
 #[test]
 fn error_of_a_script_never_repeats_it() {
     let mut world = World::resp();
-    for text in [crate::script::NO_SCRIPT, &crate::error::Failure::UNFINISHED.0] {
-        assert_eq!(world.eval(&format!("return {{err = '{text}'}}")), format!("-ERR {text}"));
+    for (text, code) in [(crate::script::NO_SCRIPT, "ERR "), (&Failure::UNFINISHED.text, "")] {
+        assert_eq!(world.eval(&format!("return {{err = '{text}'}}")), format!("-{code}{text}"));
     }
 }
 

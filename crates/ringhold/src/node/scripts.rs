@@ -7,7 +7,7 @@ use ringhold_node::script::Hooks;
 
 use crate::clock::{CoarseInstant, thread_cpu_nanos};
 
-pub(super) const HOOKS: Hooks = Hooks { cpu_time, log };
+pub(super) const HOOKS: Hooks = Hooks { cpu_time: Some(cpu_time), log };
 
 /// Maximum wall time that counts between two readings, so that one pause stops no script.
 const GAP_MAX: Duration = Duration::from_millis(40);

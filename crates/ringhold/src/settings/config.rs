@@ -9,6 +9,7 @@ use ringhold_node::layout::driver::Preset;
 use ringhold_node::membership::handshake::{Secret, TooShort};
 use ringhold_node::messaging::events::EventClasses;
 use ringhold_node::namespaces::EVICTION_POLICIES;
+use ringhold_node::script;
 use ringhold_wire::http::decode::database;
 
 use super::announced::{check_announced, name_of};
@@ -45,6 +46,9 @@ pub struct NodeConfig {
     /// not reading their replies yet. This is the longest pipeline that such a client can send.
     /// Default: a quarter of [`Settings::memory`], between 16 MiB and 512 MiB.
     pub pipeline_len_max: usize,
+    /// The CPU time after which a script or a transaction is stopped and rolled back, from 1 s to
+    /// 60 s. Default: 10 s. Give all nodes the same value.
+    pub script_timeout: Duration,
     /// The eviction policy of the Redis databases at startup, by its Redis name. Default:
     /// `allkeys-lfu`. Give all nodes the same one.
     pub maxmemory_policy: String,
@@ -99,6 +103,7 @@ impl From<Settings> for NodeConfig {
         let quarter = usize::try_from(settings.memory / 4).unwrap_or(usize::MAX);
         Self {
             pipeline_len_max: quarter.clamp(16 << 20, 512 << 20),
+            script_timeout: script::TIMEOUT_DEFAULT,
             settings,
             maxmemory_policy: "allkeys-lfu".to_owned(),
             notify_keyspace_events: None,
@@ -173,6 +178,10 @@ impl NodeConfig {
                 let reason = format!("`{listener}` has no address: set one, or omit `{setting}`");
                 return Err(SettingsError::new(setting, reason));
             }
+        }
+        if !(Duration::from_secs(1)..=script::TIMEOUT_MAX).contains(&self.script_timeout) {
+            let reason = format!("must be from 1 to {} seconds", script::TIMEOUT_MAX.as_secs());
+            return Err(SettingsError::new("script-timeout", reason));
         }
         if !EVICTION_POLICIES.contains(&&*self.maxmemory_policy) {
             let reason = format!("must be one of {}", EVICTION_POLICIES.join(", "));

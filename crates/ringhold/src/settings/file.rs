@@ -158,6 +158,9 @@ file_with_settings! {
         /// `max-pipeline`: the limit on commands that are read ahead of their replies.
         #[serde(default, deserialize_with = "amount")]
         pub max_pipeline: Option<ByteCount>,
+        /// `script-timeout`: the time limit of a script or a transaction, in seconds.
+        #[serde(default, deserialize_with = "seconds")]
+        pub script_timeout: Option<u64>,
         /// `maxmemory-policy`: the eviction policy of the Redis databases.
         #[serde(default, deserialize_with = "text")]
         pub maxmemory_policy: Option<String>,

@@ -595,6 +595,9 @@ impl Worker {
     /// Parks a connection whose requests are waiting, and records its deadline.
     pub(super) fn keep_waiting(&mut self, idx: usize) {
         let Some(session) = self.session(idx) else { return };
+        if idx >= PEER_SESSION_FIRST && session.has_work() {
+            return self.enqueue(idx);
+        }
         let end = session.next_poll_at();
         self.wait_end = [self.wait_end, end].into_iter().flatten().min();
         self.paused.insert(idx);

@@ -154,6 +154,17 @@ impl<'a> Delta<'a> {
         let mut rest = self.bytes;
         iter::from_fn(move || take_edit(&mut rest))
     }
+
+    /// Returns the edits from last to first. They can only be decoded forward, so this finds the
+    /// start of each batch and then reverses one batch at a time.
+    pub(super) fn edits_in_reverse(&self) -> impl Iterator<Item = Edit<'a>> + use<'a> {
+        const BATCH: usize = 1024;
+        let next = |&(mut rest): &&'a [u8]| take_edit(&mut rest).map(|_| rest);
+        let starts = Vec::from_iter(iter::successors(Some(self.bytes), next).step_by(BATCH));
+        starts.into_iter().rev().flat_map(|mut rest| {
+            Vec::from_iter(iter::from_fn(|| take_edit(&mut rest)).take(BATCH)).into_iter().rev()
+        })
+    }
 }
 
 #[inline]

@@ -16,7 +16,7 @@ use super::{Collection, DeltaWriter, Kind};
 const CURSORS_MAX: usize = 8;
 
 /// The progress of one transfer through one collection.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct TransferCursor {
     id: u32,
     /// The next hash, or for a list the length of the receiver's prefix. `None` at the end.

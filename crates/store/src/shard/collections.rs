@@ -9,7 +9,7 @@ use ringhold_types::time::UnixTime;
 
 use super::ops::{Found, ITEM_EVACUATIONS};
 use super::{EvictionLimits, Shard, Shortage, Target};
-use crate::collection::{Chunk, Collection, Delta, Garbage};
+use crate::collection::{Chunk, Collection, Delta, Garbage, Inverse};
 use crate::entry::{Change, Log, Role, UpdateError};
 use crate::handles::LargeValue;
 use crate::hash::KeyHash;
@@ -61,6 +61,9 @@ impl Shard {
             (if is_backup { 0 } else { delta.reservation() }, entry.version());
         let deadline = entry.item.hard();
         let table_idx = self.normal.table_idx(target.key_hash.slot);
+        if self.normal.journal.is_open {
+            self.save(target, Some(found));
+        }
         // Count the use first, so that eviction sees it.
         self.stores[found.store_idx].tables[table_idx].set(found.idx, found.table_entry.with_hit());
         if reserved > 0 {
@@ -89,14 +92,33 @@ impl Shard {
         let location = found.table_entry.location();
         let buf = &mut self.stores[found.store_idx].bufs[location.seg()];
         item::set_version(&mut buf[location.offset()..], version);
-        self.change_collection(found, reserved, |it, garbage| it.apply(delta, garbage));
+        self.apply_delta(found, reserved, delta);
         self.sample_write(target.ns, target.key, target.key_hash);
         Ok(self.stores[found.store_idx].entry(found.table_entry).trees())
     }
 
+    /// Applies `delta`, and records its inverse if a rollback needs that.
+    #[inline]
+    fn apply_delta(&mut self, found: Found, reserved: u64, delta: Delta<'_>) {
+        let Some(saved) = self.normal.journal.claimed() else {
+            self.change_collection(found, reserved, |it, garbage| it.apply(delta, garbage));
+            return;
+        };
+        let mut inverse = saved.inverse.take();
+        let growth = self.change_collection(found, reserved, |it, garbage| {
+            let inverse = inverse.get_or_insert_with(|| Inverse::of(it));
+            let len = inverse.len();
+            it.apply_reversibly(delta, inverse, garbage);
+            inverse.len() - len
+        });
+        self.normal.journal.len += growth.unwrap_or(0);
+        self.normal.journal.claimed().expect("an edit keeps the value").inverse = inverse;
+    }
+
     /// Exchanges the collection at `target` with `other`, which has the same type, in O(1). Returns
     /// false if there is none. Nothing is logged, so this is only for moving a collection between
-    /// two keys of a node without replicas.
+    /// two keys of a node without replicas. A transaction must set a [savepoint](Self::savepoint)
+    /// here, and swap again if it rolls back.
     pub fn swap_collection(&mut self, target: Target<'_>, other: &mut Collection) -> bool {
         let swap = |it: &mut Collection, _: &mut Garbage| {
             assert!(it.kind() == other.kind(), "an entry keeps its type");
@@ -153,7 +175,7 @@ impl Shard {
     ) -> Result<(), UpdateError> {
         let budget = &self.normal.budget;
         let fits = self.eviction(target.ns).applies_to(deadline)
-            || budget.can_commit(bytes, budget.headroom().saturating_sub(allowance));
+            || budget.can_commit(bytes, self.normal.headroom().saturating_sub(allowance));
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }
 

@@ -95,13 +95,6 @@ impl Shard {
         found.map_or(Eviction::All, |(_, eviction)| *eviction)
     }
 
-    /// Returns whether memory suffices for `len` more bytes in `ns`, after eviction if it is on.
-    #[must_use]
-    pub fn can_take(&self, ns: NamespaceId, len: usize) -> bool {
-        let budget = &self.normal.budget;
-        self.eviction(ns) != Eviction::Off || budget.can_commit(len as u64, budget.headroom())
-    }
-
     /// Reports this shard's protected entries to the budget after a write. The report of a tick
     /// would come too late, because large values can fill memory between two ticks.
     #[inline]
@@ -121,7 +114,8 @@ impl Shard {
             unused += store.open_bytes_unused(context);
             growth += TTL_GROWTH * (store.entries - store.expiring.count);
         }
-        let spare = if protected > 0 { SPARE_BUFFERS as u64 * context.seg_bytes() } else { 0 };
+        let spare =
+            if self.protected.is_empty() { 0 } else { SPARE_BUFFERS as u64 * context.seg_bytes() };
         let unused = unused.min(OPEN_SEGMENTS_FREE_MAX * context.seg_bytes());
         // The directories of the other namespaces cannot be evicted either.
         let others = self.stores.iter().filter(|store| store.eviction == Eviction::All).count();

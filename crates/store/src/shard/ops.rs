@@ -93,10 +93,18 @@ impl Shard {
         let is_expired = entry.is_some_and(|entry| entry.item.is_expired(now));
         let decision = decide(entry.filter(|_| !is_expired));
         let mut current = found;
-        if is_expired && !matches!(decision, Decision::Delete) && log.may_remove(key_hash.slot) {
+        // An expiry outlasts a rollback, so it cannot apply to an entry that the transaction wrote.
+        if is_expired
+            && !matches!(decision, Decision::Delete)
+            && log.may_remove(key_hash.slot)
+            && !self.normal.journal.covers(ns, key_hash, key)
+        {
             self.normal.work.expired += 1;
             self.remove(target, log, |key| Change::Expire { key });
             current = None;
+        }
+        if self.normal.journal.is_open && !matches!(decision, Decision::Keep) {
+            self.save(target, current);
         }
         if found.is_none()
             && !matches!(decision, Decision::Delete)
@@ -216,7 +224,7 @@ impl Shard {
 
     /// Creates a writer for a replicated value. The primary has already accepted the value, so this
     /// node's own length and in-flight limits do not apply. The caller has freed memory in advance.
-    fn replicated_writer(&mut self, len: usize) -> Result<LargeWriter, UpdateError> {
+    pub(super) fn replicated_writer(&mut self, len: usize) -> Result<LargeWriter, UpdateError> {
         let charge = large::charge_of(len);
         if !self.normal.charge_pages(charge, BudgetClass::Backup) {
             return Err(UpdateError::Full { retry: true });
@@ -274,7 +282,7 @@ impl Shard {
         Some(Found { store_idx, idx, table_entry })
     }
 
-    fn remove(
+    pub(super) fn remove(
         &mut self,
         target: Target<'_>,
         log: &mut dyn Log,
@@ -300,7 +308,7 @@ impl Shard {
         let is_backup = kind.queue == Queue::Backup;
         let budget_class = if is_backup { BudgetClass::Backup } else { BudgetClass::Normal };
         self.check_namespace_limits(target.ns)?;
-        if !is_backup {
+        if !is_backup && !self.normal.may_overdraw {
             self.evict_ahead(target.ns, kind, target.now, log);
         }
         self.with_eviction(target.now, log, EvictionLimits::LAST_STEP, |shard| {
@@ -392,8 +400,7 @@ impl Shard {
             Some(old) => len.saturating_sub(old.stored_len()),
             None => (target.key.len() + len).max(1),
         };
-        let budget = &context.budget;
-        let fits = growth == 0 || budget.can_commit(growth as u64, budget.headroom());
+        let fits = growth == 0 || context.budget.can_commit(growth as u64, context.headroom());
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }
 
@@ -493,6 +500,7 @@ impl Shard {
         value: &[u8],
         log: &mut L,
     ) -> Option<Version> {
+        debug_assert!(!self.normal.journal.is_open, "a transaction takes the general path");
         let (idx, _) = probe.found?;
         let is_primary = self.normal.role(probe.key_hash.slot) == Role::Primary;
         let store = self.stores.get_mut(probe.store_idx).filter(|store| store.ns == ns)?;
@@ -564,7 +572,7 @@ impl Shard {
     /// Overwrites the existing item in place if the new one has the same layout, length and TTL
     /// class. Needs no allocation or further lookup.
     #[inline]
-    fn overwrite(
+    pub(super) fn overwrite(
         &mut self,
         target: Target<'_>,
         found: Found,
@@ -601,7 +609,7 @@ impl Shard {
         Some(version)
     }
 
-    fn put_inline(
+    pub(super) fn put_inline(
         &mut self,
         target: Target<'_>,
         exists: bool,
@@ -633,7 +641,7 @@ impl Shard {
 
     /// Stores a value outside the log. Its `value_charge` bytes are already charged to the budget,
     /// and `take_value` is called once the put cannot fail.
-    fn put_large(
+    pub(super) fn put_large(
         &mut self,
         target: Target<'_>,
         mut draft: ItemDraft<'_>,
@@ -706,14 +714,7 @@ impl Shard {
             Some(handle) => Payload::Handle { handle, value_len: item.value_len() },
             None => Payload::Inline { key: target.key, value: item.value() },
         };
-        let draft = ItemDraft {
-            payload,
-            kind: item.kind(),
-            deadlines,
-            client_flags: item.client_flags(),
-            content_type: item.content_type(),
-            credit: item.credit(),
-        };
+        let draft = ItemDraft { deadlines, ..ItemDraft::like(item, payload) };
         let class = ttl_class_in(&self.normal, target.now, deadlines);
         let queue = self.stores[store_idx].segs[location.seg()].queue;
         let kind = SegmentKind { queue, class };

@@ -62,6 +62,9 @@ impl Shard {
             self.update(target.ns, target.key, target.key_hash, target.now, log, |_| put)?;
             return Ok(true);
         }
+        if self.normal.journal.is_open {
+            self.save_for_patch(target, found, patch);
+        }
         // Count the use first, so that eviction sees it.
         let table_idx = self.normal.table_idx(target.key_hash.slot);
         self.stores[found.store_idx].tables[table_idx].set(found.idx, found.table_entry.with_hit());

@@ -1,76 +1,24 @@
-//! The reply and the edits of one command on collections, and the limits on both.
-//!
-//! A command holds its shard's lock until it is done, so it is refused if it would take more than a
-//! fraction of a second. The commands of a transaction share the limits.
+//! The reply and the edits of one command on collections, within the [`Limits`] of its request.
 
 use std::ops::Range;
 
 use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, Splice, View};
-use ringhold_types::size::ByteSize;
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 
-use crate::commands::CommandResult;
+use super::arguments::End;
+use crate::commands::request_limits::{TOO_MUCH_WORK, WORK_MAX};
+use crate::commands::{CommandResult, Limits};
 use crate::error::Failure;
-use crate::limits::REPLY_LEN_MAX;
 use crate::score;
 use crate::shard::access::VISIT_WORK;
 
-/// Maximum number of elements that a request reads in sequence.
-const VISITED_MAX: u64 = 5_000_000;
-/// Maximum number of elements that a request changes.
-pub(crate) const CHANGED_MAX: usize = 250_000;
 /// The work of changing an element, and of looking one up or sorting it.
-const CHANGE_WORK: u64 = VISITED_MAX / CHANGED_MAX as u64 * VISIT_WORK;
+const CHANGE_WORK: u64 = 20 * VISIT_WORK;
 const SEARCH_WORK: u64 = CHANGE_WORK / 2;
 /// The work of passing one element of a packed collection.
 const COMPARE_WORK: u64 = VISIT_WORK / 4;
-/// Random access to a large collection misses the CPU's caches. Its work is multiplied by the
-/// number of elements divided by the step, up to the maximum.
-const WEIGHT_STEP: usize = 100_000;
-const WEIGHT_MAX: usize = 8;
-/// The limit on the work of a request. It allows for reading and searching each changed element.
-const WORK_MAX: u64 = 2 * VISITED_MAX * VISIT_WORK;
-
-const TOO_MUCH_WORK: Failure = Failure::text(
-    "ERR too many elements for one command or transaction (it can read 5000000, search 500000 or \
-     change 250000, and fewer in a large collection): \
-     use smaller ranges, or HSCAN, SSCAN or ZSCAN",
-);
-const REPLY_TOO_LONG: Failure = Failure::text(
-    "ERR the reply would exceed 64 MiB: use smaller ranges, or HSCAN, SSCAN or ZSCAN",
-);
-
-/// The limits of a request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
-    /// The work of the transaction's earlier commands.
-    pub(crate) work_before: u64,
-    /// Maximum bytes that a request replicates for one slot.
-    pub(crate) operation_len_max: usize,
-}
-
-impl Limits {
-    /// Fails if the request may not do `work` more on strings.
-    pub(crate) fn admit_string_work(self, work: usize) -> CommandResult {
-        if self.work_before.saturating_add(work as u64) <= WORK_MAX {
-            return Ok(());
-        }
-        Err(Failure::text(
-            "ERR the command or transaction would process more than 1.28 GB: use fewer keys, \
-             smaller ranges or smaller transactions",
-        ))
-    }
-
-    #[cold]
-    pub(crate) fn operation_too_long(self) -> Failure {
-        Failure::owned(format!(
-            "ERR the command or transaction would write more than {}: split it into smaller ones",
-            ByteSize::from(self.operation_len_max)
-        ))
-    }
-}
 
 /// Collects the reply and the edits of a command.
 #[derive(Debug)]
@@ -79,14 +27,18 @@ pub(crate) struct Task<'o> {
     pub(crate) clock: UnixTime,
     /// Bytes that the transaction's earlier commands have written to the key's slot.
     pub(crate) operation_len: usize,
+    /// The positions that [`Task::range`] covers in this step of a long read.
+    pub(super) step: Range<usize>,
+    /// The position of the next step, if there must be one.
+    pub(super) resume_at: Option<usize>,
     out: &'o mut Vec<u8>,
     /// The offset of the reply in `out`.
     start: usize,
     protocol: Protocol,
     edits: DeltaWriter,
     is_cleared: bool,
-    /// The work of one edit.
-    change_work: u64,
+    /// Bytes of temporary memory besides the reply and the edits.
+    scratch_len: usize,
     limits: Limits,
     work: u64,
 }
@@ -104,32 +56,23 @@ impl<'o> Task<'o> {
         Self {
             clock,
             operation_len: 0,
+            step: 0..usize::MAX,
+            resume_at: None,
             out,
             start,
             protocol,
             edits,
             is_cleared: false,
-            change_work: CHANGE_WORK,
+            scratch_len: 0,
             limits,
             work: 0,
         }
-    }
-
-    /// Sets the collection that the edits apply to.
-    #[inline]
-    pub(super) fn set_target(&mut self, view: View<'_>) {
-        self.change_work = weight(view) * CHANGE_WORK;
     }
 
     /// Discards the reply and the edits.
     pub(super) fn restart(&mut self) {
         self.out.truncate(self.start);
         (self.edits, self.work) = (DeltaWriter::new(self.delta().kind()), 0);
-    }
-
-    /// Lets the second half of a move proceed, because the first half has been applied.
-    pub(crate) fn lift_limits(&mut self) {
-        self.limits = Limits { work_before: 0, operation_len_max: usize::MAX };
     }
 
     #[inline]
@@ -166,13 +109,20 @@ impl<'o> Task<'o> {
     #[inline]
     pub(crate) fn search_in(&mut self, view: View<'_>, count: usize) -> CommandResult {
         let scanned = if view.is_packed() { view.stored_len() as u64 } else { 0 };
-        self.spend_on(count, (weight(view) * SEARCH_WORK).max(scanned * COMPARE_WORK))
+        self.spend_on(count, SEARCH_WORK.max(scanned * COMPARE_WORK))
     }
 
     /// Accounts for hashing, comparing or copying `len` bytes.
     #[inline]
     pub(crate) fn touch(&mut self, len: usize) -> CommandResult {
         self.spend_on(len, 1)
+    }
+
+    /// Accounts for `count` temporary values of type `T`, before they are allocated.
+    #[inline]
+    pub(crate) fn allocate<T>(&mut self, count: usize) -> CommandResult {
+        self.scratch_len = self.scratch_len.saturating_add(count.saturating_mul(size_of::<T>()));
+        self.limits.admit_scratch(self.scratch_len)
     }
 
     /// Looks up an element and accounts for it.
@@ -190,7 +140,7 @@ impl<'o> Task<'o> {
     #[inline]
     fn spend_on(&mut self, count: usize, each: u64) -> CommandResult {
         let work = (count as u64).saturating_mul(each);
-        if work > WORK_MAX / 2 || self.limits.work_before + self.work + work > WORK_MAX {
+        if self.work.saturating_add(work) > WORK_MAX {
             return Err(TOO_MUCH_WORK);
         }
         self.work += work;
@@ -207,13 +157,6 @@ impl<'o> Task<'o> {
 
     /// Adds all elements of `view`.
     pub(crate) fn put_all(&mut self, view: View<'_>) -> CommandResult {
-        if view.stored_len() > CHANGED_MAX {
-            return Err(Failure::owned(format!(
-                "ERR the collection has {} elements, and one command can copy {CHANGED_MAX}: copy \
-                 it in ranges (for a union or intersection, give the keys one hash tag)",
-                view.stored_len()
-            )));
-        }
         view.iter().try_for_each(|element| self.put(element))
     }
 
@@ -262,13 +205,8 @@ impl<'o> Task<'o> {
 
     #[inline]
     fn admit_edit(&mut self, len: usize) -> CommandResult {
-        if self.operation_len + self.delta().bytes().len() + len > self.limits.operation_len_max {
-            return Err(self.limits.operation_too_long());
-        }
-        if self.delta().edit_count() == CHANGED_MAX {
-            return Err(TOO_MUCH_WORK);
-        }
-        self.spend_on(1, self.change_work + len as u64)
+        self.limits.admit_operation(self.operation_len + self.delta().bytes().len() + len)?;
+        self.spend_on(1, CHANGE_WORK + len as u64)
     }
 
     #[inline]
@@ -304,11 +242,7 @@ impl<'o> Task<'o> {
     /// Replies with a string.
     #[inline]
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> CommandResult {
-        if self.out.len() - self.start + bytes.len() > REPLY_LEN_MAX && bytes.len() < REPLY_LEN_MAX
-            || self.out.len() - self.start > REPLY_LEN_MAX
-        {
-            return Err(REPLY_TOO_LONG);
-        }
+        self.limits.admit_reply(self.out.len() - self.start + bytes.len())?;
         self.work += bytes.len() as u64;
         self.reply().bulk(bytes);
         Ok(())
@@ -354,12 +288,30 @@ impl<'o> Task<'o> {
         elements: &mut dyn Iterator<Item = Element<'_>>,
     ) -> CommandResult {
         self.visit(count)?;
-        let shape = match (shape, self.protocol) {
-            (Shape::Pairs, Protocol::Two) => Shape::FlatPairs,
-            (Shape::Pairs, Protocol::Three) => Shape::NestedPairs,
-            _ => shape,
-        };
-        match shape {
+        self.head(shape, count);
+        self.body(shape, elements)
+    }
+
+    /// Replies with the elements at `ranks`, starting at `from`. A read that replies with nothing
+    /// else can [yield](crate::commands::long_read) here. Of a hash, all ranks must be read.
+    pub(crate) fn range(
+        &mut self,
+        shape: Shape,
+        view: View<'_>,
+        ranks: Range<usize>,
+        from: End,
+    ) -> CommandResult {
+        if self.step.start == 0 {
+            self.head(shape, ranks.len() - view.expired_count());
+        }
+        self.resume_at = Some(self.step.end).filter(|end| *end < ranks.len());
+        let ranks = from.ranks(ranks, self.step.clone());
+        self.visit(ranks.len())?;
+        self.body(shape, &mut from.iter(view, ranks))
+    }
+
+    fn head(&mut self, shape: Shape, count: usize) {
+        match shape.in_protocol(self.protocol) {
             Shape::Set => self.reply().set(count),
             Shape::Map => self.reply().map(count),
             Shape::FlatPairs => self.reply().array(2 * count),
@@ -367,6 +319,14 @@ impl<'o> Task<'o> {
                 self.reply().array(count);
             }
         }
+    }
+
+    fn body(
+        &mut self,
+        shape: Shape,
+        elements: &mut dyn Iterator<Item = Element<'_>>,
+    ) -> CommandResult {
+        let shape = shape.in_protocol(self.protocol);
         for element in elements {
             match shape {
                 Shape::Names | Shape::Set => self.bulk(element.name)?,
@@ -382,15 +342,6 @@ impl<'o> Task<'o> {
     }
 }
 
-#[inline]
-fn weight(view: View<'_>) -> u64 {
-    if matches!(view.kind(), Kind::List | Kind::Stream) {
-        1
-    } else {
-        (view.stored_len() / WEIGHT_STEP).clamp(1, WEIGHT_MAX) as u64
-    }
-}
-
 /// The form of a reply with several elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
@@ -402,4 +353,14 @@ pub(crate) enum Shape {
     Pairs,
     FlatPairs,
     NestedPairs,
+}
+
+impl Shape {
+    fn in_protocol(self, protocol: Protocol) -> Self {
+        match (self, protocol) {
+            (Self::Pairs, Protocol::Two) => Self::FlatPairs,
+            (Self::Pairs, Protocol::Three) => Self::NestedPairs,
+            _ => self,
+        }
+    }
 }

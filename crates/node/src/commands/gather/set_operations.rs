@@ -171,8 +171,10 @@ fn union<'v>(
     options: &Options,
     task: &mut Task<'_>,
 ) -> Result<Vec<Member<'v>>, Failure> {
-    task.search(inputs.iter().map(|input| input.view.len()).sum())?;
-    let mut members = Vec::new();
+    let count = inputs.iter().map(|input| input.view.len()).sum();
+    task.search(count)?;
+    task.allocate::<Member<'_>>(count)?;
+    let mut members = Vec::with_capacity(count);
     for input in inputs {
         members.extend(input.view.iter().map(|it| (it.name, zero_if_nan(input.score(it)))));
     }
@@ -207,6 +209,7 @@ fn filter_first<'v>(
                 _ => continue 'members,
             }
         }
+        task.allocate::<Member<'_>>(1)?;
         members.push((member.name, score));
         if members.len() == options.limit {
             break;

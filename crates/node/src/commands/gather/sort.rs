@@ -19,6 +19,9 @@ use crate::score;
 /// Work charged per byte of a sort key, which is compared many times and may be a copy.
 const KEY_BYTE_WORK: usize = 16;
 
+/// The number and the bytes by which an element is sorted, and its name.
+type Row<'v> = (f64, Option<Cow<'v, [u8]>>, &'v [u8]);
+
 struct Options<'a> {
     by: Option<&'a [u8]>,
     gets: Vec<&'a [u8]>,
@@ -90,6 +93,7 @@ pub(super) fn compute(
         let from = if view.kind() == Kind::Set { End::Front } else { options.from };
         let ranks = from.ranks(0..view.len(), options.window.clone());
         task.search(ranks.len())?;
+        task.allocate::<&[u8]>(ranks.len())?;
         from.iter(view, ranks).map(|element| element.name).collect()
     } else {
         sorted(view, &options, sources, task)?
@@ -121,10 +125,14 @@ fn sorted<'v>(
     task: &mut Task<'_>,
 ) -> Result<Vec<&'v [u8]>, Failure> {
     task.search(view.len())?;
-    let mut rows = Vec::with_capacity(view.len());
+    task.allocate::<Row<'_>>(view.len())?;
+    let mut rows: Vec<Row<'_>> = Vec::with_capacity(view.len());
     for Element { name, .. } in view.iter() {
         let key = follow(options.by.unwrap_or(b"#"), name, sources, task)?;
         task.touch(KEY_BYTE_WORK * key.as_deref().map_or(0, <[u8]>::len))?;
+        if let Some(Cow::Owned(copy)) = &key {
+            task.allocate::<u8>(if options.is_alpha { copy.len() } else { 0 })?;
+        }
         let number = match key.as_deref().filter(|_| !options.is_alpha) {
             Some(text) => score::parse(text)
                 .ok_or(Failure::text("ERR One or more scores can't be converted into double"))?,

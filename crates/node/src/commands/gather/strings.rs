@@ -6,8 +6,8 @@ use ringhold_wire::resp::table::{CommandId, Group};
 
 use super::{Sources, destination_idx};
 use crate::args::Args;
-use crate::commands::collection::Limits;
 use crate::commands::entry::ValueType;
+use crate::commands::request_limits::admit_string_work;
 use crate::commands::string_call::{StringCall as _, Write};
 use crate::commands::{Call, CommandResult, bitmaps, hyperloglog};
 use crate::error::Failure;
@@ -31,18 +31,17 @@ pub(crate) fn compute(
     id: CommandId,
     args: Args<'_>,
     sources: &dyn Sources,
-    limits: Limits,
 ) -> Result<Computed, Failure> {
     let mut reply = Vec::new();
     let mut encoder = Encoder::new(&mut reply, Protocol::Two);
     if id == CommandId::BitOp {
-        let (value, work) = bitmaps::combine(args, sources, limits)?;
+        let (value, work) = bitmaps::combine(args, sources)?;
         encoder.unsigned(value.len() as u64);
         return Ok(Computed { value, reply, work });
     }
     let keys = args.from(1);
     let work = keys.len() * hyperloglog::SKETCH_WORK;
-    limits.admit_string_work(work)?;
+    admit_string_work(work)?;
     if id == CommandId::PfCount {
         encoder.unsigned(hyperloglog::count(keys, sources)?);
         return Ok(Computed { value: Vec::new(), reply, work });
@@ -53,7 +52,7 @@ pub(crate) fn compute(
 
 /// Runs a command whose keys are locked.
 pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
-    let Computed { mut value, reply, work } = compute(id, call.args, call, call.limits())?;
+    let Computed { mut value, reply, work } = compute(id, call.args, call)?;
     call.access.record_copy(work);
     call.out.bytes.extend(reply);
     let Some(idx) = destination_idx(id, call.args) else { return Ok(()) };

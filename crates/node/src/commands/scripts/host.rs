@@ -1,26 +1,20 @@
 //! Checks and executes the commands of a running script.
 
-use ringhold_types::size::ByteSize;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
 
 use crate::args::Args;
 use crate::auth::audit;
-use crate::commands::timing::run_timed;
-use crate::commands::{Call, CommandResult, admit, rewrite_limit};
+use crate::commands::{Call, CommandResult, Limits, admit};
 use crate::dispatch::forwarded::copy_inserts;
 use crate::error::Failure;
-use crate::limits::REPLY_LEN_MAX;
 use crate::output::Output;
 use crate::routing::split::{self, Scope};
 use crate::script::{Host, Shebang};
 use crate::shard::access::ShardLocks;
 use crate::stats::{CallId, Counter};
 use crate::telemetry::redacted;
-
-/// Bytes that must be available when a script starts to write, in addition to twice its arguments.
-const RESERVE_LEN: usize = 1 << 20;
 
 /// Gives a script access to the shards that its command has locked.
 pub(super) struct ScriptHost<'h, 'a, 'c, C: ShardLocks> {
@@ -29,30 +23,22 @@ pub(super) struct ScriptHost<'h, 'a, 'c, C: ShardLocks> {
 }
 
 /// The limits on the commands of a script.
-struct Rules {
+pub(super) struct Rules {
     /// The home slot of the database, or else the slot of the first declared key.
     slot: Option<Slot>,
+    shebang: Shebang,
     may_write: bool,
-    has_written: bool,
-    /// Bytes that must be available for the first write. `None` with the flag `allow-oom`.
-    reserve_len: Option<usize>,
+    /// Whether the script is one of the commands of a `MULTI`.
+    is_queued: bool,
 }
 
 impl<'h, 'a, 'c, C: ShardLocks> ScriptHost<'h, 'a, 'c, C> {
-    pub(super) fn new(
-        id: CommandId,
-        shebang: Option<Shebang>,
-        slot: Option<Slot>,
-        call: &'h mut Call<'a, 'c, C>,
-    ) -> Self {
-        let shebang = shebang.unwrap_or_default();
-        let args_len: usize = call.args.from(3).ranges.iter().map(ExactSizeIterator::len).sum();
-        let rules = Rules {
-            slot,
-            may_write: id.command().is_write() && !shebang.is_no_writes,
-            has_written: false,
-            reserve_len: (!shebang.allows_oom).then_some(RESERVE_LEN + 2 * args_len),
-        };
+    pub(super) fn new(rules: Rules, call: &'h mut Call<'a, 'c, C>) -> Self {
+        if let Some(transaction) =
+            call.access.transaction.as_mut().filter(|_| rules.shebang.allows_oom)
+        {
+            transaction.may_use_headroom = Some(true);
+        }
         Self { call, rules }
     }
 }
@@ -63,7 +49,12 @@ impl<C: ShardLocks> Host for ScriptHost<'_, '_, '_, C> {
         session.login.user().is_none_or(|it| it.check_command(id, args, session.namespace).is_ok())
     }
 
-    fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Output) -> u64 {
+    fn call(
+        &mut self,
+        args: Args<'_>,
+        protocol: Protocol,
+        reply: &mut Output,
+    ) -> Result<u64, Failure> {
         let outer = &mut *self.call;
         let earlier_work = outer.access.take_work();
         outer.session.protocol = protocol;
@@ -79,42 +70,52 @@ impl<C: ShardLocks> Host for ScriptHost<'_, '_, '_, C> {
             out: reply,
         };
         if let Err(failure) = self.rules.execute(&mut call) {
-            // `TRYAGAIN` would tell the client that nothing has happened.
-            let is_partial = self.rules.has_written && failure == Failure::TRY_AGAIN;
-            let Failure(text) = if is_partial { Failure::OUT_OF_MEMORY } else { failure };
+            // As in Redis, a script can catch a refusal only before its first write. Any later one
+            // would let it go on with half of its work done.
+            let transaction = call.access.transaction.as_mut().expect("a script is a transaction");
+            if failure.is_limit() && (transaction.has_effects || self.rules.is_queued) {
+                call.out.truncate(0, 0);
+                outer.access.add_work(earlier_work);
+                return Err(failure);
+            }
+            if !transaction.has_effects {
+                transaction.may_use_headroom.take_if(|may_use| !*may_use);
+            }
             call.access.record_copy(call.out.bytes.len());
             call.out.truncate(0, 0);
-            call.reply().error(&text);
+            call.reply().error(&failure.text);
         }
         let work = outer.access.take_work();
         outer.access.add_work(earlier_work);
-        work
+        Ok(work)
     }
 }
 
 impl Rules {
-    fn execute<C: ShardLocks>(&mut self, call: &mut Call<'_, '_, C>) -> CommandResult {
+    /// Returns the rules for script command `id`, whose transaction has not begun.
+    pub(super) fn new<C: ShardLocks>(
+        id: CommandId,
+        shebang: Option<Shebang>,
+        slot: Option<Slot>,
+        call: &Call<'_, '_, C>,
+    ) -> Self {
+        let shebang = shebang.unwrap_or_default();
+        let may_write = id.command().is_write() && !shebang.is_no_writes;
+        Self { slot, shebang, may_write, is_queued: call.access.transaction.is_some() }
+    }
+
+    fn execute<C: ShardLocks>(&self, call: &mut Call<'_, '_, C>) -> CommandResult {
         let command = self.command_of(call)?;
         if call.session.login.user().is_some_and(|user| user.restrictions.is_some()) {
             let verdict =
                 call.session.check(command.id, call.args, call.session.namespace, "lua", call.node);
-            verdict.map_err(|Failure(text)| {
+            verdict.map_err(|Failure { text, .. }| {
                 Failure::owned(text.replacen("NOPERM", "ERR ACL failure in script:", 1))
             })?;
         }
         let id = admit(Some(command.id), call)?;
         let scope = split::scope(id, call.args, call.locator());
         self.check_scope(id, &scope, call)?;
-        let foreign = call.locator().foreign_key(id, call.args).map(|(namespace, _)| namespace);
-        for namespace in foreign.into_iter().chain([call.session.namespace]) {
-            for key in call.args.keys(command) {
-                let at = call.key_in(namespace, key).at;
-                // The source and destination of a `COPY` each belong to only one of its databases.
-                if call.access.holds(at.slot) {
-                    call.access.write(at.slot, |shard, _| shard.store_mut().pin(at));
-                }
-            }
-        }
         let feed = &call.node.telemetry.monitors;
         if feed.is_active() && !command.flags.has(Flags::ADMIN) {
             let (wall, args) = (call.node.clock.wall(call.now), redacted(id, call.args));
@@ -123,21 +124,16 @@ impl Rules {
         let counted = CallId::of(id, call.args.get(1));
         call.counts.add(Counter::Commands, 1);
         call.counts.call(counted, 1);
-        let result = match scope.slots().first() {
-            Some(&slot) if command.is_write() => self.write(command, slot, call),
-            _ if id == CommandId::Wait => {
-                let backups = call.node.latest_view.backups();
-                call.reply().integer(backups);
-                Ok(())
-            }
-            _ => run_timed(id, call),
-        };
-        result.inspect_err(|_| call.counts.failed(counted))?;
+        if id == CommandId::Wait {
+            let backups = call.node.latest_view.backups();
+            call.reply().integer(backups);
+        } else {
+            call.run_in_transaction(id).inspect_err(|_| call.counts.failed(counted))?;
+        }
         if audit::may_be_audited(id) {
             audit::record_command(id, call.args, &call.out.bytes, call.session, call.node);
         }
-        self.has_written |= command.is_write() && !id.publishes();
-        if call.out.inserts.is_empty() { Ok(()) } else { flatten(call.out) }
+        if call.out.inserts.is_empty() { Ok(()) } else { flatten(call.limits(), call.out) }
     }
 
     /// Returns the row of the command, if this script may use it.
@@ -180,7 +176,7 @@ impl Rules {
                 || foreign.is_some_and(|(other, _)| layouts.is_frozen(other))
                 || id == CommandId::FlushAll && layouts.is_any_database_frozen()
             {
-                return Err(Failure::text(
+                return Err(Failure::limit_text(
                     "ERR the script uses a database whose layout is changing: wait until that is done",
                 ));
             }
@@ -196,7 +192,7 @@ impl Rules {
         if is_locked && call.span_slots(namespace).is_ok() {
             return Ok(());
         }
-        Err(Failure::owned(format!(
+        Err(Failure::limit(format!(
             "CROSSSLOT the script called '{}' on keys outside its slot: declare its keys and give \
              them one hash tag, as in {{user1}}:a and {{user1}}:b, or keep them in one database, \
              empty it and run `ringhold ns update {} --layout single`",
@@ -204,47 +200,13 @@ impl Rules {
             call.node.namespaces.name_of(namespace)
         )))
     }
-
-    /// Runs a write to `slot`, unless memory is short or the replicated operation is full.
-    fn write<C: ShardLocks>(
-        &self,
-        command: &Command,
-        slot: Slot,
-        call: &mut Call<'_, '_, C>,
-    ) -> CommandResult {
-        // There is no rollback, so it is better to fail before the first write than after it.
-        if let Some(len) = self.reserve_len.filter(|_| !self.has_written)
-            && command.flags.has(Flags::DENYOOM)
-            && !call.access.read(slot, |shard| shard.store().can_take(call.session.namespace, len))
-        {
-            return Err(Failure::OUT_OF_MEMORY);
-        }
-        if !call.access.is_replicated() {
-            return run_timed(command.id, call);
-        }
-        let len = call.access.read(slot, |shard| shard.step_len(slot));
-        let len_max = rewrite_limit::replicated_len_max(call.node);
-        if len > len_max {
-            return Err(Failure::owned(format!(
-                "ERR the script has written more than {}, the limit of one replicated operation: \
-                 write less data per call.",
-                ByteSize::from(len_max)
-            )));
-        }
-        run_timed(command.id, call)?;
-        let new_len = call.access.read(slot, |shard| shard.step_len(slot));
-        call.access.record_copy(new_len.abs_diff(len) / 2);
-        Ok(())
-    }
 }
 
 /// Copies the large values of a reply into its bytes.
 #[cold]
-fn flatten(reply: &mut Output) -> CommandResult {
+fn flatten(limits: Limits, reply: &mut Output) -> CommandResult {
     let len = reply.bytes.len() + reply.inserts.iter().map(|insert| insert.len).sum::<usize>();
-    if len > REPLY_LEN_MAX {
-        return Err(Failure::text("ERR the reply would exceed 64 MiB, request fewer keys"));
-    }
+    limits.admit_reply(len)?;
     let mut bytes = Vec::with_capacity(len);
     copy_inserts(&reply.bytes, 0, &std::mem::take(&mut reply.inserts), &mut bytes);
     reply.bytes = bytes;

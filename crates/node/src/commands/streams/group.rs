@@ -17,8 +17,9 @@ use crate::error::Failure;
 
 /// Maximum length of the name of a group or consumer, in bytes.
 const NAME_LEN_MAX: usize = 4096;
-const NAME_TOO_LONG: Failure =
-    Failure::text("ERR the name of a group or consumer exceeds 4096 bytes: use a shorter one");
+const NAME_TOO_LONG: Failure = Failure::limit_text(
+    "ERR the name of a group or consumer exceeds 4096 bytes: use a shorter one",
+);
 /// A consumer that gets nothing is recorded as seen only this often, so that most empty polls
 /// replicate nothing.
 const SEEN_STEP_MS: u64 = 100;

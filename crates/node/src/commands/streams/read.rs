@@ -87,8 +87,8 @@ pub(in crate::commands) fn xread<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> C
         let (mut count, mut has_delivered) = (0, false);
         for idx in request.key_idxs.clone() {
             let (mark, read) = (call.out.bytes.len(), KeyRead { request: &request, idx, protocol });
-            let result = if mark - start > REPLY_LEN_MAX {
-                Err(Failure::text("ERR the reply would exceed 64 MiB: use a smaller COUNT"))
+            let result = if let Err(failure) = call.limits().admit_reply(mark - start) {
+                Err(failure)
             } else if request.group.is_some() {
                 call.edit(idx, Kind::Stream, &mut |view, task| read.run(view, task)).map(drop)
             } else {
@@ -223,7 +223,8 @@ impl<'a> ReadRequest<'a> {
 
     /// Returns the error for a key that lacks the group.
     pub(crate) fn no_group(&self, key_idx: usize) -> Failure {
-        let Failure(text) = no_key_or_group(self.args.get(key_idx), self.group.unwrap_or_default());
+        let Failure { text, .. } =
+            no_key_or_group(self.args.get(key_idx), self.group.unwrap_or_default());
         Failure::owned(format!("{text} in XREADGROUP with GROUP option"))
     }
 }

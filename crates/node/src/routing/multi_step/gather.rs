@@ -20,10 +20,10 @@ use ringhold_wire::resp::table::CommandId;
 use super::copy::{ATTEMPTS_MAX, KEEPS_CHANGING};
 use super::{MultiStepCommand, Next, Request, StepError, error};
 use crate::args::Args;
-use crate::commands::collection::{CHANGED_MAX, Limits, Task};
+use crate::commands::collection::Task;
 use crate::commands::gather::{self, Sources};
 use crate::commands::{
-    ANY_HEADER, header_for_import, header_for_result, kind_of_header, layout, replicated_len_max,
+    ANY_HEADER, Limits, header_for_import, header_for_result, kind_of_header, layout,
 };
 use crate::error::Failure;
 use crate::layout::locator::Locator;
@@ -46,7 +46,6 @@ pub(crate) struct Gathering {
     /// The error for a `SORT` pattern.
     cross_slot: Failure,
     sources: BTreeMap<Vec<u8>, Fetched>,
-    fetched_count: usize,
     fetched_len: usize,
     attempts: u32,
     state: State,
@@ -82,10 +81,9 @@ pub(super) fn begin(
         namespace,
         protocol: session.protocol,
         seed: node.hash_seed,
-        limits: Limits { work_before: 0, operation_len_max: replicated_len_max(node) },
+        limits: Limits::of(node),
         cross_slot: layout::cross_slot(node, namespace),
         sources: sources.map(|idx| (args.get(idx).to_vec(), Fetched::default())).collect(),
-        fetched_count: 0,
         fetched_len: 0,
         attempts: 0,
         state: State::Writing(Vec::new()),
@@ -113,9 +111,7 @@ impl Gathering {
                     self.parse(reply)
                 };
                 let Some(fetched) = fetched else { return StepError::of(reply).reply() };
-                if self.fetched_count > 2 * CHANGED_MAX
-                    || self.fetched_len > self.limits.operation_len_max
-                {
+                if self.fetched_len > self.limits.operation_len_max {
                     return Next::Reply(error(TOO_LARGE));
                 }
                 self.sources.insert(key.clone(), fetched);
@@ -138,9 +134,7 @@ impl Gathering {
         };
         let mut fetched = Fetched { header: header.to_vec(), ..Fetched::default() };
         if let Some(kind) = kind_of_header(header) {
-            let (built, count) =
-                View::empty(kind).with_delta(Delta::parse(kind, value)?, &self.seed);
-            self.fetched_count += count;
+            let (built, _) = View::empty(kind).with_delta(Delta::parse(kind, value)?, &self.seed);
             self.fetched_len += value.len();
             fetched.collection = Some((kind, built));
         } else {
@@ -154,7 +148,7 @@ impl Gathering {
     /// imply a sharded database, so a key alone determines its slot.
     fn read_after(&mut self, last: Bound<&[u8]>) -> Next {
         let Some((key, _)) = self.sources.range::<[u8], _>((last, Bound::Unbounded)).next() else {
-            return self.finish().unwrap_or_else(|Failure(text)| Next::Reply(error(&text)));
+            return self.finish().unwrap_or_else(|Failure { text, .. }| Next::Reply(error(&text)));
         };
         self.state = State::Reading(key.clone());
         Next::Step(vec![Request::read(
@@ -169,7 +163,7 @@ impl Gathering {
         let (destination, mut reply) = (gather::destination_idx(id, args), Vec::new());
         let (string, elements);
         let (kind, value) = if gather::strings::are_sources_of(id) {
-            let computed = gather::strings::compute(id, args, self, self.limits)?;
+            let computed = gather::strings::compute(id, args, self)?;
             (string, reply) = (computed.value, computed.reply);
             (KIND_BYTES, &string[..])
         } else {
@@ -190,7 +184,7 @@ impl Gathering {
         let import = [b"CLUSTER", &b"KEY-IMPORT"[..], key, expected, header, value];
         let request = Request::write(Slot::of_key(key), self.namespace, &import);
         self.sources.values_mut().for_each(|source| *source = Fetched::default());
-        (self.fetched_count, self.fetched_len) = (0, 0);
+        self.fetched_len = 0;
         self.attempts += 1;
         self.state = State::Writing(reply);
         Ok(Next::Step(vec![request]))

@@ -75,7 +75,7 @@ impl Reading {
         let (_, request) = self.request();
         for (idx, reply) in request.key_idxs.clone().zip(replies) {
             if reply.starts_with(b"-NOGROUP") {
-                return Next::Reply(error(&request.no_group(idx).0));
+                return Next::Reply(error(&request.no_group(idx).text));
             }
             // The read goes ahead unchecked if `XPENDING` is disabled.
             if reply.starts_with(b"-") && !reply.starts_with(b"-ERR unknown command") {

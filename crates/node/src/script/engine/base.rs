@@ -19,7 +19,7 @@ pub(super) const LIBRARY: Library = &[
     ("check_remove", |lua| check_shift(lua, 2)),
     ("check_strings", check_strings),
     ("check_writable", check_writable),
-    ("clock", |lua| lua.push_number(lua.meter().work() as f64 / 1e9).map(|()| 1)),
+    ("clock", |lua| lua.push_number(lua.meter().elapsed_ns() as f64 / 1e9).map(|()| 1)),
     ("collectgarbage", collectgarbage),
     ("guard", |lua| lua.push_guarded(1, 2).map(|()| 1)),
     ("loadstring", loadstring),
@@ -66,14 +66,14 @@ fn check_shift(lua: &mut Frame<'_>, arg_count: usize) -> LuaResult<usize> {
         let len = table_len(lua)?;
         let position = position_arg(lua, 2, len)?;
         lua.meter().charge(unsigned(len - position).saturating_mul(2 * MOVE_WORK))?;
+        let mut hole_count = 0_usize;
         for position in position..=len {
             lua.push_number(position as f64)?;
-            if lua.look_up(1) == Value::Nil {
-                // Filling a hole can make Lua rehash the whole table.
-                lua.meter().charge(lua.meter().heap_len() / 16)?;
-            }
+            hole_count += usize::from(lua.look_up(1) == Value::Nil);
             lua.pop();
         }
+        // Filling a hole can make Lua rehash the whole table.
+        lua.meter().charge(hole_count.saturating_mul(lua.meter().heap_len() / 16))?;
     }
     check_writable(lua)
 }

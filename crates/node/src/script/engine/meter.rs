@@ -1,15 +1,18 @@
 //! Counts the work and the heap of a script, and decides when it is aborted.
 //!
-//! The count is deterministic. Some instructions cost far more than they are charged, such as
-//! comparing long strings or probing a table whose keys collide, so CPU time is a second limit.
+//! The time limit applies to the thread's CPU time. Work is an estimate of that time: it decides
+//! when the clock is read, refuses a long loop in C before it starts, and replaces the clock in
+//! simulations.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
 use ringhold_types::size::ByteSize;
-use ringhold_types::time::Duration;
 
 use super::vm::{Error, LuaResult};
-use crate::script::{Hooks, Limits};
+use crate::error::Failure;
+use crate::script::kill::{Busy, KillSwitch};
+use crate::script::{Hooks, Limits, TIMED_OUT, nanos};
 
 /// Work of one Lua instruction.
 pub(super) const INSTRUCTION_WORK: usize = 4;
@@ -17,49 +20,50 @@ pub(super) const INSTRUCTION_WORK: usize = 4;
 pub(super) const VALUE_WORK: usize = 40;
 /// Work of one allocation, in addition to half a unit per byte.
 const ALLOCATION_WORK: usize = 40;
-/// Work that a microsecond of CPU time counts as, so that a script gets 250 ms.
-const MICROSECOND_WORK: u128 = 400;
+/// Time from which `SCRIPT KILL` stops a script, so that it never hits an ordinary one.
+const BUSY_WORK_MIN: u64 = 100_000_000;
 /// Work after which a library function reads the CPU time, per instruction of the check interval.
 const POLL_WORK: u64 = 128;
 /// Maximum number of instructions between two checks.
 const INTERVAL_MAX: usize = 128;
-/// Bytes that the instructions between two checks may touch, if each touches all large blocks.
-const INTERVAL_LEN: usize = 8 << 20;
+/// The instructions between two checks may touch the heap limit divided by this, if each touches
+/// all large blocks.
+const INTERVAL_DIVISOR: usize = 4;
 /// Minimum length of a large block, in bytes.
-pub(super) const LARGE_LEN_MIN: usize = INTERVAL_LEN / INTERVAL_MAX;
+pub(super) const LARGE_LEN_MIN: usize = 64 * 1024;
 /// Heap growth that forces the first full collection of a run, in bytes.
 const GARBAGE_LEN_MIN: usize = 4 << 20;
 
-#[derive(Clone, Copy, Debug)]
-enum Abort {
-    Work,
-    Heap,
-}
+const KILLED: Failure =
+    Failure::limit_text("ERR Script killed by user with SCRIPT KILL... It had no effect.");
 
 /// The resource use of one interpreter.
 #[derive(Default)]
 pub(super) struct Meter {
     pub(super) hooks: Hooks,
+    kill_switch: Arc<KillSwitch>,
+    busy: RefCell<Option<Busy>>,
+    /// The time until the last check, plus the work since.
     work: Cell<u64>,
     work_max: Cell<u64>,
     /// The work at which the limits are checked next.
     poll_at: Cell<u64>,
     /// The first reading of the CPU time. A short script never takes one.
-    started: Cell<Option<Duration>>,
-    /// The CPU time since then, as work.
-    timed_work: Cell<u64>,
+    started: Cell<Option<u64>>,
+    /// The time until the last check.
+    polled_work: Cell<u64>,
     heap_len: Cell<usize>,
     heap_len_max: Cell<usize>,
     /// The part of the heap that is in large blocks.
     large_len: Cell<usize>,
     /// The heap length that forces a full collection.
     collect_at: Cell<usize>,
-    abort: Cell<Option<Abort>>,
+    abort: RefCell<Option<Failure>>,
 }
 
 impl Meter {
-    pub(super) fn new(hooks: Hooks) -> Self {
-        Self { hooks, ..Self::default() }
+    pub(super) fn new(hooks: Hooks, kill_switch: Arc<KillSwitch>) -> Self {
+        Self { hooks, kill_switch, ..Self::default() }
     }
 
     /// Starts a compilation or a run.
@@ -67,16 +71,26 @@ impl Meter {
         self.work.set(0);
         self.work_max.set(limits.work_max);
         self.started.set(None);
-        self.timed_work.set(0);
+        self.polled_work.set(0);
         self.heap_len_max.set(limits.heap_len_max);
         self.collect_at.set(self.heap_len() + GARBAGE_LEN_MIN);
-        self.abort.set(None);
+        self.abort.take();
         self.schedule_poll();
+    }
+
+    /// Ends a compilation or a run.
+    pub(super) fn end(&self) {
+        self.busy.take();
+    }
+
+    /// Returns the time so far in nanoseconds, which never decreases.
+    pub(super) fn elapsed_ns(&self) -> u64 {
+        self.polled_work.get()
     }
 
     /// Returns the work done, or all of the budget if it is exceeded.
     pub(super) fn work(&self) -> u64 {
-        self.work.get().max(self.timed_work.get()).min(self.work_max.get())
+        self.work.get().min(self.work_max.get())
     }
 
     pub(super) fn heap_len(&self) -> usize {
@@ -90,15 +104,32 @@ impl Meter {
         if self.work.get() < self.poll_at.get() { Ok(()) } else { self.poll() }
     }
 
-    /// Checks the work and the CPU time.
+    /// Like [`Self::charge`], for work that is already done and that the clock therefore measures.
+    pub(super) fn record(&self, work: u64) -> LuaResult<()> {
+        let work_max = self.hooks.cpu_time.map_or(work, |_| POLL_WORK * INTERVAL_MAX as u64);
+        self.charge(usize::try_from(work.min(work_max)).unwrap_or(usize::MAX))
+    }
+
+    /// Checks the time and the kill switch.
     pub(super) fn poll(&self) -> LuaResult<()> {
-        let now = (self.hooks.cpu_time)();
-        let started = self.started.get().unwrap_or(now);
-        self.started.set(Some(started));
-        let timed_work = now.saturating_sub(started).as_micros() * MICROSECOND_WORK;
-        self.timed_work.set(u64::try_from(timed_work).unwrap_or(u64::MAX));
+        if let Some(cpu_time) = self.hooks.cpu_time.filter(|_| self.work() < self.work_max.get()) {
+            let now = nanos(cpu_time());
+            let started = self.started.get().unwrap_or(now);
+            self.started.set(Some(started));
+            self.work.set(now.saturating_sub(started));
+        }
+        self.polled_work.set(self.work());
         if self.is_aborted() || self.work() == self.work_max.get() {
-            return Err(self.abort(Abort::Work));
+            return Err(self.abort(TIMED_OUT));
+        }
+        if self.work() >= BUSY_WORK_MIN
+            && self
+                .busy
+                .borrow_mut()
+                .get_or_insert_with(|| Busy::new(&self.kill_switch))
+                .is_killed()
+        {
+            return Err(self.abort(KILLED));
         }
         self.schedule_poll();
         Ok(())
@@ -113,7 +144,7 @@ impl Meter {
     #[inline]
     pub(super) fn check_capacity(&self, len: usize) -> LuaResult<()> {
         if self.heap_len().saturating_add(len) > self.heap_len_max.get() {
-            return Err(self.abort(Abort::Heap));
+            return Err(self.abort_for_heap());
         }
         self.charge(0)
     }
@@ -166,35 +197,38 @@ impl Meter {
         match self.large_len.get() {
             _ if self.is_aborted() => 1,
             0 => INTERVAL_MAX,
-            len => (INTERVAL_LEN / len).max(1),
+            len => (self.heap_len_max.get() / INTERVAL_DIVISOR / len).clamp(1, INTERVAL_MAX),
         }
     }
 
     pub(super) fn is_aborted(&self) -> bool {
-        self.abort.get().is_some()
+        self.abort.borrow().is_some()
     }
 
     /// Returns why the script was aborted, if it was.
-    pub(super) fn abort_text(&self) -> Option<String> {
-        let limit = match self.abort.get()? {
-            Abort::Work => "work budget (about 100 ms)".into(),
-            Abort::Heap => format!("memory limit ({})", ByteSize::from(self.heap_len_max.get())),
-        };
-        Some(format!(
-            "the script exceeded its {limit} and was stopped, and its writes so far remain: \
-             process less data per call."
-        ))
+    pub(super) fn abort_cause(&self) -> Option<Failure> {
+        self.abort.borrow().clone()
     }
 
     /// Aborts the script for a reason that the caller reports.
     pub(super) fn stop(&self) {
-        self.abort(Abort::Work);
+        self.abort(KILLED);
+    }
+
+    /// Aborts the script. The first cause is the one that its client gets.
+    #[cold]
+    pub(super) fn abort(&self, cause: Failure) -> Error {
+        self.abort.borrow_mut().get_or_insert(cause);
+        self.poll_at.set(0);
+        Error::Aborted
     }
 
     #[cold]
-    fn abort(&self, cause: Abort) -> Error {
-        self.abort.set(self.abort.get().or(Some(cause)));
-        self.poll_at.set(0);
-        Error::Aborted
+    fn abort_for_heap(&self) -> Error {
+        self.abort(Failure::limit(format!(
+            "ERR the script exceeded its memory limit ({}) and had no effect: process less data \
+             per call, or raise --memory.",
+            ByteSize::from(self.heap_len_max.get())
+        )))
     }
 }

@@ -7,7 +7,7 @@ use ringhold_wire::resp::reply::{Item, Items, Reply};
 use super::meter::VALUE_WORK;
 use super::numbers;
 use super::vm::{Frame, LuaResult, Value};
-use crate::limits::REPLY_LEN_MAX;
+use crate::error::Failure;
 
 /// Maximum nesting of a result. A forwarding node must be able to decode it inside a transaction.
 const DEPTH_MAX: usize = 30;
@@ -76,13 +76,21 @@ fn push_next(lua: &mut Frame<'_>, items: &mut Items<'_>) -> LuaResult<()> {
     }
 }
 
+const TOO_DEEP: Failure = Failure::limit_text(
+    "ERR the script had no effect, because its result is nested more than 30 levels deep",
+);
+const TOO_LONG: Failure = Failure::limit_text(
+    "ERR the script had no effect, because its result is too long for a reply: return less data",
+);
+
 /// Appends the last value of the frame as a reply.
 pub(super) fn write_result(
     lua: &mut Frame<'_>,
     protocol: Protocol,
+    len_max: usize,
     out: &mut Vec<u8>,
 ) -> LuaResult<()> {
-    let (at, len_max) = (lua.top(), out.len() + REPLY_LEN_MAX);
+    let (at, len_max) = (lua.top(), out.len() + len_max);
     Writer { out, protocol, len_max }.value(lua, at, 0)
 }
 
@@ -110,9 +118,7 @@ impl Writer<'_> {
                 self.reply().null();
             }
             Value::Table if depth == DEPTH_MAX => {
-                return Err(
-                    "the script ran, but its result is nested more than 30 levels deep".into()
-                );
+                return Err(lua.meter().abort(TOO_DEEP));
             }
             Value::Table => {
                 if !self.tagged(lua, at)? {
@@ -122,7 +128,7 @@ impl Writer<'_> {
             }
         }
         if self.out.len() > self.len_max {
-            return Err("the script ran, but its result exceeds 64 MiB: return less data".into());
+            return Err(lua.meter().abort(TOO_LONG));
         }
         lua.meter().charge(VALUE_WORK + (self.out.len() - start) / 4)
     }

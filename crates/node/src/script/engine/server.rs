@@ -13,8 +13,8 @@ use crate::script::Digest;
 
 /// Work of a command, in addition to its arguments, its reply and the work that it records.
 const COMMAND_WORK: usize = 200;
-/// Work of a log message, which limits a script to 5,000 of them.
-const LOG_WORK: usize = 20_000;
+/// Maximum number of log messages of one run. Further ones are dropped.
+const LOG_COUNT_MAX: usize = 5_000;
 /// Maximum length of a log message, in bytes. The rest is dropped.
 const LOG_LEN_MAX: usize = 1024;
 /// Maximum capacity that a buffer keeps between commands, in bytes.
@@ -75,7 +75,7 @@ fn execute_with(
     lua.meter().charge(COMMAND_WORK + ranges.len() * VALUE_WORK)?;
     let protocol = lua.run_state().protocol();
     let work = lua.host().call(Args { input, ranges }, protocol, reply);
-    lua.meter().charge(usize::try_from(work).unwrap_or(usize::MAX))?;
+    lua.meter().record(work.map_err(|cause| lua.meter().abort(cause))?)?;
     lua.meter().charge(reply.bytes.len() / 2)?;
     replies::push_reply(lua, &reply.bytes)?;
     Ok(!reply.bytes.starts_with(b"-"))
@@ -159,7 +159,10 @@ fn log(lua: &mut Frame<'_>) -> LuaResult<usize> {
         (_, Ok(_)) => return raise(lua, "Invalid log level."),
         (_, Err(_)) => return raise(lua, "First argument must be a number (log level)."),
     };
-    lua.meter().charge(LOG_WORK)?;
+    let count = &lua.run_state().log_count;
+    if count.replace(count.get() + 1) >= LOG_COUNT_MAX {
+        return Ok(0);
+    }
     let parts = (2..=lua.arg_count()).filter_map(|at| lua.bytes_arg(at).ok());
     let bytes = parts.flat_map(|part| b" ".iter().chain(part)).skip(1);
     let message: Vec<u8> = bytes.take(LOG_LEN_MAX).copied().collect();

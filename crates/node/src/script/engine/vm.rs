@@ -29,7 +29,7 @@ use mlua_sys::{self as ffi, lua_State};
 
 use super::RunState;
 use super::meter::{INSTRUCTION_WORK, LARGE_LEN_MIN, Meter, VALUE_WORK};
-use crate::script::{Hooks, Host, Limits};
+use crate::script::{Host, Limits};
 
 use blocks::Blocks;
 pub(super) use frame::{Frame, Value};
@@ -88,11 +88,11 @@ struct Shared {
 unsafe impl Send for Vm {}
 
 impl Vm {
-    pub(super) fn new(hooks: Hooks) -> Self {
+    pub(super) fn new(meter: Meter) -> Self {
         let shared = NonNull::from(Box::leak(Box::new(Shared {
             state: Cell::new(ptr::null_mut()),
             blocks: RefCell::default(),
-            meter: Meter::new(hooks),
+            meter,
             run_state: RunState::default(),
             may_fail: Cell::new(false),
             interval: Cell::new(0),
@@ -133,6 +133,7 @@ impl Vm {
         let mut frame = unsafe { Frame::new(shared) };
         let result = body(&mut frame);
         frame.truncate(0);
+        shared.meter.end();
         if let Some(payload) = shared.panic.take() {
             panic::resume_unwind(payload);
         }

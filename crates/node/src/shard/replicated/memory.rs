@@ -24,6 +24,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use super::super::ShardState;
 use super::ReplicaStore;
+use super::bulk::bulk_bytes_needed;
 use crate::shard::effect;
 
 /// Evictions are requested from other primaries when the local primary slots hold less than this
@@ -56,6 +57,10 @@ fn memory_needed(shard: &Shard, message: &Message) -> Option<u64> {
     let (count, len) = if let Body::Replicate { operations, .. }
     | Body::Fetched { operations, .. } = &message.body
     {
+        let bulk = operations.iter().filter_map(|it| bulk_bytes_needed(shard, &it.effect));
+        if let Some(need) = bulk.max() {
+            return Some(need);
+        }
         let lens = operations.iter().map(|operation| operation.effect.len());
         (operations.len(), lens.sum())
     } else if let Body::TransferPart { effect, .. } = &message.body {

@@ -17,6 +17,7 @@ use ringhold_types::time::UnixTime;
 use smallvec::SmallVec;
 
 use super::Clocks;
+use super::bulk::bulk_bytes_needed;
 use crate::diagnostics::Cause;
 use crate::shard::collections::NewCollection;
 use crate::shard::content_types::ContentTypes;
@@ -94,19 +95,24 @@ impl ReplicaStore<'_, '_> {
         {
             return Err(ApplyError::Malformed);
         }
-        let need = self.memory_needed(slot, &changes, effect.len());
+        let mut need = self.memory_needed(slot, &changes, effect.len());
+        if holding == Holding::Everything && need < u64::MAX {
+            need = need.min(bulk_bytes_needed(self.shard, effect).unwrap_or(need));
+        }
         if need > 0 && !self.shard.can_fit_replicated(slot, need) {
             // `u64::MAX` means that there are too many namespaces, which freeing memory cannot fix.
             *self.needed_len = if need < u64::MAX { need } else { 0 };
             return Err(ApplyError::OutOfMemory);
         }
-        for (number, change) in changes.iter().enumerate() {
-            if let Err(error) = self.change(slot, clock, change, holding) {
-                // Memory was checked for all changes, so only the first should fail. A partly
-                // applied operation invalidates the replica.
-                return Err(if number == 0 { error } else { ApplyError::Malformed });
-            }
-        }
+        // An operation must not stop halfway, even if other shards have taken the memory since.
+        self.shard.set_overdraft(true);
+        let applied = changes.iter().enumerate().try_for_each(|(number, change)| {
+            // A partly applied operation invalidates the replica.
+            let changed = self.change(slot, clock, change, holding);
+            changed.map_err(|error| if number == 0 { error } else { ApplyError::Malformed })
+        });
+        self.shard.set_overdraft(false);
+        applied?;
         // Grow the table for the following parts only now, because the memory check for this part
         // did not include it.
         if let [Effect::Reserve { namespace, entries }, .., Effect::Put { key, .. }] = changes[..] {

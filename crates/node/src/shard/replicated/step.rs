@@ -63,6 +63,12 @@ impl Step {
         }
     }
 
+    /// Drops all changes except evictions and expiries, which a rollback does not undo.
+    pub(super) fn roll_back(&mut self) {
+        self.puts = None;
+        self.writer = self.writer.take().map(|it| it.removals()).filter(|it| !it.is_empty());
+    }
+
     /// Removes and returns the encoded changes, if there are any.
     pub(super) fn take_writer(&mut self) -> Option<Writer> {
         let mut writer = self.writer.take()?;

@@ -31,10 +31,10 @@ use crate::shard::effect::{self, Effect};
 use crate::shard::invalidation::Invalidations;
 use crate::shard::receipts::{RECEIPT_TTL, ReceiptId};
 
-const SEED: u64 = 5;
+pub(crate) const SEED: u64 = 5;
 const START: Now = Now { instant: Instant(0), unix_micros: 1_800_000_000_000_000 };
 
-fn later(by: Duration) -> Now {
+pub(crate) fn later(by: Duration) -> Now {
     let micros = u64::try_from(by.as_micros()).expect("the duration fits in a u64");
     Now { instant: START.instant.after(by), unix_micros: START.unix_micros + micros }
 }
@@ -440,7 +440,7 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
 
 /// Delivers the pending messages of the first node to the second, and then those of the second to
 /// the first.
-fn exchange(now: Now, first: &mut ShardState, second: &mut ShardState, other: Member) {
+pub(crate) fn exchange(now: Now, first: &mut ShardState, second: &mut ShardState, other: Member) {
     for (to, message) in mem::take(first.outbox().expect("replication is enabled")).messages {
         assert_eq!(to, other);
         second.receive(now, FIRST_MEMBER, [(&message, &Probe::NONE)].into_iter());
@@ -453,7 +453,7 @@ fn exchange(now: Now, first: &mut ShardState, second: &mut ShardState, other: Me
 
 /// Returns a primary and a backup of every slot. Namespace 16 is relaxed, 17 is in confirm mode,
 /// and 18 has eviction disabled.
-fn pair() -> (ShardState, ShardState, Member) {
+pub(crate) fn pair() -> (ShardState, ShardState, Member) {
     let (single_node_map, mut map, newcomer) = with_newcomer();
     let (mut first, mut second) = (bare_shard(), shard().0);
     first.enable_replication(

@@ -126,9 +126,6 @@ impl Traits {
     /// May touch a database other than the selected one.
     pub const CROSS_DATABASE: Self = Self(1 << 5);
 
-    /// Writes a value that is derived from a stored one, so its effect can be much larger than its
-    /// arguments.
-    pub const REWRITES_VALUE: Self = Self(1 << 6);
     /// May block or publish, which the client's node must prepare before it routes the command.
     pub const MESSAGING: Self = Self(1 << 7);
 

@@ -145,12 +145,12 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     }
     IncrByFloat => counters::incrbyfloat {
         name: "incrbyfloat", arity: 3, group: Group::String, since: "2.6.0", flags: WMF,
-        keys: CHANGE, traits: Traits::REWRITES_VALUE,
+        keys: CHANGE,
         syntax: "key number", summary: "Adds a floating-point number to a counter.",
     }
     Append => ranges::append {
         name: "append", arity: 3, group: Group::String, since: "2.0.0", flags: WMF, keys: EXTEND,
-        streamed: Streamed::Fragment(2), traits: Traits::REWRITES_VALUE,
+        streamed: Streamed::Fragment(2),
         syntax: "key value", complexity: O_VALUE, summary: "Adds bytes to the end of a string.",
     }
     StrLen => ranges::strlen {
@@ -169,7 +169,7 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     }
     SetRange => ranges::setrange {
         name: "setrange", arity: 4, group: Group::String, since: "2.2.0", flags: WM, keys: UPDATE,
-        streamed: Streamed::Fragment(3), traits: Traits::REWRITES_VALUE,
+        streamed: Streamed::Fragment(3),
         syntax: "key offset value", complexity: O_VALUE,
         summary: "Writes bytes into a string at an offset.",
     }
@@ -250,27 +250,27 @@ macro_rules! command_rows { ($consumer:ident) => { $crate::with_messaging_rows! 
     }
     Rename => keys::rename {
         name: "rename", arity: 3, group: Group::Generic, since: "1.0.0", flags: W, keys: MOVE,
-        routing: Routing::MultiStep(Steps::Transfer), traits: Traits::REWRITES_VALUE,
+        routing: Routing::MultiStep(Steps::Transfer),
         syntax: "key newkey", complexity: O_VALUE,
         summary: "Moves a value to a new key, replacing any value there.",
     }
     RenameNx => keys::renamenx {
         name: "renamenx", arity: 3, group: Group::Generic, since: "1.0.0", flags: WF,
         keys: MOVE_NEW,
-        routing: Routing::MultiStep(Steps::Transfer), traits: Traits::REWRITES_VALUE,
+        routing: Routing::MultiStep(Steps::Transfer),
         syntax: "key newkey", complexity: O_VALUE,
         summary: "Moves a value to a new key if that key does not exist.",
     }
     Copy => keys::copy {
         name: "copy", arity: -3, group: Group::Generic, since: "6.2.0", flags: WM, keys: COPY,
         routing: Routing::MultiStep(Steps::Transfer),
-        traits: Traits::CROSS_DATABASE.and(Traits::REWRITES_VALUE),
+        traits: Traits::CROSS_DATABASE,
         syntax: "source destination [DB destination-db] [REPLACE]", complexity: O_VALUE,
         summary: "Duplicates a value under another key.",
     }
     Move => keys::move_to_database {
         name: "move", arity: 3, group: Group::Generic, since: "1.0.0", flags: WF, keys: CHANGE,
-        traits: Traits::CROSS_DATABASE.and(Traits::REWRITES_VALUE),
+        traits: Traits::CROSS_DATABASE,
         syntax: "key db", complexity: O_VALUE,
         summary: "Moves a key to another database if it does not exist there.",
     }

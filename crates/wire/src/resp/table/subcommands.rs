@@ -460,7 +460,7 @@ pub(super) const SCRIPT: &[Command] = subcommands! {
         name: "script|kill", arity: 2, since: "2.6.0",
         flags: Flags::NOSCRIPT.and(Flags::ALLOW_BUSY),
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-        summary: "Replies NOTBUSY, because the work budget stops a long script.",
+        summary: "Stops the scripts that have run for over 100 ms, and rolls them back.",
     }
     {
         name: "script|load", arity: 3, since: "2.6.0", flags: SCRIPTING, tips: CONFIG_TIPS,

@@ -1,0 +1,74 @@
+//! The edits that take a collection back to an earlier state.
+
+use alloc::vec::Vec;
+
+use ringhold_types::time::UnixTime;
+
+use super::delta::Edit;
+use super::ordered::Replacement;
+use super::transfer::TransferCursor;
+use super::{Collection, DeltaWriter, Element, Garbage, Kind, Splice};
+
+/// The inverses of a sequence of edits, which apply in reverse order.
+#[derive(Debug)]
+pub(crate) struct Inverse {
+    edits: DeltaWriter,
+    /// The earlier cursors. A receiver sees neither the edits nor their inverses.
+    cursors: Vec<TransferCursor>,
+}
+
+impl Inverse {
+    /// Starts to record the way back to the current state of `collection`.
+    pub(crate) fn of(collection: &Collection) -> Self {
+        Self { edits: DeltaWriter::new(collection.kind), cursors: collection.cursors.clone() }
+    }
+
+    /// Returns the encoded length in bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.edits.delta().bytes().len()
+    }
+
+    /// Records the inverse of `edit`, which is about to be applied to `collection`.
+    pub(super) fn record(&mut self, edit: &Edit<'_>, collection: &Collection) {
+        let (kind, view, edits) = (collection.kind, collection.view(UnixTime(0)), &mut self.edits);
+        match *edit {
+            Edit::Put(_) if kind == Kind::List => edits.remove_range(view.len()..view.len() + 1),
+            Edit::Insert(idx, _) => edits.remove_range(idx..idx + 1),
+            Edit::RemoveRange(ref ranks) => {
+                view.range(ranks.clone()).for_each(|old| edits.insert(ranks.start, old.name));
+            }
+            Edit::Splice(Splice { name, offset, removed_len, bytes }) => {
+                let old = view.at(view.rank_of(name)).filter(|old| old.name == name);
+                if let Some(old) = old.and_then(|old| old.value.get(offset..offset + removed_len)) {
+                    edits.splice(Splice { name, offset, removed_len: bytes.len(), bytes: old });
+                }
+            }
+            Edit::Put(_) | Edit::Remove(_) | Edit::RemoveSpan(_) if kind == Kind::Stream => {
+                let Some(Replacement { removed, added }) = Replacement::of(edit, view) else {
+                    return;
+                };
+                if let Some(new) = added.filter(|_| removed.is_empty()) {
+                    edits.remove(Element::stored(kind, &new).name);
+                }
+                view.range(removed).for_each(|old| edits.put(old));
+            }
+            Edit::Put(new) => self.record_name(Element::stored(kind, new).name, collection),
+            Edit::Remove(name) => self.record_name(name, collection),
+            Edit::RemoveSpan(_) => unreachable!("only streams have these"),
+        }
+    }
+
+    fn record_name(&mut self, name: &[u8], collection: &Collection) {
+        match collection.find(collection.hash_of(name), name).1 {
+            Some(old) => self.edits.put(Element::stored(collection.kind, old)),
+            None => self.edits.remove(name),
+        }
+    }
+
+    /// Takes back all recorded edits. Frees what it removes at once.
+    pub(crate) fn apply(self, collection: &mut Collection) {
+        let garbage = &mut Garbage::default();
+        self.edits.delta().edits_in_reverse().for_each(|edit| collection.edit(edit, garbage));
+        collection.cursors = self.cursors;
+    }
+}
