@@ -5,8 +5,9 @@
 //! the file format.
 
 use std::fmt;
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -25,6 +26,8 @@ const LOG_NEW: &str = "meta.new";
 /// An empty file that shows that the node has joined a cluster. Only voters and learners have a log
 /// to show that.
 pub(super) const JOINED: &str = "joined";
+/// Only the owner may read the files, because the log holds password digests.
+const FILE_MODE: u32 = 0o600;
 /// Capacity of the write queue. The log requests one write at a time.
 const WAITING_MAX: usize = 4;
 
@@ -104,7 +107,7 @@ impl DataDir {
     /// [`DataDirError`] if the directory is in use or a file system operation fails.
     pub(crate) fn open(path: &Path) -> Result<(Self, Log), DataDirError> {
         let unusable = |source| DataDirError::Unusable { path: path.to_owned(), source };
-        std::fs::create_dir_all(path).map_err(unusable)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(unusable)?;
         let folder = File::open(path).map_err(unusable)?;
         match folder.try_lock() {
             Ok(()) => {}
@@ -114,7 +117,8 @@ impl DataDir {
             Err(TryLockError::Error(source)) => return Err(unusable(source)),
         }
         // Detect a read-only directory now rather than at the first vote.
-        File::create(path.join(LOG_NEW)).map_err(unusable)?;
+        create_private(&path.join(LOG_NEW)).map_err(unusable)?;
+        [LOG, LOG_NEW, LOG_ASIDE].iter().for_each(|name| make_private(&path.join(name)));
         let log = path.join(LOG);
         let found = match std::fs::read(&log) {
             Ok(bytes) => match disk::recover(&bytes, Expected::default()) {
@@ -155,8 +159,7 @@ impl DataDir {
             }
             Write::Replace(bytes) => {
                 let new = self.path.join(LOG_NEW);
-                let mut next =
-                    OpenOptions::new().create(true).truncate(true).write(true).open(&new)?;
+                let mut next = create_private(&new)?;
                 next.write_all(&bytes)?;
                 next.sync_all()?;
                 std::fs::rename(&new, self.path.join(LOG))?;
@@ -168,9 +171,25 @@ impl DataDir {
     }
 }
 
+fn create_private(path: &Path) -> io::Result<File> {
+    File::options().create(true).truncate(true).write(true).mode(FILE_MODE).open(path)
+}
+
+/// Restricts an existing file. A failure is not fatal, because some volumes have no modes.
+fn make_private(path: &Path) {
+    if let Err(error) = std::fs::set_permissions(path, Permissions::from_mode(FILE_MODE))
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        let path = path.display();
+        tracing::warn!(
+            "cannot protect the password digests in {path} ({error}): run chmod 600 on it"
+        );
+    }
+}
+
 /// Records in the data directory at `path` that its node has joined a cluster.
 pub(super) fn mark_joined(path: &Path) -> Result<(), DataDirError> {
-    let created = File::create(path.join(JOINED)).and_then(|_| File::open(path)?.sync_all());
+    let created = create_private(&path.join(JOINED)).and_then(|_| File::open(path)?.sync_all());
     created.map_err(|source| DataDirError::Unusable { path: path.to_owned(), source })
 }
 

@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ pub(crate) struct SnapshotDir(pub(crate) PathBuf);
 impl SnapshotDir {
     /// Creates the directory and checks that it is writable. At the stop, that would be too late.
     pub(crate) fn prepare(&self) -> io::Result<()> {
-        fs::create_dir_all(&self.0)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
         AtomicFile::create(&self.0.join("probe")).map(drop)
     }
 
