@@ -68,7 +68,7 @@ encoded_enum!(TopicKind, "topic" {
 });
 
 /// Something that a client can subscribe to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Topic {
     pub(crate) kind: TopicKind,
     pub(crate) name: Arc<[u8]>,

@@ -12,8 +12,9 @@ pub(crate) const CATEGORIES: [&str; 21] = [
     "connection", "transaction", "scripting",
 ];
 
-/// The commands of Valkey that Ringhold lacks, which existing rules may name. Any other unknown
-/// name is an error, because a mistyped `-flushall` must not go unnoticed.
+/// The commands and categories of Valkey and Redis 8 that Ringhold lacks, which existing rules may
+/// name. A line that ends with a dot covers the commands of a module. Any other unknown name is an
+/// error, because a mistyped `-flushall` must not go unnoticed.
 const FOREIGN_COMMANDS: &str = include_str!("foreign_commands.txt");
 
 /// Something that a rule such as `+get` allows.
@@ -60,7 +61,7 @@ impl Permission {
     /// Returns the permissions that a lowercase name in a rule stands for.
     fn named(name: &str) -> Option<Vec<Self>> {
         if let Some(category) = name.strip_prefix('@') {
-            let is_known = category == "all" || CATEGORIES.contains(&category);
+            let is_known = category == "all" || CATEGORIES.contains(&category) || is_foreign(name);
             return is_known.then(|| Self::in_category(category).collect());
         }
         if name == "manage" {
@@ -69,8 +70,22 @@ impl Permission {
         let id = find(name.as_bytes());
         let rows = CallId::rows().filter(|(_, row)| Some(row.id) == id || row.name == name);
         let found: Vec<_> = rows.map(|(call, _)| Self::Command(call)).collect();
-        (!found.is_empty() || FOREIGN_COMMANDS.lines().any(|it| it == name)).then_some(found)
+        (!found.is_empty() || is_foreign(name)).then_some(found)
     }
+}
+
+fn is_foreign(name: &str) -> bool {
+    // The name is stored in a list of rules, so it must not contain their separators.
+    let is_word =
+        |text: &str| text.bytes().all(|it| it.is_ascii_lowercase() || b"_|".contains(&it));
+    let listed = match name.split_once('.') {
+        Some((module, command)) if !command.is_empty() && is_word(command) => {
+            &name[..=module.len()]
+        }
+        Some(_) => return false,
+        None => name,
+    };
+    FOREIGN_COMMANDS.lines().any(|it| it == listed)
 }
 
 /// A set of permissions, and the rules that produce it.

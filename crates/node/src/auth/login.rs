@@ -100,6 +100,7 @@ impl RespSession {
         self.is_authenticated = user.is_some();
         self.record.rename(|names| names.user = user.as_ref().map(|it| Arc::clone(&it.name)));
         self.login.user = user;
+        self.record.inbox.bind(self.login.bound());
         if was_bound || self.login.bound().is_some() {
             self.namespace = self.login.bound().unwrap_or_default();
         }

@@ -108,6 +108,12 @@ impl User {
         self.any_selector(permission, |selector| self.check_target(selector, target))
     }
 
+    /// Returns whether one selector allows `permission` on all of `targets`.
+    pub(crate) fn allows_all(&self, permission: Permission, targets: &[Target<'_>]) -> bool {
+        let check = |it: &Selector| targets.iter().try_for_each(|to| self.check_target(it, *to));
+        self.any_selector(permission, check).is_ok()
+    }
+
     /// Checks a command that runs in `namespace`.
     pub(crate) fn check_command<'a>(
         &self,

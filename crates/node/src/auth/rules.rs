@@ -241,6 +241,7 @@ impl User {
         let root = &self.selectors[0];
         let is_unrestricted = root.commands.is_full()
             && root.has_all_keys(KeyAccess::ReadWrite)
+            && root.channels == ["*"]
             && root.namespaces.is_none()
             && self.bound.is_none();
         self.restrictions = (!is_unrestricted).then(|| self.permission_rules().into());
@@ -280,9 +281,10 @@ impl Selector {
                 let role = ROLES.iter().find(|(role, _)| *role == value);
                 let (_, rules) =
                     role.ok_or("The roles are admin, read-write, read-only and metrics")?;
-                // A role must not widen the key patterns that the user already has.
-                let has_patterns = !self.keys.is_empty();
-                let mut rules = rules.split(' ').filter(|it| !(has_patterns && it.contains('~')));
+                // A role must not widen the patterns that the user already has.
+                let (has_keys, has_channels) = (!self.keys.is_empty(), !self.channels.is_empty());
+                let widens = |rule: &str| has_keys && rule == "~*" || has_channels && rule == "&*";
+                let mut rules = rules.split(' ').filter(|rule| !widens(rule));
                 return rules.try_for_each(|rule| self.apply(rule));
             }
             _ => return Err(SYNTAX),

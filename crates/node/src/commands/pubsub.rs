@@ -5,9 +5,12 @@ use std::sync::Arc;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult};
+use crate::auth::http::UNKNOWN_NAMESPACE;
+use crate::auth::{Permission, Target};
 use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::limits::REPLY_LEN_MAX;
+use crate::messaging::events::KEYSPACE_PREFIX;
 use crate::messaging::{CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, TopicKind};
 use crate::shard::access::ShardLocks;
 
@@ -170,7 +173,13 @@ pub(super) fn pubsub<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
             let pattern = Pattern::new(if args.len() == 3 { args.get(2) } else { b"*" })?;
             let mut names = broker.topic_names(kind, reach);
             call.access.record_visits(names.len() as u64);
-            names.retain(|name| pattern.matches(name));
+            // A keyspace channel names a key, and its database 0 may stand for any namespace.
+            let permission = Permission::of(CommandId::PubSub, args.get(1));
+            let (user, any) = (call.session.login.user(), Target::Namespace(UNKNOWN_NAMESPACE));
+            let shows_keys = user.is_none_or(|user| user.check(permission, any).is_ok());
+            names.retain(|it| {
+                (shows_keys || !it.starts_with(KEYSPACE_PREFIX)) && pattern.matches(it)
+            });
             if names.iter().map(|name| name.len()).sum::<usize>() > REPLY_LEN_MAX {
                 return Err(Failure::text(
                     "ERR the reply would exceed 64 MiB: use a narrower pattern",

@@ -1,12 +1,15 @@
 //! Keyspace notifications: the `notify-keyspace-events` setting, and the messages for an event.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use ringhold_types::id::NamespaceId;
 
 use super::{Message, MessageKind};
 
+/// The start of the channels whose names contain a key.
+pub(crate) const KEYSPACE_PREFIX: &[u8] = b"__keyspace@";
 /// The letters of the setting, in the order of their bits and of `CONFIG GET`.
 const LETTERS: &[u8] = b"g$lshzxetdnKEm";
 /// The classes that `A` stands for: all letters before `n`.
@@ -68,6 +71,24 @@ impl EventClasses {
                 let channel = [prefix.as_bytes(), subject].concat().into();
                 Message { kind: MessageKind::Event, channel, payload: payload.into() }
             })
+    }
+}
+
+impl Message {
+    /// Returns the namespace of a keyspace notification, and where the channel names it.
+    pub(super) fn event_namespace(&self) -> Option<(NamespaceId, Range<usize>)> {
+        // The prefix of the other kind of channel has the same length.
+        let start = KEYSPACE_PREFIX.len();
+        let rest = self.channel.get(start..).filter(|_| self.kind == MessageKind::Event)?;
+        let digits = rest.split(|byte| *byte == b'_').next()?;
+        Some((NamespaceId(str::from_utf8(digits).ok()?.parse().ok()?), start..start + digits.len()))
+    }
+
+    /// Returns a notification of another database as the users that are bound to it receive it.
+    pub(super) fn in_database_zero(&self) -> Option<Self> {
+        let (_, digits) = self.event_namespace().filter(|(id, _)| *id != NamespaceId::DEFAULT)?;
+        let channel = [&self.channel[..digits.start], b"0", &self.channel[digits.end..]].concat();
+        Some(Self { channel: channel.into(), ..self.clone() })
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringhold_cluster::replication::Ticket;
@@ -28,6 +28,8 @@ pub(crate) enum Push {
     Message {
         topic: Topic,
         encoded: Vec<u8>,
+        /// The namespace of the key, if the message is a keyspace notification.
+        namespace: Option<NamespaceId>,
     },
     Invalidation(Invalidation),
     /// An invalidation that a client with `REDIRECT` has passed on.
@@ -90,6 +92,8 @@ pub(super) enum Disconnect {
 pub(crate) struct Inbox {
     /// The worker and the connection of the client, as a ticket.
     address: AtomicU64,
+    /// One more than the ID of the namespace that the client's user is bound to, or 0.
+    bound: AtomicU32,
     /// Whether the session must look at the inbox. Its worker is notified when this becomes true.
     is_signaled: AtomicBool,
     /// Whether the client's blocked command must make another attempt.
@@ -115,6 +119,15 @@ impl Inbox {
 
     pub(super) fn address(&self) -> Ticket {
         Ticket(self.address.load(Relaxed))
+    }
+
+    /// Limits keyspace notifications to those of `namespace`, which appears as database 0.
+    pub(crate) fn bind(&self, namespace: Option<NamespaceId>) {
+        self.bound.store(namespace.map_or(0, |id| u32::from(id.0) + 1), Relaxed);
+    }
+
+    pub(super) fn bound(&self) -> Option<NamespaceId> {
+        self.bound.load(Relaxed).checked_sub(1)?.try_into().ok().map(NamespaceId)
     }
 
     #[inline]

@@ -146,7 +146,8 @@ impl Topics {
         self.of(TopicKind::Tracking).values().next()
     }
 
-    /// Returns the topics that receive `message`. Takes time linear in the number of patterns.
+    /// Returns the topics that receive `message`, in ascending order. Takes time linear in the
+    /// number of patterns.
     pub(super) fn matching(&self, message: &Message) -> impl Iterator<Item = Match<'_>> {
         let is_shard = message.kind == MessageKind::Shard;
         let kind = if is_shard { TopicKind::ShardChannel } else { TopicKind::Channel };

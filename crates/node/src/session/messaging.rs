@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringhold_types::id::Member;
+use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
@@ -117,6 +117,7 @@ impl RespSession {
     ) {
         let name = Arc::<[u8]>::from(name);
         if self.messaging().topics[kind as usize].insert(Arc::clone(&name)) {
+            self.record.inbox.bind(self.login.bound());
             let subscriber = Subscriber { record: Arc::clone(&self.record), reach: self.reach() };
             broker.subscribe(Topic { kind, name }, subscriber, now);
         }
@@ -204,14 +205,32 @@ impl RespSession {
             return true;
         }
         let Some(user) = self.login.user() else { return self.is_authenticated };
-        let commands = [CommandId::Subscribe, CommandId::PSubscribe, CommandId::SSubscribe];
-        TopicKind::PUBSUB.into_iter().zip(commands).all(|(kind, id)| {
-            let target =
-                if kind == TopicKind::Pattern { Target::ChannelPattern } else { Target::Channel };
-            messaging
-                .names(kind)
-                .iter()
-                .all(|it| user.check(Permission::of(id, b""), target(it)).is_ok())
+        TopicKind::PUBSUB.into_iter().all(|kind| {
+            let mut needs = messaging.names(kind).iter().map(|name| needed_for(kind, name));
+            needs.all(|(permission, target)| user.check(permission, target).is_ok())
         })
     }
+
+    /// Returns whether the client gets a message for `topic`. A keyspace notification names a key,
+    /// so it also needs access to that key's `namespace`.
+    pub(super) fn receives(&self, topic: &Topic, namespace: Option<NamespaceId>) -> bool {
+        self.messaging.as_ref().is_some_and(|it| it.names(topic.kind).contains(&topic.name))
+            && namespace.zip(self.login.user()).is_none_or(|(id, user)| {
+                let (permission, channel) = needed_for(topic.kind, &topic.name);
+                user.allows_all(permission, &[channel, Target::Namespace(id)])
+            })
+    }
+}
+
+/// Returns the permission and the target that a subscription needs.
+fn needed_for(kind: TopicKind, name: &[u8]) -> (Permission, Target<'_>) {
+    let (id, target) = match kind {
+        TopicKind::Channel => (CommandId::Subscribe, Target::Channel(name)),
+        TopicKind::Pattern => (CommandId::PSubscribe, Target::ChannelPattern(name)),
+        TopicKind::ShardChannel => (CommandId::SSubscribe, Target::Channel(name)),
+        TopicKind::Prefix | TopicKind::Tracking => {
+            return (Permission::of(CommandId::Client, b"tracking"), Target::Nothing);
+        }
+    };
+    (Permission::of(id, b""), target)
 }

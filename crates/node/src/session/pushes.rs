@@ -136,8 +136,8 @@ impl RespSession {
                 break;
             };
             match &entry.push {
-                Push::Message { topic, encoded }
-                    if self.messaging().names(topic.kind).contains(&topic.name) =>
+                Push::Message { topic, encoded, namespace }
+                    if from > 0 || self.receives(topic, *namespace) =>
                 {
                     let (start, to) = (out.len(), encoded.len().min(from + len_max - out.len()));
                     out.extend_from_slice(&encoded[from..to]);

@@ -62,6 +62,11 @@ fn rules_allow_and_refuse_commands() {
         ),
         ("~a role=read-only", "GET a; CLIENT ID", "GET b; DEL a; EVAL return 0; CLIENT PAUSE 1"),
         ("%R~* role=read-write -geoadd -config|rewrite", "GET k", "SET k v"),
+        ("+@all ~* &a*", "PUBLISH a m", "PUBLISH b m; SPUBLISH b m; SUBSCRIBE b; PSUBSCRIBE *"),
+        ("+@all ~*", "GET k", "PUBLISH a m; SSUBSCRIBE a"),
+        ("&a role=read-write", "PUBLISH a m; GET k", "PUBLISH b m"),
+        ("~* +get +@json -@search +json.get -ft._list +xdelex", "GET k", "SET k v"),
+        ("role=read-write bind=db3", "KEYS *", "SLOWLOG GET; HOTKEYS GET; ACL LOG; CLIENT LIST"),
         ("role=metrics", "INFO; SLOWLOG LEN", "GET k; SCAN 0; SLOWLOG GET; CONFIG SET a b"),
     ] {
         let world = &mut logged_in(rules);
@@ -177,6 +182,8 @@ fn file_errors_name_the_line_but_no_password() {
         ("user a #hush", "line 1: error in modifier 1: The password hash"),
         ("user a -flushal", "line 1: error in modifier '-flushal': Unknown command"),
         ("user a role=admin ~a", "line 1: error in modifier 2: The user already has all keys"),
+        ("user a -@jsno", "line 1: error in modifier '-@jsno': Unknown command"),
+        ("user a +json.get)", "line 1: error in modifier 1: Unknown command"),
         ("user a (+get", "line 1: error in selector"),
         ("user a\nuser a", "line 2: user a is defined twice"),
     ] {

@@ -15,6 +15,7 @@ use ringhold_node::auth::{KeyAccess, Permission, Target};
 use ringhold_node::state::NodeState;
 use ringhold_wire::http::routes::{Report, Resource};
 use ringhold_wire::resp::table::CommandId;
+use serde_json::Value;
 
 use super::local_dispatch::host_of;
 use super::query::Query;
@@ -112,6 +113,17 @@ impl State {
             reply.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         reply
+    }
+
+    /// Removes the key prefix from an operation on a namespace that the sender may not list or clear.
+    pub(super) fn redact_operation(&self, mut operation: Value, parts: &Parts) -> Value {
+        let namespace = self.resolve_namespace(operation["namespace"].as_str());
+        let target = Target::Namespace(namespace.map_or(UNKNOWN_NAMESPACE, |(id, _)| id));
+        let allows = |id| principal(parts).user.check(Permission::of(id, b""), target).is_ok();
+        if !allows(CommandId::Scan) && !allows(CommandId::FlushDb) {
+            operation.as_object_mut().and_then(|fields| fields.remove("prefix"));
+        }
+        operation
     }
 
     /// Returns the response to a request that its sender may not make.

@@ -272,7 +272,7 @@ impl State {
             Resource::Batch if is_post => self.batch(parts, body).await,
             Resource::Commands { namespace } => self.run_command(namespace, parts, body).await,
             Resource::Channel(name) => self.channel(name, parts, query, body).await,
-            Resource::Operations if is_read => self.all_operations().await,
+            Resource::Operations if is_read => self.all_operations(parts).await,
             Resource::Operation(id) if is_read || parts.method == Method::DELETE => {
                 self.operation(id, parts).await
             }
@@ -329,12 +329,12 @@ impl State {
             );
         };
         if !is_cancel {
-            return json_reply(&operation.json(self.now()));
+            return json_reply(&self.redact_operation(operation.json(self.now()), parts));
         }
         if !operation.cancel() {
             return self.nothing_to_cancel();
         }
-        self.cancelled(&operation.json(self.now()))
+        self.cancelled(&self.redact_operation(operation.json(self.now()), parts))
     }
 
     /// Builds the response to a cancellation, given the operation's state afterwards.

@@ -189,3 +189,39 @@ fn waiters_and_subscribers_outlive_a_failover() {
     a.abandon();
     b.abandon();
 }
+
+#[test]
+fn events_reach_only_the_users_of_their_namespace() {
+    let [a, b, _c] = crate::routing::trio();
+    let ([near], [far], admin) = (keys_of(&a), keys_of(&b), &mut resp(&a));
+    call(admin, "CONFIG SET notify-keyspace-events E$", "+OK");
+    // Each case has the database in the pattern, and those of the events that arrive.
+    for (rules, database, received) in [
+        ("bind=db2", "0", "0"),
+        ("bind=db2", "*", "0"),
+        ("bind=db2", "2", "2"),
+        ("bind=db2", "1", ""),
+        ("bind=default", "*", "0"),
+        ("db=1,2", "*", "12"),
+        ("db=1 (+psubscribe &other)", "*", "1"),
+        ("alldbs", "0", "0"),
+        ("alldbs", "*", "012"),
+    ] {
+        call(admin, &format!("ACL SETUSER u reset on >pw role=read-write {rules}"), "+OK");
+        let (user, pattern) = (&mut resp(&a), format!("__keyevent@{database}__:set"));
+        call(user, "AUTH u pw\r\nSUBSCRIBE end", "+OK subscribe end :1");
+        call(user, &format!("PSUBSCRIBE {pattern}"), &format!("psubscribe {pattern} :2"));
+        for (node, tag) in [(&a, &near), (&b, &far)] {
+            let writer = &mut resp(node);
+            for id in 0..3 {
+                call(writer, &format!("SELECT {id}\r\nSET {{{tag}}}{id} v"), "+OK +OK");
+            }
+            writer.check("PUBLISH end m\r\n", ":");
+            for shown in received.chars() {
+                let id = if rules == "bind=db2" { '2' } else { shown };
+                expect(user, &format!("pmessage {pattern} __keyevent@{shown}__:set {{{tag}}}{id}"));
+            }
+            expect(user, "message end m");
+        }
+    }
+}

@@ -1,5 +1,6 @@
 //! Users in the cluster's metadata and in files, and the audit log.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use ringhold::Node;
@@ -156,4 +157,43 @@ fn audit_log_has_actions_and_outcomes_but_no_secrets() {
         r#"default ok PUT /v1/ns/x {"eviction":false}"#,
     ];
     assert_eq!(Vec::from_iter(text().lines().map(summary)), expected);
+}
+
+#[test]
+fn only_the_owner_can_read_the_data_directory() {
+    let (mut settings, folder) = (named("a", &[]), empty_folder("modes").join("data"));
+    settings.data_dir = Some(folder.clone());
+    let mode = |path: &Path| path.metadata().expect("the file exists").permissions().mode() & 0o777;
+    for _ in 0..2 {
+        let node = Node::start(&settings).expect("the node starts");
+        check(&mut resp(&node), "ACL SETUSER app >pw", "+OK");
+        node.stop();
+        assert_eq!(mode(&folder), 0o700);
+        for entry in folder.read_dir().expect("the folder exists") {
+            assert_eq!(mode(&entry.expect("an entry").path()), 0o600);
+        }
+        // The second start finds the modes of release 0.1.0.
+        for path in ["meta.aside", "meta.new", "meta"].map(|name| folder.join(name)) {
+            let file = std::fs::File::options().append(true).create(true).open(path).unwrap();
+            file.set_permissions(std::fs::Permissions::from_mode(0o644)).unwrap();
+        }
+    }
+}
+
+#[test]
+fn listings_hide_the_keys_of_other_namespaces() {
+    let node = crate::start();
+    let [mut client, mut subscriber] = [&node; 2].map(resp);
+    call(&mut subscriber, &["SUBSCRIBE", "__keyspace@0__:secret"]);
+    assert!(send(&mut http(&node), "DELETE /v1/keys?prefix=secret", "", "").0 < 300);
+    for (rule, is_shown) in [("alldbs", true), ("bind=db1", false), ("db=1", false)] {
+        check(&mut client, &format!("ACL SETUSER u reset on >pw role=read-write {rule}"), "+OK");
+        let user = &mut resp(&node);
+        check(user, "AUTH u pw", "+OK");
+        assert_eq!(call(user, &["PUBSUB", "CHANNELS"]).contains("secret"), is_shown, "{rule}");
+        for line in ["GET /v1/cluster/operations", "GET /v1/cluster/operations/test-1"] {
+            let (status, text) = request(&mut http(&node), "u", line, "");
+            assert_eq!((status, text.contains("secret")), (200, is_shown), "{rule}: {text}");
+        }
+    }
 }

@@ -101,7 +101,12 @@ impl State {
     ) -> u64 {
         let is_for_all = origin == Reach::Node || message.kind != MessageKind::Event;
         let mut count = 0u64;
-        for Match { topic, audience, is_certain } in self.topics.matching(message) {
+        let namespace = message.event_namespace().map(|(id, _)| id);
+        // A bound user gets an event once per topic: as one of database 0 if that matches.
+        let (alias, mut aliased) = (message.in_database_zero(), Vec::new());
+        let names = alias.iter().map(|it| (it, true)).chain([(message, false)]);
+        let matches = names.flat_map(|name| self.topics.matching(name.0).map(move |it| (name, it)));
+        for ((message, is_alias), Match { topic, audience, is_certain }) in matches {
             for (member, _) in &audience.remote {
                 if !members.contains(member) {
                     members.push(*member);
@@ -114,10 +119,15 @@ impl State {
                 continue;
             }
             count = count.saturating_add(audience.count(Reach::Cluster));
-            if audience.local.iter().any(|it| !it.record.is_killed()) {
-                let to =
-                    audience.local.iter().filter(|it| is_for_all || it.reach == Reach::Cluster);
-                let push = Push::Message { encoded: encode(&topic, message), topic };
+            let is_repeated = !is_alias && aliased.binary_search(&topic).is_ok();
+            aliased.extend(is_alias.then(|| topic.clone()));
+            let to = audience.local.iter().filter(|it| is_for_all || it.reach == Reach::Cluster);
+            let to = to.filter(|it| match namespace.and_then(|_| it.record.inbox.bound()) {
+                None => !is_alias,
+                bound => bound == namespace && !is_repeated,
+            });
+            if to.clone().any(|it| !it.record.is_killed()) {
+                let push = Push::Message { encoded: encode(&topic, message), topic, namespace };
                 self.delivery.push(push, to.map(|it| &it.record));
             }
         }

@@ -85,9 +85,10 @@ impl State {
     }
 
     /// Lists the operations of all nodes, or only this node's if any node fails to reply.
-    pub(crate) async fn all_operations(&self) -> Reply {
+    pub(crate) async fn all_operations(&self, parts: &Parts) -> Reply {
         let all = self.collect_operations("").await;
         let all = all.unwrap_or_else(|| self.operations.json(self.now()));
+        let all = Vec::from_iter(all.into_iter().map(|it| self.redact_operation(it, parts)));
         json_reply(&json!({ "operations": all }))
     }
 
@@ -97,7 +98,10 @@ impl State {
         let name = node_of(id).filter(|name| *name != self.shared.node.name)?;
         let view = self.shared.status.view()?;
         view.map.nodes().find(|(_, record)| record.name.as_str() == name)?;
-        let find = |all: Vec<Value>| all.into_iter().find(|operation| operation["id"] == id);
+        let find = |all: Vec<Value>| {
+            let found = all.into_iter().find(|operation| operation["id"] == id);
+            found.map(|operation| self.redact_operation(operation, parts))
+        };
         let Some(all) = self.collect_operations("").await else {
             let detail =
                 format!("the operation belongs to node {name}, and a node did not respond: retry");
