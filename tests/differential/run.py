@@ -106,10 +106,10 @@ class Servers(contextlib.ExitStack):
         self.spawn("valkey", [program, "--port", "0", "--unixsocket", path, "--save", ""])
         return wait_for(lambda: Client(socket.AF_UNIX, path))
 
-    def ringhold(self, program, name, *flags):
+    def ringhold(self, program, name, *flags, memory="256MiB"):
         """Starts a node, waits until it is ready, and returns a client and its peer address."""
         listeners = [f"--{it}=127.0.0.1:0" for it in ("http", "resp", "resp-cluster", "peer")]
-        command = [program, "serve", "--node", name, "--memory", "256MiB", *listeners, *flags]
+        command = [program, "serve", "--node", name, "--memory", memory, *listeners, *flags]
         log = self.spawn(name, command)
 
         def port(word):

@@ -24,11 +24,11 @@ client-side caching. A command that is not listed here returns `ERR unknown comm
 | Pattern | 4096 bytes | The command fails. |
 | Watched keys | 16,384 per connection | `WATCH` fails. |
 | Transaction | 64 MiB | The transaction fails. |
-| Reply assembled in memory | 64 MiB | The reply is an error. |
+| Reply assembled in memory | Half of `--memory`, from 64 to 512 MiB | The reply is an error. |
 | Expiry time | November 2059 | A later time is clamped to the limit. |
 
-If a command's reply would take the replies of its transaction past 64 MiB, the command is still
-executed, but its reply is an error.
+A transaction or script that reaches a limit is
+[rolled back](guide/limits.md#requests-that-reach-a-limit).
 
 A client that sends a request too slowly gets an error, and its connection is then closed.
 

@@ -50,7 +50,7 @@ impl Limits {
         if len <= self.reply_len_max {
             return Ok(());
         }
-        Err(exceeded("the reply would exceed", self.reply_len_max, "read in ranges or with a scan"))
+        Err(exceeded("the reply would exceed", self.reply_len_max, "read less at once"))
     }
 
     /// Fails if an operation may not have `len` bytes.

@@ -509,22 +509,19 @@ fn watched_key_length_and_reply_size_are_limited() {
     client.check(&command(&["WATCH", "k", &key]), too_long);
     let value = "v".repeat(4_000);
     client.check(&format!("SET k {value}\r\nMULTI\r\n"), "+OK\r\n+OK\r\n");
+    client.check("SET before 1\r\n", "+QUEUED\r\n");
     let mget = format!("*2001\r\n$4\r\nMGET\r\n{}", "$1\r\nk\r\n".repeat(2_000));
     for _ in 0..10 {
         client.check(&mget, "+QUEUED\r\n");
     }
-    client.check("SET after 1\r\nEXEC\r\n", "+QUEUED\r\n*11\r\n");
-    let reply = format!("*2000\r\n{}", format!("$4000\r\n{value}\r\n").repeat(2_000));
-    for _ in 0..8 {
-        client.expect(&reply);
-    }
-    let refused = "-ERR executed, but the replies would exceed 64 MiB\r\n";
-    client.expect(format!("{refused}{refused}+OK\r\n"));
-    client.check("GET after\r\n", "$1\r\n1\r\n");
+    client.send("EXEC\r\n");
+    let error = client.line();
+    assert!(error.starts_with("-EXECABORT") && error.contains("exceed 64 MiB"), "{error}");
+    client.check("GET before\r\n", "$-1\r\n");
     let args = vec!["client"; 100_000];
     for sub in ["INFO", "DOCS"] {
         let request = command(&[&["COMMAND", sub], args.as_slice()].concat());
-        client.check(&request, "-ERR the reply would exceed 64 MiB, request fewer keys\r\n");
+        client.check(&request, "-ERR the reply would exceed 64 MiB: read less at once, or raise --memory\r\n");
     }
     node.stop();
 }

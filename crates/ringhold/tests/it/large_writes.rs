@@ -67,7 +67,7 @@ fn transaction_may_rewrite_a_value_often_but_not_many_values() {
     (0..100).for_each(|copy| check(client, &format!("COPY {key} {{{key}}}{copy}"), "+QUEUED"));
     client.send("EXEC\r\n");
     let error = client.line();
-    assert!(error.starts_with("-EXECABORT") && error.contains("the limit is 16 MiB"), "{error}");
+    assert!(error.starts_with("-EXECABORT") && error.contains("would write more than"), "{error}");
     check(client, "DBSIZE", ":1");
 
     third.abandon();

@@ -208,7 +208,7 @@ fn large_values_count_toward_the_forwarded_reply_limit() {
     let nodes = trio();
     let ([key], client) = (keys_of(&nodes[1]), &mut resp(&nodes[0]));
     check(client, &format!("SETRANGE {key} 999999 x"), ":1000000");
-    let refusal = "-ERR the reply would exceed 64 MiB, request fewer keys";
+    let refusal = "-ERR the reply would exceed 64 MiB: read less at once, or raise --memory";
     check(client, &format!("MGET{}", format!(" {key}").repeat(100)), refusal);
     nodes.into_iter().for_each(Node::stop);
 }

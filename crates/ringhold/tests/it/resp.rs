@@ -166,7 +166,7 @@ fn oversized_reply_is_rejected() {
     let keys = "$1\r\nk\r\n".repeat(20_000);
     client.check(
         &format!("*20001\r\n$4\r\nMGET\r\n{keys}"),
-        "-ERR the reply would exceed 64 MiB, request fewer keys\r\n",
+        "-ERR the reply would exceed 64 MiB: read less at once, or raise --memory\r\n",
     );
     client.check("PING\r\n", "+PONG\r\n");
     node.stop();

@@ -5,7 +5,7 @@ use ringhold::Node;
 use crate::Client;
 use crate::cluster::{await_all, replicated, start};
 use crate::multi_step::{check, keys_of};
-use crate::routing::resp;
+use crate::routing::{resp, trio};
 
 /// Returns a script that adds `step` to its key, and the script's digest.
 fn adder(client: &mut Client, step: u32) -> (String, String) {
@@ -49,5 +49,28 @@ fn scripts_run_on_a_node_that_joins_later() {
         check_error(old, &format!("EVAL \"redis.call('get', ARGV[1])\" {rest}"), "--layout single");
     }
     check_error(old, &format!("EVAL \"redis.call('keys', '*')\" 1 {here}"), "CROSSSLOT");
+    [first, second].into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn backup_has_all_of_a_large_script_and_nothing_of_a_stopped_one() {
+    let [first, second, third] = trio();
+    let ([key], client) = (keys_of(&third), &mut resp(&first));
+    let fill = "for n = 1, 30000 do redis.call('zadd', KEYS[1], n, n) end";
+    check(client, &format!("EVAL \"{fill}\" 1 {key}"), "$-1");
+    check(client, "CONFIG SET script-timeout 1", "+OK");
+    for (last, cause) in [("while true do end", "--script-timeout"), ("redis.call('dbsize')", "CROSSSLOT")] {
+        let code = format!("redis.call('zpopmin', KEYS[1], 100) {last}");
+        check_error(client, &format!("EVAL \"{code}\" 1 {key}"), cause);
+    }
+    // The backup applies this only if the rollback has restored the version.
+    check(client, &format!("ZADD {key} 0 0"), ":1");
+    // This read is long enough to yield on the primary.
+    check(client, &format!("ZRANGE {key} 0 -1"), "*30001");
+    (0..=30_000).for_each(|number| assert_eq!(client.bulk(), number.to_string()));
+
+    third.abandon();
+    await_all(&[&first, &second], "the backup takes over", |seen| replicated(seen, 2));
+    check(client, &format!("ZCARD {key}"), ":30001");
     [first, second].into_iter().for_each(Node::stop);
 }
