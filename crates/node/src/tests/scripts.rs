@@ -42,6 +42,28 @@ impl World {
     }
 }
 
+/// The order of `pairs` depends on the keys only through their hashes.
+#[test]
+fn every_byte_of_a_long_string_affects_its_hash() {
+    let code = "local function order(at, first)
+            local keys, found = {}, {}
+            for n = 1, 16 do keys[('w'):rep(at) .. string.char(first + n) .. ('w'):rep(99 - at)] = n end
+            for _, n in pairs(keys) do found[#found + 1] = n end
+            return table.concat(found, ' ')
+        end
+        local ignored = 0
+        for at = 0, 99 do if order(at, 0) == order(at, 37) then ignored = ignored + 1 end end
+        return ignored";
+    assert_eq!(World::resp().eval(code), ":0");
+}
+
+#[test]
+fn lowest_integer_index_is_outside_the_array_part() {
+    let code =
+        "local t = {1, 2, 3} local old = t[-2^31] t[-2^31] = 7 return {old == nil, t[-2^31], #t}";
+    assert_eq!(World::resp().eval(code), "*3 :1 :7 :3");
+}
+
 struct NoCommands;
 
 impl Host for NoCommands {
