@@ -90,11 +90,17 @@ impl ClockSync {
     }
 
     /// Records a reading of the system's clocks and returns the time on the deadline clock. The
-    /// other methods act at the time of the last such reading.
+    /// other methods act at the time of the last such reading, so it must be taken after the
+    /// message that they handle was received. A stall in between would put the clock ahead.
     pub fn read(&mut self, system: Now) -> Now {
         self.system = system;
         self.clock.start(system);
         self.now()
+    }
+
+    /// Lets the threads that a long request holds up [catch up](NodeClock::catch_up).
+    pub fn note_busy(&self) {
+        self.clock.note_busy(self.system.instant);
     }
 
     /// Applies a newer view, in which this node exchanges heartbeats with `peers`.

@@ -1,6 +1,7 @@
 //! Failure detection and failover.
 
 pub(crate) mod arbiter;
+pub mod busy;
 pub(crate) mod dead_nodes;
 pub mod detector;
 pub mod monitoring;

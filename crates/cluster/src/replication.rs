@@ -636,6 +636,7 @@ impl Replicas {
     /// Runs timed work: ends fences, retransmits operations and starts transfers. Call this every
     /// 10 ms.
     pub fn tick(&mut self, now: Instant, store: &mut impl SlotStore, out: &mut Outbox) {
+        self.ack_latencies.excuse_busy(now, &self.view);
         self.ack_latencies.classify(now);
         self.hot_key_leases.tick(now);
         for idx in self.scheduler.due(now) {

@@ -14,6 +14,7 @@ pub mod handshake;
 pub mod leave;
 pub mod peers;
 mod recovery;
+mod shards;
 pub mod survey;
 
 use std::collections::VecDeque;
@@ -21,21 +22,18 @@ use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::clock::ClockSync;
+use ringhold_cluster::failover::busy::Activity;
 use ringhold_cluster::failover::monitoring::Reason;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::takeover::Replicas;
-use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map};
 use ringhold_cluster::meta::disk::{self, Header, Recovered};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::meta::output::Persist;
-use ringhold_cluster::replication::message::Message;
 use ringhold_cluster::replication::{Additions, Proposals};
-use ringhold_store::shard::Probe;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
-use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::membership::controller::{
@@ -43,8 +41,9 @@ use crate::membership::controller::{
 };
 use crate::membership::peers::{Frames, Lane, PeerOutput, Peers, RECALL_ACCEPTED, Recall};
 use crate::membership::survey::{Finding, Survey};
-use crate::shard::ShardState;
 pub use entry::{Rejoin, Seeds};
+use shards::Postponed;
+pub use shards::{Shards, receive};
 
 /// Maximum capacity of an output list that is kept for reuse. A map change can produce messages for
 /// thousands of slots.
@@ -54,32 +53,6 @@ const ADD_INTERVAL_DEGRADED: Duration = Duration::from_millis(100);
 /// Interval at which synced replicas are added while slots are only migrating. It is longer because
 /// all nodes process a new map at once, which clients notice.
 const ADD_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Access to a node's shards, one at a time.
-pub trait ShardAccess {
-    /// Returns the number of replicated shards: a power of two, or 0 while the node is standalone.
-    fn count(&self) -> usize;
-
-    /// Calls `step` on shard `idx` under its lock, then collects the shard's outputs.
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState));
-
-    /// Like [`ShardAccess::step`], but does nothing and returns false if the shard stays locked.
-    /// For periodic work, which must not delay heartbeats behind a long transaction.
-    fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
-        self.step(now, idx, step);
-        true
-    }
-
-    /// Looks up the entries for `messages` in bulk, so that they are in the CPU cache when each
-    /// message is applied.
-    fn search(&self, messages: &[Message]) -> Vec<Probe>;
-}
-
-/// Extends [`ShardAccess`] with the operations that membership needs.
-pub trait Shards: ShardAccess {
-    /// Applies `view` to every shard. When this returns, no shard uses an older view.
-    fn publish(&mut self, now: Now, view: &Arc<View>);
-}
 
 /// How a process enters its cluster.
 #[derive(Debug)]
@@ -101,6 +74,8 @@ pub enum Input<'a> {
     Start,
     /// A timer tick: every 10 ms, or less often while the node is standalone.
     Tick,
+    /// The state of this node's workers. Report it before each tick.
+    Activity { activity: Activity },
     /// Allows sending more data to syncing replicas. See [`MemberMachine::is_transferring`].
     Transfer {
         /// Byte budget. It can be exceeded because entries are never split.
@@ -255,6 +230,7 @@ pub struct MemberMachine {
     overshoot_len: usize,
     clock_offset: Duration,
     clock: ClockSync,
+    postponed: Postponed,
     /// The pending recall from another cluster, with the connection that it arrived on.
     pending_recall: Option<(u64, Recall)>,
     /// An empty list for the outputs of [`Peers`], kept to reuse its allocation.
@@ -306,6 +282,7 @@ impl MemberMachine {
             overshoot_len: 0,
             clock_offset: Duration::ZERO,
             clock: ClockSync::default(),
+            postponed: Postponed::default(),
             pending_recall: None,
             spare: Vec::new(),
         }
@@ -322,6 +299,13 @@ impl MemberMachine {
     pub fn can_peer_encrypt(&self, connection: u64) -> bool {
         let announced = self.peers.announcement_at(connection, self.controller.map());
         announced.is_some_and(|announced| !announced.is_outdated())
+    }
+
+    /// Returns the member whose replication messages arrive on `connection`, if there is one. The
+    /// caller may pass such a frame to the shards itself, in order with [`Shards::receive`].
+    #[must_use]
+    pub fn replication_sender(&self, connection: u64) -> Option<Member> {
+        self.peers.replication_sender(connection)
     }
 
     /// Returns whether this node is syncing replicas on other nodes, that is, whether
@@ -370,7 +354,8 @@ impl MemberMachine {
         self.peers.relayed_members().count()
     }
 
-    /// Applies one input. `now` is a reading of the system's clocks.
+    /// Applies one input. `now` is a reading of the system's clocks, taken after the input was
+    /// received. With an earlier one, a lease would end sooner here than for its holder.
     pub fn step(
         &mut self,
         now: Now,
@@ -390,6 +375,12 @@ impl MemberMachine {
             }
             Input::Tick if !self.controller.is_tick_due(now.instant) => {}
             Input::Tick => self.tick(now, shards, out),
+            Input::Activity { activity } => {
+                if activity != Activity::Responsive {
+                    self.clock.note_busy();
+                }
+                self.step_controller(now, CoreInput::Activity { activity }, shards, out);
+            }
             Input::ClockJumped => self.step_controller(now, CoreInput::ClockJumped, shards, out),
             Input::Transfer { len } => self.transfer(now, len, shards),
             Input::Opened { connection } => self.peers.opened(now.instant, connection, &mut peer),
@@ -475,24 +466,12 @@ impl MemberMachine {
                     self.peers.set_contacts(now.instant, &contacts, &view.map, &mut peer);
                     self.peers.send_early_replies(now.instant, &view.map, &mut peer);
                     self.clock.set_view(&view, &contacts);
-                    shards.publish(now, &view);
                     let mut more = Vec::new();
-                    let applied = CoreInput::Applied { idx: view.map.idx };
-                    self.controller.step(now.instant, applied, &mut more);
+                    let outcome = self.postponed.publish(now, view, shards);
+                    self.controller.step(now.instant, outcome, &mut more);
                     queue.extend(more);
                 }
-                CoreOutput::Migrate { order } => {
-                    for slot in order.batch.slots.iter() {
-                        let Some(idx) = shard_of(slot, shards.count()) else { break };
-                        shards.step(now, idx, |shard| {
-                            let view = shard.replicas().map(|replicas| Arc::clone(replicas.view()));
-                            let ver = view.map_or(MapIdx(0), |view| view.map.slot(slot).ver);
-                            if ver <= order.batch.as_of {
-                                shard.want(slot, ver, order.action);
-                            }
-                        });
-                    }
-                }
+                CoreOutput::Migrate { order } => shards::migrate(now, &order, shards),
                 CoreOutput::Probe { member } => {
                     self.peers.probe(now.instant, member, self.controller.map(), &mut peer);
                 }
@@ -564,7 +543,8 @@ impl MemberMachine {
                 }
                 PeerOutput::Data { from, messages } => {
                     self.step_controller(now, CoreInput::Heard { from }, shards, out);
-                    self.receive_data(now, from, &messages, shards);
+                    self.clock.observe(from, &messages);
+                    shards.receive(now, from, messages);
                 }
                 PeerOutput::Relay { to, frame } => {
                     let mut more = Vec::new();
@@ -589,11 +569,7 @@ impl MemberMachine {
                 PeerOutput::Rejected { member } => {
                     self.step_controller(now, CoreInput::Rejected { member }, shards, out);
                 }
-                PeerOutput::Reopened { member } => {
-                    for idx in 0..shards.count() {
-                        shards.step(now, idx, |shard| shard.reconnected(now, member));
-                    }
-                }
+                PeerOutput::Reopened { member } => self.postponed.reconnected(now, member, shards),
                 PeerOutput::VersionMismatch { connection, version } => {
                     out.push(Output::VersionMismatch { connection, version });
                 }
@@ -614,11 +590,6 @@ impl MemberMachine {
         }
         drop(outputs);
         self.recycle(all);
-    }
-
-    fn receive_data(&mut self, now: Now, from: Member, data: &[Message], shards: &mut impl Shards) {
-        self.clock.observe(from, data);
-        receive(now, from, data, shards);
     }
 
     /// Keeps an empty output buffer for reuse, unless it has grown too large.
@@ -646,6 +617,9 @@ impl MemberMachine {
     }
 
     fn tick(&mut self, now: Now, shards: &mut impl Shards, out: &mut Vec<Output>) {
+        if let Some(outcome) = self.postponed.retry(now, shards) {
+            self.step_controller(now, outcome, shards, out);
+        }
         let is_low = &mut self.is_low_on_memory;
         if shards.count() > 0 {
             shards.try_step(now, 0, |shard| *is_low = shard.store().is_backup_reserve_low());
@@ -668,7 +642,10 @@ impl MemberMachine {
         for idx in 0..shards.count() {
             shards.try_step(now, idx, |shard| {
                 self.clock_offset = self.clock_offset.max(shard.tick_replication(now));
-                shard.propose(now, additions, &mut proposals);
+                // A proposal from an older map could undo a change that the shard has not seen.
+                if shard.replicas().is_some_and(|it| it.view().map.idx == as_of) {
+                    shard.propose(now, additions, &mut proposals);
+                }
                 self.is_transferring |= shard.is_transferring();
             });
         }
@@ -725,43 +702,5 @@ impl MemberMachine {
                 return;
             }
         }
-    }
-}
-
-/// Returns the index of the shard that holds `slot`, or `None` on a standalone node, which has no
-/// replicated shards.
-fn shard_of(slot: Slot, shards: usize) -> Option<usize> {
-    shards.checked_sub(1).map(|mask| slot.index() & mask)
-}
-
-/// Delivers a member's replication messages to the shards, locking each shard once.
-pub fn receive(now: Now, from: Member, messages: &[Message], shards: &mut impl ShardAccess) {
-    let count = shards.count();
-    if count == 0 {
-        return;
-    }
-    let probes = shards.search(messages);
-    // Group the messages by shard, preserving their order. Counting sort is used because messages
-    // outnumber shards.
-    let mut ends = vec![0; count];
-    let shard_of = |message: &Message| message.slot.index() & (count - 1);
-    messages.iter().for_each(|message| ends[shard_of(message)] += 1);
-    let mut end = 0;
-    for own in &mut ends {
-        end += std::mem::replace(own, end);
-    }
-    let mut order = vec![0; messages.len()];
-    for (number, message) in messages.iter().enumerate() {
-        let at = &mut ends[shard_of(message)];
-        order[*at] = number;
-        *at += 1;
-    }
-    let mut start = 0;
-    for (idx, &end) in ends.iter().enumerate() {
-        if start < end {
-            let own = order[start..end].iter().map(|&number| (&messages[number], &probes[number]));
-            shards.step(now, idx, |shard| shard.receive(now, from, own));
-        }
-        start = end;
     }
 }

@@ -667,7 +667,7 @@ impl ShardState {
         self.log.begin(now);
         self.log.leases.tick(now);
         self.log.watches.tick(now.instant);
-        self.log.receipts.tick(&self.store, now);
+        self.log.receipts.tick(&self.store, &self.log.mode, now);
         self.log.marks.take_if(|marks| marks.is_idle(now.instant));
         let mut tick = self.store.tick(now.unix(), &mut self.log, items_max);
         self.scan_for_expired(now);

@@ -8,6 +8,7 @@
 //! node.
 
 mod announce;
+mod applier;
 mod bootstrap;
 mod change_counts;
 mod clock_log;
@@ -47,7 +48,7 @@ pub use error::ClusterError;
 pub(crate) use events::{EventChunk, map_event};
 pub(crate) use leave::{announce_departure, hand_over};
 pub use notice::Notice;
-pub(crate) use shards::{MemberShards, Stepper};
+pub(crate) use shards::MemberShards;
 pub(crate) use startup::{Entered, Patience, PeerListener, StartContext, Startup};
 pub(crate) use status::{MemberStatus, VoterStatus};
 pub use status::{Membership, MembershipEnd, OtherVersion};

@@ -7,6 +7,30 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_node::state::Process;
 
+/// The scheduler's view of a thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ThreadStatus {
+    /// Whether the thread waits for an event, such as a lock, rather than for a CPU or a page.
+    pub(crate) is_asleep: bool,
+    pub(crate) cpu_ticks: u64,
+}
+
+/// Returns the calling thread's number in `/proc`, or 0 if the system has none.
+pub(crate) fn thread_id() -> u32 {
+    thread_local! {
+        static ID: Option<u32> = fs::read_link("/proc/thread-self")
+            .ok()
+            .and_then(|path| path.file_name()?.to_str()?.parse().ok());
+    }
+    ID.with(|id| id.unwrap_or(0))
+}
+
+/// Returns the status of the thread with this [`thread_id`], if the system reports it.
+pub(crate) fn thread_status(id: u32) -> Option<ThreadStatus> {
+    let (state, user, system) = read_stat(&format!("/proc/self/task/{id}/stat"))?;
+    Some(ThreadStatus { is_asleep: state == 'S', cpu_ticks: user + system })
+}
+
 /// Updates the CPU capacity available to `workers` workers.
 pub(crate) fn measure_capacity(process: &Process, workers: usize) {
     process.capacity.store(capacity(workers), Relaxed);
@@ -16,7 +40,7 @@ pub(crate) fn measure_capacity(process: &Process, workers: usize) {
 /// values.
 pub(crate) fn measure(process: &Process) {
     let ticks_per_second = rustix::param::clock_ticks_per_second().max(1);
-    if let Some((user, system)) = cpu_ticks() {
+    if let Some((_, user, system)) = read_stat("/proc/self/stat") {
         process.cpu_user_us.store(user.saturating_mul(1_000_000) / ticks_per_second, Relaxed);
         process.cpu_system_us.store(system.saturating_mul(1_000_000) / ticks_per_second, Relaxed);
     }
@@ -76,12 +100,16 @@ fn kibibytes(text: &str, field: &str) -> Option<u64> {
     number.checked_mul(1024)
 }
 
-/// Returns user and system time in clock ticks: fields 14 and 15 of `/proc/self/stat` (proc(5)).
-fn cpu_ticks() -> Option<(u64, u64)> {
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace().skip(11);
-    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+/// Returns the state, and user and system time in clock ticks: fields 3, 14 and 15 of a `stat` file
+/// (proc(5)).
+fn read_stat(path: &str) -> Option<(char, u64, u64)> {
+    let stat = fs::read_to_string(path).ok()?;
+    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
+    Some((
+        fields.next()?.parse().ok()?,
+        fields.nth(10)?.parse().ok()?,
+        fields.next()?.parse().ok()?,
+    ))
 }
 
 #[cfg(test)]

@@ -37,6 +37,21 @@ pub(crate) struct Shards {
     pub(crate) outbox: SharedOutbox,
 }
 
+/// A guard during which no batch is in progress, so that no shard stays locked for long.
+#[derive(Debug)]
+pub(crate) struct Pause<'a> {
+    routes: RwLockWriteGuard<'a, Option<Arc<View>>>,
+    is_routed: &'a AtomicBool,
+}
+
+impl Pause<'_> {
+    /// Routes the requests of later batches by `view`.
+    pub(crate) fn route_by(&mut self, view: Arc<View>) {
+        *self.routes = Some(view);
+        self.is_routed.store(true, Ordering::Release);
+    }
+}
+
 impl Shards {
     /// Puts each shard behind a lock.
     ///
@@ -65,26 +80,14 @@ impl Shards {
     /// Routes requests by `view` from now on. `prepare` runs while no batch is in progress, so a
     /// batch that assumes a standalone node never sees a replicated shard.
     pub(crate) fn route_by(&self, view: Arc<View>, prepare: impl FnOnce()) {
-        self.route_if(view, || {
-            prepare();
-            true
-        });
+        let mut pause = Pause { routes: self.routes.write(), is_routed: &self.is_routed };
+        prepare();
+        pause.route_by(view);
     }
 
-    /// Like [`Shards::route_by`], but changes nothing if `prepare` returns false.
-    pub(crate) fn route_if(&self, view: Arc<View>, prepare: impl FnOnce() -> bool) {
-        let mut routes = self.routes.write();
-        if prepare() {
-            *routes = Some(view);
-            drop(routes);
-            self.is_routed.store(true, Ordering::Release);
-        }
-    }
-
-    /// Runs `act` while no batch is in progress.
-    pub(crate) fn between_batches(&self, act: impl FnOnce()) {
-        let _routes = self.routes.write();
-        act();
+    /// Waits up to `wait` for the batches in progress to end, and keeps new ones from starting.
+    pub(crate) fn pause_within(&self, wait: Duration) -> Option<Pause<'_>> {
+        Some(Pause { routes: write_within(&self.routes, wait)?, is_routed: &self.is_routed })
     }
 
     /// Returns whether requests are routed, which is the case once the node is no longer
@@ -100,7 +103,7 @@ impl Shards {
         idx: usize,
         wait: Duration,
     ) -> Option<RwLockWriteGuard<'_, ShardState>> {
-        self.shards[idx].0.try_write_for(wait)
+        write_within(&self.shards[idx].0, wait)
     }
 
     /// Drops the leases that this node holds if the clock has jumped.
@@ -111,6 +114,12 @@ impl Shards {
             view.leases.distrust();
         }
     }
+}
+
+/// A timed wait first yields the CPU several times, even if it has no time. On a loaded machine,
+/// doing that for every shard would take longer than a lease lasts.
+fn write_within<T>(lock: &RwLock<T>, wait: Duration) -> Option<RwLockWriteGuard<'_, T>> {
+    if wait.is_zero() { lock.try_write() } else { lock.try_write_for(wait) }
 }
 
 impl ShardLocks for Shards {

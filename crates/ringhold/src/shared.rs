@@ -75,7 +75,7 @@ pub(crate) struct Shared {
     pub(crate) io_uring: IoUring,
     /// The number of workers.
     pub(crate) workers: usize,
-    /// The start time of each worker's current batch, for detecting hung workers.
+    /// The start time of each thread's current work, for detecting busy and stuck threads.
     pub(crate) watchdog: Watchdog,
     /// The paths of the Unix socket listeners for HTTP, RESP and cluster RESP, in that order. They
     /// are not announced to other nodes.

@@ -1,46 +1,193 @@
-//! Detects hung workers. Each worker records when its batch began, and the cluster thread checks
-//! those times.
+//! Tells busy threads from stuck ones (docs/design/replication.md, section 8.5).
+//!
+//! Each thread that may hold shards for long records when its *round* began: the work between two
+//! checks for messages. The cluster thread's [`Observer`] reads those times. Requests report no
+//! progress, so it asks the kernel whether the threads in long rounds are running. One that is
+//! running excuses the others, which may be waiting for its locks.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
+use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
 use ringhold_types::time::Instant;
 
-/// A worker whose batch takes longer than this is considered hung. The longest normal step takes
-/// milliseconds, and writes that wait for the worker are in doubt after five seconds.
-const BATCH_TIME_MAX: Duration = Duration::from_secs(2);
-/// The recorded start time of a worker that is waiting for events or has exited.
+use crate::process::{self, ThreadStatus};
+
+/// A node is stuck once no thread in a long round has run for this long, as in a deadlock.
+const BLOCKED_TIME_MAX: Duration = Duration::from_secs(2);
+/// A thread is stuck once it has spent this long on one batch, as in an endless loop.
+const BATCH_TIME_MAX: Duration = Duration::from_secs(300);
+/// Minimum interval between two checks of a thread. Each counts as exactly this long, so that a
+/// pause of the whole process does not count.
+const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
+/// Maximum time that a thread waits for the cluster thread's next tick.
+const TICK_WAIT: Duration = Duration::from_millis(20);
+/// The recorded start time of a thread that is waiting for events or has exited.
 const NEVER: Instant = Instant(u64::MAX);
 
-/// The start time of one worker's batch, on its own cache line.
-#[derive(Debug)]
+/// The round of one thread, on its own cache line.
+#[derive(Debug, Default)]
 #[repr(align(128))]
-struct BatchStart(AtomicU64);
+struct Round {
+    began_at: AtomicU64,
+    batch_began_at: AtomicU64,
+    thread_id: AtomicU32,
+    /// Whether the observer has found the round long since the thread last yielded.
+    is_long: AtomicBool,
+}
 
-/// The batch start times of all workers.
+/// The work for which the cluster thread needs locks that it could not get.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Overdue {
+    #[default]
+    Nothing,
+    Tick,
+    View,
+}
+
+/// The rounds of the workers, followed by those of the control plane and of the applier.
 #[derive(Debug)]
-pub(crate) struct Watchdog(Box<[BatchStart]>);
+pub(crate) struct Watchdog {
+    rounds: Box<[Round]>,
+    overdue: Mutex<Overdue>,
+    overdue_changed: Condvar,
+    /// While a test holds this lock, the cluster thread stalls between reading the clock and reading
+    /// its sockets.
+    #[cfg(test)]
+    pub(crate) stall: Mutex<()>,
+}
 
 impl Watchdog {
     pub(crate) fn new(workers: usize) -> Self {
-        Self((0..workers).map(|_| BatchStart(AtomicU64::new(NEVER.0))).collect())
+        let round = |_| Round { began_at: NEVER.0.into(), ..Round::default() };
+        let (overdue, overdue_changed) = Default::default();
+        Self {
+            rounds: (0..workers + 2).map(round).collect(),
+            overdue,
+            overdue_changed,
+            #[cfg(test)]
+            stall: Mutex::new(()),
+        }
     }
 
-    /// Records that `worker` has started a batch.
+    /// Records that the calling thread runs the next rounds with index `idx`.
+    pub(crate) fn attach(&self, idx: usize) {
+        self.rounds[idx].thread_id.store(process::thread_id(), Relaxed);
+    }
+
+    /// Records that thread `idx` has started a round.
     #[inline]
-    pub(crate) fn begin(&self, worker: usize, now: Instant) {
-        self.0[worker].0.store(now.0, Ordering::Relaxed);
+    pub(crate) fn begin(&self, idx: usize, now: Instant) {
+        self.rounds[idx].began_at.store(now.0, Relaxed);
     }
 
-    /// Records that `worker` has finished its batch.
+    /// Records that thread `idx` has started another batch in its round.
+    pub(crate) fn next_batch(&self, idx: usize, now: Instant) {
+        self.rounds[idx].batch_began_at.store(now.0, Relaxed);
+        self.yield_if_long(&self.rounds[idx]);
+    }
+
+    /// Records that thread `idx` has finished its round. It must hold no shard and no routes.
     #[inline]
-    pub(crate) fn end(&self, worker: usize) {
-        self.begin(worker, NEVER);
+    pub(crate) fn end(&self, idx: usize) {
+        let round = &self.rounds[idx];
+        self.yield_if_long(round);
+        round.began_at.store(NEVER.0, Relaxed);
     }
 
-    /// Returns a worker whose batch has been running for longer than [`BATCH_TIME_MAX`], if any.
-    pub(crate) fn hung(&self, now: Instant) -> Option<usize> {
-        let began = |start: &BatchStart| Instant(start.0.load(Ordering::Relaxed));
-        self.0.iter().position(|start| now.since(began(start)) > BATCH_TIME_MAX)
+    #[inline]
+    fn yield_if_long(&self, round: &Round) {
+        if round.is_long.load(Relaxed) {
+            self.yield_locks(round);
+        }
+    }
+
+    /// The cluster thread does not queue for locks, so long requests in a row would starve it.
+    #[cold]
+    fn yield_locks(&self, round: &Round) {
+        let mut overdue = self.overdue.lock();
+        self.overdue_changed.wait_while_for(&mut overdue, |it| *it == Overdue::Tick, TICK_WAIT);
+        self.overdue_changed.wait_while(&mut overdue, |it| *it == Overdue::View);
+        round.is_long.store(false, Relaxed);
+    }
+
+    /// Makes the threads that finish a long batch wait until `overdue` is done.
+    pub(crate) fn set_overdue(&self, overdue: Overdue) {
+        *self.overdue.lock() = overdue;
+        self.overdue_changed.notify_all();
+    }
+}
+
+/// The cluster thread's record of the long rounds.
+#[derive(Debug, Default)]
+pub(crate) struct Observer {
+    samples: Vec<Sample>,
+    sampled_at: Instant,
+    blocked_time: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    idx: usize,
+    batch_began_at: u64,
+    batch_time: Duration,
+    status: Option<ThreadStatus>,
+}
+
+impl Observer {
+    /// Returns the state of the node's threads. `status_of` is [`process::thread_status`]. A thread
+    /// without a status counts as running.
+    pub(crate) fn observe(
+        &mut self,
+        watchdog: &Watchdog,
+        now: Instant,
+        status_of: impl Fn(u32) -> Option<ThreadStatus>,
+    ) -> Activity {
+        let began_at = |round: &Round| Instant(round.began_at.load(Relaxed));
+        let rounds = watchdog.rounds.iter().enumerate();
+        let long = Vec::from_iter(rounds.filter(|it| now.since(began_at(it.1)) >= BUSY_AFTER));
+        let Some(since) = long.iter().map(|it| began_at(it.1)).min() else {
+            *self = Self::default();
+            return Activity::Responsive;
+        };
+        long.iter().for_each(|(_, round)| round.is_long.store(true, Relaxed));
+        if now.since(self.sampled_at) >= SAMPLE_PERIOD {
+            self.sampled_at = now;
+            self.sample(&long, status_of);
+        }
+        if self.stuck().is_some() { Activity::Stuck } else { Activity::Busy { since } }
+    }
+
+    /// Returns the index of a thread that was stuck at the last observation.
+    pub(crate) fn stuck(&self) -> Option<usize> {
+        let oldest = self.samples.iter().min_by_key(|sample| sample.batch_began_at)?;
+        (self.blocked_time >= BLOCKED_TIME_MAX || oldest.batch_time >= BATCH_TIME_MAX)
+            .then_some(oldest.idx)
+    }
+
+    fn sample(
+        &mut self,
+        long: &[(usize, &Round)],
+        status_of: impl Fn(u32) -> Option<ThreadStatus>,
+    ) {
+        let earlier = std::mem::take(&mut self.samples);
+        self.blocked_time += SAMPLE_PERIOD;
+        for &(idx, round) in long {
+            let batch_began_at =
+                round.began_at.load(Relaxed).max(round.batch_began_at.load(Relaxed));
+            let status = status_of(round.thread_id.load(Relaxed));
+            let last =
+                earlier.iter().find(|it| (it.idx, it.batch_began_at) == (idx, batch_began_at));
+            if status.is_none_or(|it| !it.is_asleep) || last.is_none_or(|it| it.status != status) {
+                self.blocked_time = Duration::ZERO;
+            }
+            let batch_time = last.map_or(Duration::ZERO, |it| it.batch_time + SAMPLE_PERIOD);
+            self.samples.push(Sample { idx, batch_began_at, batch_time, status });
+        }
     }
 }

@@ -12,6 +12,7 @@ pub mod deployment;
 pub(crate) mod faults;
 pub(crate) mod invariants;
 pub mod journal;
+mod limits;
 pub(crate) mod map_changes;
 pub mod memory;
 mod messaging;
@@ -24,6 +25,7 @@ pub(crate) mod rolling;
 pub mod shards;
 pub(crate) mod takeover;
 pub mod trace;
+mod transactions;
 mod votes;
 pub(crate) mod worker;
 
@@ -169,6 +171,10 @@ enum Variant {
     Evicting,
     /// The keys are in a namespace with the `single` layout.
     Single,
+    /// Busy workers are the only fault.
+    Busy,
+    /// Busy workers, stuck workers and full memory come on top of the other faults.
+    Limits,
 }
 
 impl Variant {
@@ -197,7 +203,7 @@ pub struct Cluster {
 }
 
 /// The cluster systems that `--system` can select.
-pub const ENTRIES: [SystemEntry; 11] = [
+pub const ENTRIES: [SystemEntry; 13] = [
     SystemEntry {
         name: "cluster",
         description: "the Ringhold cluster under all faults that it must tolerate",
@@ -258,6 +264,8 @@ pub const ENTRIES: [SystemEntry; 11] = [
         is_correct: true,
         make: || Box::new(Cluster { variant: Variant::Single, ..Cluster::default() }),
     },
+    limits::BUSY,
+    limits::LIMITS,
     rolling::ENTRY,
 ];
 
@@ -336,6 +344,7 @@ impl Cluster {
     /// Sets the conditions that nodes read when they start.
     fn configure(&mut self, world: &mut World, mix: &Mix) {
         self.mode = Some(mix.mode);
+        self.configure_limits(mix);
         // A sole backup never has uncommitted operations.
         if mix.values == Values::ReplicaReads && mix.seed % 4 < 2 {
             self.conditions.settings.set(Some(Settings { replicas: 3, ..Settings::DEFAULT }));
@@ -377,6 +386,9 @@ impl Cluster {
         }
         if mix.values == Values::ReplicaReads {
             replica_reads::add_clients(world, mix, &self.conditions);
+        }
+        if self.conditions.has_transactions.get() {
+            transactions::add_clients(world, mix, &self.conditions);
         }
         if mix.values == Values::Messaging {
             messaging::add_clients(world, mix, &self.conditions);
@@ -530,6 +542,8 @@ impl System for Cluster {
                 | Variant::Relaxed
                 | Variant::Takeover
                 | Variant::Single
+                | Variant::Busy
+                | Variant::Limits
                 | Variant::Library => [3, 7],
                 Variant::Pair => [2, 2],
                 Variant::Witness | Variant::Evicting | Variant::OneLink => [3, 3],
@@ -541,7 +555,7 @@ impl System for Cluster {
             operations_per_second: RATE,
             kinds: match self.variant {
                 Variant::OneLink => links,
-                Variant::Evicting => KindSet::default(),
+                Variant::Evicting | Variant::Busy => KindSet::default(),
                 Variant::Takeover => kinds().without(KindSet::of(&[FaultKind::Own])),
                 Variant::Common
                 | Variant::Tight
@@ -549,6 +563,7 @@ impl System for Cluster {
                 | Variant::Witness
                 | Variant::Library
                 | Variant::Single
+                | Variant::Limits
                 | Variant::Relaxed => kinds(),
             },
             duration: Duration::from_secs(36),
@@ -597,7 +612,7 @@ impl System for Cluster {
             );
         }
         if prng.chance(1, 2)
-            && !matches!(self.variant, Variant::OneLink | Variant::Takeover)
+            && !matches!(self.variant, Variant::OneLink | Variant::Takeover | Variant::Busy)
             && !replaces_nodes
         {
             let nodes = u8::try_from(hosts).unwrap_or(u8::MAX);
@@ -639,6 +654,7 @@ impl System for Cluster {
         self.conditions.is_voting.set(self.votes_until.is_some_and(|until| world.now() < until));
         self.faults.takeover.sample(world);
         self.check_invalid_replicas(world)?;
+        self.sample_limits(world)?;
         self.sample_messaging(world, is_calm)?;
         self.invariants.sample(world, is_calm)
     }
@@ -722,6 +738,8 @@ impl System for Cluster {
             Variant::Relaxed => MINIMUMS_RELAXED,
             Variant::Single => MINIMUMS_SINGLE,
             Variant::Takeover => MINIMUMS_TAKEOVER,
+            Variant::Busy => coverage::MINIMUMS_BUSY,
+            Variant::Limits => coverage::MINIMUMS_LIMITS,
             Variant::Tight => &MINIMUMS_TIGHT,
             Variant::Pair | Variant::Witness | Variant::Evicting | Variant::OneLink => &[],
         }

@@ -28,6 +28,8 @@ pub struct NodeClock {
     base_us: AtomicU64,
     /// Wall time minus the deadline clock, in milliseconds.
     wall_offset_ms: AtomicI64,
+    /// The last instant at which a worker was seen to be busy.
+    busy_at: AtomicU64,
 }
 
 impl NodeClock {
@@ -46,6 +48,20 @@ impl NodeClock {
     pub fn at(&self, instant: Instant) -> Now {
         let base_us = self.base_us.load(Ordering::Relaxed);
         Now { instant, unix_micros: base_us.wrapping_add(instant.0 / 1000) }
+    }
+
+    /// Returns `now`, or a later time if a long request has run since `now` was read. This costs
+    /// one load, so it can be called where reading the system's clock would be too slow.
+    #[inline]
+    #[must_use]
+    pub fn catch_up(&self, now: Now) -> Now {
+        let busy_at = Instant(self.busy_at.load(Ordering::Relaxed));
+        if busy_at > now.instant { self.at(busy_at) } else { now }
+    }
+
+    /// Records that a long request is running at `now`.
+    pub fn note_busy(&self, now: Instant) {
+        self.busy_at.store(now.0, Ordering::Relaxed);
     }
 
     /// Converts a time on the deadline clock to wall time.

@@ -193,10 +193,7 @@ impl Heartbeats {
         self.peers.values().map(|peer| peer.member)
     }
 
-    /// Returns the heartbeat to send to every peer, if one is due.
-    ///
-    /// Call this every 10 ms, and only while all shards make progress, so that a hung node loses
-    /// its leases.
+    /// Returns the heartbeat to send to every peer, if one is due. Call this every 10 ms.
     pub fn tick(&mut self, now: Instant, status: LocalStatus) -> Option<HeartbeatMessage> {
         let LocalStatus { applied: idx, is_low_on_memory } = status;
         // With slack, ticks are further apart by design, and the timeouts cover a longer stall.

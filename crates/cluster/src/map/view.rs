@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
+use crate::failover::busy::BusyPeriods;
 use crate::map::Map;
 use crate::timing::META_LEASE;
 
@@ -39,6 +40,13 @@ impl View {
             me: Member::default(),
             leases: Arc::default(),
         })
+    }
+
+    /// Returns the periods in which members were busy, which all views of a member share.
+    #[inline]
+    #[must_use]
+    pub fn busy(&self) -> &BusyPeriods {
+        &self.leases.busy
     }
 
     /// Returns whether this node holds a metadata lease at `now`, meaning that a leader backed by a
@@ -89,6 +97,7 @@ pub struct Leases {
     /// Whether any peer's `is_wanted` may be set.
     is_any_wanted: Arc<AtomicBool>,
     peers: BTreeMap<NodeId, Peer>,
+    busy: Arc<BusyPeriods>,
 }
 
 /// A deadline that only moves forward, unless it is cleared.
@@ -151,6 +160,7 @@ impl Leases {
             meta_until: self.meta_until.clone(),
             is_any_wanted: Arc::clone(&self.is_any_wanted),
             peers,
+            busy: Arc::clone(&self.busy),
         }
     }
 

@@ -202,8 +202,10 @@ impl Replicas {
         let last = replica.log.last().seq;
         replica.commit = replica.commit.max(commit.min(last));
         replica.trim(spares);
-        let is_timed_out =
-            replica.full_since.is_some_and(|since| now.since(since) >= OUT_OF_MEMORY_TIMEOUT);
+        let is_timed_out = replica.full_since.is_some_and(|since| {
+            // A busy primary evicts nothing for this backup.
+            self.view.busy().has_passed_for([self.view.me, from], OUT_OF_MEMORY_TIMEOUT, since, now)
+        });
         let body = if is_timed_out {
             mark("memory.backup-gives-up");
             Body::GaveUp { sid }

@@ -328,6 +328,18 @@ impl Body {
         let Self::Replicate { operations, .. } = self else { return None };
         operations.first().map(|operation| &operation.effect)
     }
+
+    /// Returns the total bytes of the message's effects.
+    #[must_use]
+    pub fn effects_len(&self) -> usize {
+        if let Self::Replicate { operations, .. }
+        | Self::Fetched { operations, .. }
+        | Self::TransferDone { tail: operations, .. } = self
+        {
+            return operations.iter().map(|operation| operation.effect.len()).sum();
+        }
+        self.effect().map_or(0, |effect| effect.len())
+    }
 }
 
 encoded_enum!(Body, "message" {

@@ -698,9 +698,9 @@ impl Replicas {
             if let Some((_, at)) = follower.latency_sample.filter(|(_, at)| now.since(*at) > LATE) {
                 late = Some((follower.member, now.since(at)));
             }
-            if now.since(follower.sent_at)
-                < resend_after(log_len, leases.send_delay(follower.member))
-            {
+            let timeout = resend_after(log_len, leases.send_delay(follower.member));
+            let pair = [self.view.me, follower.member];
+            if !self.view.busy().has_passed_for(pair, timeout, follower.sent_at, now) {
                 continue;
             }
             if follower.matched < last.seq {

@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
+use crate::map::view::View;
+
 /// An acknowledgment that takes longer than this is late.
 pub(crate) const LATE: Duration = Duration::from_millis(200);
 /// A backup is removed once all of its acknowledgments have been late for this long.
@@ -52,6 +54,16 @@ impl AckLatencies {
     /// Drops the members for which `is_alive` returns false.
     pub(super) fn retain(&mut self, is_alive: impl Fn(Member) -> bool) {
         self.members.retain(|member, _| is_alive(*member));
+    }
+
+    /// Forgets the late acknowledgments that a long request on either side explains.
+    pub(super) fn excuse_busy(&mut self, now: Instant, view: &View) {
+        for (&member, latency) in &mut self.members {
+            latency.late_since.take_if(|_| {
+                let until = view.busy().until(member).max(view.busy().until(view.me));
+                until > Instant(0) && now.since(until) < LATE_MAX
+            });
+        }
     }
 
     /// Classifies backups as slow. Call this on every tick.

@@ -5,6 +5,8 @@
 //! later of two messages about a key therefore always has the newer state, and the scan order does
 //! not matter.
 
+use std::sync::Arc;
+
 use ringhold_types::id::{Epoch, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
@@ -121,6 +123,7 @@ impl Replicas {
     fn drop_stalled(&mut self, now: Instant, slot: Slot) {
         let required = self.required(slot);
         let is_shard_full = self.log_sizes.own >= self.logs_len_max;
+        let view = Arc::clone(&self.view);
         let replica = self.replica_mut(slot);
         let last = replica.log.last().seq;
         let is_full = replica.is_log_full() || is_shard_full;
@@ -134,8 +137,9 @@ impl Replicas {
             // The log retains operations just for this follower. If the log is full, writes wait
             // for a responsive follower, which may catch up, but not for an unresponsive one.
             let is_unresponsive = now.since(follower.replied_at) > LATE;
-            let is_dropped =
-                is_behind && (is_late(follower.replied_at) || is_full && is_unresponsive);
+            let (pair, since) = ([view.me, follower.member], follower.replied_at);
+            let is_late = || view.busy().has_passed_for(pair, TRANSFER_RETRY_DELAY, since, now);
+            let is_dropped = is_behind && (is_late() || is_full && is_unresponsive);
             required.contains(&follower.member) || !is_dropped
         });
     }
@@ -175,6 +179,10 @@ impl Replicas {
         out: &mut Outbox,
     ) {
         let TransferRef { slot, idx } = transfer;
+        if now < self.view.busy().until(self.replica(slot).transfers()[idx].member) {
+            // The target would have to queue the parts.
+            return;
+        }
         let Some(primary) = &mut self.replica_mut(slot).primary else { return };
         let transfer = &mut primary.transfers[idx];
         let (member, sid) = (transfer.member, transfer.sid);

@@ -31,7 +31,8 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct PendingChange {
     change: UserChange,
-    deadline: Instant,
+    /// When the wait for the commit, or later for the peers, began.
+    since: Instant,
     resend_at: Instant,
     /// A map that has the change.
     committed: Option<MapIdx>,
@@ -54,10 +55,10 @@ pub(crate) fn advance(
     let pending = match state {
         Some(pending) => pending,
         None => {
-            let (change, deadline) = (plan(args, &view.map, node)?, now.after(COMMIT_TIMEOUT));
+            let change = plan(args, &view.map, node)?;
             state.insert(Box::new(PendingChange {
                 change,
-                deadline,
+                since: now,
                 resend_at: now,
                 committed: None,
             }))
@@ -65,7 +66,7 @@ pub(crate) fn advance(
     };
     if pending.committed.is_none() && view.map.users.ver != pending.change.as_of {
         if view.map.users.reflects(&pending.change) {
-            (pending.committed, pending.deadline) = (Some(view.map.idx), now.after(SPREAD_TIMEOUT));
+            (pending.committed, pending.since) = (Some(view.map.idx), now);
         } else {
             (pending.change, pending.resend_at) = (plan(args, &view.map, node)?, now);
         }
@@ -85,9 +86,10 @@ impl PendingChange {
             // Check every peer, so that the missing heartbeats are all requested at once.
             let lagging = peers.into_iter().filter(|peer| !view.leases.has_applied(*peer, idx));
             let is_spread = lagging.count() == 0;
-            return Ok((is_spread || now >= self.deadline).then_some(self.change.names.len()));
+            let is_late = view.busy().has_passed(SPREAD_TIMEOUT, self.since, now);
+            return Ok((is_spread || is_late).then_some(self.change.names.len()));
         }
-        if now >= self.deadline {
+        if view.busy().has_passed(COMMIT_TIMEOUT, self.since, now) {
             return Err(Failure::text(
                 "INDOUBT the change of users was not confirmed in time: check that the cluster has \
                  a quorum, and retry",

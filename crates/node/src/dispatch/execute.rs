@@ -11,7 +11,7 @@ use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::backpressure::charge;
 use super::pending::ExecutedWrite;
-use super::route::{RouteContext, RouteOutcome, is_admitted};
+use super::route::{RouteContext, RouteOutcome, catch_up, is_admitted};
 use super::{
     CONNECTION_OUTPUT_LEN_MAX, ConnectionInput, ORDINARY_WORK, OutputRange, RequestBatch,
     RequestKind, SHARED_LEFTOVER_MAX, Sessions, WORK_MAX,
@@ -106,7 +106,7 @@ impl RequestBatch {
         }
         block.release();
         if ctx.is_some() {
-            self.flush_dirty_shards(shards, now);
+            self.flush_dirty_shards(shards, node.clock.catch_up(now));
         }
         self.reads = reads;
         self.flush_counts(node);
@@ -176,8 +176,8 @@ impl RequestBatch {
         read: &ConnectionInput,
         session: &mut Session,
         block: &mut Block<'c, C>,
-        batch: BatchContext<'c, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        mut batch: BatchContext<'c, C>,
+        mut ctx: Option<RouteContext<'_, C>>,
     ) -> usize {
         let BatchContext { shards, node, now } = batch;
         let (out_len_max, work_max) = self.limits(session, node);
@@ -196,6 +196,7 @@ impl RequestBatch {
                 let locations = self.requests[idx..].iter().map(|request| request.location);
                 block.open(shards, idx, locations);
             }
+            catch_up(&mut batch, &mut ctx);
             if session.disposition != Disposition::Open {
                 consumed = read.bytes.end;
                 break;

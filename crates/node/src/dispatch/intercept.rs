@@ -134,7 +134,7 @@ impl RequestBatch {
             Part::new(ClientContext::RESP.frame(&bytes, false), to, false)
         };
         let mut parts = Scatter::new(requests.into_iter().map(part).collect(), Merge::Each);
-        parts.deadline = Some(ctx.now.instant.after(broadcast::TIMEOUT));
+        parts.broadcast_at = Some(ctx.now.instant);
         self.send_intercepted(parts, connection, session);
         Some(RouteOutcome::Held)
     }

@@ -109,7 +109,7 @@ impl RequestBatch {
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
         let since = *session.held_since.get_or_insert(ctx.now.instant);
-        if ctx.now.instant.since(since) < ACK_TIMEOUT * 3 / 5 {
+        if !ctx.view.busy().has_passed(ACK_TIMEOUT * 3 / 5, since, ctx.now.instant) {
             return RouteOutcome::Held;
         }
         self.reject(idx, session, Fault::NotServed, ctx)

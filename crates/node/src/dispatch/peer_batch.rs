@@ -194,7 +194,7 @@ impl RequestBatch {
             waiting.extend(self.keep_session(session, to, from, peer_sessions, batch));
         }
         block.release();
-        self.flush_dirty_shards(shards, now);
+        self.flush_dirty_shards(shards, node.clock.catch_up(now));
         (self.reads, self.peers) = (reads, peers);
         self.flush_counts(node);
         self.begin();

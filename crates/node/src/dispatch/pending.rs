@@ -207,7 +207,7 @@ impl RequestBatch {
         ctx: RouteContext<'_, C>,
     ) {
         while let Some(mut queue) = session.reply_queue.take() {
-            queue.resume(target, ctx.now.instant, || {
+            queue.resume(target, ctx.now.instant, ctx.view, || {
                 session.may_buffer_next_reply(&ctx.node.buffer_budget)
             });
             let is_client = session.is_client();

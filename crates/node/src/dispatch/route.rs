@@ -22,7 +22,7 @@ use super::throttle::is_throttled;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::layout::is_refused_in_cluster;
-use crate::commands::{http, unwatch_all};
+use crate::commands::{BatchContext, http, unwatch_all};
 use crate::error::Fault;
 use crate::layout::locator::Locator;
 use crate::output::OutputPosition;
@@ -63,6 +63,20 @@ impl<C: ShardLocks> Clone for RouteContext<'_, C> {
 }
 
 impl<C: ShardLocks> Copy for RouteContext<'_, C> {}
+
+/// Advances the time of a batch past a long request, which would otherwise count against the TTLs
+/// that later requests set.
+#[inline]
+pub(super) fn catch_up<C: ShardLocks>(
+    batch: &mut BatchContext<'_, C>,
+    ctx: &mut Option<RouteContext<'_, C>>,
+) {
+    let now = batch.node.clock.catch_up(batch.now);
+    if now.instant > batch.now.instant {
+        batch.now = now;
+        ctx.iter_mut().for_each(|ctx| ctx.now = now);
+    }
+}
 
 /// The slots that a request touches, and whether it may write to them.
 #[derive(Clone, Copy, Debug)]
@@ -308,6 +322,7 @@ impl RequestBatch {
         };
         let namespace = self.namespace_of(idx, is_write, session, ctx);
         let mut access = Access::holding(shards, shard_idxs);
+        let now = node.clock.catch_up(now);
         for &slot in slots {
             let admitted = access.read(slot, |shard| {
                 if is_write {
@@ -488,7 +503,7 @@ impl RequestBatch {
         ctx: RouteContext<'_, C>,
     ) -> RouteOutcome {
         let since = *session.held_since.get_or_insert(ctx.now.instant);
-        if ctx.now.instant.since(since) < HOLD_TIMEOUT {
+        if !ctx.view.busy().has_passed(HOLD_TIMEOUT, since, ctx.now.instant) {
             return RouteOutcome::Held;
         }
         self.reject(idx, session, fault, ctx)

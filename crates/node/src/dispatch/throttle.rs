@@ -53,7 +53,9 @@ impl RequestBatch {
                 session.end_hold();
                 RouteOutcome::Done
             }
-            None if is_late => self.reject(idx, session, Fault::NotServed, ctx),
+            None if ctx.view.busy().has_passed(DEFERRAL_TIMEOUT, since, now.instant) => {
+                self.reject(idx, session, Fault::NotServed, ctx)
+            }
             Some(_) | None => {
                 let slot = slots.iter().copied().find(|&slot| is_throttled(slot, shards, now));
                 session.throttled = Some(Throttled { since, slot });

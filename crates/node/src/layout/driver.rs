@@ -121,6 +121,12 @@ impl LayoutDriver {
         self.conversions.values().any(|it| !matches!(it, Conversion::Moved { .. }))
     }
 
+    /// Returns whether [`Self::step`] locks shards under `map`.
+    #[must_use]
+    pub fn needs_shards(&self, map: &Map) -> bool {
+        self.is_moving() || map.layouts().any(|(_, record)| record.vote.is_some())
+    }
+
     /// Returns whether the node has the rules that follow from `map`.
     #[must_use]
     pub fn is_current(&self, map: &Map) -> bool {

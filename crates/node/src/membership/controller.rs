@@ -5,10 +5,13 @@
 //! publish. It owns the [`View`] that the node's shards use. [`Output::Publish`] distributes a new
 //! view, and [`Input::Applied`] confirms that every shard has applied it. Heartbeats are not
 //! answered in between, so the node never grants a lease that a shard's fence does not account for.
+//! If a long request holds the shards up ([`Input::Postponed`]), replies name the newest published
+//! map instead, which is as safe: the holder of such a lease knows of every change of primary.
 //!
 //! A *voter* or *learner* holds a replica of the metadata log. An *observer* holds only the map and
 //! is sent the committed entries. All three are members once registered.
 
+mod activity;
 mod exits;
 mod heartbeats;
 mod joining;
@@ -30,6 +33,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::control_message::Control;
+use ringhold_cluster::failover::busy::Activity;
 use ringhold_cluster::failover::detector::{HeartbeatMessage, Heartbeats, LocalStatus};
 use ringhold_cluster::failover::monitoring::{Monitoring, Reason};
 use ringhold_cluster::failover::neighbors;
@@ -55,6 +59,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::membership::Rejoin;
 use crate::membership::survey::{Finding, Survey};
+use activity::Workers;
 use exits::{CONTACT_GAP_MAX, Exits};
 use leader_duties::{ALERT_ID, LeaderState, MetaBeat};
 use leader_tracker::MetaAck;
@@ -120,8 +125,7 @@ pub enum ProbeOutcome {
 /// An input to the [`Controller`].
 #[derive(Debug)]
 pub enum Input {
-    /// A 10 ms timer tick. Send it only while every shard makes progress, because a hung node must
-    /// lose its leases.
+    /// A 10 ms timer tick.
     Tick {
         /// Whether this node has almost no memory left for replicas.
         is_low_on_memory: bool,
@@ -148,6 +152,10 @@ pub enum Input {
     Persisted,
     /// Every shard has applied the map with this index.
     Applied { idx: MapIdx },
+    /// The shards cannot apply the last view yet. Newer views replace it until they can.
+    Postponed,
+    /// The state of this node's workers.
+    Activity { activity: Activity },
     /// Metadata changes proposed by the shards.
     Propose {
         /// The proposals, each with its slots.
@@ -218,6 +226,7 @@ pub struct Controller {
     heartbeats: Heartbeats,
     monitoring: Monitoring,
     overload: Overload,
+    workers: Workers,
     pace: Pace,
     started_at: Instant,
     log_ticked_at: Instant,
@@ -333,6 +342,7 @@ impl Controller {
             heartbeats: Heartbeats::new(now),
             monitoring: Monitoring::default(),
             overload: Overload::default(),
+            workers: Workers::default(),
             pace: Pace::default(),
             started_at: now,
             log_ticked_at: now,
@@ -436,6 +446,11 @@ impl Controller {
             Input::ClockJumped => self.distrust_clock(),
             Input::Persisted => self.with_log(now, out, MetaLog::persisted),
             Input::Applied { idx } => self.shards_applied(now, idx, out),
+            Input::Postponed => {
+                self.workers.is_view_postponed = true;
+                self.resume_deferred(now, out);
+            }
+            Input::Activity { activity } => self.on_activity(now, activity, out),
             Input::Propose { proposals, as_of } => self.propose(now, proposals, as_of, out),
             Input::RecallAccepted { node } => self.on_recall_accepted(now, node, out),
             Input::TakeOver => self.take_over_if_leaderless(now, out),
@@ -462,6 +477,7 @@ impl Controller {
         }
         match self.me {
             None => self.try_to_register(now, out),
+            Some(me) if self.workers.is_stuck() => self.tick_stuck(now, me, out),
             Some(me) => {
                 self.send_meta_heartbeat(now, me, out);
                 let suspects: Vec<Member> = self.heartbeats.suspects(now).collect();
@@ -656,6 +672,16 @@ impl Controller {
             return;
         }
         self.heartbeats.applied(self.applied, &self.view.leases);
+        self.workers.is_view_postponed = false;
+        self.resume_deferred(now, out);
+    }
+
+    /// Returns whether the shards are about to finish applying a view.
+    fn is_applying(&self) -> bool {
+        self.applied != self.view.map.idx && !self.workers.is_view_postponed
+    }
+
+    fn resume_deferred(&mut self, now: Instant, out: &mut Vec<Output>) {
         for (member, beat) in std::mem::take(&mut self.deferred_beats) {
             self.on_beat(now, member, beat, out);
         }
@@ -673,7 +699,7 @@ impl Controller {
             self.is_superseded = true;
             return out.push(Output::Superseded);
         }
-        if self.applied != self.view.map.idx || self.map.idx == self.view.map.idx {
+        if self.is_applying() || self.map.idx == self.view.map.idx {
             return;
         }
         let leases = Arc::new(self.view.leases.for_map(&self.map));

@@ -586,6 +586,13 @@ impl Peers {
         record.map(|record| &record.announced)
     }
 
+    /// Returns the member whose replication messages arrive on `connection`, if there is one.
+    pub(crate) fn replication_sender(&self, connection: u64) -> Option<Member> {
+        let Accepted { from, lane } = (*self.accepted.get(&connection)?)?;
+        let Sender::Member(member) = from else { return None };
+        matches!(lane, Lane::Data | Lane::Transfers).then_some(member)
+    }
+
     /// Registers an inbound connection.
     pub(crate) fn accepted(&mut self, connection: u64) {
         self.accepted.insert(connection, None);

@@ -36,8 +36,8 @@ use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::output::Output;
 use crate::routing::merge::{Merge, merge, write_in_doubt};
 use crate::routing::multi_step::MultiStepCommand;
-use crate::routing::scripts;
 use crate::routing::split::Kind;
+use crate::routing::{broadcast, scripts};
 use crate::script::Script;
 use crate::session::reply_queue::reservation::{Claim, DEFERRAL_TIMEOUT};
 use crate::session::reply_queue::{ACK_TIMEOUT, HOLD_TIMEOUT, RETRY_INTERVAL, ReplyFormatter};
@@ -306,8 +306,8 @@ pub(crate) struct Scatter {
     retry_period: Duration,
     /// When the wait for reply memory began, and when memory was last checked.
     memory_wait: Option<(Instant, Instant)>,
-    /// When the parts without a reply fail, if that is sooner than usual.
-    pub(crate) deadline: Option<Instant>,
+    /// The start of a [broadcast], whose parts fail sooner than usual.
+    pub(crate) broadcast_at: Option<Instant>,
     /// For `EVALSHA`, the script to supply if the primary lacks it.
     pub(crate) script: Option<Arc<Script>>,
     groups: Option<Box<KeyGroups>>,
@@ -329,7 +329,7 @@ impl Scatter {
             has_progressed: false,
             retry_period: HOLD_TIMEOUT,
             memory_wait: None,
-            deadline: None,
+            broadcast_at: None,
             script: None,
             groups: None,
         }
@@ -451,13 +451,18 @@ impl Scatter {
 
     /// Schedules deferred parts for resending if memory is available, or fails them if the wait has
     /// timed out. Returns whether they can be resent.
-    pub(crate) fn resume(&mut self, now: Instant, has_capacity: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn resume(
+        &mut self,
+        now: Instant,
+        view: &View,
+        has_capacity: impl FnOnce() -> bool,
+    ) -> bool {
         // This is not called while the client is not reading replies, and that time does not count
         // toward the timeout.
         let waiting = self.memory_wait.filter(|(_, last)| now.since(*last) < ACK_TIMEOUT);
         let since = waiting.map_or(now, |(since, _)| since);
         self.memory_wait = Some((since, now));
-        let has_timed_out = now.since(since) >= DEFERRAL_TIMEOUT;
+        let has_timed_out = view.busy().has_passed(DEFERRAL_TIMEOUT, since, now);
         if !has_timed_out && !has_capacity() {
             return false;
         }
@@ -641,7 +646,7 @@ impl Scatter {
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
-        if self.deadline.is_some_and(|deadline| now >= deadline) {
+        if self.broadcast_at.is_some_and(|at| view.busy().has_passed(broadcast::TIMEOUT, at, now)) {
             return self.fail_pending();
         }
         if std::mem::take(&mut self.has_progressed) && self.window().any(Part::is_new) {
@@ -660,7 +665,7 @@ impl Scatter {
             }
             self.map_idx = view.map.idx;
         }
-        self.send_window(now, now.since(*since) >= self.retry_period, view, send);
+        self.send_window(now, view.busy().has_passed(self.retry_period, *since, now), view, send);
     }
 
     /// Sends the parts that do not have to wait for others. If `is_late`, the retry period is over

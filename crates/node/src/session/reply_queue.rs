@@ -47,7 +47,8 @@ const TEXT_LEN_MAX: usize = 1024 * 1024;
 const TEXT_CAPACITY_KEPT: usize = 4000;
 /// Maximum bytes of forwarded requests per connection, not counting the latest request.
 const FRAMES_LEN_MAX: usize = 8 * 1024 * 1024;
-/// How long a request that no member can execute is retried.
+/// How long a request that no member can execute is retried. Like [`ACK_TIMEOUT`], it does not
+/// count the time in which a member is [busy](ringhold_cluster::failover::busy).
 pub(crate) const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which an executed write that has not been acknowledged is reported as in doubt.
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -535,7 +536,7 @@ impl ReplyQueue {
             }
         }
         while let Some(at) = self.replies.iter().position(|reply| !reply.is_finished())
-            && now.since(self.replies[at].since) >= ACK_TIMEOUT
+            && view.busy().has_passed(ACK_TIMEOUT, self.replies[at].since, now)
             && !self.replies[at]
                 .pending_reply
                 .dependency
@@ -587,6 +588,8 @@ impl ReplyQueue {
         }
         let oldest = self.replies.iter().find(|reply| !reply.is_finished())?;
         let end = oldest.since.after(ACK_TIMEOUT);
+        // A busy member has extended the timeout if the reply is still waiting after it.
+        let end = if end > now { end } else { now.after(FAILOVER_GRACE) };
         Some(if self.has_forwarded() { end.min(now.after(FAILOVER_GRACE)) } else { end })
     }
 

@@ -109,15 +109,22 @@ impl Receipts {
         }
     }
 
-    /// Drops old receipts.
-    pub(super) fn tick(&mut self, store: &Shard, now: Now) {
-        self.incomplete.retain(|_, at| now.instant.since(*at) < RECEIPT_TTL);
+    /// Drops old receipts. An attempt waits for busy members before it is repeated, so its receipt
+    /// must wait for them too.
+    pub(super) fn tick(&mut self, store: &Shard, mode: &OrderingMode, now: Now) {
+        let is_expired = |at| {
+            let OrderingMode::Replicated(replication) = mode else {
+                return now.instant.since(at) >= RECEIPT_TTL;
+            };
+            replication.replicas.view().busy().has_passed(RECEIPT_TTL, at, now.instant)
+        };
+        self.incomplete.retain(|_, at| !is_expired(*at));
         while let Some((_, &(at, owner))) = self.by_age.first_key_value() {
-            let is_full = self.node_len.load(Relaxed) > store.limit() / MEMORY_DIVISOR;
-            if now.instant.since(at) < if is_full { RECEIPT_TTL_MIN } else { RECEIPT_TTL } {
-                return;
-            }
-            if now.instant.since(at) < RECEIPT_TTL {
+            if !is_expired(at) {
+                let is_full = self.node_len.load(Relaxed) > store.limit() / MEMORY_DIVISOR;
+                if !is_full || now.instant.since(at) < RECEIPT_TTL_MIN {
+                    return;
+                }
                 self.incomplete.insert(owner.0, at);
             }
             self.remove(owner, store);

@@ -59,7 +59,7 @@ const LOG_EXCESS_LEN_MAX: usize = 32 << 20;
 /// The replication state of a shard.
 #[derive(Debug)]
 pub(super) struct Replication {
-    replicas: Replicas,
+    pub(super) replicas: Replicas,
     /// Pending messages and events.
     out: Outbox,
     /// Time of the current call.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use mio::{Events, Poll, Waker};
 use ringhold_cluster::balancer::REPORT_INTERVAL;
+use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
 use ringhold_cluster::map::takeover::Replicas;
 use ringhold_node::membership::controller::Sender;
 use ringhold_node::membership::handshake::HandshakeError;
@@ -25,6 +26,7 @@ use ringhold_node::membership::{Input, MemberMachine, Output, Rejoin};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 
+use super::applier::Task;
 use super::clock_log::ClockLog;
 use super::disk::{DataDir, Writer};
 use super::load_reporter::LoadReporter;
@@ -34,12 +36,15 @@ use super::status::{MembershipEnd, OtherVersion, VoterStatus};
 use super::surveyor::Surveyor;
 use super::transfer_throttle::{Pace, TransferThrottle};
 use crate::clock::Clock;
+use crate::peer::connection::LONG_FRAME_LEN;
 use crate::peer::connections::{Change, Connections, DIAL_TIMEOUT, WAKER};
 use crate::peer::dns::Resolver;
 use crate::peer::reader::Link;
 use crate::peer::rejection::Rejection;
 use crate::peer::security::PeerSecurity;
+use crate::process::thread_status;
 use crate::shared::Shared;
+use crate::watchdog::Observer;
 use crate::worker::mailbox::Mail;
 
 /// Interval between timer ticks.
@@ -103,6 +108,7 @@ pub(super) struct MemberLoop {
     other_cluster_logged_at: Option<Instant>,
     clock: Clock,
     clock_log: ClockLog,
+    observer: Observer,
     next_tick: Instant,
     /// When the next load report is due.
     next_report: Instant,
@@ -172,6 +178,7 @@ impl MemberLoop {
             writer,
             clock: Clock::start(),
             clock_log: ClockLog::default(),
+            observer: Observer::default(),
             next_tick: Instant(0),
             next_report: Instant(0),
             load_reporter: None,
@@ -200,7 +207,7 @@ impl MemberLoop {
         let _span = tracing::error_span!("node", name = %self.shared.node.name).entered();
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         let now = self.clock.now();
-        self.step(now, Input::Start);
+        self.step(Input::Start);
         let mut outcome = self.handle_outputs(now);
         while outcome.is_ok() && !self.is_ended.load(Ordering::Acquire) {
             outcome = self.run_once(&mut events);
@@ -213,7 +220,6 @@ impl MemberLoop {
     }
 
     fn run_once(&mut self, events: &mut Events) -> Result<(), Exit> {
-        self.await_workers();
         let due = self.next_tick.min(self.next_transfer);
         let wait = match self.connections.has_more() || self.shards.is_converting() {
             true => Duration::ZERO,
@@ -226,9 +232,6 @@ impl MemberLoop {
             _ => {}
         }
         let now = self.clock.now();
-        if self.clock.has_jumped() {
-            self.step(now, Input::ClockJumped);
-        }
         if now.instant >= self.next_tick && !self.machine.controller().is_tick_due(now.instant) {
             self.next_tick = now.instant.after(TICK);
             if events.is_empty() && !wait.is_zero() && !self.machine.is_transferring() {
@@ -245,20 +248,24 @@ impl MemberLoop {
         }
         self.connections.accept(now.instant);
         self.report_connection_changes(now);
-        self.read_frames(now);
+        #[cfg(test)]
+        if self.connections.has_more() {
+            drop(self.shared.watchdog.stall.lock());
+        }
+        self.read_frames();
         for written in self.writer.as_ref().map(Writer::done).unwrap_or_default() {
             written.map_err(|error| Exit::End(MembershipEnd::Disk(error)))?;
-            self.step(now, Input::Persisted);
+            self.step(Input::Persisted);
         }
         for (connection, addresses) in self.names.results(now.instant) {
             self.dial(now.instant, connection, &addresses);
         }
         if let Some(reports) = self.surveyor.take() {
             let findings = reports.into_iter().map(|(finding, _)| finding).collect();
-            self.step(now, Input::Findings { findings });
+            self.step(Input::Findings { findings });
         }
         if let Some(report) = self.load_reporter.as_ref().and_then(LoadReporter::take) {
-            self.step(now, Input::Load { report });
+            self.step(Input::Load { report });
         }
         if now.instant >= self.next_tick {
             self.tick(now);
@@ -268,11 +275,12 @@ impl MemberLoop {
         self.transfer(now);
         self.handle_outputs(now)?;
         self.shared.shards.outbox.deliver();
+        self.shards.submit();
         Ok(())
     }
 
-    fn step(&mut self, now: Now, input: Input<'_>) {
-        self.machine.step(now, input, &mut self.shards, &mut self.outputs);
+    fn step(&mut self, input: Input<'_>) {
+        step(&mut self.machine, &mut self.clock, input, &mut self.shards, &mut self.outputs);
     }
 
     fn dial(&mut self, now: Instant, connection: u64, addresses: &[SocketAddr]) {
@@ -280,12 +288,19 @@ impl MemberLoop {
         self.connections.dial(deadline, connection, addresses);
     }
 
-    fn read_frames(&mut self, now: Now) {
+    fn read_frames(&mut self) {
         let (machine, shards) = (&mut self.machine, &mut self.shards);
-        self.connections.read(|connection, frame| {
-            if !(self.downgraded.contains(&connection) && machine.can_peer_encrypt(connection)) {
-                machine.step(now, Input::Received { connection, frame }, shards, &mut self.outputs);
+        self.connections.read(|connection, buffer, range| {
+            if self.downgraded.contains(&connection) && machine.can_peer_encrypt(connection) {
+                return;
             }
+            if range.len() >= LONG_FRAME_LEN
+                && let Some(from) = machine.replication_sender(connection)
+            {
+                return shards.defer(Task::Frame { from, buffer: Arc::clone(buffer), range });
+            }
+            let input = Input::Received { connection, frame: &buffer[range] };
+            step(machine, &mut self.clock, input, shards, &mut self.outputs);
         });
         self.reject_impostors();
     }
@@ -314,8 +329,10 @@ impl MemberLoop {
     }
 
     fn step_layouts(&mut self, now: Now) {
-        for command in self.shards.step_layouts(self.shared.node.clock.at(now.instant)) {
-            self.step(now, Input::Operate { command });
+        for command in
+            self.shards.step_layouts(self.shared.node.clock.at(now.instant)).unwrap_or_default()
+        {
+            self.step(Input::Operate { command });
         }
     }
 
@@ -337,15 +354,12 @@ impl MemberLoop {
                 (Change::Opened, Reachability::Unknown) => Reachability::NotSince(now.instant),
                 (_, reachability) => reachability,
             };
-            self.step(
-                now,
-                match change {
-                    Change::Opened => Input::Opened { connection },
-                    Change::Refused => Input::Refused { connection },
-                    Change::Accepted => Input::Accepted { connection },
-                    Change::Closed => Input::Closed { connection },
-                },
-            );
+            self.step(match change {
+                Change::Opened => Input::Opened { connection },
+                Change::Refused => Input::Refused { connection },
+                Change::Accepted => Input::Accepted { connection },
+                Change::Closed => Input::Closed { connection },
+            });
         }
     }
 
@@ -355,12 +369,13 @@ impl MemberLoop {
         self.next_tick = now.instant.after(if is_standalone { TICK_STANDALONE } else { TICK });
         self.review_plain_text();
         self.connections.tick(now.instant);
+        let activity = self.observe_activity(now.instant);
         for Link { from, lane, .. } in self.connections.heard() {
             if lane == Lane::Requests {
                 self.forwarded_until = now.instant.after(FORWARDED_LOAD_WINDOW);
-                self.step(now, Input::HeardRequests { from });
+                self.step(Input::HeardRequests { from });
             } else {
-                self.step(now, Input::Heard { from });
+                self.step(Input::Heard { from });
             }
         }
         if let Some(address) = self.connections.rejected_peer() {
@@ -374,12 +389,13 @@ impl MemberLoop {
                 self.note_unreached(now.instant);
             }
         }
-        let leases = &self.machine.controller().view().leases;
-        self.shared.shards.outbox.measure_delays(now.instant, leases);
-        self.step(now, Input::Tick);
+        self.shared.shards.outbox.review_channels(now.instant, self.machine.controller().view());
+        self.step(Input::Activity { activity });
+        self.step(Input::Tick);
         let period_min = self.machine.controller().tick_period_min();
         self.next_tick = self.next_tick.max(now.instant.after(period_min));
         self.step_layouts(now);
+        self.shards.end_tick(activity);
         self.clock_log.tick(&self.shared.node.clock, now);
         let is_due =
             now.instant >= self.next_report || self.machine.controller().is_load_requested();
@@ -455,15 +471,18 @@ impl MemberLoop {
         }
     }
 
-    /// Blocks while a worker is hung, so that peers see the whole process as paused. They must not
-    /// rely on a node that leaves their messages unread or its clients unanswered
-    /// (docs/design/replication.md, section 6.5).
-    fn await_workers(&mut self) {
-        while !self.shards.is_standalone() && !self.is_ended.load(Ordering::Acquire) {
-            let now = self.clock.now().instant;
-            let Some(worker) = self.shared.watchdog.hung(now) else { return };
+    /// Returns the state of the workers (docs/design/replication.md, section 8.5).
+    fn observe_activity(&mut self, now: Instant) -> Activity {
+        let activity = self.observer.observe(&self.shared.watchdog, now, thread_status);
+        if let Some(worker) = self.observer.stuck().filter(|_| !self.shards.is_standalone()) {
             self.shared.status.note(now, Notice::WorkerHangs { worker });
-            std::thread::park_timeout(TICK);
+        }
+        // All messages of a connection wait behind a frame that takes long to arrive.
+        match (activity, self.connections.receiving_since(now)) {
+            (Activity::Responsive, Some(since)) if now.since(since) >= BUSY_AFTER => {
+                Activity::Busy { since }
+            }
+            _ => activity,
         }
     }
 
@@ -492,7 +511,7 @@ impl MemberLoop {
             return;
         }
         if let Some(len) = self.throttle.take() {
-            self.step(now, Input::Transfer { len });
+            self.step(Input::Transfer { len });
             self.throttle.owe(self.machine.overshoot_len());
         }
         self.next_transfer = now.instant.after(self.throttle.wait());
@@ -554,18 +573,21 @@ impl MemberLoop {
         }
         let outgoing = self.shared.shards.outbox.take();
         if !outgoing.messages.is_empty() {
-            self.step(now, Input::Messages { messages: outgoing.messages });
+            self.step(Input::Messages { messages: outgoing.messages });
         }
         for (to, packet) in outgoing.requests {
             for frame in packet.into_frames() {
-                self.step(now, Input::Request { to, frame });
+                self.step(Input::Request { to, frame });
             }
         }
+        if outgoing.is_flush_due {
+            self.connections.continue_flushes();
+        }
         if outgoing.is_takeover_requested {
-            self.step(now, Input::TakeOver);
+            self.step(Input::TakeOver);
         }
         for command in outgoing.commands {
-            self.step(now, Input::Operate { command });
+            self.step(Input::Operate { command });
         }
         for (slot, check) in outgoing.invalidated {
             self.shared.status.note_invalidated(now.instant, slot, check);
@@ -582,7 +604,7 @@ impl MemberLoop {
             },
             Output::Send { connection, frame } => {
                 if let Err(frame) = self.connections.send(connection, frame) {
-                    self.step(now, Input::SendQueueFull { connection, frame });
+                    self.step(Input::SendQueueFull { connection, frame });
                 }
             }
             Output::ChannelOpen { to, lane, connection } => {
@@ -599,7 +621,7 @@ impl MemberLoop {
             }
             Output::Write { write } => match &self.writer {
                 Some(writer) => writer.write(write),
-                None => self.step(now, Input::Persisted),
+                None => self.step(Input::Persisted),
             },
             Output::Request { from, frame } => {
                 self.forwarded_until = now.instant.after(FORWARDED_LOAD_WINDOW);
@@ -648,7 +670,8 @@ impl MemberLoop {
 
     /// Accepts a recall if this node is still empty. Otherwise surveys decide about a merge.
     fn on_recall(&mut self, now: Instant, connection: u64, recall: Recall) -> Result<(), Exit> {
-        if !self.shards.stop_serving_if_empty() {
+        let Some(has_stopped) = self.shards.stop_serving_if_empty() else { return Ok(()) };
+        if !has_stopped {
             let peers = recall.peers.iter().map(ToString::to_string).collect();
             self.shared.status.note(now, Notice::CalledInVain { peers });
             return Ok(());
@@ -685,6 +708,22 @@ impl MemberLoop {
             self.shared.shards.outbox.assign_to_worker(number, Mail::Reader(reader));
         }
     }
+}
+
+/// Applies one input at a time that is read after the input arrived. The process may have stalled
+/// since the start of the iteration.
+fn step(
+    machine: &mut MemberMachine,
+    clock: &mut Clock,
+    input: Input<'_>,
+    shards: &mut MemberShards,
+    outputs: &mut Vec<Output>,
+) {
+    let now = clock.now();
+    if clock.has_jumped() {
+        machine.step(now, Input::ClockJumped, shards, outputs);
+    }
+    machine.step(now, input, shards, outputs);
 }
 
 fn log_takeover(replicas: Replicas) {

@@ -89,9 +89,9 @@ pub enum Notice {
         /// How far the clocks of those slots are still ahead.
         by: Duration,
     },
-    /// A worker has been stuck in one batch for seconds. The node stops communicating with its
-    /// peers until the worker resumes, so they take over its slots. Reported at most once in ten
-    /// seconds.
+    /// A worker has been blocked for seconds, or in one batch for minutes. The node answers no
+    /// heartbeat until the worker resumes, so its peers take over the slots that have another
+    /// replica. Reported at most once in ten seconds.
     WorkerHangs {
         /// The worker's index, starting at 0.
         worker: usize,
@@ -192,8 +192,7 @@ impl fmt::Display for Notice {
             Self::WorkerHangs { worker } => write!(
                 f,
                 "worker {worker} is stalled, so other nodes take over this node's slots until it \
-                 resumes: check whether the machine is swapping or the process is short of CPU \
-                 time; otherwise please report it"
+                 resumes: restart the node if that does not happen, and please report it"
             ),
             Self::LetGo => f.write_str("this node was removed from the cluster"),
             Self::Ended(why) => why.fmt(f),

@@ -2,31 +2,37 @@
 //!
 //! A standalone node keeps no replication log, and its workers do no routing. When the map gains a
 //! second member that may hold data, every shard switches to replicated mode while no worker is in
-//! a batch ([`Shards::route_by`]). Existing data is kept.
+//! a batch ([`Pause`]). Existing data is kept.
+//!
+//! Every wait for a lock is bounded, because a request may hold shards and routes for minutes.
 
 use std::sync::Arc;
 
+use ringhold_cluster::failover::busy::Activity;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_cluster::replication::Replicas;
 use ringhold_cluster::replication::message::Message;
-use ringhold_node::dispatch::prefetch;
 use ringhold_node::layout::driver::{LayoutDriver, Preset, Report};
-use ringhold_node::membership::{self, ShardAccess};
+use ringhold_node::membership::{self, Shards as _};
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
-use ringhold_store::shard::Probe;
-use ringhold_types::id::NamespaceId;
+use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::size::ByteSize;
-use ringhold_types::time::{Duration, Instant, Now};
+use ringhold_types::time::{Duration, Now};
 
+use super::applier::{Applier, Task};
 use super::notice::Notice;
-use crate::shards::Shards;
+use crate::peer::connection::LONG_FRAME_LEN;
+use crate::shards::{Pause, Shards};
 use crate::shared::Shared;
+use crate::watchdog::Overdue;
 
 /// How long periodic work waits for a shard's lock before it skips the shard.
 const LOCK_WAIT: Duration = Duration::from_millis(5);
+/// How long a view waits for a lock before it is postponed.
+const VIEW_WAIT: Duration = Duration::from_millis(40);
 
 /// Whether a node's shards replicate their operations.
 #[derive(Debug)]
@@ -44,15 +50,27 @@ enum Mode {
 
 /// A member's shards, as driven by the cluster thread.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub(crate) struct MemberShards {
     shared: Arc<Shared>,
     mode: Mode,
     layouts: LayoutDriver,
     /// Emptied once it has been applied or compared with the map.
     preset: Preset,
-    /// The time of the last step that skipped a shard. That step waits for no further shard,
-    /// because a transaction may hold all of them.
-    skipped_at: Option<Instant>,
+    /// Whether a wait for a lock has failed since the last tick. Nothing waits again before the next
+    /// one, because a transaction may hold all shards.
+    has_skipped: bool,
+    /// Whether a thread is in a long round. It yields its locks afterward, so waits are shorter.
+    is_busy: bool,
+    is_view_postponed: bool,
+    /// `None` until it is first needed.
+    applier: Option<Applier>,
+}
+
+impl Drop for MemberShards {
+    fn drop(&mut self) {
+        self.shared.watchdog.set_overdue(Overdue::Nothing);
+    }
 }
 
 impl MemberShards {
@@ -74,19 +92,94 @@ impl MemberShards {
     /// Wraps the shards of a joining node. They are empty and serve no slot until the map assigns
     /// one.
     pub(super) fn joining(shared: Arc<Shared>, preset: Preset) -> Self {
-        replicate_without_slots(&shared);
+        shared.shards.route_by(View::of_non_member(), || replicate_without_slots(&shared));
         shared.node.users.await_map();
         Self::new(shared, Mode::Replicated, LayoutDriver::default(), preset)
     }
 
     fn new(shared: Arc<Shared>, mode: Mode, mut layouts: LayoutDriver, preset: Preset) -> Self {
         layouts.apply(&Map::unknown(), &shared.node, &shared.shards, shared.node.started);
-        Self { shared, mode, layouts, preset, skipped_at: None }
+        Self {
+            shared,
+            mode,
+            layouts,
+            preset,
+            has_skipped: false,
+            is_busy: false,
+            is_view_postponed: false,
+            applier: None,
+        }
+    }
+
+    /// Records the end of a tick, and makes long requests yield to the work that it left.
+    pub(super) fn end_tick(&mut self, activity: Activity) {
+        self.is_busy = activity != Activity::Responsive;
+        self.shared.watchdog.set_overdue(match std::mem::take(&mut self.has_skipped) {
+            _ if self.is_view_postponed => Overdue::View,
+            true => Overdue::Tick,
+            false => Overdue::Nothing,
+        });
+    }
+
+    /// Queues a task for the applier. It is dropped if the node is standalone or the thread cannot
+    /// be started, and is then repeated like a lost message.
+    pub(super) fn defer(&mut self, task: Task) {
+        if self.applier.is_none() && !self.is_standalone() {
+            self.applier = Applier::start(Arc::clone(&self.shared)).ok();
+        }
+        if let Some(applier) = &mut self.applier {
+            applier.push(task);
+        }
+    }
+
+    /// Starts the deferred tasks.
+    pub(super) fn submit(&mut self) {
+        self.applier.iter_mut().for_each(Applier::submit);
+    }
+
+    /// Calls `lock` with the time that it may wait, which is at most `wait_max`.
+    fn try_lock<T>(
+        &mut self,
+        wait_max: Duration,
+        lock: impl FnOnce(Duration) -> Option<T>,
+    ) -> Option<T> {
+        let wait = if self.is_busy { wait_max.min(LOCK_WAIT) } else { wait_max };
+        let guard = lock(if self.has_skipped { Duration::ZERO } else { wait });
+        self.has_skipped |= guard.is_none();
+        guard
+    }
+
+    /// Runs `act` while no batch is in progress. Returns `None` if a batch takes too long.
+    fn paused<T>(&mut self, act: impl FnOnce(&mut Self, &mut Pause<'_>) -> T) -> Option<T> {
+        let shared = Arc::clone(&self.shared);
+        let mut pause = self.try_lock(VIEW_WAIT, |wait| shared.shards.pause_within(wait))?;
+        Some(act(self, &mut pause))
+    }
+
+    fn step_within(
+        &mut self,
+        now: Now,
+        idx: usize,
+        wait_max: Duration,
+        step: impl FnOnce(&mut ShardState),
+    ) -> bool {
+        let shared = Arc::clone(&self.shared);
+        let lock = |wait| shared.shards.write_within(idx, wait);
+        let Some(mut shard) = self.try_lock(wait_max, lock) else { return false };
+        step(&mut shard);
+        shard.flush(now);
+        let Some(outbox) = shard.outbox() else { return true };
+        if outbox.messages.iter().any(|(_, it)| it.body.effects_len() >= LONG_FRAME_LEN) {
+            self.defer(Task::Flush { idx });
+        } else {
+            shared.shards.outbox.take_from(outbox);
+        }
+        true
     }
 
     /// Returns whether [`Self::step_layouts`] should run again at once.
     pub(super) fn is_converting(&self) -> bool {
-        self.layouts.is_moving()
+        self.layouts.is_moving() && !self.is_busy && !self.is_view_postponed
     }
 
     /// Returns whether the node is standalone and waits for no change of the map.
@@ -94,41 +187,56 @@ impl MemberShards {
         matches!(self.mode, Mode::Standalone(_)) && !self.layouts.holds_back(map)
     }
 
-    /// Advances layout changes, and returns the commands to propose.
-    pub(super) fn step_layouts(&mut self, now: Now) -> Vec<Command> {
-        let Some(view) = self.shared.status.view() else { return Vec::new() };
-        let Shared { node, shards, .. } = &*self.shared;
-        let out = self.layouts.step(&view, node, shards, now);
-        out.reports.iter().for_each(|(id, report)| log(&node.namespaces.name_of(*id), report));
-        if !self.layouts.is_current(&view.map) {
-            self.apply_namespaces(now, &view.map);
-        }
+    /// Advances layout changes, and returns the commands to propose. Returns `None` if the shards
+    /// are not ready for that.
+    pub(super) fn step_layouts(&mut self, now: Now) -> Option<Vec<Command>> {
+        let view = self.shared.status.view().filter(|_| !self.is_view_postponed)?;
+        self.apply_layouts(now, &view.map)?;
+        let step = |it: &mut Self| it.layouts.step(&view, &it.shared.node, &it.shared.shards, now);
+        let out = match self.layouts.needs_shards(&view.map) {
+            true => self.paused(|it, _| step(it))?,
+            false => step(self),
+        };
+        let namespaces = &self.shared.node.namespaces;
+        out.reports.iter().for_each(|(id, report)| log(&namespaces.name_of(*id), report));
+        self.apply_layouts(now, &view.map)?;
         if matches!(self.mode, Mode::HeldBack) && !self.layouts.holds_back(&view.map) {
+            // All shards get the view or none does, because the member machine counts it as applied.
+            self.paused(|it, pause| {
+                let shards = &it.shared.shards;
+                (0..shards.count())
+                    .for_each(|idx| shards.write(idx).set_view(now, Arc::clone(&view)));
+                pause.route_by(Arc::clone(&view));
+            })?;
             self.mode = Mode::Replicated;
-            self.set_view(now, &view);
+            self.shared.shards.outbox.retry_held();
         }
-        out.commands
+        Some(out.commands)
     }
 
-    /// Applies the map's namespaces and their layouts. A request never sees one without the other.
-    fn apply_namespaces(&mut self, now: Now, map: &Map) {
-        let Shared { node, shards, .. } = &*self.shared;
+    fn apply_namespaces(&self, map: &Map) {
+        let node = &self.shared.node;
+        node.namespaces.apply_map(map);
+        node.users.follow(map, &node.namespaces);
+    }
+
+    /// Applies changed layouts and the map's namespaces. A request never sees one without the other.
+    fn apply_layouts(&mut self, now: Now, map: &Map) -> Option<()> {
         if self.layouts.is_current(map) {
-            node.namespaces.apply_map(map);
-            return node.users.follow(map, &node.namespaces);
+            return Some(());
         }
-        shards.between_batches(|| {
-            node.namespaces.apply_map(map);
-            node.users.follow(map, &node.namespaces);
-            self.layouts.apply(map, node, shards, now);
-        });
+        self.paused(|it, _| {
+            it.apply_namespaces(map);
+            it.layouts.apply(map, &it.shared.node, &it.shared.shards, now);
+        })
     }
 
     /// Leaves [`Mode::Restarting`] if `view` shows how the node continues.
-    fn finish_restart(&mut self, view: &View) {
+    fn finish_restart(&mut self, view: &View, pause: &mut Pause<'_>) {
         let (map, shards) = (&view.map, &self.shared.shards);
         if map.nodes().count() > 1 || map.settings.insync_min > 1 {
             replicate_without_slots(&self.shared);
+            pause.route_by(View::of_non_member());
             self.layouts.start_in_cluster(map, &self.shared.node);
             self.mode = Mode::Replicated;
         } else if map.configs().all(|(config, _)| config.primary == Some(view.me)) {
@@ -145,25 +253,57 @@ impl MemberShards {
     }
 
     /// Switches the shards to replicated mode under `last`, the last standalone view.
-    fn leave_standalone(&mut self, now: Now, last: &Arc<View>, map: &Map) {
+    fn leave_standalone(&mut self, now: Now, last: &Arc<View>, map: &Map, pause: &mut Pause<'_>) {
         let Shared { node, shards, .. } = &*self.shared;
-        shards.route_by(Arc::clone(last), || {
-            convert_shards(&self.shared, |idx, count| {
-                Replicas::standalone(Arc::clone(last), idx, count)
-            });
-            self.layouts.start_in_cluster(map, node);
-            self.layouts.apply(map, node, shards, now);
+        convert_shards(&self.shared, |idx, count| {
+            Replicas::standalone(Arc::clone(last), idx, count)
         });
+        self.layouts.start_in_cluster(map, node);
+        self.layouts.apply(map, node, shards, now);
+        pause.route_by(Arc::clone(last));
         self.mode = if self.layouts.holds_back(map) { Mode::HeldBack } else { Mode::Replicated };
     }
 
-    fn set_view(&mut self, now: Now, view: &Arc<View>) {
-        for idx in 0..self.shared.shards.count() {
-            self.step(now, idx, |shard| shard.set_view(now, Arc::clone(view)));
+    /// Applies as much of `view` as the locks allow. Returns `None` unless that is all of it.
+    fn publish(&mut self, now: Now, view: &Arc<View>) -> Option<()> {
+        if matches!(self.mode, Mode::Restarting) {
+            self.paused(|it, pause| it.finish_restart(view, pause))?;
         }
-        self.shared.shards.route_by(Arc::clone(view), || {});
+        self.apply_layouts(now, &view.map)?;
+        self.apply_namespaces(&view.map);
+        if let Mode::Standalone(last) = &mut self.mode {
+            if view.is_standalone() {
+                *last = Some(Arc::clone(view));
+            } else {
+                let last = Arc::clone(last.as_ref().unwrap_or(view));
+                self.paused(|it, pause| it.leave_standalone(now, &last, &view.map, pause))?;
+            }
+        }
+        if matches!(self.mode, Mode::Replicated) {
+            self.set_view(now, view)?;
+            self.compare_preset(view);
+        } else {
+            self.shared.node.latest_view.set(Arc::clone(view));
+        }
+        self.apply_memory_limit(now, &view.map);
+        self.shared.status.publish(view);
+        Some(())
+    }
+
+    fn set_view(&mut self, now: Now, view: &Arc<View>) -> Option<()> {
+        let set = |shard: &mut ShardState| {
+            if shard.replicas().is_some_and(|it| !Arc::ptr_eq(it.view(), view)) {
+                shard.set_view(now, Arc::clone(view));
+            }
+        };
+        if (0..self.count()).filter(|&idx| !self.step_within(now, idx, VIEW_WAIT, set)).count() > 0
+        {
+            return None;
+        }
+        self.paused(|_, pause| pause.route_by(Arc::clone(view)))?;
         self.shared.node.latest_view.set(Arc::clone(view));
         self.shared.shards.outbox.retry_held();
+        Some(())
     }
 
     /// Warns about the configured databases that are sharded in the cluster. The first node may
@@ -183,30 +323,22 @@ impl MemberShards {
     }
 
     /// Stops serving all slots if this node is standalone and holds no entries. Returns whether it
-    /// did, in which case no acknowledged write is lost.
-    pub(super) fn stop_serving_if_empty(&mut self) -> bool {
-        let shards = &self.shared.shards;
-        let is_empty =
-            || (0..shards.count()).all(|idx| shards.read(idx).store().stats().entries == 0);
-        if !self.is_standalone() || !is_empty() {
-            return false;
+    /// did, in which case no acknowledged write is lost, or `None` if a long request is running.
+    pub(super) fn stop_serving_if_empty(&mut self) -> Option<bool> {
+        if !self.is_standalone() {
+            return Some(false);
         }
-        let view = View::of_non_member();
-        let mut has_stopped = false;
-        shards.route_if(Arc::clone(&view), || {
-            // Check again, because a write may have arrived in the meantime.
-            has_stopped = is_empty();
-            if has_stopped {
-                convert_shards(&self.shared, |idx, count| {
-                    Replicas::new(Arc::clone(&view), idx, count)
-                });
+        self.paused(|it, pause| {
+            let shards = &it.shared.shards;
+            let is_empty =
+                (0..shards.count()).all(|idx| shards.read(idx).store().stats().entries == 0);
+            if is_empty {
+                replicate_without_slots(&it.shared);
+                pause.route_by(View::of_non_member());
+                it.mode = Mode::Replicated;
             }
-            has_stopped
-        });
-        if has_stopped {
-            self.mode = Mode::Replicated;
-        }
-        has_stopped
+            is_empty
+        })
     }
 
     /// Returns whether this node is standalone.
@@ -255,8 +387,7 @@ fn log(name: &str, report: &Report) {
 /// Switches the empty shards to replicated mode, in which they serve no slot yet.
 fn replicate_without_slots(shared: &Shared) {
     let view = View::of_non_member();
-    let replicas = |idx, count| Replicas::new(Arc::clone(&view), idx, count);
-    shared.shards.route_by(Arc::clone(&view), || convert_shards(shared, replicas));
+    convert_shards(shared, |idx, count| Replicas::new(Arc::clone(&view), idx, count));
 }
 
 /// Switches every shard to replicated mode. No worker may be in a batch.
@@ -270,70 +401,21 @@ fn convert_shards(shared: &Shared, replicas: impl Fn(usize, usize) -> Replicas) 
     }
 }
 
-/// Gives any thread access to the shards of a node in replicated mode.
-#[derive(Debug)]
-pub(crate) struct Stepper<'s>(pub(crate) &'s Shared);
-
-impl ShardAccess for Stepper<'_> {
-    fn count(&self) -> usize {
-        self.0.shards.count()
-    }
-
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
-        let mut shard = self.0.shards.write(idx);
-        step(&mut shard);
-        self.0.shards.flush(&mut shard, now);
-    }
-
-    fn search(&self, messages: &[Message]) -> Vec<Probe> {
-        prefetch::probe_messages(&self.0.shards, self.0.node.hash_seed, messages)
-    }
-}
-
-impl ShardAccess for MemberShards {
+impl membership::Shards for MemberShards {
     fn count(&self) -> usize {
         if self.is_standalone() { 0 } else { self.shared.shards.count() }
     }
 
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
-        Stepper(&self.shared).step(now, idx, step);
-    }
-
     fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
-        let wait = if self.skipped_at == Some(now.instant) { Duration::ZERO } else { LOCK_WAIT };
-        let Some(mut shard) = self.shared.shards.write_within(idx, wait) else {
-            self.skipped_at = Some(now.instant);
-            return false;
-        };
-        step(&mut shard);
-        self.shared.shards.flush(&mut shard, now);
-        true
+        self.step_within(now, idx, if self.is_busy { Duration::ZERO } else { LOCK_WAIT }, step)
     }
 
-    fn search(&self, messages: &[Message]) -> Vec<Probe> {
-        Stepper(&self.shared).search(messages)
+    fn try_publish(&mut self, now: Now, view: &Arc<View>) -> bool {
+        self.is_view_postponed = self.publish(now, view).is_none();
+        !self.is_view_postponed
     }
-}
 
-impl membership::Shards for MemberShards {
-    fn publish(&mut self, now: Now, view: &Arc<View>) {
-        if matches!(self.mode, Mode::Restarting) {
-            self.finish_restart(view);
-        }
-        self.apply_namespaces(now, &view.map);
-        self.apply_memory_limit(now, &view.map);
-        if let Mode::Standalone(last) = &mut self.mode {
-            let last = last.replace(Arc::clone(view));
-            if !view.is_standalone() {
-                self.leave_standalone(now, last.as_ref().unwrap_or(view), &view.map);
-            }
-        }
-        if matches!(self.mode, Mode::Replicated) {
-            self.set_view(now, view);
-            self.compare_preset(view);
-        } else {
-            self.shared.node.latest_view.set(Arc::clone(view));
-        }
-        self.shared.status.publish(view);
+    fn receive(&mut self, _: Now, from: Member, messages: Vec<Message>) {
+        self.defer(Task::Messages { from, messages });
     }
 }

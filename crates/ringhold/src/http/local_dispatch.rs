@@ -164,7 +164,10 @@ impl LocalWorker {
         self.batch.received(&shared.node, idx, &mut entry.session, len);
         let now = self.clock.now();
         shared.shards.check_clock(&mut self.clock);
+        shared.watchdog.attach(shared.workers);
+        shared.watchdog.begin(shared.workers, now.instant);
         self.batch.execute(&mut self.requests, &shared.shards, &shared.node, now);
+        shared.watchdog.end(shared.workers);
         self.batch.report_load(&shared.node, now);
         if let Some(entry) = self.requests.entry(idx) {
             let (output, response) = (self.batch.output(), &mut entry.response);

@@ -1,5 +1,7 @@
 //! Tests of a node's worker threads.
 
+mod stalls;
+
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 

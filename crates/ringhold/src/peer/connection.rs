@@ -6,6 +6,7 @@
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use super::writer::{HEAD_LEN, PeerWriter};
 /// Maximum frame length in bytes: twice the largest value, which leaves ample space for an
 /// operation or a request. A peer that announces a longer frame is disconnected.
 pub(crate) const FRAME_LEN_MAX: usize = 2 * VALUE_LEN_CEILING;
+/// A frame of at least this many bytes takes too long to copy for the cluster thread.
+pub(crate) const LONG_FRAME_LEN: usize = 4 << 20;
 /// Maximum bytes per read. This is deliberately not a multiple of the page size: [`crate::memory`]
 /// would treat such a buffer as an engine block and back it with its own huge page.
 pub(crate) const READ_LEN: usize = 60_000;
@@ -29,8 +32,7 @@ pub(crate) const READ_LEN: usize = 60_000;
 const INPUT_CAPACITY_MAX: usize = 256 << 10;
 /// The connection is closed if sent data stays unacknowledged for this long, which means that the
 /// host is down or unreachable.
-#[cfg(target_os = "linux")]
-const USER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size of the kernel's send and receive buffers in bytes. Autotuning would grow them to megabytes,
 /// which a busy node reads slowly, so client writes would queue behind them. This size sustains 250
 /// MB/s at a round-trip time of 1 ms.
@@ -83,7 +85,7 @@ impl ReadBuffer {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Received<'a> {
     pub(crate) buffer: &'a Arc<Vec<u8>>,
-    len: usize,
+    pub(crate) len: usize,
 }
 
 impl<'a> Received<'a> {
@@ -220,10 +222,7 @@ impl Connection {
             if len > 0 || self.input.len() > partial_len {
                 let input = Arc::new(self.take_input());
                 take(Received { buffer: &input, len });
-                match Arc::try_unwrap(input) {
-                    Ok(input) => self.keep(input, len),
-                    Err(shared) => self.input.extend_from_slice(&shared[len..]),
-                }
+                self.keep(input, len);
             }
         }
         next_frame(&self.input).map(|_| status).map_err(|TooLong| io::ErrorKind::InvalidData.into())
@@ -268,15 +267,16 @@ impl Connection {
         std::mem::take(&mut self.input)
     }
 
-    /// Passes each complete frame to `take`. Returns false if the input is not a valid frame.
-    pub(crate) fn frames(&mut self, mut take: impl FnMut(&[u8])) -> bool {
-        let (input, mut used) = (self.take_input(), 0);
+    /// Passes each complete frame to `take`, as a range of a buffer. Returns false if the input is
+    /// not a valid frame.
+    pub(crate) fn frames(&mut self, mut take: impl FnMut(&Arc<Vec<u8>>, Range<usize>)) -> bool {
+        let (input, mut used) = (Arc::new(self.take_input()), 0);
         let is_valid = loop {
             match next_frame(&input[used..]) {
                 Ok(None) => break true,
-                Ok(Some((frame, len))) => {
+                Ok(Some((_, len))) => {
                     self.stage = Stage::Open;
-                    take(frame);
+                    take(&input, used + HEAD_LEN..used + len);
                     used += len;
                 }
                 Err(_) => break false,
@@ -287,7 +287,11 @@ impl Connection {
     }
 
     /// Stores `input` without its first `used` bytes as the input buffer.
-    fn keep(&mut self, mut input: Vec<u8>, used: usize) {
+    fn keep(&mut self, input: Arc<Vec<u8>>, used: usize) {
+        let mut input = match Arc::try_unwrap(input) {
+            Ok(input) => input,
+            Err(shared) => return self.input.extend_from_slice(&shared[used..]),
+        };
         if used == input.len() {
             input.clear();
             if input.capacity() > INPUT_CAPACITY_MAX {

@@ -8,6 +8,7 @@ mod trust;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use super::negotiation::Negotiation;
 use super::reader::{Detached, Link, PeerReader};
 use super::rejection::{Rejection, RejectionLog};
 use super::security::PeerSecurity;
-use super::writer::PeerWriter;
+use super::writer::{Flush, PeerWriter};
 use trust::{Authenticated, Unauthenticated};
 
 /// The waker's token. The listener's token comes next, followed by connection ids.
@@ -143,9 +144,9 @@ impl Connections {
         self.all.is_empty() && self.dials.is_empty() && self.detached.is_empty()
     }
 
-    /// Returns whether any connection may still have unread data or wait to be accepted.
+    /// Returns whether any connection may still have data to read or write, or wait to be accepted.
     pub(crate) fn has_more(&self) -> bool {
-        !self.readable.is_empty() || self.backlog == Backlog::Ready
+        !self.readable.is_empty() || !self.unflushed.is_empty() || self.backlog == Backlog::Ready
     }
 
     /// Returns the total bytes queued for sending.
@@ -331,7 +332,7 @@ impl Connections {
     }
 
     /// Reads from every readable connection and passes each complete frame to `take`.
-    pub(crate) fn read(&mut self, mut take: impl FnMut(u64, &[u8])) {
+    pub(crate) fn read(&mut self, mut take: impl FnMut(u64, &Arc<Vec<u8>>, Range<usize>)) {
         let mut handshake_count = 0;
         for connection in std::mem::take(&mut self.readable) {
             let Some(entry) = self.all.get_mut(&connection) else { continue };
@@ -355,7 +356,7 @@ impl Connections {
                 self.authenticate(connection);
                 true
             } else {
-                entry.frames(|frame| take(connection, frame))
+                entry.frames(|buffer, range| take(connection, buffer, range))
             };
             match status {
                 Ok(ReadStatus::More) if is_valid => drop(self.readable.insert(connection)),
@@ -368,12 +369,18 @@ impl Connections {
     /// Writes as much queued data as the kernel accepts.
     pub(crate) fn flush(&mut self) {
         for connection in std::mem::take(&mut self.unflushed) {
-            let entry = self.all.get_mut(&connection);
-            // The remainder is sent on the next writable event.
-            if entry.is_some_and(|entry| entry.writer().flush().is_err()) {
-                self.lose(connection, Change::Closed);
+            match self.all.get(&connection).map(|entry| entry.writer().flush()) {
+                Some(Ok(Flush::Interrupted)) => drop(self.unflushed.insert(connection)),
+                Some(Err(_)) => self.lose(connection, Change::Closed),
+                // Any remainder is sent on the next writable event.
+                Some(Ok(Flush::Done)) | None => {}
             }
         }
+    }
+
+    /// Makes the next [`Connections::flush`] continue those that other threads have interrupted.
+    pub(crate) fn continue_flushes(&mut self) {
+        self.unflushed.extend(self.all.range(DIALED_FROM..).map(|(connection, _)| connection));
     }
 
     /// Detaches an incoming connection so that a worker can read it, unless it is closed. Dropping
@@ -440,6 +447,12 @@ impl Connections {
             detached.read_requests(&mut self.buffer, take);
         }
         self.close(connection);
+    }
+
+    /// Returns since when a worker has been receiving one frame that is still arriving. Call this on
+    /// every tick, before [`Connections::heard`].
+    pub(crate) fn receiving_since(&mut self, now: Instant) -> Option<Instant> {
+        self.detached.values_mut().filter_map(|detached| detached.receiving_since(now)).min()
     }
 
     /// Returns the detached connections that have received data since the last call.

@@ -19,7 +19,7 @@ use mio::Waker;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::map::view::Leases;
+use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::{Event, Outbox, Release, Ticket};
 use ringhold_node::forward_frame::{self, SizeClass};
 use ringhold_node::membership::peers::{Channel, Frames, Lane};
@@ -29,6 +29,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
 use super::request_queue::{Packet, pack};
+use super::writer::Flush;
 use crate::cluster::PeerWriter;
 use crate::worker::mailbox::{Mail, Mailbox};
 
@@ -46,6 +47,8 @@ pub(crate) struct Outgoing {
     pub(crate) commands: Vec<Command>,
     /// Whether an operator has requested a forced takeover by this node.
     pub(crate) is_takeover_requested: bool,
+    /// Whether the cluster thread must continue an interrupted flush.
+    pub(crate) is_flush_due: bool,
     /// Replicas that were invalidated, with the check that failed.
     pub(crate) invalidated: Vec<(Slot, &'static str)>,
 }
@@ -84,6 +87,7 @@ impl Outgoing {
             && self.requests.is_empty()
             && self.commands.is_empty()
             && !self.is_takeover_requested
+            && !self.is_flush_due
             && self.invalidated.is_empty()
     }
 }
@@ -194,10 +198,12 @@ impl SharedOutbox {
             } else {
                 let frames = self.outgoing.lock().messages.take_for(channel);
                 // Replication retransmits the frames that the queue refuses.
-                frames.into_iter().for_each(|frame| drop(writer.send(frame)));
+                frames.into_iter().for_each(|frame| drop(writer.send_operations(frame)));
             }
             // The cluster thread learns of a broken connection from its own events.
-            drop(writer.flush());
+            if matches!(writer.flush(), Ok(Flush::Interrupted)) {
+                self.outgoing.lock().is_flush_due = true;
+            }
             drop(writer);
             self.requests_unsent(&refused);
         }
@@ -227,11 +233,18 @@ impl SharedOutbox {
         here + writer.map_or(0, |writer| writer.replies_len(length))
     }
 
-    /// Publishes in `leases` how long replication messages wait in each member's send queue.
-    pub(crate) fn measure_delays(&self, now: Instant, leases: &Leases) {
+    /// Publishes in `view` how long replication messages wait in each member's send queue, and keeps
+    /// the connections to busy members open.
+    pub(crate) fn review_channels(&self, now: Instant, view: &View) {
         let channels = self.channels.read();
-        for (channel, writer) in channels.iter().filter(|(it, _)| it.lane == Lane::Data) {
-            leases.set_send_delay(channel.to, writer.lock().measure_delay(now));
+        for (Channel { to, lane }, writer) in
+            channels.iter().filter(|it| it.0.lane != Lane::Control)
+        {
+            let mut writer = writer.lock();
+            writer.tolerate_busy_peer(now, view.busy().until(*to));
+            if *lane == Lane::Data {
+                view.leases.set_send_delay(*to, writer.measure_delay(now));
+            }
         }
     }
 

@@ -15,6 +15,7 @@ use mio::{Interest, Registry, Token, Waker};
 use parking_lot::Mutex;
 use ringhold_node::membership::peers::Lane;
 use ringhold_types::id::Member;
+use ringhold_types::time::Instant;
 
 use super::connection::{
     Connection, READ_LEN, ReadBuffer, ReadStatus, Received, SOCKET_BUFFER_LEN, frames_in,
@@ -42,6 +43,8 @@ struct Receiver {
     /// this lock, which keeps them in order.
     connection: Mutex<Option<Connection>>,
     has_received: AtomicBool,
+    /// Whether a frame has been completed since the last [`Detached::receiving_since`].
+    has_completed: AtomicBool,
     /// Whether the worker has stopped reading the connection.
     is_released: AtomicBool,
 }
@@ -50,6 +53,9 @@ impl Receiver {
     fn read(&self, buffer: &mut ReadBuffer, take: impl FnOnce(Received<'_>)) -> ReadStatus {
         let Some(connection) = &mut *self.connection.lock() else { return ReadStatus::Eof };
         let status = connection.read_frames(buffer, |received| {
+            if received.len > 0 {
+                self.has_completed.store(true, Ordering::Relaxed);
+            }
             self.has_received.store(true, Ordering::Relaxed);
             take(received);
         });
@@ -79,10 +85,14 @@ impl Drop for PeerReader {
 impl PeerReader {
     /// Creates the reader and the cluster thread's handle. `waker` wakes the cluster thread.
     pub(crate) fn new(connection: Connection, link: Link, waker: Arc<Waker>) -> (Self, Detached) {
-        let (connection, [has_received, is_released]) =
+        let (connection, [has_received, has_completed, is_released]) =
             (Mutex::new(Some(connection)), Default::default());
-        let receiver = Arc::new(Receiver { link, connection, has_received, is_released });
-        (Self { receiver: Arc::clone(&receiver), waker }, Detached(receiver))
+        let receiver =
+            Arc::new(Receiver { link, connection, has_received, has_completed, is_released });
+        (
+            Self { receiver: Arc::clone(&receiver), waker },
+            Detached { receiver, receiving_since: None },
+        )
     }
 
     pub(crate) fn link(&self) -> Link {
@@ -129,7 +139,10 @@ impl PeerReader {
 /// The cluster thread's handle to a connection that a worker reads. Dropping it closes the
 /// connection.
 #[derive(Debug)]
-pub(crate) struct Detached(Arc<Receiver>);
+pub(crate) struct Detached {
+    receiver: Arc<Receiver>,
+    receiving_since: Option<Instant>,
+}
 
 impl Drop for Detached {
     fn drop(&mut self) {
@@ -139,12 +152,22 @@ impl Drop for Detached {
 
 impl Detached {
     pub(crate) fn link(&self) -> Link {
-        self.0.link
+        self.receiver.link
     }
 
     /// Returns the link if the peer has sent anything since the last call.
     pub(crate) fn heard(&self) -> Option<Link> {
-        self.0.has_received.swap(false, Ordering::Relaxed).then_some(self.0.link)
+        self.receiver.has_received.swap(false, Ordering::Relaxed).then_some(self.receiver.link)
+    }
+
+    /// Returns since when one frame has been arriving, if more of it has since the last tick.
+    pub(crate) fn receiving_since(&mut self, now: Instant) -> Option<Instant> {
+        if self.receiver.has_completed.swap(false, Ordering::Relaxed) {
+            self.receiving_since = None;
+            return None;
+        }
+        let has_received = self.receiver.has_received.load(Ordering::Relaxed);
+        has_received.then(|| *self.receiving_since.get_or_insert(now))
     }
 
     /// Reads the requests and replies that have arrived, on behalf of the worker.
@@ -153,9 +176,11 @@ impl Detached {
         buffer: &mut ReadBuffer,
         mut take: impl FnMut(Member, &[u8]),
     ) {
-        let Link { from, lane: Lane::Requests, .. } = self.0.link else { return };
+        let Link { from, lane: Lane::Requests, .. } = self.receiver.link else { return };
         for _ in 0..READS_MAX {
-            if self.0.read(buffer, |it| frames_in(it.bytes()).for_each(|frame| take(from, frame)))
+            if self
+                .receiver
+                .read(buffer, |it| frames_in(it.bytes()).for_each(|frame| take(from, frame)))
                 != ReadStatus::More
             {
                 return;
@@ -165,12 +190,12 @@ impl Detached {
 
     /// Returns whether the worker has released the connection.
     pub(crate) fn is_released(&self) -> bool {
-        self.0.is_released.load(Ordering::Acquire)
+        self.receiver.is_released.load(Ordering::Acquire)
     }
 
     /// Takes the connection back, after which the worker reads nothing more. Returns `None` if it
     /// is closed.
     pub(crate) fn take_back(&self) -> Option<Connection> {
-        self.0.connection.lock().take()
+        self.receiver.connection.lock().take()
     }
 }

@@ -13,7 +13,7 @@ use ringhold_node::forward_frame::{SizeClass, long_reply_len, ticket_of};
 use ringhold_types::time::{Duration, Instant};
 use socket2::Socket;
 
-use super::connection::FRAME_LEN_MAX;
+use super::connection::{FRAME_LEN_MAX, LONG_FRAME_LEN, USER_TIMEOUT};
 use super::request_queue::Packet;
 use super::tunnel::Tunnel;
 
@@ -27,6 +27,15 @@ const UNSENT_LEN_MAX: usize = 64 << 20;
 const PIECE_LEN: usize = 16 << 10;
 /// Maximum number of buffers in one vectored write.
 pub(super) const PIECES_MAX: usize = 16;
+
+/// The reason why a flush has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flush {
+    /// The queue is empty, or the socket is full and will report when it is writable.
+    Done,
+    /// [`LONG_FRAME_LEN`] bytes have been written. No event will ask for the rest.
+    Interrupted,
+}
 
 /// The send queue and socket of a peer connection.
 #[derive(Debug)]
@@ -50,6 +59,8 @@ pub(crate) struct PeerWriter {
     flushed_until: Instant,
     /// The next value of `flushed_until`, and the value of `taken_len` at which it applies.
     checkpoint: (Instant, u64),
+    /// Whether [`USER_TIMEOUT`] is off.
+    is_patient: bool,
 }
 
 impl PeerWriter {
@@ -66,6 +77,7 @@ impl PeerWriter {
             replies,
             flushed_until: Instant(u64::MAX),
             checkpoint: (Instant(u64::MAX), 0),
+            is_patient: false,
         }
     }
 
@@ -106,6 +118,19 @@ impl PeerWriter {
         now.since(self.flushed_until)
     }
 
+    /// Turns [`USER_TIMEOUT`] off while the peer is busy and shortly after. The kernel also applies
+    /// it to a live peer that does not read, and a closed connection leaves writes in doubt.
+    pub(crate) fn tolerate_busy_peer(&mut self, now: Instant, busy_until: Instant) {
+        let is_patient = now < busy_until.after(USER_TIMEOUT);
+        if std::mem::replace(&mut self.is_patient, is_patient) != is_patient {
+            #[cfg(target_os = "linux")]
+            if let Some(socket) = &self.socket {
+                // An error means that the connection has already ended.
+                drop(socket.set_tcp_user_timeout((!is_patient).then_some(USER_TIMEOUT)));
+            }
+        }
+    }
+
     /// Returns the queued bytes of replies in the size class `length`.
     pub(crate) fn replies_len(&self, length: SizeClass) -> usize {
         length.sum(self.replies.iter().map(|&(_, len)| len))
@@ -121,6 +146,19 @@ impl PeerWriter {
         let is_too_much =
             len > UNSENT_LEN_MAX && len - self.longest().max(frame.len()).min(len) > UNSENT_LEN_MAX;
         if is_too_much { Err(frame) } else { self.push(frame) }
+    }
+
+    /// Like [`PeerWriter::send`], but long frames have a limit of their own. Several slots can have a
+    /// long operation at once, and the retransmission of one would take many seconds to start.
+    pub(crate) fn send_operations(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
+        self.send(frame).or_else(|frame| {
+            let lens = self.pieces.iter().map(Vec::len).chain([frame.len()]);
+            let (len, len_max): (usize, _) = match frame.len() {
+                LONG_FRAME_LEN.. => (lens.sum(), 2 * FRAME_LEN_MAX),
+                _ => (lens.filter(|len| *len < LONG_FRAME_LEN).sum(), UNSENT_LEN_MAX),
+            };
+            if len > len_max { Err(frame) } else { self.push(frame) }
+        })
     }
 
     /// Queues frames of the request lane, and adds those that do not fit to `refused`.
@@ -181,17 +219,27 @@ impl PeerWriter {
         }
     }
 
-    /// Writes as much queued data as the kernel accepts.
+    /// Writes as much queued data as the kernel accepts, up to a limit that bounds how long the
+    /// writer stays locked.
     ///
     /// # Errors
     ///
     /// Fails if the connection is broken. The cluster thread also gets an event for that.
-    pub(crate) fn flush(&mut self) -> io::Result<()> {
-        let Some(socket) = &mut self.socket else { return Ok(()) };
+    pub(crate) fn flush(&mut self) -> io::Result<Flush> {
+        let Some(socket) = &mut self.socket else { return Ok(Flush::Done) };
+        let taken_len_max = self.taken_len + LONG_FRAME_LEN as u64;
         while let Some(first) = self.pieces.front() {
-            let mut slices = [IoSlice::new(&first[self.sent..]); PIECES_MAX];
-            let count = self.pieces.len().min(PIECES_MAX);
-            (1..count).for_each(|idx| slices[idx] = IoSlice::new(&self.pieces[idx]));
+            if self.taken_len >= taken_len_max {
+                return Ok(Flush::Interrupted);
+            }
+            // One system call would go on for as long as the peer keeps up.
+            let slice = |bytes| IoSlice::new(<[u8]>::get(bytes, ..LONG_FRAME_LEN).unwrap_or(bytes));
+            let mut slices = [slice(&first[self.sent..]); PIECES_MAX];
+            let (mut count, count_max) = (1, self.pieces.len().min(PIECES_MAX));
+            while count < count_max && slices[count - 1].len() < LONG_FRAME_LEN {
+                slices[count] = slice(&self.pieces[count]);
+                count += 1;
+            }
             let written = if let Some(tunnel) = &mut self.tunnel {
                 tunnel.write(socket, &slices[..count])
             } else if count == 1 {
@@ -207,7 +255,7 @@ impl PeerWriter {
                     self.taken_len += len as u64;
                     while self.replies.pop_front_if(|(end, _)| *end <= self.taken_len).is_some() {}
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Flush::Done),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             }
@@ -217,7 +265,7 @@ impl PeerWriter {
         }
         match self.tunnel.as_mut().map(|tunnel| tunnel.flush(socket)) {
             Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
-            _ => Ok(()),
+            _ => Ok(Flush::Done),
         }
     }
 

@@ -65,6 +65,8 @@ const TICK_ITEMS_BACKGROUND: u64 = 128;
 const REST_PER_ITEM: Duration = Duration::from_micros(12);
 /// Pause per cleared entry, which is cheaper because only its header is read.
 const REST_PER_CLEARED: Duration = Duration::from_micros(1);
+/// How long a tick waits for a shard that another thread's request holds before it skips the shard.
+const TICK_LOCK_WAIT: Duration = Duration::from_millis(2);
 /// Maximum number of shards ticked before clients are served again.
 const SHARDS_PER_STEP: usize = 8;
 /// Interval in ticks between measurements of the process's memory and CPU time.
@@ -229,6 +231,7 @@ impl Worker {
     /// gone.
     pub(crate) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
+        self.shared.watchdog.attach(self.idx);
         if self.shared.io_uring == IoUring::Used {
             self.uring = UringBatch::open();
         }
@@ -266,7 +269,7 @@ impl Worker {
                 self.end_waits(now);
             }
             for listener in std::mem::take(&mut self.accepts_left) {
-                self.accept(listener, now);
+                self.accept(listener, self.shared.node.clock.catch_up(now));
             }
             if now.instant >= self.next_tick {
                 self.tick(now);
@@ -385,14 +388,14 @@ impl Worker {
                 peer_sessions: &mut self.peer_sessions,
             };
             self.batch.execute(&mut sessions, &self.shared.shards, &self.shared.node, now);
+            now = self.shared.node.clock.catch_up(now);
             self.send_replies(now);
             // Reset now, so that an idle worker holds no references to values of the last batch.
             self.batch.begin();
             if left > 0 && self.shared.shards.is_routed() {
                 // Other members and workers are waiting for this batch's output.
                 self.shared.shards.outbox.deliver();
-                // A worker that completes batches is not hung, even if each has a long script.
-                self.shared.watchdog.begin(self.idx, now.instant);
+                self.shared.watchdog.next_batch(self.idx, now.instant);
             }
         }
     }
@@ -712,7 +715,11 @@ impl Worker {
             if self.tick_shard >= self.shared.shards.count() {
                 break;
             }
-            let mut shard = self.shared.shards.write(self.tick_shard);
+            let Some(mut shard) = self.shared.shards.write_within(self.tick_shard, TICK_LOCK_WAIT)
+            else {
+                self.tick_shard += self.shared.workers;
+                break;
+            };
             let done = shard.tick(now, items_max - handled);
             if !shard.is_standalone() {
                 self.shared.shards.flush(&mut shard, now);

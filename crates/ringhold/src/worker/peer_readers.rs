@@ -16,8 +16,8 @@ use ringhold_types::time::Now;
 
 use super::event_loop::Worker;
 use super::mailbox::{Mail, Mailbox};
-use crate::cluster::Stepper;
-use crate::peer::connection::{ReadBuffer, ReadStatus, Received, frames_in};
+use crate::clock::boot_time;
+use crate::peer::connection::{LONG_FRAME_LEN, ReadBuffer, ReadStatus, Received, frames_in};
 use crate::peer::outbox::SharedOutbox;
 use crate::peer::reader::{Link, PeerReader, READS_MAX};
 use crate::peer::request_queue::Packet;
@@ -79,7 +79,7 @@ impl Worker {
         let mut readable = std::mem::take(&mut self.peer_readers.readable);
         for _ in 0..READS_MAX {
             readable.retain(|&idx| {
-                let status = self.read_peer(idx, now);
+                let status = self.read_peer(idx);
                 self.peer_readers.all[idx].take_if(|_| status == ReadStatus::Eof);
                 status == ReadStatus::More
             });
@@ -89,7 +89,7 @@ impl Worker {
         self.read_mail(now);
     }
 
-    fn read_peer(&mut self, idx: usize, now: Now) -> ReadStatus {
+    fn read_peer(&mut self, idx: usize) -> ReadStatus {
         let PeerReaders { all, buffer, messages, .. } = &mut self.peer_readers;
         let Some(reader) = &all[idx] else { return ReadStatus::Eof };
         let (Link { from, to, lane }, shards) = (reader.link(), &self.shared.shards);
@@ -97,13 +97,22 @@ impl Worker {
             return reader
                 .read(buffer, |it| distribute(from, it.bytes(), &shards.outbox, &self.mailbox));
         }
-        let mut is_valid = true;
-        let status = reader.read(buffer, |received| is_valid = decode(received, messages));
+        let (mut is_valid, mut long) = (true, None);
+        let status = reader.read(buffer, |received| match received.len {
+            // The cluster thread may need the connection's lock, so copy without it.
+            LONG_FRAME_LEN.. => long = Some((Arc::clone(received.buffer), received.len)),
+            _ => is_valid = decode(received, messages),
+        });
+        if let Some((buffer, len)) = long {
+            is_valid = decode(Received { buffer: &buffer, len }, messages);
+        }
         // Hold the routes, so that this node's member identity cannot change while the messages are
         // applied.
         match &*shards.routes() {
             Some(view) if Some(view.me) == to => {
-                membership::receive(now, from, messages, &mut Stepper(&self.shared));
+                let (now, seed) =
+                    (self.shared.node.clock.at(boot_time()), self.shared.node.hash_seed);
+                membership::receive(now, from, messages, shards, seed);
             }
             Some(_) => is_valid = false,
             // This node still considers itself standalone, so the messages are dropped.

@@ -15,6 +15,7 @@ use ringhold_types::time::Duration;
 
 use super::messaging::Ledger;
 use super::replica_reads::ReadLog;
+use super::transactions::Observations;
 use crate::history::Layout;
 use crate::time::SECOND;
 use crate::world::World;
@@ -56,6 +57,9 @@ pub struct Conditions {
     pub(super) ledger: RefCell<Ledger>,
     /// The observations of the replica read clients, if the run has them.
     pub(super) read_log: RefCell<ReadLog>,
+    /// Whether the run has the clients of [`super::transactions`], and their observations.
+    pub(super) has_transactions: Cell<bool>,
+    pub(super) transactions: RefCell<Observations>,
     /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     corrupted: RefCell<BTreeMap<Slot, Member>>,
 }

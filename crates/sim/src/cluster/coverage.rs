@@ -168,6 +168,22 @@ pub const MINIMUMS_SINGLE: &[Minimum] = &[
     minimum("map.take-over", 15),
 ];
 
+/// Requirements for `cluster-busy`, which a few seeds meet.
+pub const MINIMUMS_BUSY: &[Minimum] = &[
+    minimum("stall.begun", 90),
+    minimum("stall.view-postponed", 25),
+    minimum("transaction.waited-long", 25),
+];
+
+/// Requirements for `cluster-limits`, which a few seeds meet.
+pub const MINIMUMS_LIMITS: &[Minimum] = &[
+    minimum("own.busy", 50),
+    minimum("own.stuck", 25),
+    minimum("stall.view-postponed", 25),
+    minimum("transaction.checked", 75),
+    minimum("transaction.out-of-memory", 25),
+];
+
 /// Requirements for `--values collections`.
 pub const MINIMUMS_COLLECTIONS: &[Minimum] =
     &[minimum("collection.chunked", 50), minimum("collection.edited-in-transfer", 10)];

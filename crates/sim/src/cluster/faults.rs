@@ -15,6 +15,7 @@ use ringhold_types::time::Duration;
 
 use crate::cluster::KEYS_MAX;
 use crate::cluster::conditions::Conditions;
+use crate::cluster::node::stall::Stall;
 use crate::cluster::node::{Node, NodeConfig, Successor};
 use crate::cluster::takeover::{self, Takeover, TimedCut};
 use crate::history::Key;
@@ -42,6 +43,9 @@ const SLOW_LINK_DELAY: Duration = Duration::from_millis(330);
 const MASS_PAUSE: Duration = Duration::from_millis(16_000);
 /// Duration of temporary memory pressure.
 const SQUEEZE: Duration = Duration::from_millis(2500);
+/// The lengths of a worker's stall after the fault's first phase, in ms. They exceed the timeouts of
+/// held requests, of acknowledgments and of dead members.
+const STALL_MS: [u64; 6] = [0, 0, 2000, 5500, 5500, 16_000];
 /// Time allowed for messages caused by a fault to arrive.
 const SETTLING: Duration = Duration::from_millis(500);
 
@@ -85,6 +89,10 @@ pub(crate) enum Fault {
     MassFailure,
     /// A majority of the voters is permanently lost; see [`takeover`].
     MajorityGone,
+    /// A worker runs a long request or gets no CPU.
+    Busy,
+    /// A worker is blocked.
+    Stuck,
 }
 
 impl Fault {
@@ -121,6 +129,8 @@ impl Fault {
             Self::Distant => "own.distant",
             Self::MassFailure => "own.mass-failure",
             Self::MajorityGone => "own.majority-gone",
+            Self::Busy => "own.busy",
+            Self::Stuck => "own.stuck",
         }
     }
 }
@@ -135,6 +145,7 @@ pub(super) enum Action {
     Resume(HostId),
     /// Stops the process with the duplicate name.
     End(HostId),
+    EndStall(HostId),
     /// Ends segment loss.
     EndLoss,
     /// Restores the normal latency of a link.
@@ -308,6 +319,7 @@ fn inject(
             at_end(vec![Action::End(world.add_host(HostKind::Extra, design.into_factory()))])
         }
         Fault::Squeeze => Some(squeeze(world, &context.design.conditions)),
+        Fault::Busy | Fault::Stuck => stall_worker(world, victim, fault, prng),
         Fault::MajorityGone => takeover::plan(world, context, prng),
         Fault::Garble => Some(corrupt_messages(&context.design.conditions)),
         Fault::Distant => slow_link(world, without((*leader)?).collect(), prng),
@@ -353,6 +365,24 @@ pub(crate) fn allow_eviction(world: &mut World) {
 pub(crate) fn limit_memory(world: &mut World, conditions: &Conditions) {
     allow_eviction(world);
     conditions.is_tight.set(true);
+}
+
+fn stall_worker(
+    world: &mut World,
+    victim: HostId,
+    fault: Fault,
+    prng: &mut Prng,
+) -> Option<Phases> {
+    let stall = match (fault, prng.below(3)) {
+        (Fault::Stuck, _) => Stall::Stuck,
+        (_, 0) => Stall::Preempted,
+        (_, 1) => Stall::LongRequest { shard_mask: prng.next_u64() },
+        _ => Stall::LongRequest { shard_mask: u64::MAX },
+    };
+    world.machine_mut::<Node>(victim)?.set_stall(Some(stall));
+    let length = Duration::from_millis(STALL_MS[random_index(prng, STALL_MS.len())]);
+    let end = vec![Action::EndStall(victim)];
+    Some(Phases::from([(Vec::new(), length), (end, SETTLING), (Vec::new(), Duration::ZERO)]))
 }
 
 fn vanish_for_long(world: &mut World, gone: Vec<HostId>, prng: &mut Prng) -> Phases {
@@ -482,6 +512,9 @@ fn perform(world: &mut World, action: Action, takeover: &mut Takeover) {
         Action::ForceTakeover(successor) => takeover.force(world, successor),
         Action::Replace(host, design) => world.replace_host(host, design.into_factory()),
         Action::RestoreLatency(from, to) => world.slow(from, to, Duration::ZERO),
+        Action::EndStall(host) => {
+            world.machine_mut::<Node>(host).into_iter().for_each(|node| node.set_stall(None))
+        }
         Action::EndLoss => world.lose_segments(0),
         Action::RestoreMemory(conditions) => {
             conditions.is_tight.set(false);

@@ -5,6 +5,7 @@ mod admin;
 mod entry;
 mod layouts;
 mod snapshots;
+pub(crate) mod stall;
 mod surveyor;
 
 use std::cell::RefCell;
@@ -197,6 +198,9 @@ impl Node {
         shards.journal = (config.ack == AckMode::Relaxed).then(RefCell::default);
         let worker = Worker::new(&memory, content_types);
         shards.set_broker(&worker.node().broker);
+        if config.conditions.has_transactions.get() {
+            shards.follow_namespaces(Rc::clone(worker.node()));
+        }
         if config.conditions.layout.get() == Layout::Single {
             shards.drive_layouts(Rc::clone(worker.node()));
         }
@@ -452,11 +456,12 @@ impl Node {
         }
         self.ticks += 1;
         self.memory.update_limit(&self.conditions);
+        self.tick_stall(now, out);
         self.leave(now, out);
         if self.has_exited {
             return;
         }
-        if self.ticks.is_multiple_of(TICKS_PER_RECLAIM) {
+        if self.ticks.is_multiple_of(TICKS_PER_RECLAIM) && self.shards.stall.get().is_none() {
             self.shards.reclaim(now, RECLAIMED_MAX);
             self.worker.node().broker.tick(0, now.instant);
         }

@@ -12,16 +12,15 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::replication::message::Message;
 use ringhold_cluster::replication::{Event, Phase, Release, Replicas, Role, Ticket};
-use ringhold_node::dispatch::prefetch;
 use ringhold_node::forward_frame::SizeClass;
+use ringhold_node::membership;
 use ringhold_node::membership::peers::Frames;
-use ringhold_node::membership::{self, ShardAccess};
 use ringhold_node::messaging::Broker;
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_node::shard::content_types::ContentTypes;
+use ringhold_node::state::NodeState;
 use ringhold_store::hash::HashSeed;
-use ringhold_store::shard::Probe;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
@@ -29,6 +28,7 @@ use ringhold_types::time::Now;
 use crate::cluster::conditions::Conditions;
 use crate::cluster::journal::Journal;
 use crate::cluster::memory::Memory;
+use crate::cluster::node::stall::Stall;
 use crate::cluster::worker::Worker;
 use crate::machine::Outputs;
 
@@ -88,6 +88,12 @@ pub struct Shards {
     backpressure_checks: Cell<u64>,
     /// Present only if the node runs the layout driver.
     layouts: Option<layouts::Layouts>,
+    /// Present only if the namespaces of this node follow the map without that driver.
+    namespaces_of: Option<Rc<NodeState>>,
+    /// The worker's current stall, and the time that it read before.
+    pub(super) stall: Cell<Option<(Stall, Now)>>,
+    /// The replication messages that have arrived during the stall.
+    pub(crate) unread: Vec<(Member, Vec<Message>)>,
 }
 
 impl Shards {
@@ -117,6 +123,9 @@ impl Shards {
             conditions,
             journal: None,
             layouts: None,
+            namespaces_of: None,
+            stall: Cell::new(None),
+            unread: Vec::new(),
             backpressure_checks: Cell::new(0),
             standalone_view: is_bootstrap.then(|| Arc::clone(&view)),
         };
@@ -128,6 +137,22 @@ impl Shards {
 
     pub(crate) fn set_broker(&self, broker: &Arc<Broker>) {
         self.states.iter().for_each(|shard| shard.borrow_mut().set_broker(broker));
+    }
+
+    /// Makes `node` apply the settings of the namespaces in the map.
+    pub(crate) fn follow_namespaces(&mut self, node: Rc<NodeState>) {
+        self.namespaces_of = Some(node);
+    }
+
+    /// Applies the messages that have waited for the end of a stall.
+    pub(super) fn receive_unread(&mut self, now: Now) {
+        for (from, messages) in std::mem::take(&mut self.unread) {
+            membership::Shards::receive(self, now, from, messages);
+        }
+    }
+
+    fn are_routes_held(&self) -> bool {
+        self.stall.get().is_some_and(|(stall, _)| stall.holds_routes())
     }
 
     /// Returns the shards for a node that bootstraps, to replace these unused ones.
@@ -211,25 +236,32 @@ impl Shards {
     }
 }
 
-impl ShardAccess for Shards {
+impl membership::Shards for Shards {
     fn count(&self) -> usize {
         if self.standalone_view.is_some() { 0 } else { self.states.len() }
     }
 
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
+    fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
+        if self.stall.get().is_some_and(|(stall, _)| stall.holds_shard(idx)) {
+            return false;
+        }
         let mut shard = self.states[idx].borrow_mut();
         step(&mut shard);
         self.flush(&mut shard, now);
+        true
     }
 
-    fn search(&self, messages: &[Message]) -> Vec<Probe> {
-        prefetch::probe_messages(self, self.hash_seed, messages)
-    }
-}
-
-impl membership::Shards for Shards {
-    fn publish(&mut self, now: Now, view: &Arc<View>) {
+    fn try_publish(&mut self, now: Now, view: &Arc<View>) -> bool {
         self.publish_each(now, view, |_| {});
+        !self.are_routes_held()
+    }
+
+    fn receive(&mut self, now: Now, from: Member, messages: Vec<Message>) {
+        if self.stall.get().is_some() {
+            self.unread.push((from, messages));
+        } else if self.standalone_view.is_none() {
+            membership::receive(now, from, &messages, self, self.hash_seed);
+        }
     }
 }
 
@@ -244,22 +276,20 @@ pub(crate) struct Staggered<'a> {
     pub out: &'a mut Outputs,
 }
 
-impl ShardAccess for Staggered<'_> {
-    fn count(&self) -> usize {
-        ShardAccess::count(self.shards)
-    }
-
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
-        self.shards.step(now, idx, step);
-    }
-
-    fn search(&self, messages: &[Message]) -> Vec<Probe> {
-        self.shards.search(messages)
-    }
-}
-
 impl membership::Shards for Staggered<'_> {
-    fn publish(&mut self, now: Now, view: &Arc<View>) {
+    fn count(&self) -> usize {
+        membership::Shards::count(self.shards)
+    }
+
+    fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
+        self.shards.try_step(now, idx, step)
+    }
+
+    fn receive(&mut self, now: Now, from: Member, messages: Vec<Message>) {
+        self.shards.receive(now, from, messages);
+    }
+
+    fn try_publish(&mut self, now: Now, view: &Arc<View>) -> bool {
         let (worker, out) = (&mut *self.worker, &mut *self.out);
         self.shards.publish_each(now, view, |shards| {
             if worker.has_ready_sessions() {
@@ -267,6 +297,7 @@ impl membership::Shards for Staggered<'_> {
                 worker.serve(now, shards, out);
             }
         });
+        !self.shards.are_routes_held()
     }
 }
 
@@ -274,6 +305,10 @@ impl Shards {
     /// Adopts `view`, and calls `between` after each shard that gets it.
     fn publish_each(&mut self, now: Now, view: &Arc<View>, between: impl FnMut(&Self)) {
         self.covered.push("cluster.publish");
+        self.namespaces_of.iter().for_each(|node| node.namespaces.apply_map(&view.map));
+        if self.standalone_view.is_some() && self.are_routes_held() {
+            return;
+        }
         if let Some(mut layouts) = self.layouts.take() {
             let is_for_shards = layouts.publish(now, view, self);
             self.layouts = Some(layouts);
@@ -299,8 +334,13 @@ impl Shards {
 
     fn set_view(&mut self, now: Now, view: &Arc<View>, mut between: impl FnMut(&Self)) {
         for idx in 0..self.states.len() {
-            self.step(now, idx, |shard| shard.set_view(now, Arc::clone(view)));
+            membership::Shards::try_step(self, now, idx, |shard| {
+                shard.set_view(now, Arc::clone(view))
+            });
             between(self);
+        }
+        if self.are_routes_held() {
+            return self.covered.push("stall.view-postponed");
         }
         *self.routes.borrow_mut() = Some(Arc::clone(view));
         self.outbox.borrow_mut().is_ready = true;

@@ -32,6 +32,7 @@ use ringhold_types::id::Member;
 use ringhold_types::time::{Instant, Now};
 
 use crate::cluster::memory::Memory;
+use crate::cluster::node::stall::Stall;
 use crate::cluster::shards::Shards;
 use crate::machine::{ConnId, Output, Outputs};
 
@@ -101,6 +102,10 @@ pub(crate) struct Worker {
     /// Sessions to poll again when slot state changes or their timer is due.
     waiting: BTreeSet<usize>,
     clients_seen: u64,
+    /// The stall that the next batch starts, and that lasts until this is `None` again.
+    pub(super) wanted_stall: Option<Stall>,
+    /// The connections that were closed during a stall.
+    closed_unseen: Vec<ConnId>,
 }
 
 impl Worker {
@@ -155,6 +160,8 @@ impl Worker {
             ready: VecDeque::new(),
             waiting: BTreeSet::new(),
             clients_seen: 0,
+            wanted_stall: None,
+            closed_unseen: Vec::new(),
         }
     }
 
@@ -199,6 +206,10 @@ impl Worker {
 
     /// Ends the session of a closed connection. Returns false if `conn` is not a client connection.
     pub(crate) fn closed(&mut self, conn: ConnId, shards: &Shards) -> bool {
+        if shards.stall.get().is_some() && self.connections.numbers.contains_key(&conn) {
+            self.closed_unseen.push(conn);
+            return true;
+        }
         let Some(idx) = self.connections.numbers.remove(&conn) else { return false };
         if let Some(mut connection) = self.connections.slab[idx].take() {
             connection.session.end(shards, &self.node);
@@ -285,6 +296,9 @@ impl Worker {
 
     /// Processes the shards' output for this node and serves sessions until none is ready.
     pub(crate) fn serve(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
+        if shards.stall.get().is_some() {
+            return;
+        }
         if let Some(view) = &*shards.routes()
             && view.map.idx.0 != self.node.latest_view.idx()
         {
@@ -302,18 +316,34 @@ impl Worker {
             {
                 self.read(idx, now, shards);
             }
-            let (connections, peer_sessions) = (&mut self.connections, &mut self.peer_sessions);
-            self.batch.execute(
-                &mut AllSessions { connections, peer_sessions },
-                shards,
-                &self.node,
-                now,
-            );
-            for number in 0..self.batch.output_count() {
-                self.send_reply(number, shards, out);
+            if let Some(stall) = self.wanted_stall {
+                out.cover("stall.begun");
+                return shards.stall.set(Some((stall, now)));
             }
-            self.batch.begin();
+            self.execute(now, shards, out);
         }
+    }
+
+    /// Finishes the batch that stalled at `began`.
+    pub(super) fn resume(&mut self, began: Now, shards: &Shards, out: &mut Outputs) {
+        self.execute(began, shards, out);
+        for conn in std::mem::take(&mut self.closed_unseen) {
+            self.closed(conn, shards);
+        }
+    }
+
+    fn execute(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
+        let (connections, peer_sessions) = (&mut self.connections, &mut self.peer_sessions);
+        self.batch.execute(
+            &mut AllSessions { connections, peer_sessions },
+            shards,
+            &self.node,
+            now,
+        );
+        for number in 0..self.batch.output_count() {
+            self.send_reply(number, shards, out);
+        }
+        self.batch.begin();
     }
 
     fn flush_broker(&mut self, shards: &Shards) {

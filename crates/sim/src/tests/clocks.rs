@@ -1,5 +1,7 @@
 //! Wrong and stepping wall clocks, judged by the replies that a client gets.
 
+mod stalls;
+
 use ringhold_cluster::map::AckMode;
 use ringhold_types::time::{Duration, Now};
 
@@ -91,11 +93,19 @@ impl Scenario {
     /// Sends `command` to `host` once for a key in each of many slots, in place of `KEY`. Returns
     /// the replies, each of which must be one line.
     fn each(&mut self, host: u32, command: &str) -> Vec<String> {
+        self.send_each(host, command);
+        self.replies(command)
+    }
+
+    fn send_each(&mut self, host: u32, command: &str) {
         let key = |group| std::str::from_utf8(name_of(group * GROUP_LEN).as_bytes()).unwrap();
         let lines = (0..GROUPS).map(|group| command.replace("KEY", key(group)) + "\r\n");
         let console = self.world.machine_mut::<Console>(self.console).unwrap();
         (console.target, console.request) = (Some(HostId(host)), lines.collect());
         self.run(100);
+    }
+
+    fn replies(&mut self, command: &str) -> Vec<String> {
         let reply =
             std::mem::take(&mut self.world.machine_mut::<Console>(self.console).unwrap().reply);
         assert_eq!(reply.lines().count(), GROUPS as usize, "{command}: {reply}");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ringhold_cluster::control_message::Control;
+use ringhold_cluster::failover::busy;
 use ringhold_cluster::failover::detector::{HeartbeatMessage, LEASE, LocalStatus, Reaction};
 use ringhold_cluster::failover::monitoring::Reason;
 use ringhold_cluster::testing::mutants::{Rule, without};
@@ -61,8 +62,17 @@ impl Controller {
         beat: HeartbeatMessage,
         out: &mut Vec<Output>,
     ) {
-        let is_applying = self.applied != self.view.map.idx && !without(Rule::FenceOrder);
-        if matches!(beat, HeartbeatMessage::Request { .. }) && is_applying {
+        if let Some(elapsed) = busy::parse_notice(beat) {
+            if self.map.is_alive(from) {
+                self.view.busy().record(from, elapsed, now);
+            }
+            return;
+        }
+        let is_request = matches!(beat, HeartbeatMessage::Request { .. });
+        if is_request && self.workers.is_stuck() {
+            return;
+        }
+        if is_request && self.is_applying() && !without(Rule::FenceOrder) {
             // The shards are computing their fences. Defer the reply so as not to grant a lease
             // that they would miss.
             self.deferred_beats.insert(from, beat);
@@ -80,7 +90,10 @@ impl Controller {
         {
             self.overload.note_reply(now, from, self.monitoring.watched_since(from).max(sent_at));
         }
-        let applied = self.applied;
+        // Some shards may have computed their fences for a postponed view, so its index must limit
+        // the leases that this node grants.
+        let is_ahead = is_request && self.workers.is_view_postponed;
+        let applied = if is_ahead { self.view.map.idx } else { self.applied };
         let leases = Arc::clone(&self.view.leases);
         match self.heartbeats.receive(now, from, beat, &leases, || applied) {
             Reaction::None => {}

@@ -55,7 +55,10 @@ impl Frames {
     /// therefore slow to encode.
     #[must_use]
     pub fn is_long(message: &Message) -> bool {
-        message.body.effect().is_some_and(|effect| effect.len() > FRAME_LEN_MAX)
+        match message.body.effect() {
+            Some(effect) => effect.len() > FRAME_LEN_MAX,
+            None => message.body.effects_len() > FRAME_LEN_MAX,
+        }
     }
 
     /// Appends the already encoded `frame` of `message` to its channel.

@@ -6,6 +6,7 @@
 //! next in line and the client is reading replies. It cannot be overtaken, because later requests
 //! for its slot wait as they do for any forwarded request. See docs/design/forwarding.md.
 
+use ringhold_cluster::map::view::View;
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 
@@ -80,6 +81,7 @@ impl ReplyQueue {
         &mut self,
         target: Resume,
         now: Instant,
+        view: &View,
         has_capacity: impl FnOnce() -> bool,
     ) {
         if !self.has_deferred {
@@ -92,7 +94,7 @@ impl ReplyQueue {
         if let Some(reply) = reply
             && let Some(parts) = reply.pending_reply.dependency.scatter_mut()
             && parts.has_deferred()
-            && parts.resume(now, has_capacity)
+            && parts.resume(now, view, has_capacity)
         {
             reply.since = now;
         }

@@ -582,7 +582,7 @@ fn replies_for_a_slow_client_are_dropped_and_refetched_in_order() {
     fixture.queue = *session.reply_queue.take().expect("replies are pending");
     fixture.now = fixture.now.after(10 * ACK_TIMEOUT);
     for number in 2..30 {
-        fixture.queue.resume(Resume::Next, fixture.now, || true);
+        fixture.queue.resume(Resume::Next, fixture.now, &fixture.view, || true);
         fixture.look();
         assert_eq!(fixture.sent, 30 + number as usize - 1, "requests are resent one at a time");
         assert!(fixture.queue.on_reply(number, MapIdx(0), Outcome::Done(b"")));
@@ -610,14 +610,14 @@ fn deferred_request_times_out_without_capacity() {
     fixture.push(0, Dependency::Peers(forwarded(true)), "");
     fixture.look();
     assert!(fixture.queue.on_reply(0, MapIdx(0), Outcome::RetryLater));
-    fixture.queue.resume(Resume::Next, fixture.now, || true);
+    fixture.queue.resume(Resume::Next, fixture.now, &fixture.view, || true);
     fixture.look();
     // The client does not read for a long time.
     fixture.now = fixture.now.after(2 * reservation::DEFERRAL_TIMEOUT);
     let end = fixture.now.after(reservation::DEFERRAL_TIMEOUT);
     while fixture.now <= end {
         fixture.expect_output("");
-        fixture.queue.resume(Resume::Next, fixture.now, || false);
+        fixture.queue.resume(Resume::Next, fixture.now, &fixture.view, || false);
         fixture.look();
         fixture.now = fixture.now.after(HOLD_TIMEOUT);
     }
@@ -637,7 +637,7 @@ fn transaction_does_not_overtake_a_deferrable_command() {
     for (sent, number, outcome) in
         [(2, 0, done), (3, 3, done), (3, 1, Outcome::RetryLater), (4, 1, done), (5, 2, done)]
     {
-        fixture.queue.resume(Resume::Next, fixture.now, || true);
+        fixture.queue.resume(Resume::Next, fixture.now, &fixture.view, || true);
         fixture.look();
         assert_eq!(fixture.sent, sent);
         assert!(fixture.queue.on_reply(number, MapIdx(0), outcome));

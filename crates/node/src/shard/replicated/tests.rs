@@ -764,6 +764,6 @@ fn receipt_that_is_dropped_early_leaves_its_slot_in_doubt() {
     shard.log.receipts.insert(Slot::MIN, id, &vec![0; 1 << 20], &shard.store, START);
     shard.log.receipts.insert(other, id, b"+", &shard.store, START);
     assert_eq!([Slot::MIN, other].map(|it| shard.lacks_receipts(it)), [true, false]);
-    shard.log.receipts.tick(&shard.store, later(RECEIPT_TTL));
+    shard.log.receipts.tick(&shard.store, &shard.log.mode, later(RECEIPT_TTL));
     assert_eq!([Slot::MIN, other].map(|it| shard.lacks_receipts(it)), [false, false]);
 }

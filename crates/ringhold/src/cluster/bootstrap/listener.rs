@@ -61,7 +61,9 @@ impl BootstrapListener {
         self.connections.accept(now);
         self.connections.tick(now);
         let mut received = Vec::new();
-        self.connections.read(|connection, frame| received.push((connection, on_frame(frame))));
+        self.connections.read(|connection, buffer, range| {
+            received.push((connection, on_frame(&buffer[range])));
+        });
         for (connection, received) in received {
             match received {
                 FrameAction::Wait => {}

@@ -73,7 +73,7 @@ fn read_to_end(poll: &mut Poll, connections: &mut Connections) -> Vec<u8> {
             wait_for_events(poll).iter().for_each(|event| connections.on_event(event));
         }
         connections.resume_released();
-        connections.read(|_, frame| bytes.extend_from_slice(frame));
+        connections.read(|_, buffer, range| bytes.extend_from_slice(&buffer[range]));
     }
     assert_eq!(connections.changes(), [(ACCEPTED_FROM, Change::Closed)]);
     assert_eq!(connections.accepted, 0);
@@ -167,7 +167,7 @@ fn dial(addresses: &[SocketAddr], has_live: bool) -> Change {
     let mut events = Events::with_capacity(8);
     loop {
         connections.accept(Instant(0));
-        connections.read(|_, _| ());
+        connections.read(|_, _, _| ());
         connections.flush();
         if let Some((_, change)) = connections.changes().into_iter().find(|it| it.0 == DIALED_FROM)
         {

@@ -15,6 +15,7 @@ use ringhold_types::time::{Instant, Now};
 
 use super::{Node, TRANSFER_LEN};
 use crate::cluster::operator::Order;
+use crate::cluster::transactions;
 use crate::machine::Outputs;
 
 /// Interval in ticks between retries of an operator's order.
@@ -106,6 +107,17 @@ impl Node {
         if is_member && self.controller().map().ack != self.ack {
             let command = Command::SetAck { ack: self.ack };
             self.step_machine(now, MemberInput::Operate { command }, out);
+        }
+        let map = self.controller().map();
+        if is_member && self.conditions.has_transactions.get() && !transactions::has_database(map) {
+            let name = self.worker.node().namespaces.name_of(transactions::DATABASE);
+            let record =
+                NamespaceRecord { is_evictable: false, ..namespace(&name, AckMode::Strict) };
+            self.step_machine(
+                now,
+                MemberInput::Operate { command: Command::PutNamespace { record } },
+                out,
+            );
         }
         if is_member && self.controller().map().balancing.tuning != TUNING {
             let command = Command::SetBalancer { tuning: TUNING };

@@ -60,7 +60,7 @@ fn direct_request_handles_any_three_events_like_a_scatter() {
             let [got, expected] = [&mut direct, &mut scatter].map(|it| {
                 let (is_awaited, mut out) = (event(it), Output::default());
                 it.now = it.now.after(RETRY_INTERVAL);
-                it.queue.resume(Resume::Next, it.now, || true);
+                it.queue.resume(Resume::Next, it.now, &it.view, || true);
                 it.look();
                 it.queue.drain_ready(&CodeFormatter, &mut out);
                 let state = [
@@ -153,7 +153,7 @@ fn check_refused_group(refusal: Outcome<'_>, sent_without_memory: usize) {
     fixture.queue.on_reply(0, MapIdx(0), refusal);
     fixture.look();
     assert_eq!(fixture.sent, sent_without_memory);
-    fixture.queue.resume(Resume::Next, fixture.now, || true);
+    fixture.queue.resume(Resume::Next, fixture.now, &fixture.view, || true);
     fixture.look();
     assert_eq!(fixture.sent, 3);
     assert!(fixture.answer(2, "*1\r\n:2\r\n") && fixture.answer(1, "*2\r\n:1\r\n:3\r\n"));
