@@ -25,6 +25,7 @@ RETRYING = {"redis-py-retry"}
 NEVER_KILLED = {
     "celery-worker",
     "channels-redis-pubsub",
+    "laravel-queue-backlog",
     "redis-py-pubsub",
     "sidekiq-worker",
 }

@@ -40,7 +40,8 @@ mod route;
 pub(crate) mod throttle;
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::timing::HOT_KEY_LEASE_MAX;
@@ -117,6 +118,8 @@ pub struct RequestBatch {
     /// Work that the batch's requests did in addition to reading and writing their own entries, in
     /// bytes touched.
     work: u64,
+    /// The number of long requests that have finished. See [`Self::with_progress`].
+    progress: Arc<AtomicU64>,
     /// The arguments of inline commands.
     inline: Vec<u8>,
     counts: Counts,
@@ -298,6 +301,7 @@ impl RequestBatch {
             output_ranges: Vec::new(),
             output: Output::default(),
             work: 0,
+            progress: Arc::default(),
             inline: Vec::new(),
             counts: Counts::default(),
             value_len_max: node.geometry.value_len_max,
@@ -316,6 +320,13 @@ impl RequestBatch {
             queue_pool: QueuePool::default(),
             peers: PeerBatch::default(),
         }
+    }
+
+    /// Makes every long request increment `progress` when it ends, so that another thread can tell a
+    /// batch of many such requests from one that hangs.
+    #[must_use]
+    pub fn with_progress(self, progress: Arc<AtomicU64>) -> Self {
+        Self { progress, ..self }
     }
 
     /// Resets the buffers for a new batch.

@@ -1,13 +1,14 @@
 //! Tells busy threads from stuck ones (docs/design/replication.md, section 8.5).
 //!
 //! Each thread that may hold shards for long records when its *round* began: the work between two
-//! checks for messages. The cluster thread's [`Observer`] reads those times. Requests report no
-//! progress, so it asks the kernel whether the threads in long rounds are running. One that is
-//! running excuses the others, which may be waiting for its locks.
+//! checks for messages. The cluster thread's [`Observer`] reads those times. A request reports no
+//! progress until it ends, so it asks the kernel whether the threads in long rounds are running. One
+//! that is running excuses the others, which may be waiting for its locks.
 
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::process::{self, ThreadStatus};
 
 /// A node is stuck once no thread in a long round has run for this long, as in a deadlock.
 const BLOCKED_TIME_MAX: Duration = Duration::from_secs(2);
-/// A thread is stuck once it has spent this long on one batch, as in an endless loop.
-const BATCH_TIME_MAX: Duration = Duration::from_secs(300);
+/// A thread is stuck once it has run for this long without progress, as in an endless loop.
+const RUN_TIME_MAX: Duration = Duration::from_secs(300);
 /// Minimum interval between two checks of a thread. Each counts as exactly this long, so that a
 /// pause of the whole process does not count.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
@@ -35,7 +36,8 @@ const NEVER: Instant = Instant(u64::MAX);
 #[repr(align(128))]
 struct Round {
     began_at: AtomicU64,
-    batch_began_at: AtomicU64,
+    /// Counts the thread's batches and long requests.
+    progress: Arc<AtomicU64>,
     thread_id: AtomicU32,
     /// Whether the observer has found the round long since the thread last yielded.
     is_long: AtomicBool,
@@ -80,6 +82,11 @@ impl Watchdog {
         self.rounds[idx].thread_id.store(process::thread_id(), Relaxed);
     }
 
+    /// Returns the counter that thread `idx` increments to show progress within a batch.
+    pub(crate) fn progress(&self, idx: usize) -> Arc<AtomicU64> {
+        Arc::clone(&self.rounds[idx].progress)
+    }
+
     /// Records that thread `idx` has started a round.
     #[inline]
     pub(crate) fn begin(&self, idx: usize, now: Instant) {
@@ -87,8 +94,8 @@ impl Watchdog {
     }
 
     /// Records that thread `idx` has started another batch in its round.
-    pub(crate) fn next_batch(&self, idx: usize, now: Instant) {
-        self.rounds[idx].batch_began_at.store(now.0, Relaxed);
+    pub(crate) fn next_batch(&self, idx: usize) {
+        self.rounds[idx].progress.fetch_add(1, Relaxed);
         self.yield_if_long(&self.rounds[idx]);
     }
 
@@ -134,8 +141,10 @@ pub(crate) struct Observer {
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     idx: usize,
-    batch_began_at: u64,
-    batch_time: Duration,
+    /// The start of the round and the progress counter.
+    position: (u64, u64),
+    /// The time that the thread has run at this position.
+    run_time: Duration,
     status: Option<ThreadStatus>,
 }
 
@@ -165,9 +174,10 @@ impl Observer {
 
     /// Returns the index of a thread that was stuck at the last observation.
     pub(crate) fn stuck(&self) -> Option<usize> {
-        let oldest = self.samples.iter().min_by_key(|sample| sample.batch_began_at)?;
-        (self.blocked_time >= BLOCKED_TIME_MAX || oldest.batch_time >= BATCH_TIME_MAX)
-            .then_some(oldest.idx)
+        if self.blocked_time >= BLOCKED_TIME_MAX {
+            return self.samples.iter().min_by_key(|it| it.position).map(|it| it.idx);
+        }
+        self.samples.iter().find(|it| it.run_time >= RUN_TIME_MAX).map(|it| it.idx)
     }
 
     fn sample(
@@ -178,16 +188,15 @@ impl Observer {
         let earlier = std::mem::take(&mut self.samples);
         self.blocked_time += SAMPLE_PERIOD;
         for &(idx, round) in long {
-            let batch_began_at =
-                round.began_at.load(Relaxed).max(round.batch_began_at.load(Relaxed));
+            let position = (round.began_at.load(Relaxed), round.progress.load(Relaxed));
             let status = status_of(round.thread_id.load(Relaxed));
-            let last =
-                earlier.iter().find(|it| (it.idx, it.batch_began_at) == (idx, batch_began_at));
+            let last = earlier.iter().find(|it| (it.idx, it.position) == (idx, position));
+            let mut run_time = last.map_or(Duration::ZERO, |it| it.run_time);
             if status.is_none_or(|it| !it.is_asleep) || last.is_none_or(|it| it.status != status) {
                 self.blocked_time = Duration::ZERO;
+                run_time += SAMPLE_PERIOD;
             }
-            let batch_time = last.map_or(Duration::ZERO, |it| it.batch_time + SAMPLE_PERIOD);
-            self.samples.push(Sample { idx, batch_began_at, batch_time, status });
+            self.samples.push(Sample { idx, position, run_time, status });
         }
     }
 }

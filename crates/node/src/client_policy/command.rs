@@ -8,7 +8,7 @@ use crate::commands::blocking::Request;
 use crate::number::parse_i64;
 use crate::session::queue::Queue;
 
-/// The problem code of a script that failed, and whose earlier writes remain.
+/// The problem code of a script that failed, and whose earlier writes may remain.
 pub const SCRIPT_ERROR: &str = "script-error";
 /// The problem code of a command that [needs a connection](CommandRules::needs_connection).
 pub const NEEDS_CONNECTION: &str = "needs-connection";

@@ -1,6 +1,7 @@
 //! The second phase of a batch: executes the requests of all connections in order, block by block.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use ringhold_store::shard::Probe;
 use ringhold_types::limits::VALUE_LEN_CEILING;
@@ -681,7 +682,10 @@ impl RequestBatch {
                 unreachable!("a session only has requests of its own protocol")
             }
         }
-        self.work += access.take_work().saturating_sub(ORDINARY_WORK);
+        if let Some(work) = access.take_work().checked_sub(ORDINARY_WORK) {
+            self.work += work;
+            self.progress.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 

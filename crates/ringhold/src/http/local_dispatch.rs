@@ -145,7 +145,8 @@ impl RequestTable {
 impl LocalWorker {
     fn new(shared: &Shared) -> Self {
         // Use the first index after those of the workers.
-        let batch = RequestBatch::new(&shared.node, shared.workers);
+        let batch = RequestBatch::new(&shared.node, shared.workers)
+            .with_progress(shared.watchdog.progress(shared.workers));
         Self { batch, clock: Clock::of(&shared.node.clock), requests: RequestTable::default() }
     }
 

@@ -26,7 +26,7 @@ fn threads_that_all_sleep_are_stuck_after_two_seconds() {
 }
 
 #[test]
-fn thread_that_runs_or_waits_for_a_cpu_is_busy_up_to_the_batch_limit() {
+fn thread_that_runs_or_waits_for_a_cpu_is_busy_for_five_minutes() {
     assert_eq!(stuck_after(|_, _| RUNNABLE), Some(300));
     assert_eq!(stuck_after(|_, _| None), Some(300));
     assert_eq!(
@@ -37,11 +37,20 @@ fn thread_that_runs_or_waits_for_a_cpu_is_busy_up_to_the_batch_limit() {
 
 #[test]
 fn round_of_many_batches_is_never_stuck() {
-    let finish_batches = |watchdog: &Watchdog, now| {
-        (0..2).for_each(|idx| watchdog.next_batch(idx, now));
+    let finish_batches = |watchdog: &Watchdog, _| {
+        (0..2).for_each(|idx| watchdog.next_batch(idx));
         ASLEEP
     };
     assert_eq!(stuck_after(finish_batches), None);
+}
+
+#[test]
+fn batch_of_many_long_requests_is_never_stuck_nor_is_a_thread_that_waits_for_it() {
+    let finish_requests = |watchdog: &Watchdog, now: Instant| {
+        watchdog.progress(1).store(now.since(Instant(0)).as_secs() / 60, Relaxed);
+        RUNNABLE
+    };
+    assert_eq!(stuck_after(finish_requests), None);
 }
 
 #[test]
@@ -51,9 +60,9 @@ fn pause_of_the_whole_process_is_not_a_stuck_thread() {
     watchdog.begin(0, Instant(0));
     assert_eq!(observe(BUSY_AFTER / 2), Activity::Responsive);
     assert_eq!(
-        [BUSY_AFTER, 2 * BATCH_TIME_MAX].map(&mut observe),
+        [BUSY_AFTER, 2 * RUN_TIME_MAX].map(&mut observe),
         [Activity::Busy { since: Instant(0) }; 2]
     );
     watchdog.end(0);
-    assert_eq!(observe(2 * BATCH_TIME_MAX), Activity::Responsive);
+    assert_eq!(observe(2 * RUN_TIME_MAX), Activity::Responsive);
 }

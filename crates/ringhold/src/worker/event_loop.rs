@@ -194,7 +194,8 @@ impl Worker {
         Ok(Self {
             idx,
             poll,
-            batch: RequestBatch::new(&shared.node, idx),
+            batch: RequestBatch::new(&shared.node, idx)
+                .with_progress(shared.watchdog.progress(idx)),
             uring: UringBatch::default(),
             accepts_left: Vec::new(),
             accepts_due: Vec::new(),
@@ -395,7 +396,7 @@ impl Worker {
             if left > 0 && self.shared.shards.is_routed() {
                 // Other members and workers are waiting for this batch's output.
                 self.shared.shards.outbox.deliver();
-                self.shared.watchdog.next_batch(self.idx, now.instant);
+                self.shared.watchdog.next_batch(self.idx);
             }
         }
     }

@@ -60,7 +60,7 @@ impl Worker {
     /// Executes the requests that [`Self::take_request`] has added to the batch.
     pub(super) fn serve_forwarded(&mut self) {
         let now = self.time_of_batch();
-        self.shared.watchdog.next_batch(self.idx, now.instant);
+        self.shared.watchdog.next_batch(self.idx);
         let (shards, node) = (&self.shared.shards, &self.shared.node);
         for idx in self.batch.execute_forwarded(&mut self.peer_sessions, shards, node, now) {
             self.keep_waiting(idx);

@@ -76,10 +76,7 @@ for idx, key in ipairs(KEYS) do
   if ARGV[1] ~= 'set' then
     values[idx] = load(key)
   else
-    -- Earlier writes stay when memory runs out.
-    local is_done, why = pcall(set, key, ARGV[idx + 2])
-    why = type(why) == 'table' and why.err or why
-    if not is_done then return {err = (why:find('^OOM') or why:find('^TRYAGAIN')) and 'INDOUBT no memory' or why} end
+    set(key, ARGV[idx + 2])
   end
 end
 if ARGV[1] == 'get' then return values[1] end
