@@ -16,6 +16,7 @@ use ringhold_node::forward_frame::SizeClass;
 use ringhold_node::membership;
 use ringhold_node::membership::peers::Frames;
 use ringhold_node::messaging::Broker;
+use ringhold_node::namespaces::configure;
 use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_node::shard::content_types::ContentTypes;
@@ -148,6 +149,15 @@ impl Shards {
     pub(super) fn receive_unread(&mut self, now: Now) {
         for (from, messages) in std::mem::take(&mut self.unread) {
             membership::Shards::receive(self, now, from, messages);
+        }
+    }
+
+    /// Does the part of the server's control plane, which turns eviction off in the shards.
+    fn apply_namespaces(&self, now: Now, map: &Map) {
+        let Some(node) = &self.namespaces_of else { return };
+        node.namespaces.apply_map(map);
+        for namespace in node.namespaces.all().iter().filter(|it| !it.policy.is_evicted) {
+            configure(self, namespace, now).expect("the namespace is older than the first squeeze");
         }
     }
 
@@ -305,7 +315,7 @@ impl Shards {
     /// Adopts `view`, and calls `between` after each shard that gets it.
     fn publish_each(&mut self, now: Now, view: &Arc<View>, between: impl FnMut(&Self)) {
         self.covered.push("cluster.publish");
-        self.namespaces_of.iter().for_each(|node| node.namespaces.apply_map(&view.map));
+        self.apply_namespaces(now, &view.map);
         if self.standalone_view.is_some() && self.are_routes_held() {
             return;
         }

@@ -192,6 +192,8 @@ pub(super) fn parse_reply(
 fn classify_error(text: &str) -> ParsedReply {
     match text.split(' ').next() {
         Some("TRYAGAIN" | "CLUSTERDOWN") => ParsedReply::NotServed,
+        // The transaction was rolled back, so the checker must find none of its writes.
+        Some("EXECABORT") if text.contains("memory") => ParsedReply::NotServed,
         Some("INDOUBT") => ParsedReply::InDoubt,
         Some("OOM") => ParsedReply::OutOfMemory,
         Some("CROSSSLOT") => ParsedReply::CrossSlot,
