@@ -38,7 +38,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For backpressure, each block of this many unsent bytes counts as one more pending request.
 const REQUEST_LEN: usize = 8 * 1024;
 /// Number of timer ticks without I/O progress, while requests are pending, after which the
-/// connection is closed.
+/// connection is closed, unless the caller of the oldest request still waits for a busy node.
 const UNRESPONSIVE_TICKS_MAX: u32 = 360;
 /// Initial size of the read buffer, in bytes.
 const INPUT_LEN: usize = HEAD_LEN_MAX + 1;
@@ -546,11 +546,11 @@ impl Task {
             self.next_tick = None;
             self.idle_ticks = if self.waiting.is_empty() { 0 } else { self.idle_ticks + 1 };
             notify_late(&mut self.waiting);
-            if self.idle_ticks >= UNRESPONSIVE_TICKS_MAX {
-                let why = format!(
-                    "the node was unresponsive for {:.0?}",
-                    self.tick * UNRESPONSIVE_TICKS_MAX
-                );
+            if self.idle_ticks >= UNRESPONSIVE_TICKS_MAX
+                && self.waiting.front().is_some_and(|oldest| oldest.reply.is_closed())
+            {
+                let why =
+                    format!("the node was unresponsive for {:.0?}", self.tick * self.idle_ticks);
                 return Err(CloseReason::Failed(why.into()));
             }
         }

@@ -23,6 +23,8 @@ use crate::loopback::loopback_of;
 
 /// Query parameters that make a node wait for a newer map (long polling).
 const LONG_POLL_QUERY: &str = "&wait=20s&after=";
+/// Timeout of a long poll, for a node that has vanished without closing the connection.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for fetching a node's current map.
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between attempts after a failure.
@@ -172,7 +174,7 @@ pub(super) async fn follow_map(client: Weak<Inner>) {
                 sleep_until(refresh_allowed_at).await;
                 map_refresh.notified().await;
             });
-            unless(next, refresh_requested).await
+            timeout(LONG_POLL_TIMEOUT, unless(next, refresh_requested)).await.ok().flatten()
         };
         let (mut has_responded, mut is_newer) = (false, false);
         if let Some(Ok(found)) = found {

@@ -27,8 +27,8 @@ const PENDING_MAX: usize = 16 * 1024;
 /// Maximum number of pending requests on a dedicated connection.
 const PENDING_DEDICATED_MAX: usize = 1;
 /// Timer tick of a shared connection, as log2 of nanoseconds (17 ms). A connection that is
-/// unresponsive for 360 ticks is closed, since a node always responds within its `ACK_TIMEOUT` of 5
-/// s.
+/// unresponsive for 360 ticks may be closed, since a node responds within its `ACK_TIMEOUT` of 5 s
+/// unless a member is busy.
 const TICK_LOG2: u32 = 24;
 /// Timer tick of a dedicated connection (268 ms), whose request a node may hold open for up to 60
 /// s.

@@ -314,6 +314,16 @@ mod tests {
     }
 
     #[test]
+    fn long_operations_leave_the_queue_limit_to_the_short_ones() {
+        let (near, _far) = UnixStream::pair().expect("a socket pair can be created");
+        let mut writer = PeerWriter::new(near.into());
+        let mut accepted = |len, count| {
+            (0..count).filter(|_| writer.send_operations(vec![0; len]).is_ok()).count()
+        };
+        assert_eq!([accepted(UNSENT_LEN_MAX, 3), accepted(1 << 20, 100)], [3, 63]);
+    }
+
+    #[test]
     fn delay_covers_the_oldest_queued_byte() {
         let (near, mut far) = UnixStream::pair().expect("a socket pair can be created");
         near.set_nonblocking(true).expect("the socket can be made nonblocking");

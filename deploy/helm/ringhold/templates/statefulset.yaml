@@ -97,7 +97,8 @@ spec:
           livenessProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             timeoutSeconds: 5
-            failureThreshold: 6
+            # A long request delays the reply, and a node counts as busy for up to five minutes.
+            failureThreshold: 33
           readinessProbe:
             httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2

@@ -10,7 +10,7 @@ use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
 
-use super::{ListenAddress, Node, Settings};
+use super::{Client, ListenAddress, Node, Settings};
 use crate::clock::boot_time;
 
 fn wait_until(is_done: impl Fn() -> bool) {
@@ -41,12 +41,15 @@ fn pair() -> [Node; 2] {
 }
 
 /// This thread takes the part of a request. It outlasts the timeouts of blocked threads, of full
-/// sockets and of acknowledgments, while the map changes.
+/// sockets, of acknowledgments and of the library's connections, while the map changes.
 #[test]
 fn writes_wait_for_a_node_whose_locks_a_long_request_holds() {
     let nodes = pair();
     let [other, busy] = nodes.each_ref().map(|node| node.supervisor.local.shared());
     let before = other.status.view().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let builder = Client::builder().timeout(Duration::from_secs(60));
+    let library = runtime.block_on(builder.connect([nodes[0].http()[0].to_string()])).unwrap();
     busy.watchdog.attach(busy.workers);
     busy.watchdog.begin(busy.workers, boot_time());
     let routes = busy.shards.routes();
@@ -64,16 +67,20 @@ fn writes_wait_for_a_node_whose_locks_a_long_request_holds() {
             .unwrap();
         BufReader::new(client)
     });
-    let end = boot_time().after(Duration::from_secs(6));
-    while boot_time() < end {
-        std::thread::yield_now();
-    }
+    let set = runtime.spawn(async move { library.set("key", "value").await.map(drop) });
+    let end = boot_time().after(Duration::from_secs(7));
+    runtime.block_on(async {
+        while boot_time() < end {
+            tokio::task::yield_now().await;
+        }
+    });
     let after = other.status.view().unwrap();
     drop((shards, routes));
     busy.watchdog.end(busy.workers);
 
     assert_eq!(after.map.ack, AckMode::Confirm);
     assert!(Slot::all().all(|slot| after.map.slot(slot).isr.len() == 2));
+    runtime.block_on(set).unwrap().unwrap();
     for client in clients {
         assert_eq!(client.lines().next().unwrap().unwrap(), "+OK");
     }

@@ -103,6 +103,23 @@ fn arrived_replies_are_read_once_even_if_the_worker_is_late() {
 }
 
 #[test]
+fn frame_counts_as_arriving_only_while_its_bytes_keep_coming() {
+    let Fixture { mut connections, mut worker, reader, mut peer, .. } = detached();
+    let ticks: [&[u8]; 5] = [b"\x03\0\0\0a", b"", b"b", b"c", b"\x02\0\0\0d"];
+    let tick = |(now, bytes): (u64, &[u8])| {
+        if !bytes.is_empty() {
+            peer.write_all(bytes).expect("the connection is open");
+            wait_for_events(&mut worker);
+            read(&reader);
+        }
+        let since = connections.receiving_since(Instant(now));
+        connections.heard();
+        since.map(|it| it.0)
+    };
+    assert_eq!(Vec::from_iter((0..).zip(ticks).map(tick)), [Some(0), None, Some(0), None, Some(4)]);
+}
+
+#[test]
 fn cluster_thread_resumes_mid_frame_after_the_worker_ends() {
     let Fixture { mut poll, mut connections, mut worker, reader, mut peer } = detached();
     peer.write_all(b"\x01\0\0\0a\x02\0\0\0b").expect("the connection is open");
