@@ -15,9 +15,9 @@ FILL = """for first = ARGV[2], ARGV[3] - 1, 1000 do
   local args = {}
   for n = first, first + 999 do
     if ARGV[1] == 'HSET' or ARGV[1] == 'ZADD' then args[#args + 1] = n end
-    args[#args + 1] = 1e9 + n
+    if ARGV[1] == 'XADD' then redis.call('XADD', KEYS[1], n + 1, 'f', 'v') else args[#args + 1] = 1e9 + n end
   end
-  redis.call(ARGV[1], KEYS[1], unpack(args))
+  if args[1] then redis.call(ARGV[1], KEYS[1], unpack(args)) end
 end"""
 SCRIPT = "for n = 1, ARGV[1] do redis.call('ZADD', KEYS[1], n, n) end return redis.call('ZCARD', KEYS[1])"
 # HALF is half the number of elements. The keys without a hash tag are likely on other nodes.
@@ -26,6 +26,8 @@ STEPS = {
     "SADD": "SMEMBERS k; SUNIONSTORE {k}2 k; SINTERCARD 2 k {k}2; SUNIONSTORE a k b; SPOP k HALF",
     "ZADD": "ZRANGE k 0 -1; ZUNIONSTORE {k}2 1 k; ZREMRANGEBYSCORE k 0 HALF; ZPOPMIN {k}2 HALF",
     "RPUSH": "LRANGE k 0 -1; LREM k 0 none; SORT k LIMIT 0 10; SORT k DESC STORE {k}2",
+    "XADD": "XRANGE k - +; XGROUP CREATE k g 0; XREADGROUP GROUP g c COUNT 500000 STREAMS k >; "
+    "XGROUP DELCONSUMER k g c; XTRIM k MAXLEN HALF",
 }
 END = b"$3\r\nend\r\n"
 CHUNK = 100_000

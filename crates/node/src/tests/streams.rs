@@ -73,6 +73,8 @@ fn long_stream_is_compact_and_is_delivered_and_trimmed_in_portions() {
     for count in [10_000, 2000] {
         assert_eq!(world.lines("XREADGROUP GROUP g c NOACK STREAMS s >").len(), 1 + 3 * count);
     }
+    check_in(world, &[("XGROUP CREATE s h 0", OK)]);
+    assert_eq!(world.lines("XREADGROUP GROUP h c COUNT 11000 STREAMS s >").len(), 1 + 3 * 11_000);
     check_in(
         world,
         &[

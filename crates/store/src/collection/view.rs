@@ -140,6 +140,16 @@ impl<'a> View<'a> {
         self.visible(encoded)
     }
 
+    /// Returns the hash by which a large set orders `name`, and 0 for other collections.
+    #[inline]
+    #[must_use]
+    pub fn order_hash(&self, name: &[u8]) -> u32 {
+        match self.storage {
+            Storage::Trees(collection) if self.kind == Kind::Set => collection.hash_of(name),
+            Storage::Packed(_) | Storage::Trees(_) => 0,
+        }
+    }
+
     /// Returns the element at `rank`, unless there is none or it is hidden.
     #[must_use]
     pub fn at(&self, rank: usize) -> Option<Element<'a>> {

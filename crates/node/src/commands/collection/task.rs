@@ -39,7 +39,7 @@ pub(crate) struct Task<'o> {
     is_cleared: bool,
     /// Bytes of temporary memory besides the reply and the edits.
     scratch_len: usize,
-    limits: Limits,
+    pub(crate) limits: Limits,
     work: u64,
 }
 

@@ -179,7 +179,9 @@ fn union<'v>(
         members.extend(input.view.iter().map(|it| (it.name, zero_if_nan(input.score(it)))));
     }
     task.touch(members.iter().map(|member| member.0.len()).sum())?;
-    members.sort_by_key(|member| member.0);
+    // Large sets are in this order already, so the sort only merges them, and storing appends.
+    let largest = inputs.last().expect("there is at least one source").view;
+    members.sort_by_key(|member| (largest.order_hash(member.0), member.0));
     members.dedup_by(|next, kept| {
         let is_same = next.0 == kept.0;
         if is_same {

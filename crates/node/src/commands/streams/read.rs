@@ -18,14 +18,13 @@ use crate::commands::collection::arguments::magnitude;
 use crate::commands::collection::{CollectionCall as _, Task};
 use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
-use crate::limits::REPLY_LEN_MAX;
 use crate::routing::split::encode_args;
 use crate::shard::access::ShardLocks;
 
-/// A delivery from one stream ends after this many entries or bytes, so that a consumer without
-/// `COUNT` works through a backlog that exceeds the limits of one command.
-const DELIVERED_MAX: usize = 10_000;
-const DELIVERED_LEN_MAX: usize = REPLY_LEN_MAX / 8;
+/// Entries per delivery without `COUNT`, few enough that a consumer can drain full memory.
+const DELIVERED_COUNT_DEFAULT: usize = 10_000;
+/// Upper bound on the bytes that a delivery writes per entry, besides the consumer's name.
+const PENDING_LEN_MAX: usize = 128;
 /// Maximum number of keys. A cluster repeats the names of the group and the consumer for each.
 const STREAMS_MAX: usize = 10_000;
 
@@ -262,9 +261,12 @@ impl KeyRead<'_> {
         let ReadRequest { consumer, count, is_no_ack, .. } = *self.request;
         let (mut group, mut len) = (self.request.find_group(self.idx, stream.view)?, 0);
         let mut entries = Vec::new();
-        for entry in stream.entries(group.last_id.after()).take(count.min(DELIVERED_MAX)) {
-            len += entry.len() + 2 * consumer.len();
-            if len > DELIVERED_LEN_MAX && !entries.is_empty() {
+        // A backlog that exceeds the limits of one command is delivered in portions.
+        let count = if count == usize::MAX { DELIVERED_COUNT_DEFAULT } else { count };
+        let count_max = task.limits.operation_len_max / (PENDING_LEN_MAX + 2 * consumer.len());
+        for entry in stream.entries(group.last_id.after()).take(count.min(count_max)) {
+            len += entry.len();
+            if len > task.limits.reply_len_max / 8 && !entries.is_empty() {
                 break;
             }
             entries.push(entry);
