@@ -76,6 +76,8 @@ pub enum Input<'a> {
     Tick,
     /// The state of this node's workers. Report it before each tick.
     Activity { activity: Activity },
+    /// A client of this node wants to stop the long scripts of the other members.
+    KillScripts,
     /// Allows sending more data to syncing replicas. See [`MemberMachine::is_transferring`].
     Transfer {
         /// Byte budget. It can be exceeded because entries are never split.
@@ -192,6 +194,8 @@ pub enum Output {
     /// Another live process has this node's name, so this process must exit. The machine ignores
     /// further inputs.
     NameTaken,
+    /// Stop this node's long scripts, at the request of another member.
+    KillScripts,
     /// The cluster has declared this member dead, so its data is invalid. The machine ignores
     /// further inputs.
     Superseded,
@@ -381,6 +385,7 @@ impl MemberMachine {
                 }
                 self.step_controller(now, CoreInput::Activity { activity }, shards, out);
             }
+            Input::KillScripts => self.step_controller(now, CoreInput::KillScripts, shards, out),
             Input::ClockJumped => self.step_controller(now, CoreInput::ClockJumped, shards, out),
             Input::Transfer { len } => self.transfer(now, len, shards),
             Input::Opened { connection } => self.peers.opened(now.instant, connection, &mut peer),
@@ -487,6 +492,7 @@ impl MemberMachine {
                 CoreOutput::Rejoin { rejoin } => return self.end(Output::Rejoin { rejoin }, out),
                 CoreOutput::Persist { persist } => out.push(self.write(&persist)),
                 CoreOutput::Superseded => return self.end(Output::Superseded, out),
+                CoreOutput::KillScripts => out.push(Output::KillScripts),
                 CoreOutput::NameTaken => return self.end(Output::NameTaken, out),
                 CoreOutput::ProtocolViolation { from } => {
                     self.peers.disconnect(from, &mut peer);

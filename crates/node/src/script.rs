@@ -24,7 +24,7 @@ use crate::error::Failure;
 use crate::output::Output;
 
 pub(crate) use engine::Engine;
-use kill::KillSwitch;
+pub use kill::KillSwitch;
 pub(crate) use source::{Digest, Script, Shebang};
 
 /// The default time limit of a script or a transaction.
@@ -104,7 +104,8 @@ pub struct Scripts {
     hooks: Hooks,
     /// The time limit of a script or a transaction, in nanoseconds.
     timeout_ns: AtomicU64,
-    pub(crate) kill_switch: Arc<KillSwitch>,
+    /// Stops long scripts.
+    pub kill_switch: Arc<KillSwitch>,
 }
 
 /// An engine that is created on first use, aligned so that threads share no cache line.

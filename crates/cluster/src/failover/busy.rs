@@ -30,6 +30,9 @@ const PERIODS_MAX: usize = 256;
 /// A notice is a reply to a heartbeat that was never sent, which an older release ignores. Its id
 /// is this number plus the milliseconds for which the sender has been busy.
 const NOTICE_ID_FIRST: u64 = 1 << 63;
+/// Asks a member to stop its long scripts. A forwarded `SCRIPT KILL` would wait behind them.
+pub const KILL_SCRIPTS: HeartbeatMessage =
+    HeartbeatMessage::Reply { id: NOTICE_ID_FIRST + (1 << 32), idx: MapIdx(0) };
 
 /// The state of a member's workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -130,6 +130,9 @@ impl RequestBatch {
         if has_pending {
             return Some(RouteOutcome::Held);
         }
+        if *id == CommandId::Script && args.is(1, "kill") {
+            ctx.node.scripts.kill_switch.kill_everywhere();
+        }
         let part = |(to, bytes): (_, Vec<u8>)| {
             Part::new(ClientContext::RESP.frame(&bytes, false), to, false)
         };

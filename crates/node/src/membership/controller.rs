@@ -156,6 +156,8 @@ pub enum Input {
     Postponed,
     /// The state of this node's workers.
     Activity { activity: Activity },
+    /// A client of this node wants to stop the long scripts of the other members.
+    KillScripts,
     /// Metadata changes proposed by the shards.
     Propose {
         /// The proposals, each with its slots.
@@ -205,6 +207,8 @@ pub enum Output {
     Superseded,
     /// Another live process has this node's name, so this process must exit.
     NameTaken,
+    /// Stop this node's long scripts, at the request of another member.
+    KillScripts,
     /// A peer violated the protocol, and its connections must be closed.
     ProtocolViolation { from: Sender },
 }
@@ -450,6 +454,7 @@ impl Controller {
                 self.workers.is_view_postponed = true;
                 self.resume_deferred(now, out);
             }
+            Input::KillScripts => self.kill_scripts(out),
             Input::Activity { activity } => self.on_activity(now, activity, out),
             Input::Propose { proposals, as_of } => self.propose(now, proposals, as_of, out),
             Input::RecallAccepted { node } => self.on_recall_accepted(now, node, out),

@@ -391,6 +391,9 @@ impl MemberLoop {
         }
         self.shared.shards.outbox.review_channels(now.instant, self.machine.controller().view());
         self.step(Input::Activity { activity });
+        if self.shared.node.scripts.kill_switch.take_request_for_peers() {
+            self.step(Input::KillScripts);
+        }
         self.step(Input::Tick);
         let period_min = self.machine.controller().tick_period_min();
         self.next_tick = self.next_tick.max(now.instant.after(period_min));
@@ -651,6 +654,7 @@ impl MemberLoop {
             Output::OtherCluster { address } => self.log_other_cluster(now.instant, &address),
             Output::TookOver { replicas } => log_takeover(replicas),
             Output::Rejoin { rejoin } => return Err(Exit::Rejoin(rejoin)),
+            Output::KillScripts => self.shared.node.scripts.kill_switch.kill_early(),
             Output::NameTaken => {
                 let name = self.shared.node.name.clone();
                 return Err(Exit::End(MembershipEnd::NameTaken { name }));

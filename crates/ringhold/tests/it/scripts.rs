@@ -76,3 +76,26 @@ fn backup_has_all_of_a_large_script_and_nothing_of_a_stopped_one() {
     check(client, &format!("ZCARD {key}"), ":30001");
     [first, second].into_iter().for_each(Node::stop);
 }
+
+#[test]
+fn script_kill_reaches_a_node_whose_workers_are_busy() {
+    let nodes = trio();
+    let ([key], client) = (keys_of(&nodes[2]), &mut resp(&nodes[0]));
+    let endless = format!("EVAL \"redis.call('set', KEYS[1], 1) while true do end\" 1 {key}");
+    std::thread::scope(|scope| {
+        let script = scope.spawn(|| check_error(client, &endless, "SCRIPT KILL"));
+        let mut kills = Vec::new();
+        while !script.is_finished() {
+            // A command that arrives before the script counts as long waits behind it.
+            kills.push(scope.spawn(|| {
+                let operator = &mut resp(&nodes[1]);
+                operator.send("SCRIPT KILL\r\n");
+                operator.line()
+            }));
+            std::thread::sleep(std::time::Duration::from_millis(200));
+        }
+        assert!(kills.into_iter().any(|kill| kill.join().unwrap() == "+OK"));
+    });
+    check(client, &format!("GET {key}"), "$-1");
+    nodes.into_iter().for_each(Node::stop);
+}

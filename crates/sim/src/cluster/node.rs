@@ -390,6 +390,7 @@ impl Node {
                 MemberOutput::Superseded => {
                     self.rejoin(Rejoin::declared_dead(self.controller().map()), out);
                 }
+                MemberOutput::KillScripts => unreachable!("no simulated client kills scripts"),
                 MemberOutput::NameTaken => {
                     out.cover("cluster.name-taken");
                     self.has_exited = true;

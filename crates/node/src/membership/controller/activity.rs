@@ -53,6 +53,12 @@ impl Controller {
         }
     }
 
+    pub(super) fn kill_scripts(&self, out: &mut Vec<Output>) {
+        for member in self.map.members().filter(|member| self.me.is_some_and(|me| me != *member)) {
+            send(Destination::Member(member), Control::Beat { beat: busy::KILL_SCRIPTS }, out);
+        }
+    }
+
     /// Keeps a stuck member alive while it has a replica that no other member has taken over. The
     /// worker may only be slow, and a declaration of death would reset the slot.
     pub(super) fn tick_stuck(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {

@@ -62,6 +62,9 @@ impl Controller {
         beat: HeartbeatMessage,
         out: &mut Vec<Output>,
     ) {
+        if beat == busy::KILL_SCRIPTS {
+            return out.push(Output::KillScripts);
+        }
         if let Some(elapsed) = busy::parse_notice(beat) {
             if self.map.is_alive(from) {
                 self.view.busy().record(from, elapsed, now);

@@ -255,6 +255,7 @@ impl World {
             }
             Output::Persist { .. }
             | Output::NameTaken
+            | Output::KillScripts
             | Output::ProtocolViolation { .. }
             | Output::VoterMoved { .. }
             | Output::OtherCluster { .. }
