@@ -166,6 +166,12 @@ pub enum Format {
     Line,
     /// Nothing, even for an error (`noreply`).
     Silent,
+    /// Nothing. The request is an expired write that the decoder puts before the refusal of an
+    /// oversized `set`, so that the old value is not served in place of the new one.
+    Removal {
+        /// Whether the key is encoded in base64.
+        is_base64: bool,
+    },
     /// The `VALUE` block of `get`, `gets`, `gat` or `gats`.
     Value {
         /// Whether the block includes the CAS value.
@@ -232,6 +238,15 @@ impl Request {
     #[must_use]
     pub fn has_base64_key(&self) -> bool {
         matches!(&self.format, Format::Meta(meta) if meta.has(b'b'))
+            || matches!(self.format, Format::Removal { is_base64: true })
+    }
+}
+
+impl Store {
+    /// Returns whether the write replaces whatever the key holds.
+    #[must_use]
+    pub const fn is_unconditional(&self) -> bool {
+        matches!(self.mode, Mode::Set) && self.cas.is_none()
     }
 }
 

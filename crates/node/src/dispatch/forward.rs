@@ -249,7 +249,9 @@ impl RequestBatch {
         let RequestKind::Memcache { number, .. } = self.requests[idx].kind else {
             return (client, with_escaped_key(bytes));
         };
-        let bytes = self.exchange(number).detach_listed_key().unwrap_or_else(|| bytes.to_vec());
+        let exchange = self.exchange(number);
+        let bytes =
+            exchange.detach(&crate::memcache::key_of(exchange)).unwrap_or_else(|| bytes.to_vec());
         (ClientContext { protocol: ClientProtocol::Memcache, ..client }, bytes)
     }
 

@@ -21,10 +21,22 @@ impl Editor<'_> {
         let is_plain = deadline.is_none() && store.client_flags == 0;
         let cas = match is_plain.then(|| self.shard.replace(probe, key, now, value)).flatten() {
             Some(version) => version.0,
-            None => self.put(value, &Metadata::new(deadline, store.client_flags))?,
+            None => self
+                .put(value, &Metadata::new(deadline, store.client_flags))
+                .map_err(|failure| self.refuse(store, failure))?,
         };
         self.reply(Status::Done(cas));
         Ok(())
+    }
+
+    /// Deletes the value that a refused write has outdated, as memcached does. With `noreply`, the
+    /// client would not learn that it is still served.
+    #[cold]
+    fn refuse(&mut self, store: &Store, failure: Failure) -> Failure {
+        if store.is_unconditional() {
+            self.apply(|| Decision::Delete).expect("a delete needs no memory");
+        }
+        failure
     }
 
     /// Executes any write of a value.

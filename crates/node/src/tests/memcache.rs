@@ -143,14 +143,18 @@ fn large_value_is_charged_while_it_arrives() {
 }
 
 #[test]
-fn oversized_value_is_discarded_and_changes_nothing() {
+fn oversized_value_is_discarded_and_only_a_set_removes_the_old_one() {
     let (world, error) = (&mut connect(false), "SERVER_ERROR object too large for cache");
     let len = world.node.geometry.value_len_max;
     let value = "v".repeat(len);
     check(world, &format!("ms k 1; v; append k 0 0 {len}; {value}"), &format!("HD; {error}"));
-    check(world, &format!("ms k {}; {value}", len + 3), error);
+    check(world, &format!("ms k {} MR; {value}", len + 3), error);
     assert_eq!(world.node.buffer_budget.bytes(), 0);
     check(world, "v; mg k s", "HD s1");
+    set_users(world, "user default on nopass role=read-only");
+    check(world, &format!("ms k {}; {value}v; mg k", len + 1), &format!("{error}; HD"));
+    set_users(world, "user default on nopass ~* +get +set");
+    check(world, &format!("ms k {}; {value}v; mg k", len + 1), &format!("{error}; EN"));
 }
 
 #[test]

@@ -106,3 +106,45 @@ fn listener_needs_its_own_port_and_a_password_on_a_public_address() {
         assert!(error.reason.contains(reason), "{error}");
     }
 }
+
+#[test]
+fn refused_set_removes_the_old_value_on_its_primary() {
+    let with_limit = |name, join: &[&Node], len| {
+        let mut config = config(name, join);
+        config.value_len_max = Some(len);
+        Node::start_with(&config).expect("the node starts")
+    };
+    let first = with_limit("a", &[], 200_000);
+    let second = with_limit("b", &[&first], 100_000);
+    await_all(&[&first, &second], "an even share each", |cluster| {
+        replicated(cluster, 2) && cluster.nodes.iter().all(|node| node.primaries == 8192)
+    });
+    let ([near], [far], client) = (keys_of(&first), keys_of(&second), &mut connect(&first));
+    let too_large = "SERVER_ERROR object too large for cache";
+    for (key, len) in [(&near, 200_001), (&far, 200_001), (&far, 100_001)] {
+        let (old, value) = (format!("ms {key} 1; v"), "v".repeat(len));
+        check(client, &format!("{old}; set {key} 0 0 {len} noreply; {value}; mg {key}"), "HD; EN");
+        check(
+            client,
+            &format!("{old}; ms {key} {len}; {value}; mg {key}"),
+            &format!("HD; {too_large}; EN"),
+        );
+    }
+
+    let (http, value) = (&mut Client::connect(&first.http()[0]), "v".repeat(90_000));
+    assert_eq!(send(http, "PUT /v1/ns/default", "", r#"{"quota":"4MiB","eviction":false}"#).0, 200);
+    let full = "SERVER_ERROR out of memory storing object";
+    for key in [near, far] {
+        check(client, &format!("ms {key} 1; v"), "HD");
+        assert!((0..500).any(|number| {
+            client.send(format!("ms {{{key}}}{number} 50000\r\n{value:.50000}\r\n"));
+            client.line() == full
+        }));
+        check(
+            client,
+            &format!("replace {key} 0 0 90000; {value}; mg {key}"),
+            &format!("{full}; HD"),
+        );
+        check(client, &format!("set {key} 0 0 90000; {value}; mg {key}"), &format!("{full}; EN"));
+    }
+}

@@ -34,6 +34,7 @@ const GET_WITH_KEY: u8 = 0x0C;
 const APPEND: u8 = 0x0E;
 const PREPEND: u8 = 0x0F;
 const STATS: u8 = 0x10;
+const QUIET_SET: u8 = 0x11;
 const TOUCH: u8 = 0x1C;
 const GET_AND_TOUCH: u8 = 0x1D;
 const SASL_LIST: u8 = 0x20;
@@ -62,6 +63,15 @@ pub(super) struct Head<'a> {
 /// Returns the `N` bytes at offset `at`, or zeros if `bytes` is too short.
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
+}
+
+/// Encodes a quiet write of an expired value. Only this protocol can carry any key.
+pub(super) fn removal(key: &[u8]) -> Vec<u8> {
+    let (extras, mut bytes) = (&[0, -1].map(i32::to_be_bytes).concat(), Vec::new());
+    let format = BinaryFormat { opcode: QUIET_SET, opaque: 0 };
+    format.write(Head { extras, key, ..Head::default() }, b"", &mut bytes);
+    bytes.splice(..1, [REQUEST_MAGIC]);
+    bytes
 }
 
 impl Header {
@@ -100,6 +110,11 @@ impl Header {
             return Err(Invalid::Syntax);
         }
         if value_len > value_len_max { Err(Invalid::TooLarge) } else { Ok(()) }
+    }
+
+    /// Returns the length of the body up to the value.
+    pub(super) fn prefix_len(&self) -> usize {
+        self.extras_len.saturating_add(self.key_len)
     }
 
     /// Returns the request of a checked header whose `body` has arrived.

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::decode::{Decoded, Decoder};
 use super::encode::{Exchange, Hit, Status};
-use super::{Invalid, KEY_LEN_MAX, LINE_LEN_MAX, Operation, Request};
+use super::{Format, Invalid, KEY_LEN_MAX, LINE_LEN_MAX, Operation, Request};
 
 /// A limit that random input often exceeds.
 const VALUE_LEN_MAX: usize = 100;
@@ -59,7 +59,7 @@ fn decode_in_steps(all: &[u8], step: usize) -> Vec<Request> {
 fn check_forwarding(original: Exchange<'_>, bytes: &[u8]) {
     assert!((1..=KEY_LEN_MAX).contains(&original.key().len()));
     assert!(original.value().len() <= VALUE_LEN_MAX);
-    let mut input = original.detach_listed_key().unwrap_or_else(|| bytes.to_vec());
+    let mut input = original.detach(original.key()).unwrap_or_else(|| bytes.to_vec());
     if input.starts_with(b"set ") && input.len() < LINE_LEN_MAX {
         // A leading space makes the general parser check the result of the fast one.
         input.insert(0, b' ');
@@ -72,6 +72,11 @@ fn check_forwarding(original: Exchange<'_>, bytes: &[u8]) {
     assert_eq!(*next, input.len());
     let [one, other] = [original, Exchange { request, input }].map(|exchange| {
         let mut replies = Vec::new();
+        if let Format::Removal { .. } = original.request.format {
+            // An unconditional write has no other outcome.
+            exchange.status(Status::Done(0), &mut replies);
+            return (exchange.request.operation, exchange.key(), exchange.value(), replies, false);
+        }
         exchange.status(Status::NotFound, &mut replies);
         let has_value = exchange.begin_hit(&Hit::default(), &mut replies);
         (exchange.request.operation, exchange.key(), exchange.value(), replies, has_value)

@@ -10,13 +10,14 @@
 //!   Discarded: the value of an invalid request
 //! ```
 //!
-//! Discarding such a value keeps its bytes from being executed as commands.
+//! Discarding such a value keeps its bytes from being executed as commands. An oversized `set`
+//! gets there through `Oversized`, because it yields two requests: a removal, and then the refusal.
 
 use super::encode::Envelope;
 use super::tokens::{Word, expiration, rest_of_line, word};
 use super::{
     BinaryFormat, Expiration, Format, Get, Invalid, KEY_LEN_MAX, LINE_LEN_MAX, Operation, Request,
-    binary, text,
+    Store, binary, text,
 };
 
 /// The decoder of one connection. A copy taken before a request decodes that request again.
@@ -35,6 +36,8 @@ enum State {
     /// The number of bytes left to discard.
     Discarded(u32),
     DiscardedLine,
+    /// At the last byte before a value of this length, whose refusal is due.
+    Oversized(u32, Envelope),
 }
 
 /// The options that all keys of a text read share.
@@ -78,6 +81,7 @@ impl Decoder {
                 self.discard(left);
                 return Decoded::Discarded(start.saturating_add(len as usize).min(input.len()));
             }
+            State::Oversized(len, envelope) => return self.refuse_oversized(len, envelope, start),
             State::DiscardedLine => {
                 let next = rest_of_line(input, start).map(|(_, next)| next);
                 self.state = if next.is_some() { State::Command } else { State::DiscardedLine };
@@ -110,6 +114,9 @@ impl Decoder {
         };
         let body = start.saturating_add(binary::HEADER_LEN);
         if let Err(invalid) = header.check(value_len_max) {
+            if invalid == Invalid::TooLarge {
+                return self.oversized_packet(&header, input, body);
+            }
             self.discard(header.body_len);
             return refuse(invalid, Format::Binary(header.format), body);
         }
@@ -118,6 +125,42 @@ impl Decoder {
             0 => Decoded::Request(header.request(input, body..end), end),
             missing_len => Decoded::Incomplete(missing_len),
         }
+    }
+
+    #[cold]
+    fn oversized_packet(&mut self, header: &binary::Header, input: &[u8], body: usize) -> Decoded {
+        let value = body.saturating_add(header.prefix_len());
+        let len = header.body_len.saturating_sub(header.prefix_len().try_into().unwrap_or(0));
+        match value.saturating_sub(input.len()) {
+            0 => self.oversized(header.request(input, body..value), len, value),
+            missing_len => Decoded::Incomplete(missing_len),
+        }
+    }
+
+    /// Starts to refuse `request`, whose value takes `len` bytes from offset `value` on.
+    #[cold]
+    fn oversized(&mut self, request: Request, len: u32, value: usize) -> Decoded {
+        let (envelope, last) = (request.envelope(), value.saturating_sub(1));
+        if !matches!(request.operation, Operation::Store(store) if store.is_unconditional()) {
+            return self.refuse_oversized(len, envelope, last);
+        }
+        // Each request must start at an offset of its own, so one byte is left for the refusal.
+        self.state = State::Oversized(len, envelope);
+        let operation =
+            Operation::Store(Store { expiration: Expiration::After(0), ..Store::default() });
+        let format = Format::Removal { is_base64: request.has_base64_key() };
+        Decoded::Request(Request { operation, key: request.key, value: 0..0, format }, last)
+    }
+
+    #[cold]
+    fn refuse_oversized(&mut self, len: u32, envelope: Envelope, last: usize) -> Decoded {
+        self.discard(len);
+        let format = match envelope {
+            Envelope::Binary(binary) => Format::Binary(binary),
+            Envelope::Silent | Envelope::Listed => Format::Silent,
+            Envelope::Text | Envelope::Reset => Format::Line,
+        };
+        refuse(Invalid::TooLarge, format, last.saturating_add(1))
     }
 
     /// Decodes a text or meta command. Returns `None` if `line`, a prefix of `input`, lacks its
@@ -150,7 +193,7 @@ impl Decoder {
         let (mut request, value_len) = text::parse(line, name, first.range, tokens);
         let Some(value_len) = value_len else { return Some(Decoded::Request(request, next)) };
         if value_len as usize > value_len_max {
-            request.operation = Operation::Invalid(Invalid::TooLarge);
+            return Some(self.oversized(request, value_len.saturating_add(2), next));
         }
         if let Operation::Invalid(_) = request.operation {
             self.discard(value_len.saturating_add(2));

@@ -79,9 +79,13 @@ impl<'a> Exchange<'a> {
         self.input.get(self.request.value.clone()).unwrap_or_default()
     }
 
-    /// For one key of a list, returns bytes from which a new decoder produces the same request.
+    /// For a request that is only a part of a command, returns bytes from which a new decoder
+    /// produces an equivalent one. `key` is the request's key without its base64 encoding.
     #[must_use]
-    pub fn detach_listed_key(self) -> Option<Vec<u8>> {
+    pub fn detach(self, key: &[u8]) -> Option<Vec<u8>> {
+        if let Format::Removal { .. } = self.request.format {
+            return Some(super::binary::removal(key));
+        }
         let (Operation::Get(get), Format::Value { has_cas, is_listed: true }) =
             (&self.request.operation, &self.request.format)
         else {
@@ -94,7 +98,7 @@ impl<'a> Exchange<'a> {
             Some(Expiration::After(0)) => format!("gat{suffix} -1 "),
             Some(Expiration::After(secs) | Expiration::At(secs)) => format!("gat{suffix} {secs} "),
         };
-        Some([command.as_bytes(), self.key(), b" "].concat())
+        Some([command.as_bytes(), key, b" "].concat())
     }
 
     /// Appends the reply to a read or touch up to the value. If it returns true, the caller must
@@ -127,7 +131,7 @@ impl<'a> Exchange<'a> {
                 out.extend_from_slice(b"TOUCHED\r\n");
                 false
             }
-            Format::Silent | Format::End => false,
+            Format::Silent | Format::Removal { .. } | Format::End => false,
         }
     }
 
@@ -137,7 +141,11 @@ impl<'a> Exchange<'a> {
         match self.request.format {
             Format::Value { is_listed: false, .. } => out.extend_from_slice(b"\r\nEND\r\n"),
             Format::Value { .. } | Format::Meta(_) => out.extend_from_slice(b"\r\n"),
-            Format::Binary(_) | Format::Line | Format::Silent | Format::End => {}
+            Format::Binary(_)
+            | Format::Line
+            | Format::Silent
+            | Format::Removal { .. }
+            | Format::End => {}
         }
     }
 
@@ -154,7 +162,10 @@ impl<'a> Exchange<'a> {
             (Format::Line, Status::NotFound) => out.extend_from_slice(b"NOT_FOUND\r\n"),
             (Format::Line, Status::Changed) => out.extend_from_slice(b"EXISTS\r\n"),
             (Format::Line, Status::NotStored) => out.extend_from_slice(b"NOT_STORED\r\n"),
-            (Format::Silent | Format::Value { is_listed: true, .. }, _) => {}
+            (
+                Format::Silent | Format::Removal { .. } | Format::Value { is_listed: true, .. },
+                _,
+            ) => {}
             (Format::Value { .. } | Format::End, _) => out.extend_from_slice(b"END\r\n"),
             (Format::Meta(meta), _) => self.meta_status(meta, status, out),
             (Format::Binary(binary), _) => self.binary_status(*binary, status, out),
@@ -173,7 +184,11 @@ impl<'a> Exchange<'a> {
                 let head = Head { cas: hit.cas, ..Head::default() };
                 return binary.write(head, &value.to_be_bytes(), out);
             }
-            Format::Binary(_) | Format::Silent | Format::Value { .. } | Format::End => false,
+            Format::Binary(_)
+            | Format::Silent
+            | Format::Removal { .. }
+            | Format::Value { .. }
+            | Format::End => false,
         };
         if has_digits {
             number(b"", value, out);
@@ -198,7 +213,11 @@ impl<'a> Exchange<'a> {
         match &self.request.format {
             Format::End => out.extend_from_slice(b"END\r\n"),
             Format::Meta(_) => out.extend_from_slice(b"MN\r\n"),
-            format @ (Format::Line | Format::Silent | Format::Value { .. } | Format::Binary(_)) => {
+            format @ (Format::Line
+            | Format::Silent
+            | Format::Removal { .. }
+            | Format::Value { .. }
+            | Format::Binary(_)) => {
                 format.envelope().ok(out);
             }
         }

@@ -35,14 +35,14 @@ fn value_of_a_refused_request_is_not_executed() {
         (&format!("get {long} flush_all"), Invalid::Syntax),
         ("gat x flush_all", Invalid::Expiration),
         ("ms k 9 E1\r\nflush_all", Invalid::Flag),
-        (&format!("set k 0 0 110\r\n{}", "flush_all\r\n".repeat(10)), Invalid::TooLarge),
+        (&format!("add k 0 0 110\r\n{}", "flush_all\r\n".repeat(10)), Invalid::TooLarge),
         ("flush_all 10", Invalid::Delay),
     ] {
         let expected = [Operation::Invalid(invalid), Operation::Noop];
         assert_eq!(operations(format!("{input}\r\nmn\r\n")), expected, "{input}");
     }
     for (input, invalid) in [
-        (packet(0x01, 8, 1, 200), Invalid::TooLarge),
+        (packet(0x02, 8, 1, 200), Invalid::TooLarge),
         (packet(0x01, 4, 1, 50), Invalid::Syntax),
         (packet(0x00, 0, 251, 251), Invalid::Syntax),
         (packet(0x70, 0, 0, 50), Invalid::Unknown),
@@ -91,4 +91,21 @@ fn mutated_input_decodes_the_same_however_it_is_split() {
         keyed_count += operations(input).into_iter().filter(Operation::is_keyed).count();
     }
     assert!(keyed_count > 3000, "many requests survive the mutations: {keyed_count}");
+}
+
+#[test]
+fn oversized_set_becomes_a_removal_and_a_refusal() {
+    let expired = super::Store { expiration: super::Expiration::After(0), ..Default::default() };
+    let expected =
+        [Operation::Store(expired), Operation::Invalid(Invalid::TooLarge), Operation::Noop];
+    for line in ["set k 0 0 110", "set k 0 0 110 noreply", "ms k 110 q", "ms aw== 110 b"] {
+        let input = format!("{line}\r\n{}\r\nmn\r\n", "flush_all\r\n".repeat(10));
+        assert_eq!(operations(input), expected, "{line}");
+    }
+    for opcode in [0x01, 0x11] {
+        assert_eq!(
+            operations([packet(opcode, 8, 1, 200), packet(0x0A, 0, 0, 0)].concat()),
+            expected
+        );
+    }
 }

@@ -47,7 +47,7 @@ impl Format {
     #[must_use]
     pub const fn envelope(&self) -> Envelope {
         match self {
-            Self::Silent => Envelope::Silent,
+            Self::Silent | Self::Removal { .. } => Envelope::Silent,
             Self::Value { is_listed: true, .. } => Envelope::Listed,
             Self::Line | Self::Value { .. } | Self::End | Self::Meta(_) => Envelope::Text,
             Self::Binary(binary) => Envelope::Binary(*binary),
