@@ -11,6 +11,8 @@
 //! once, as a whole chunk if all of it is free. While the engine grows quickly, up to 4 MiB more is
 //! faulted in ahead of use (`prefault`).
 //!
+//! Byte buffers of the sizes in between, up to 16 KiB, share pages (`pieces`).
+//!
 //! Other sizes go to the system allocator, and so do allocations that are not zeroed. The engine
 //! always requests zeroed memory, whereas a growing `Vec` only passes through these sizes briefly.
 //!
@@ -22,6 +24,7 @@
 //!
 //! See J. Bonwick, "The Slab Allocator", USENIX Summer 1994.
 
+mod pieces;
 mod prefault;
 #[cfg(test)]
 mod tests;
@@ -211,14 +214,28 @@ impl Blocks {
     /// Allocates a block of `class` and returns its address, or `None` if the reserved range is
     /// exhausted.
     fn take(&mut self, class: usize) -> Option<usize> {
-        if !self.is_reserve_attempted {
-            self.is_reserve_attempted = true;
-            (self.base, self.capacity) = system::reserve(system::page_len()).unwrap_or((0, 0));
-        }
+        self.reserve_once();
         if self.heads[class] == 0 {
             self.start_chunk(class)?;
         }
         Some(self.take_of(self.heads[class] - 1))
+    }
+
+    fn reserve_once(&mut self) {
+        if !self.is_reserve_attempted {
+            self.is_reserve_attempted = true;
+            (self.base, self.capacity) = system::reserve(system::page_len()).unwrap_or((0, 0));
+        }
+    }
+
+    /// Removes the last chunk from the reserved range for good, and returns its address.
+    fn take_last_chunk(&mut self) -> Option<usize> {
+        self.reserve_once();
+        let last = self.capacity.checked_sub(1).filter(|last| *last >= self.used)?;
+        let address =
+            Some(self.base + last * CHUNK_LEN).filter(|at| system::open(*at, CHUNK_LEN))?;
+        self.capacity = last;
+        Some(address)
     }
 
     /// Restores huge pages for some small-page chunks that are full and have released no memory
@@ -464,11 +481,14 @@ fn class_of_layout(size: usize, align: usize) -> Option<usize> {
     class_of(size).filter(|_| align <= STEP)
 }
 
-/// Allocates a block for a layout. Returns `None` if the layout has no size class or no block is
+/// Allocates a block or a piece. Returns `None` if the layout has no size class or no memory is
 /// available.
 fn take_block(size: usize, align: usize) -> Option<*mut u8> {
-    let class = class_of_layout(size, align)?;
-    let address = blocks().take(class)?;
+    let address = match class_of_layout(size, align) {
+        Some(class) => blocks().take(class)?,
+        None if align == 1 => pieces::take(size)?,
+        None => return None,
+    };
     Some(std::ptr::with_exposed_provenance_mut(address))
 }
 
@@ -536,7 +556,8 @@ pub(crate) fn cool() {
 
 #[expect(unsafe_code, reason = "an allocator hands out raw memory")]
 // SAFETY: a block is not allocated again until it is freed, has the size of its class and is
-// aligned to `STEP`. All other requests go to the system allocator.
+// aligned to `STEP`. The same holds for a piece, except that it serves only an alignment of 1.
+// All other requests go to the system allocator.
 unsafe impl GlobalAlloc for BlockAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's guarantees about `layout` are passed on.
@@ -554,8 +575,9 @@ unsafe impl GlobalAlloc for BlockAllocator {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        let is_ours =
-            class_of_layout(layout.size(), layout.align()).is_some() && blocks().has(block.addr());
+        let is_ours = pieces::has(block.addr())
+            || class_of_layout(layout.size(), layout.align()).is_some()
+                && blocks().has(block.addr());
         if !is_ours {
             // SAFETY: the block came from the system allocator, and the caller's guarantees are
             // passed on.
@@ -577,6 +599,9 @@ unsafe impl GlobalAlloc for BlockAllocator {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if pieces::has(block.addr()) {
+            return pieces::free(block.addr(), layout.size());
+        }
         if class_of_layout(layout.size(), layout.align()).is_some() && free(block.addr()) {
             return;
         }

@@ -342,3 +342,36 @@ fn split_chunk_regains_its_huge_page_once_it_stays_full() {
     assert!(!is_restored(&mut all), "the chunk may still be shrinking");
     assert!(is_restored(&mut all));
 }
+
+#[test]
+fn pieces_never_overlap_and_only_unused_pages_are_released() {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    let (mut pieces, mut prng) = (super::pieces::Pieces::NONE, ringhold_types::prng::Prng::new(1));
+    let mut below = |bound: usize| usize::try_from(prng.below(bound as u64)).unwrap();
+    let (mut live, mut resident) = (BTreeMap::new(), BTreeSet::new());
+    let is_free = |live: &BTreeMap<usize, usize>, offset: usize, len: usize| {
+        live.range(..offset + len).next_back().is_none_or(|(at, size)| at + size <= offset)
+    };
+    let pages = |offset: usize, len: usize| offset / STEP..(offset + len).div_ceil(STEP);
+    (0..64).for_each(|_| pieces.grow());
+    for (size_min, spread) in [(6000, 1), (512, 1), (513, 15_000), (16_383, 1), (900, 300)] {
+        for _ in 0..2000 {
+            let size = size_min + below(spread);
+            let offset = pieces.take(size).expect("a span is free");
+            assert!(is_free(&live, offset, size));
+            live.insert(offset, size);
+            resident.extend(pages(offset, size));
+        }
+        for (offset, size) in live.clone().into_iter().filter(|_| below(10) > 0) {
+            live.remove(&offset);
+            pieces.free(offset, size);
+            pieces.cool(|offset, len| {
+                assert!(is_free(&live, offset, len));
+                assert!(pages(offset, len).all(|page| resident.remove(&page)));
+            });
+        }
+        let used = BTreeSet::from_iter(live.iter().flat_map(|(at, size)| pages(*at, *size)));
+        assert!((resident.len() - used.len()) * STEP <= 1 << 20);
+    }
+}

@@ -1,6 +1,6 @@
 //! Makes the system allocator return the memory of removed collections.
 //!
-//! Leaves that are not pages come from glibc, which keeps them resident after they are freed.
+//! Keys and small leaves come from glibc, which keeps them resident after they are freed.
 //! Strings that take their place use blocks instead, so the process could reach twice its limit.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -11,7 +11,7 @@ use super::{blocks, system};
 /// A trim starts when the unaccounted memory has grown by the limit divided by this.
 const GROWTH_DIVISOR: u64 = 32;
 /// Minimum growth in bytes, which is above the usual variation of buffers.
-const GROWTH_MIN: u64 = 16 << 20;
+const GROWTH_MIN: u64 = 4 << 20;
 
 /// The lowest unaccounted memory since the last trim, in bytes.
 static BASELINE: AtomicU64 = AtomicU64::new(u64::MAX);

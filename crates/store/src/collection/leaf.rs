@@ -23,6 +23,8 @@ pub(super) const PAGE_LEN: usize = 4096;
 const SMALL_LEN_MAX: usize = PAGE_LEN / 4;
 /// Such an allocation is a multiple of this many bytes.
 const GROWTH_STEP: usize = 128;
+/// The smallest allocation that the block allocator serves, in bytes.
+const ZEROED_LEN_MIN: usize = 512;
 /// A search first looks this many records to either side of its guess.
 const GUESS_RADIUS: usize = 12;
 /// Bytes that the system allocator adds to each allocation.
@@ -112,7 +114,7 @@ impl Leaf {
     /// Copies `records` into a leaf that can grow by `spare_len` bytes without allocating.
     pub(super) fn copy_of(records: Records<'_>, spare_len: usize) -> Self {
         let mut leaf = Self::default();
-        leaf.reserve(records.encoded_len() + spare_len, 1);
+        leaf.reserve(records.encoded_len() + spare_len, 0);
         leaf.append(records, 0..records.count());
         leaf
     }
@@ -242,7 +244,8 @@ impl Leaf {
         let is_page = count > 1 && (SMALL_LEN_MAX + 1..=PAGE_LEN).contains(&len);
         let capacity = if is_page { PAGE_LEN } else { len.next_multiple_of(GROWTH_STEP) };
         // The block allocator serves only zeroed requests, but small ones are slower when zeroed.
-        let mut buffer = if capacity < PAGE_LEN {
+        // A count of 0 stands for a short-lived copy, which leaves no hole in the heap.
+        let mut buffer = if capacity < if count == 0 { PAGE_LEN } else { ZEROED_LEN_MIN } {
             Vec::with_capacity(capacity)
         } else {
             alloc::vec![0; capacity]
