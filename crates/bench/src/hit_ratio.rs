@@ -7,6 +7,7 @@
 //!
 //! [`servers`] instead compares real servers at equal process memory.
 
+pub(crate) mod cluster;
 mod engine;
 mod policies;
 pub(crate) mod requests;

@@ -22,6 +22,7 @@ mod servers;
 mod shards;
 mod size;
 mod snapshot;
+mod soak;
 mod tls;
 mod transports;
 mod valkey_failover;
@@ -47,6 +48,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench library [--rounds N] [--fills N] [--kills N]
        cargo xtask bench size [--nodes N] [--restarts N] [--first-port N] [--binary FILE]
        cargo xtask bench snapshot [--rounds N]
+       cargo xtask bench soak [--secs N] [--pause-ms N] [--binary FILE]
        cargo xtask bench tls [--rounds N] [--secs N] [--keys N] [--binary FILE] [--redis PROGRAM]
        cargo xtask bench transports [--rounds N]
        cargo xtask bench memcached [--rounds N] [--secs N] [--binary FILE]
@@ -54,6 +56,7 @@ const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [
        cargo xtask bench memory [--entries N] [--rounds N] [--lens same|other]
        cargo xtask bench placement [--rounds N]
        cargo xtask bench hit-ratio [--trace FILE]... [--budget-mib N]... [--cores N] [--record NAME]
+       cargo xtask bench hit-ratio cluster --traces FOLDER [--requests N] [--binary FILE]
        cargo xtask bench hit-ratio sizing [--trace FILE]... [--budget-mib N]... [--cores N]
        cargo xtask bench hit-ratio servers --traces FOLDER [--budget-mib N]... [--of whole|growth]";
 
@@ -87,6 +90,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["messaging", ref flags @ ..] => messaging::run(&root, flags)?,
         ["size", ref flags @ ..] => size::run(&root, flags)?,
         ["snapshot", ref flags @ ..] => snapshot::run(&root, flags)?,
+        ["soak", ref flags @ ..] => soak::run(&root, flags)?,
         ["tls", ref flags @ ..] => tls::run(&root, flags)?,
         ["transports", ref flags @ ..] => transports::run(&root, transports::parse(flags)?)?,
         ["placement", ref flags @ ..] => placement::run(&root, placement::Plan::parse(flags)?)?,
@@ -94,6 +98,7 @@ fn bench(args: &[&str]) -> anyhow::Result<()> {
         ["hit-ratio", "servers", ref flags @ ..] => {
             hit_ratio::servers::run(&root, &hit_ratio::servers::Plan::parse(flags)?)?;
         }
+        ["hit-ratio", "cluster", ref flags @ ..] => hit_ratio::cluster::run(&root, flags)?,
         ["hit-ratio", "sizing", ref flags @ ..] => {
             hit_ratio::sizing::run(&hit_ratio::Plan::parse(flags)?)?;
         }

@@ -183,16 +183,7 @@ impl Server {
     /// Returns a field of the server's `/proc/PID/status` in KiB, such as `VmRSS` (current resident
     /// memory) or `VmHWM` (its peak).
     pub(crate) fn status_kib(&self, field: &str) -> anyhow::Result<u64> {
-        let text = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
-        let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-        let (_, value) = lines
-            .find(|(name, _)| *name == field)
-            .context("field not found in /proc/PID/status")?;
-        value
-            .trim()
-            .trim_end_matches(" kB")
-            .parse()
-            .context("cannot parse a /proc/PID/status field as KiB")
+        status_kib(self.pid(), field)
     }
 
     /// Returns the resident memory in bytes once it changes by at most 0.1 % in a second, or after
@@ -265,4 +256,17 @@ pub(crate) fn require(program: &str) -> anyhow::Result<()> {
 /// Returns a port that was free at the time of the call.
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+}
+
+/// Returns a field of `/proc/PID/status` in KiB.
+pub(crate) fn status_kib(pid: u32, field: &str) -> anyhow::Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let mut lines = text.lines().filter_map(|line| line.split_once(':'));
+    let (_, value) =
+        lines.find(|(name, _)| *name == field).context("field not found in /proc/PID/status")?;
+    value
+        .trim()
+        .trim_end_matches(" kB")
+        .parse()
+        .context("cannot parse a /proc/PID/status field as KiB")
 }

@@ -229,7 +229,12 @@ fn run_replay(
     replay: &Replay,
 ) -> anyhow::Result<Run> {
     let server = program.start_with(binary, given.limit, THREADS, given.extra_flags)?;
-    let mut client = Client::open(server.port, program.protocol())?;
+    let (ratio, refused) = read_through(Client::open(server.port, program.protocol())?, replay)?;
+    Ok(Run { ratio, rss: server.settled_rss()?, refused })
+}
+
+/// Replays the requests, and returns the hit ratio and the number of refused writes.
+pub(super) fn read_through(mut client: Client, replay: &Replay) -> anyhow::Result<(Ratio, u64)> {
     let warm = replay.keys.len() / 4;
     let longest = (0..replay.count).map(value_len).max().unwrap_or(0);
     let value = vec![b'v'; usize::try_from(longest)?];
@@ -264,7 +269,7 @@ fn run_replay(
     let percent = |part: u64, all: u64| part as f64 * 100.0 / all.max(1) as f64;
     let counted = u64::try_from(replay.keys.len() - warm)?;
     let ratio = (percent(hits, counted), percent(hit_bytes, bytes));
-    Ok(Run { ratio, rss: server.settled_rss()?, refused })
+    Ok((ratio, refused))
 }
 
 /// Returns the length of the longest prefix of distinct keys, up to `BATCH`. `batches` records the
