@@ -73,13 +73,11 @@ pub const EVICTION_POLICIES: [&str; 8] = [
 ];
 
 impl Namespace {
-    /// Returns the part of the quota that shard `idx` enforces.
+    /// Returns the quota if shard `idx` shares it. A `single` namespace needs no other shard.
     pub(crate) fn quota_in(&self, idx: usize, shards: &impl ShardLocks) -> Option<u64> {
-        let quota = self.policy.quota?;
-        if self.is_single {
-            return (idx == shards.shard_of(Slot::home_of(self.id))).then_some(quota);
-        }
-        Some(quota / shards.count() as u64)
+        self.policy
+            .quota
+            .filter(|_| !self.is_single || idx == shards.shard_of(Slot::home_of(self.id)))
     }
 
     /// Returns which of the namespace's entries may be evicted.

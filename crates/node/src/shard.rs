@@ -544,7 +544,7 @@ impl ShardState {
         self.log.leases.wait(key.namespace, key.at, now, waker)
     }
 
-    /// Sets a namespace's quota in this shard, in bytes, and which entries can be evicted.
+    /// Sets a namespace's quota for the node, in bytes, and which entries can be evicted.
     /// Returns whether the namespace is within the quota. Call it again until it is.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 
 use crate::atomic::AtomicU64;
 use crate::large::charge_of;
+use crate::quota::{Accounts, PerShard};
 
 /// Minimum memory limit of an engine, in bytes.
 pub const LIMIT_MIN: u64 = 8 * MIB;
@@ -234,6 +235,11 @@ pub struct Budget {
     /// Bytes that the entries that may not be evicted would take without dead space, if each had a
     /// TTL.
     committed: AtomicU64,
+    /// Bytes of backup slots, which only their primaries evict. Excludes `shard_protected`.
+    pub(crate) backup_bytes: PerShard,
+    /// The number of each shard's primary slots, but at least 1.
+    pub(crate) weights: PerShard,
+    pub(crate) quotas: Accounts,
     /// Minimum and maximum limit that this geometry supports, in bytes.
     limits: (u64, u64),
     /// Fault injection: the nth charge from now fails even if memory is free. 0 disables it.
@@ -260,6 +266,9 @@ impl Budget {
             shard_spared: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
             spared: AtomicU64::new(0),
             committed: AtomicU64::new(0),
+            backup_bytes: PerShard::new(geometry.shards, 0),
+            weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),
+            quotas: Accounts::new(geometry.shards),
             limits: (min, Geometry::limit_max(shards, seg_len)),
             #[cfg(test)]
             fail_countdown: AtomicU64::new(0),
@@ -366,9 +375,10 @@ impl Budget {
         }
     }
 
+    /// Returns the bytes of `shard` without spared collections and backup slots.
     fn shard_bytes_unspared(&self, shard: usize) -> u64 {
         let spared = self.shard_spared.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
-        self.shard_bytes(shard).saturating_sub(spared)
+        self.shard_bytes(shard).saturating_sub(spared + self.backup_bytes.of(shard))
     }
 
     /// Returns the total usage, in bytes, up to which allocations of the given class succeed.
@@ -412,11 +422,21 @@ impl Budget {
 
     /// Returns whether `shard` holds at least its fair share less `slack` bytes.
     ///
-    /// The fair share is the limit minus in-flight and spared bytes, divided among the shards.
+    /// The shards share the memory that is not in flight, spared or taken by backup slots.
     pub(crate) fn has_fair_share(&self, shard: usize, slack: u64) -> bool {
-        let shards = u64::try_from(self.shard_bytes.len()).unwrap_or(u64::MAX).max(1);
-        let shared = self.limit().saturating_sub(self.in_flight() + self.spared());
-        self.shard_bytes_unspared(shard).saturating_add(slack) >= shared / shards
+        let taken = self.in_flight() + self.spared() + self.backup_bytes.total();
+        let shared = self.ceiling(BudgetClass::Normal).saturating_sub(taken);
+        self.shard_bytes_unspared(shard).saturating_add(slack) >= self.share_of(shard, shared)
+    }
+
+    /// Returns the part of `bytes` that is due to the primary slots of `shard`.
+    pub(crate) fn share_of(&self, shard: usize, bytes: u64) -> u64 {
+        bytes.saturating_mul(self.weights.of(shard)) / self.weights.total().max(1)
+    }
+
+    /// Scales `bytes` of `shard`, so that shards with different numbers of primary slots compare.
+    pub(crate) fn weighted(&self, shard: usize, bytes: u64) -> u64 {
+        bytes.saturating_mul(SLOTS.into()) / self.weights.of(shard).max(1)
     }
 
     /// Returns whether `bytes` more could currently be charged for entries of primary slots.

@@ -163,7 +163,7 @@ impl NamespaceStore {
         let slack = if mode == EvacuationMode::Force { (small + main) / 20 } else { 0 };
         let is_main_full = small + slack < small_target;
         let small_share = ((small + main) / 10).max(context.seg_bytes());
-        let order = if self.promoted > small_share {
+        let order = if self.promoted_bytes() > small_share {
             [Queue::Backup, Queue::Small, Queue::Main]
         } else if small == 0 || is_main_full {
             [Queue::Main, Queue::Small, Queue::Backup]
@@ -171,17 +171,11 @@ impl NamespaceStore {
             [Queue::Small, Queue::Main, Queue::Backup]
         };
         for queue in order {
-            if queue == Queue::Backup && self.promoted == 0 {
+            if queue == Queue::Backup && (self.promoted == 0 || !self.may_hold_promoted()) {
+                self.promoted = 0;
                 continue;
             }
-            let oldest = self.oldest(queue);
-            if queue == Queue::Backup {
-                // Subtract the whole segment, even if it holds no promoted entries, so that the
-                // counter eventually reaches zero.
-                let passed = oldest.map_or(u64::MAX, |id| u64::from(self.segs[id as usize].len));
-                self.promoted = self.promoted.saturating_sub(passed);
-            }
-            if let Some(id) = oldest {
+            if let Some(id) = self.oldest(queue) {
                 return self.evacuate(context, log, now, id, mode);
             }
         }
@@ -452,6 +446,9 @@ impl NamespaceStore {
             return true;
         };
         let queue = self.segs[location.seg()].queue;
+        if queue == Queue::Backup && context.role(key_hash.slot) == Role::Primary {
+            self.promoted = self.promoted.saturating_sub(self.item(location).len() as u64);
+        }
         let item = self.item(location);
         let is_removable = match item.is_expired(now) {
             true => log.may_remove(key_hash.slot),

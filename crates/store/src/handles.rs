@@ -7,7 +7,10 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use ringhold_types::slot::Slot;
+
 use crate::collection::Collection;
+use crate::entry::Role;
 use crate::large::Large;
 use crate::table::Location;
 
@@ -37,14 +40,22 @@ pub(crate) struct LargeEntry {
     pub(crate) key: Box<[u8]>,
     pub(crate) value: LargeValue,
     pub(crate) location: Location,
+    pub(crate) slot: Slot,
+    /// The role under which the entry's memory is counted.
+    pub(crate) role: Role,
 }
 
 const _: () = assert!(
-    size_of::<Option<LargeEntry>>() == 40,
-    "a handle takes 40 bytes, whether free or allocated"
+    size_of::<Option<LargeEntry>>() == 48,
+    "a handle takes 48 bytes, whether free or allocated"
 );
 
 impl LargeEntry {
+    /// Returns the bytes charged for the key and the value.
+    pub(crate) fn charge(&self) -> u64 {
+        Self::key_charge(self.key.len()) + self.value.charge()
+    }
+
     /// Returns the bytes charged for a key of `len` bytes.
     pub(crate) fn key_charge(len: usize) -> u64 {
         u64::try_from(len).unwrap_or(u64::MAX).saturating_add(16)
@@ -116,6 +127,10 @@ impl Handles {
     /// Iterates over all stored large entries.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &LargeEntry> {
         self.blocks.iter().flat_map(|block| block.iter().flatten())
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut LargeEntry> {
+        self.blocks.iter_mut().flat_map(|block| block.iter_mut().flatten())
     }
 
     pub(crate) fn into_values(self) -> impl Iterator<Item = LargeValue> {

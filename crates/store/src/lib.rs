@@ -27,6 +27,7 @@ mod journal;
 pub mod large;
 mod namespace;
 mod pins;
+mod quota;
 mod segment;
 pub mod shard;
 pub mod sizing;

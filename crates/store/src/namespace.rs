@@ -25,8 +25,9 @@ use crate::hash::{HashSeed, KeyHash};
 use crate::item::Item;
 use crate::journal::Journal;
 use crate::pins::Pins;
+use crate::quota::Quota;
 use crate::segment::{Queue, Segment, SegmentKind, SegmentState, TTL_CLASSES};
-use crate::shard::{EVACUATIONS_MAX, Stats};
+use crate::shard::{EVACUATIONS_MAX, RoleUsage, Stats};
 use crate::sizing::Estimator;
 use crate::spare::Spared;
 use crate::table::{Location, Table, TableEntry};
@@ -301,9 +302,8 @@ pub(crate) struct NamespaceStore {
     pub(crate) promoted: u64,
     /// The newest segment at the last promotion. No later one of the Backup queue has such bytes.
     pub(crate) promoted_seq: u64,
-    /// The newest segment that [`crate::shard::Shard::requeue_promoted`] applies to.
-    pub(crate) requeue_seq: Option<u64>,
-    pub(crate) quota: Option<u64>,
+    pub(crate) by_role: RoleUsage,
+    pub(crate) quota: Option<Quota>,
     pub(crate) eviction: Eviction,
     /// Position at which the paused eviction of each queue resumes: the segment's sequence number
     /// and an offset in it.
@@ -359,7 +359,7 @@ impl NamespaceStore {
             usage: UsageTable::default(),
             promoted: 0,
             promoted_seq: 0,
-            requeue_seq: None,
+            by_role: RoleUsage::default(),
             quota: None,
             eviction: Eviction::All,
             evict_cursors: [(0, 0); 3],
@@ -415,15 +415,21 @@ impl NamespaceStore {
     /// Returns whether another `bytes` fit in the namespace's quota. Entries of backup slots do not
     /// count.
     pub(crate) fn is_within_quota(&self, context: &ShardContext, bytes: u64) -> bool {
-        let Some(quota) = self.quota.filter(|_| !context.may_overdraw) else { return true };
-        let cleared = context.journal.cleared_bytes.get(&self.ns).copied().unwrap_or(0);
-        let backups = self.usage.queue(Queue::Backup).bytes(context.seg_bytes());
+        let Some(quota) = self.quota.as_ref().filter(|_| !context.may_overdraw) else {
+            return true;
+        };
         // Without eviction, new deadlines and keys are the way out of a full quota. The dead space
         // that they leave is compacted from an eighth on.
         let may_exceed = (context.is_relocating || context.journal.may_use_headroom)
             && self.eviction != Eviction::All;
-        let excess = cleared + if may_exceed { quota / 4 } else { 0 };
-        (self.charged_bytes - backups).saturating_add(bytes) <= quota.saturating_add(excess)
+        let excess = if may_exceed { quota.ceiling() / 4 } else { 0 };
+        let limit = if may_exceed || self.eviction == Eviction::All {
+            quota.ceiling()
+        } else {
+            quota.limit
+        };
+        let used = quota.used_elsewhere() + self.quota_bytes(context);
+        used.saturating_add(bytes) <= limit.saturating_add(excess)
     }
 
     /// Returns whether less than a quarter of the namespace's quota or of the engine's memory is
@@ -432,7 +438,7 @@ impl NamespaceStore {
         let quarter = |bytes: u64| bytes / 4;
         let limit = context.budget.limit();
         context.budget.used() > limit - quarter(limit)
-            || !self.is_within_quota(context, self.quota.map_or(0, quarter))
+            || !self.is_within_quota(context, self.quota_limit().map_or(0, quarter))
     }
 
     /// Returns whether the namespace may have entries that can be evicted.
@@ -571,6 +577,9 @@ impl NamespaceStore {
         }
         self.usage.of(seg.kind()).large_bytes -= key_charge + value_charge;
         self.charged_bytes -= key_charge + value_charge;
+        if large_entry.role == Role::Backup {
+            self.by_role.backup_large_bytes -= key_charge + value_charge;
+        }
         context.release(key_charge);
         if let LargeValue::Collection(collection) = &large_entry.value {
             self.move_field_deadline(handle, collection.next_deadline(), None);
@@ -608,6 +617,9 @@ impl NamespaceStore {
             }
         }
         assert_eq!(bytes, self.usage.total().large_bytes, "large values are charged exactly");
+        let backups = self.handles.iter().filter(|it| it.role == Role::Backup);
+        let backup_bytes: u64 = backups.map(LargeEntry::charge).sum();
+        assert_eq!(backup_bytes, self.by_role.backup_large_bytes, "each role counts its values");
         assert_eq!(deadline_count, self.field_deadlines.len(), "expiring hashes are indexed");
     }
 
@@ -623,7 +635,7 @@ impl NamespaceStore {
     /// Moves the accounting for the large value of the item at `location` to `kind`.
     pub(crate) fn move_large(&mut self, handle: u32, location: Location, kind: SegmentKind) {
         let Some(large_entry) = self.handles.get(handle) else { return };
-        let bytes = large_entry.value.charge() + LargeEntry::key_charge(large_entry.key.len());
+        let bytes = large_entry.charge();
         self.usage.of(self.segs[location.seg()].kind()).large_bytes -= bytes;
         self.usage.of(kind).large_bytes += bytes;
     }

@@ -10,6 +10,7 @@ mod headroom;
 mod ops;
 mod patches;
 mod probe;
+mod quotas;
 mod roles;
 mod sampling;
 #[cfg(test)]
@@ -46,6 +47,8 @@ pub use ops::Target;
 pub use patches::PatchLog;
 use probe::prefetch_item;
 pub use probe::{Probe, Search};
+pub use quotas::QuotaShortage;
+pub(crate) use roles::RoleUsage;
 
 /// Maximum number of segments that one call evacuates. A call that writes a large value may
 /// evacuate three more for every two that the value fills.
@@ -69,6 +72,9 @@ pub struct Shard {
     protected: Vec<(NamespaceId, Eviction)>,
     /// This shard's part of the budget's committed bytes.
     committed: u64,
+    /// Whether a namespace is protected or has a quota, so that each write must be reported.
+    is_reporting: bool,
+    quota_shortage: Option<QuotaShortage>,
     /// Index of the namespace that a tick processes first. Rotates with every tick.
     first_store: usize,
     prng: Prng,
@@ -165,6 +171,8 @@ impl Shard {
             stores: Vec::new(),
             protected: Vec::new(),
             committed: 0,
+            is_reporting: false,
+            quota_shortage: None,
             first_store: 0,
             prng,
             is_sizing: false,
@@ -306,13 +314,14 @@ impl Shard {
     pub fn tick(&mut self, now: UnixTime, log: &mut impl Log, max_items: u64) -> TickOutcome {
         self.normal.begin_call();
         self.tick_estimators(now);
+        self.report_roles();
         let count = self.stores.len();
         // Rotate the starting namespace so that none is starved.
         self.first_store = (self.first_store + 1) % count.max(1);
         // When a limit is exceeded, reserve half of the evacuations for eviction, which is certain
         // to free memory.
-        let is_over =
-            self.is_over_limit() || self.stores.iter().any(|store| self.is_over_quota(store));
+        let is_over = self.is_over_limit()
+            || self.stores.iter().any(|store| store.is_over_quota(&self.normal));
         let reclaimed = if is_over { EVACUATIONS_MAX / 2 } else { EVACUATIONS_MAX };
         let work = TickBudget::new(&self.normal, max_items, reclaimed);
         let (mut walked, mut counted, mut tick) = (0, 0, TickOutcome::default());
@@ -329,7 +338,6 @@ impl Shard {
             tick.has_more |= !store.detached.is_empty();
             tick.is_urgent |= is_needed && !store.detached.is_empty();
             tick.is_urgent |= store.sweep(&mut self.normal, log, now, work, &mut counted);
-            tick.is_urgent |= store.requeue(&mut self.normal, log, now, work);
             // Live byte counts are inaccurate until all cleared tables have been reclaimed, so
             // compaction waits for that.
             if store.detached.is_empty() {
@@ -339,7 +347,10 @@ impl Shard {
         // Release buffers that were freed and not reused since the last tick, so that other shards
         // can use the memory.
         while self.normal.trim_pool() {}
-        while self.normal.evacuations_left() > 0 && self.is_over_limit() {
+        while self.normal.evacuations_left() > 0
+            && self.is_over_limit()
+            && self.fuller_shard().is_none()
+        {
             // Sweeping and compaction count toward the copy limit. Once it is reached, eviction is
             // forced.
             let mode = if self.normal.may_apply_policy() {
@@ -355,11 +366,12 @@ impl Shard {
         }
         for step in 0..count {
             let idx = (self.first_store + step) % count;
-            if self.is_over_quota(&self.stores[idx]) {
+            if self.stores[idx].quota.is_some() {
                 tick.is_urgent |= !self.evict_to_quota(idx, now, log);
             }
         }
         self.report_protected();
+        self.report_roles();
         tick.is_urgent |= self.normal.garbage.charge() > 0;
         TickOutcome {
             handled: walked + work.items(&self.normal),
@@ -372,11 +384,6 @@ impl Shard {
     /// lowered.
     fn is_over_limit(&self) -> bool {
         self.normal.budget.used() > self.normal.budget.ceiling(BudgetClass::Normal)
-    }
-
-    /// Returns whether a namespace exceeds its quota and has eviction enabled.
-    fn is_over_quota(&self, store: &NamespaceStore) -> bool {
-        store.can_evict() && !store.is_within_quota(&self.normal, 0)
     }
 
     /// Evicts one segment and releases its memory for use by any shard. Returns false if nothing
@@ -399,6 +406,7 @@ impl Shard {
         let is_freed = self.evict_from(None, now, log, self.evacuation_mode())
             || self.reclaim_any(None, now, log);
         self.report_protected_if_needed();
+        self.report_roles();
         is_freed
     }
 
@@ -418,10 +426,10 @@ impl Shard {
         self.normal.role(slot)
     }
 
-    /// Sets a namespace's quota in this shard, in bytes, and which of its entries may be evicted.
-    /// Entries of backup slots do not count toward the quota.
+    /// Sets a namespace's quota, in bytes, and which of its entries may be evicted. All shards that
+    /// get the quota share it. Entries of backup slots do not count toward it.
     ///
-    /// Returns false if the namespace still has to evict to meet its quota. Each call evicts a few
+    /// Returns false if the shards must be called again to meet the quota. Each call evicts a few
     /// segments. If there is no quota and the namespace has no storage in this shard, the call
     /// allocates none and cannot fail.
     ///
@@ -448,12 +456,15 @@ impl Shard {
         self.protected.retain(|(other, _)| *other != ns);
         if eviction != Eviction::All {
             self.protected.push((ns, eviction));
+            self.is_reporting = true;
         }
         self.report_protected();
         let Some(idx) = store_idx else { return Ok(true) };
-        self.stores[idx].quota = quota;
         self.stores[idx].eviction = eviction;
-        let is_within = !self.stores[idx].can_evict() || self.evict_to_quota(idx, now, log);
+        // The other shards may have checked the quota before this one's usage was part of it.
+        let is_changed = self.set_quota(idx, quota)?;
+        let is_within = self.evict_to_quota(idx, now, log)
+            && !(is_changed && self.stores[idx].is_over_quota(&self.normal));
         self.report_protected();
         Ok(is_within)
     }
@@ -484,7 +495,8 @@ impl Shard {
             return;
         }
         let seg_bytes = context.seg_bytes();
-        let is_over = !store.is_within_quota(context, seg_bytes);
+        let is_over =
+            !store.is_within_quota(context, seg_bytes) && store.has_quota_share(context, seg_bytes);
         if !is_over
             && (context.budget.has_capacity(2 * seg_bytes)
                 || !context.budget.has_fair_share(context.idx, seg_bytes))
@@ -492,21 +504,6 @@ impl Shard {
             return;
         }
         self.evict_from(is_over.then_some(idx), now, log, self.evacuation_mode());
-    }
-
-    /// Evicts from a namespace that exceeds its quota. Returns true if it meets the quota or has
-    /// nothing to evict, and false if the call reached its work limit first.
-    fn evict_to_quota(&mut self, idx: usize, now: UnixTime, log: &mut dyn Log) -> bool {
-        while !self.stores[idx].is_within_quota(&self.normal, 0) {
-            if self.normal.evacuations_left() == 0 {
-                return false;
-            }
-            if !self.stores[idx].evict_segment(&mut self.normal, log, now, EvacuationMode::Force) {
-                return true;
-            }
-            while self.normal.trim_pool() {}
-        }
-        true
     }
 
     /// Drops all data of a namespace without logging any change. Returns true if the namespace had
@@ -665,20 +662,21 @@ impl Shard {
                 Ok(done) => return Ok(done),
                 Err(refused) => refused,
             };
-            let slack = self.normal.seg_bytes();
-            let only = match shortage {
-                Shortage::Quota => store_idx,
-                Shortage::Engine => {
-                    let has_share = self.normal.budget.has_fair_share(self.normal.idx, slack);
-                    if is_first
-                        && !has_share
-                        && let Some(shard) = self.fullest_of_four()
-                    {
-                        return Err(UpdateError::NeedRoom { shard });
-                    }
+            self.quota_shortage = None;
+            let only = store_idx.filter(|_| matches!(shortage, Shortage::Quota));
+            let elsewhere = match only {
+                Some(idx)
+                    if self.stores[idx].has_quota_share(&self.normal, self.normal.seg_bytes()) =>
+                {
                     None
                 }
+                Some(idx) => self.request_quota(idx),
+                None if is_first => {
+                    self.fuller_shard().map(|shard| UpdateError::NeedRoom { shard })
+                }
+                None => None,
             };
+            elsewhere.map_or(Ok(()), Err)?;
             is_first = false;
             let left = self.normal.evacuations_left().saturating_sub(limits.kept);
             let applies_policy = left > limits.forced && self.normal.may_apply_policy();
@@ -696,7 +694,10 @@ impl Shard {
                 continue;
             }
             return Err(match (only, self.fullest_other()) {
-                (Some(idx), _) => UpdateError::Full { retry: self.stores[idx].can_evict() },
+                (Some(idx), _) => {
+                    let retry = self.stores[idx].can_evict();
+                    self.request_quota(idx).unwrap_or(UpdateError::Full { retry })
+                }
                 (None, Some(shard)) => UpdateError::NeedRoom { shard },
                 (None, None) => self.full_error(),
             });
@@ -716,7 +717,9 @@ impl Shard {
         mode: EvacuationMode,
     ) -> bool {
         if let Some(idx) = only {
-            return self.stores[idx].evict_segment(&mut self.normal, log, now, mode);
+            let is_freed = self.stores[idx].evict_segment(&mut self.normal, log, now, mode);
+            self.stores[idx].recount_quota(&self.normal);
+            return is_freed;
         }
         if self.normal.free_garbage(self.normal.seg_bytes()) > 0 {
             self.normal.work.evacuations += 1;
@@ -727,8 +730,10 @@ impl Shard {
             let candidates = self.stores.iter().enumerate();
             // Namespaces with eviction disabled are included, because they can still be compacted.
             let candidates = candidates.filter(|(idx, _)| tried >> idx & 1 == 0);
+            let kept =
+                |it: &NamespaceStore| it.spared_bytes() + it.unprotected_backup_bytes(&self.normal);
             let Some((idx, _)) =
-                candidates.max_by_key(|(_, it)| it.charged_bytes.saturating_sub(it.spared_bytes()))
+                candidates.max_by_key(|(_, it)| it.charged_bytes.saturating_sub(kept(it)))
             else {
                 return false;
             };
@@ -743,18 +748,24 @@ impl Shard {
     }
 
     /// Returns the shard, other than this one, that can free the most memory.
-    fn fullest_other(&self) -> Option<usize> {
+    #[must_use]
+    pub fn fullest_other(&self) -> Option<usize> {
         let others = (0..self.normal.geometry.shards).filter(|&idx| idx != self.normal.idx);
         others.max_by_key(|&idx| self.normal.budget.shard_bytes_freeable(idx))
     }
 
-    /// Samples four random shards and returns the fullest, if it can free more than this one.
-    fn fullest_of_four(&mut self) -> Option<usize> {
+    /// Returns the shard that should evict in place of this one, if this one is below its fair
+    /// share: the fullest of four random shards, if it can free more.
+    pub fn fuller_shard(&mut self) -> Option<usize> {
+        let budget = &self.normal.budget;
+        if budget.has_fair_share(self.normal.idx, self.normal.seg_bytes()) {
+            return None;
+        }
         let shards = u64::try_from(self.normal.geometry.shards).unwrap_or(1);
         let mut best = self.normal.idx;
         for _ in 0..4 {
             let drawn = usize::try_from(self.prng.below(shards)).unwrap_or(0);
-            let freeable = |idx| self.normal.budget.shard_bytes_freeable(idx);
+            let freeable = |idx| budget.weighted(idx, budget.shard_bytes_freeable(idx));
             if freeable(drawn) > freeable(best) {
                 best = drawn;
             }

@@ -13,10 +13,15 @@ use crate::table::TableEntry;
 
 /// How long a collection is spared after eviction last found that it had been used.
 const PERIOD: Duration = Duration::from_secs(30);
-/// Only a collection of at least the limit or quota divided by this is spared.
+/// Only a collection of at least the limit, or a shard's part of the quota, divided by this is spared.
 const SIZE_DIVISOR: u64 = 256;
 /// The limit or quota divided by this is always left to entries that are not spared.
-const REST_DIVISOR: u64 = 4;
+const REST_DIVISOR: u64 = 8;
+
+/// Returns the most bytes that are spared within a limit or quota of `bytes`.
+pub(crate) fn spared_max(bytes: u64) -> u64 {
+    bytes - bytes / REST_DIVISOR
+}
 
 /// A collection that is set aside.
 #[derive(Debug)]
@@ -48,11 +53,12 @@ impl NamespaceStore {
         let Some(until) = (entry.freq() > 0).then(|| now.after(PERIOD)).or(until) else {
             return false;
         };
-        let (limit, quota) = (context.budget.limit(), self.quota.unwrap_or(u64::MAX));
-        let fits = |spared: u64, all: u64| spared + bytes <= all - all / REST_DIVISOR;
-        let is_spared = bytes >= limit.min(quota) / SIZE_DIVISOR
+        let (limit, quota) = (context.budget.limit(), self.quota.as_ref());
+        let fits = |spared: u64, all: u64| spared + bytes <= spared_max(all);
+        let part = quota.map_or(limit, |it| limit.min(it.limit / it.shard_count()));
+        let is_spared = bytes >= part / SIZE_DIVISOR
             && fits(context.budget.spared(), limit)
-            && fits(self.spared_bytes(), quota);
+            && quota.is_none_or(|it| fits(it.spared_elsewhere() + self.spared_bytes(), it.limit));
         if is_spared {
             self.spared.push(Spared { handle, until, bytes });
             context.budget.report_spared(context.idx, 0, bytes);

@@ -9,6 +9,7 @@ mod large;
 mod limit;
 mod model;
 mod policy;
+mod quotas;
 mod reference_model;
 mod replica_sync;
 mod sizing;
@@ -249,7 +250,12 @@ impl MultiShard {
             match attempt(&mut self.shards[idx], &mut self.log) {
                 Err(UpdateError::NeedRoom { shard }) => {
                     assert_ne!(shard, idx, "a shard never requests eviction from itself");
-                    self.shards[shard].evict_one(START, &mut self.log);
+                    match self.shards[idx].take_quota_shortage() {
+                        Some(shortage) => {
+                            self.shards[shard].free_quota(shortage, START, &mut self.log)
+                        }
+                        None => self.shards[shard].evict_one(START, &mut self.log),
+                    };
                 }
                 result => return result,
             }

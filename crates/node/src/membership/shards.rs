@@ -117,7 +117,7 @@ pub fn receive<C: ShardLocks>(
         if start < end {
             let own = order[start..end].iter().map(|&number| (&messages[number], &probes[number]));
             let mut shard = shards.write(idx);
-            shard.receive(now, from, own);
+            shard.receive(now, from, own, shards);
             shards.flush(&mut shard, now);
         }
         start = end;

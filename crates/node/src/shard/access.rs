@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::map::view::View;
 use ringhold_store::entry::UpdateError;
+use ringhold_store::shard::QuotaShortage;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
@@ -363,13 +364,13 @@ impl<'c, C: ShardLocks> Access<'c, C> {
 /// The shards from which a write can evict, besides its own.
 pub trait OtherShards {
     /// Evicts one segment from shard `idx` and returns whether that freed anything. Returns `None`
-    /// if the shard is locked by another thread.
-    fn evict_from(&self, idx: usize, now: Now) -> Option<bool>;
+    /// if the shard is locked by another thread. `quota` limits eviction to one namespace.
+    fn evict_from(&self, idx: usize, quota: Option<QuotaShortage>, now: Now) -> Option<bool>;
 }
 
 impl<C: ShardLocks> OtherShards for C {
-    fn evict_from(&self, idx: usize, now: Now) -> Option<bool> {
-        Some(evict_and_flush(self, &mut *self.try_write(idx)?, now))
+    fn evict_from(&self, idx: usize, quota: Option<QuotaShortage>, now: Now) -> Option<bool> {
+        Some(evict_and_flush(self, &mut *self.try_write(idx)?, quota, now))
     }
 }
 
@@ -380,17 +381,26 @@ struct HeldShards<'h, C, G> {
 }
 
 impl<C: ShardLocks, G: DerefMut<Target = ShardState>> OtherShards for HeldShards<'_, C, G> {
-    fn evict_from(&self, idx: usize, now: Now) -> Option<bool> {
+    fn evict_from(&self, idx: usize, quota: Option<QuotaShortage>, now: Now) -> Option<bool> {
         match self.held.borrow_mut().iter_mut().flat_map(|it| it.iter_mut()).find(|it| it.0 == idx)
         {
-            Some((_, shard)) => Some(evict_and_flush(self.shards, shard, now)),
-            None => self.shards.evict_from(idx, now),
+            Some((_, shard)) => Some(evict_and_flush(self.shards, shard, quota, now)),
+            None => self.shards.evict_from(idx, quota, now),
         }
     }
 }
 
-fn evict_and_flush(shards: &impl ShardLocks, shard: &mut ShardState, now: Now) -> bool {
-    let is_freed = shard.evict_one(now);
+fn evict_and_flush(
+    shards: &impl ShardLocks,
+    shard: &mut ShardState,
+    quota: Option<QuotaShortage>,
+    now: Now,
+) -> bool {
+    shard.log.begin(now);
+    let is_freed = match quota {
+        Some(shortage) => shard.store.free_quota(shortage, now.unix(), &mut shard.log),
+        None => shard.evict_one(now),
+    };
     shards.flush(shard, now);
     is_freed
 }
@@ -434,7 +444,11 @@ fn evict_and_retry<C: OtherShards + ?Sized, R>(
 ) -> Result<R, UpdateError> {
     let (mut victim_idx, mut misses) = (first, 0);
     for _ in 0..EVICTIONS_MAX {
-        let is_freed = shards.evict_from(victim_idx, now).unwrap_or_else(|| shard.free_memory(now));
+        let quota = shard.store.take_quota_shortage();
+        let is_freed = shards.evict_from(victim_idx, quota, now).unwrap_or_else(|| match quota {
+            Some(shortage) => shard.store.borrow_quota(shortage, now.unix(), &mut shard.log),
+            None => shard.free_memory(now),
+        });
         misses = if is_freed { 0 } else { misses + 1 };
         if misses > EVICTION_MISSES_MAX {
             return Err(shard.store().full_error());

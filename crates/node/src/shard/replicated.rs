@@ -43,6 +43,7 @@ use slot_store::ReplicaStore;
 use step::Step;
 
 use super::{OrderingMode, ShardState};
+use crate::shard::access::OtherShards;
 use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::Writer;
 use crate::shard::fill_leases::Grant;
@@ -421,6 +422,7 @@ impl ShardState {
         now: Now,
         from: Member,
         mut messages: impl Iterator<Item = (&'m Message, &'m Probe)>,
+        others: &dyn OtherShards,
     ) {
         loop {
             // Freeing memory creates local operations, which the shard can execute only between
@@ -437,7 +439,7 @@ impl ShardState {
                 }
             });
             let Some(message) = stopped_at else { return };
-            self.receive_with_eviction(now, from, message);
+            self.receive_with_eviction(now, from, message, others);
         }
     }
 
@@ -520,6 +522,7 @@ impl ShardState {
             out,
         );
         self.log.mode = OrderingMode::Replicated(replication);
+        self.store.report_roles();
     }
 }
 

@@ -81,8 +81,8 @@ impl ShardState {
                 });
             }
             self.store.set_role(slot, Role::Primary);
-            self.store.requeue_promoted();
         }
+        self.store.report_roles();
     }
 
     /// Runs `write` so that its changes get `version`, and are neither replicated nor observed.

@@ -1,18 +1,23 @@
 //! Tests that collections stay within memory, quotas and the limits of a request.
 
 use ringhold_store::entry::Eviction;
+use ringhold_store::large::IncomingValue;
 use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
 
 use super::World;
 use super::commands::{OK, check_in};
-use crate::shard::access::ShardLocks as _;
+use crate::shard::ShardState;
+use crate::shard::access::{ShardLocks as _, with_eviction};
 
 const LIMIT: u64 = 16 << 20;
 
+/// Returns a node on which the shard of the key `k` has `quota` to itself.
 pub(super) fn small_node(quota: Option<u64>, eviction: Eviction) -> World {
     let world = World::resp();
     world.node.budget.set_limit(LIMIT).unwrap();
     for idx in 0..world.shards.count() {
+        let quota = quota.filter(|_| idx == world.shards.shard_of(Slot::of_key(b"k")));
         world
             .shards
             .write(idx)
@@ -81,10 +86,17 @@ fn busy_queue_survives_a_flood_of_strings_and_an_idle_one_is_evicted_whole() {
 }
 
 #[test]
-fn collection_that_outgrows_memory_or_its_quota_is_evicted() {
+fn collection_that_would_outgrow_memory_or_its_quota_is_kept_and_stops_growing() {
     for quota in [None, Some(1 << 20)] {
         let world = &mut small_node(quota, Eviction::All);
-        world.fill("SADD k", &kilobyte(), 0..20_000);
+        let push = format!("RPUSH k {}", kilobyte());
+        let len = (0..20_000).position(|number| {
+            assert_eq!(world.lines(&format!("SET {{k}}{number} v")), [OK]);
+            world.lines(&push) != [format!(":{}", number + 1)]
+        });
+        assert!(1000 * len.unwrap() as u64 > quota.unwrap_or(LIMIT) / 4 * 3, "{len:?}");
+        assert!(world.lines(&push)[0].starts_with("-OOM"));
+        check_in(world, &[("LLEN k", &format!(":{}", len.unwrap()))]);
         assert!(
             world.lines("MEMORY USAGE k")[0][1..].parse::<u64>().unwrap() < quota.unwrap_or(LIMIT)
         );
@@ -173,4 +185,24 @@ fn scans_of_a_packed_collection_count_as_work() {
     let world = &mut World::resp();
     world.fill("SADD q", "#", 0..400);
     assert!(world.lines("SRANDMEMBER q -20000000")[0].contains("too many"));
+}
+
+#[test]
+fn list_takes_its_quota_from_other_shards_even_if_they_are_busy() {
+    let (world, quota) = (&mut World::resp(), 8 << 20);
+    let mut namespace = world.node.namespaces.get("default").unwrap();
+    namespace.policy.quota = Some(quota);
+    crate::namespaces::configure(&world.shards, &namespace, world.now).unwrap();
+    (0..10_000).for_each(|it| drop(world.lines(&format!("SET {{a}}{it} {}", kilobyte()))));
+    world.fill("RPUSH k", &kilobyte(), 0..5000);
+    check_in(world, &[("LLEN k", ":5000")]);
+
+    let shard = |key: &[u8]| world.shards.write(world.shards.shard_of(Slot::of_key(key)));
+    let (busy, value) = ([shard(b"a"), shard(b"k")], IncomingValue::whole(100_000));
+    let begin = |it: &mut ShardState| it.begin_large(NamespaceId::DEFAULT, value, world.now);
+    assert!(with_eviction(&world.shards, &mut shard(b"b"), world.now, begin).is_ok());
+    drop(busy);
+    while world.tick_once() {}
+    let used = |idx| world.shards.read(idx).store().namespace_usage(NamespaceId::DEFAULT).1;
+    assert!((0..world.shards.count()).map(used).sum::<u64>() <= quota);
 }

@@ -521,7 +521,10 @@ fn watched_key_length_and_reply_size_are_limited() {
     let args = vec!["client"; 100_000];
     for sub in ["INFO", "DOCS"] {
         let request = command(&[&["COMMAND", sub], args.as_slice()].concat());
-        client.check(&request, "-ERR the reply would exceed 64 MiB: read less at once, or raise --memory\r\n");
+        client.check(
+            &request,
+            "-ERR the reply would exceed 64 MiB: read less at once, or raise --memory\r\n",
+        );
     }
     node.stop();
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringhold::settings::{NodeConfig, Settings};
 use ringhold::{ClusterSnapshot, Node};
 use ringhold_types::prng::Prng;
-use ringhold_types::slot::SLOTS;
+use ringhold_types::slot::{SLOTS, Slot};
 
 use crate::Client;
 use crate::cluster::{await_all, named, replicated};
@@ -114,4 +114,29 @@ fn full_cluster_keeps_its_replicas_and_never_serves_stale_values() {
     assert!(refused * 100 < hits + misses, "{refused} requests were rejected");
     second.stop();
     first.stop();
+}
+
+#[test]
+fn pipelined_writes_evict_evenly_from_all_shards() {
+    let first = crate::cluster::start("a", &[]);
+    let second = crate::cluster::start("b", &[&first]);
+    await_all(&[&first, &second], "an even share each", |cluster| {
+        replicated(cluster, 2) && cluster.nodes.iter().all(|node| node.primaries == 8192)
+    });
+    let client = &mut Client::connect(&first.resp()[0]);
+    let (value, count) = ("x".repeat(4000), 40_000);
+    let mut run = |command: &dyn Fn(usize) -> String| {
+        Vec::from_iter((0..count).step_by(BATCH).flat_map(|from| {
+            client.send(String::from_iter((from..from + BATCH).map(command)));
+            [(); BATCH].map(|()| client.line())
+        }))
+    };
+    run(&|key| format!("*3\r\n$3\r\nSET\r\n$5\r\n{key:05}\r\n$4000\r\n{value}\r\n"));
+    let mut kept = [0; 16];
+    for (key, reply) in run(&|key| format!("EXISTS {key:05}\r\n")).iter().enumerate() {
+        kept[Slot::of_key(format!("{key:05}").as_bytes()).index() % 16] +=
+            usize::from(reply == ":1");
+    }
+    let total: usize = kept.iter().sum();
+    assert!(total < count / 2 && kept.iter().all(|it| 16 * it > total / 4 * 3), "{kept:?}");
 }

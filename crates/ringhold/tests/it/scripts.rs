@@ -59,7 +59,9 @@ fn backup_has_all_of_a_large_script_and_nothing_of_a_stopped_one() {
     let fill = "for n = 1, 30000 do redis.call('zadd', KEYS[1], n, n) end";
     check(client, &format!("EVAL \"{fill}\" 1 {key}"), "$-1");
     check(client, "CONFIG SET script-timeout 1", "+OK");
-    for (last, cause) in [("while true do end", "--script-timeout"), ("redis.call('dbsize')", "CROSSSLOT")] {
+    for (last, cause) in
+        [("while true do end", "--script-timeout"), ("redis.call('dbsize')", "CROSSSLOT")]
+    {
         let code = format!("redis.call('zpopmin', KEYS[1], 100) {last}");
         check_error(client, &format!("EVAL \"{code}\" 1 {key}"), cause);
     }

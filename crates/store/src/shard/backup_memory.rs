@@ -98,6 +98,13 @@ impl Shard {
         !self.is_over_limit() && self.can_fit_replicated(slot, need)
     }
 
+    /// Returns whether `need` bytes could fit once all shards have evicted their own entries.
+    #[must_use]
+    pub fn can_free_for_backup(&self, need: u64) -> bool {
+        let budget = &self.normal.budget;
+        need < budget.limit().saturating_sub(budget.backup_bytes.total() + budget.spared())
+    }
+
     /// Returns whether less than half of the backup reserve is free, or entries that may not be
     /// evicted have started to fill the headroom.
     #[must_use]
@@ -140,11 +147,10 @@ impl Shard {
     pub fn usage_by_role(&self) -> UsageByRole {
         let mut usage = UsageByRole::default();
         for store in &self.stores {
-            let backup = store.backup_queue_bytes(&self.normal);
-            let backup_bytes = backup.saturating_sub(store.promoted);
-            let primary = store.usage.total().bytes(self.normal.seg_bytes()) - backup;
+            let all = store.usage.total().bytes(self.normal.seg_bytes());
+            let backup_bytes = store.backup_bytes(&self.normal).min(all);
             usage.backup_bytes += backup_bytes;
-            usage.primary_bytes += primary + (backup - backup_bytes);
+            usage.primary_bytes += all - backup_bytes;
         }
         usage
     }

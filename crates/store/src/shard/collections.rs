@@ -14,12 +14,16 @@ use crate::entry::{Change, Log, Role, UpdateError};
 use crate::handles::LargeValue;
 use crate::hash::KeyHash;
 use crate::item;
+use crate::spare::spared_max;
 
 /// Maximum number of hashes per namespace that one search for expired fields examines.
 const DUE_HASHES_MAX: usize = 64;
 
 /// An edit reserves nothing if the free memory is this many times its need.
 const AMPLE_FACTOR: u64 = 256;
+
+/// The size of the largest collection divided by this is left to edits that may use the headroom.
+const CONSUMER_DIVISOR: u64 = 64;
 
 /// A hash that has expired fields.
 #[derive(Debug)]
@@ -59,7 +63,7 @@ impl Shard {
         let is_backup = self.normal.role(target.key_hash.slot) == Role::Backup;
         let (mut reserved, previous) =
             (if is_backup { 0 } else { delta.reservation() }, entry.version());
-        let deadline = entry.item.hard();
+        let (deadline, size) = (entry.item.hard(), entry.trees().map_or(0, Collection::charge));
         let table_idx = self.normal.table_idx(target.key_hash.slot);
         if self.normal.journal.is_open {
             self.save(target, Some(found));
@@ -70,6 +74,9 @@ impl Shard {
             let allowance =
                 if delta.may_use_headroom() { self.normal.budget.headroom() / 4 } else { 0 };
             self.admit_growth(target, deadline, reserved, allowance)?;
+            // Producers stop first, so that a consumer can still record what it has read.
+            let margin = if allowance == 0 { size / CONSUMER_DIVISOR } else { 0 };
+            self.admit_size(found.store_idx, deadline, size + reserved + margin)?;
             let (context, store) = (&self.normal, &self.stores[found.store_idx]);
             // Far from the limit, skip the shared counters: most edits allocate nothing.
             if context.budget.has_capacity(AMPLE_FACTOR * reserved)
@@ -179,6 +186,22 @@ impl Shard {
         if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
     }
 
+    /// Refuses to grow an evictable value to `bytes` if eviction could then no longer spare it. The
+    /// write that fills the memory or the quota would otherwise drop the whole value.
+    pub(super) fn admit_size(
+        &self,
+        store_idx: usize,
+        deadline: Option<UnixTime>,
+        bytes: u64,
+    ) -> Result<(), UpdateError> {
+        let store = &self.stores[store_idx];
+        let limit = self.normal.budget.limit().min(store.quota_limit().unwrap_or(u64::MAX));
+        let fits = bytes <= spared_max(limit)
+            || self.normal.may_overdraw
+            || !store.eviction.applies_to(deadline);
+        if fits { Ok(()) } else { Err(UpdateError::Full { retry: false }) }
+    }
+
     /// Charges `bytes` to the shard, evicting until they fit in memory and in the quota.
     pub(super) fn reserve_outside_log(
         &mut self,
@@ -189,7 +212,7 @@ impl Shard {
         let slot = target.key_hash.slot;
         let is_primary = self.normal.role(slot) == Role::Primary;
         let store_idx = self.stores.iter().position(|it| it.ns == target.ns).filter(|_| is_primary);
-        let quota = store_idx.and_then(|idx| self.stores[idx].quota).unwrap_or(u64::MAX);
+        let quota = store_idx.and_then(|idx| self.stores[idx].quota_limit()).unwrap_or(u64::MAX);
         // Otherwise everything could be evicted for a write that then fails.
         if is_primary && bytes > quota.min(self.normal.budget.limit()) / 2 {
             return Err(UpdateError::Full { retry: false });
@@ -228,9 +251,7 @@ impl Shard {
         context.budget.correct_shard(context.idx, charged, after + context.garbage.charge());
         store.move_field_deadline(handle, deadline_before, deadline);
         if after != before {
-            let usage = store.usage.of(store.segs[location.seg()].kind());
-            usage.large_bytes = usage.large_bytes - before + after;
-            store.charged_bytes = store.charged_bytes - before + after;
+            store.resize_large(handle, before, after);
             self.report_protected_if_needed();
         }
         Some(result)

@@ -25,7 +25,7 @@ const CLEARED_PER_STEP: u64 = 256;
 
 impl NamespaceStore {
     /// Returns the bytes that neither eviction nor compaction can free.
-    fn protected_bytes(&self, context: &ShardContext) -> u64 {
+    pub(super) fn protected_bytes(&self, context: &ShardContext) -> u64 {
         let freeable = match self.eviction {
             Eviction::All => return 0,
             Eviction::Volatile => {
@@ -99,15 +99,18 @@ impl Shard {
     /// would come too late, because large values can fill memory between two ticks.
     #[inline]
     pub(super) fn report_protected_if_needed(&mut self) {
-        if !self.protected.is_empty() {
+        if self.is_reporting {
             self.report_protected();
         }
     }
 
-    /// Reports this shard's protected entries to the budget.
+    /// Reports this shard's protected entries and its usage of quotas to the budget.
     #[inline(never)]
     pub(super) fn report_protected(&mut self) {
         let context = &self.normal;
+        self.stores.iter_mut().for_each(|store| store.report_quota(context));
+        self.is_reporting =
+            !self.protected.is_empty() || self.stores.iter().any(|it| it.quota.is_some());
         let (mut protected, mut unused, mut growth) = (0, 0, 0);
         for store in self.stores.iter().filter(|store| store.eviction != Eviction::All) {
             protected += store.protected_bytes(context);

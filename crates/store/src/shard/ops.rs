@@ -205,8 +205,9 @@ impl Shard {
         let context = &self.normal;
         let own =
             NamespaceStore::fixed_charge(&context.geometry) + EVACUATIONS_MAX * context.seg_bytes();
-        let quota = store_idx.and_then(|idx| self.stores[idx].quota);
-        let quota_bytes = quota.map_or(u64::MAX, |quota| quota.saturating_sub(own));
+        let quota = store_idx.and_then(|idx| self.stores[idx].quota.as_ref());
+        let quota_bytes =
+            quota.map_or(u64::MAX, |it| it.limit.saturating_sub(own * it.shard_count()));
         let len = large::len_max_for_charge(quota_bytes.min(context.budget.writing_max()));
         len.min(context.geometry.value_len_max)
     }
@@ -673,12 +674,12 @@ impl Shard {
         let store = &mut self.stores[store_idx];
         let key = Box::from(target.key);
         let location = crate::table::Location::new(1, 0);
-        let handle = store.handles.add(LargeEntry { key, value, location });
+        let (slot, role) = (target.key_hash.slot, self.normal.role(target.key_hash.slot));
+        let handle = store.handles.add(LargeEntry { key, value, location, slot, role });
         draft.payload = Payload::Handle { handle, value_len };
         store.move_field_deadline(handle, None, field_deadline);
-        store.charged_bytes += charge;
-        store.usage.of(kind).large_bytes += charge;
         store.write_item(&mut self.normal, target.key_hash, kind, &draft, version, old);
+        store.resize_large(handle, 0, charge);
         Ok(version)
     }
 
@@ -717,7 +718,10 @@ impl Shard {
         let draft = ItemDraft { deadlines, ..ItemDraft::like(item, payload) };
         let class = ttl_class_in(&self.normal, target.now, deadlines);
         let queue = self.stores[store_idx].segs[location.seg()].queue;
-        let kind = SegmentKind { queue, class };
+        // Neither eviction nor the sweep expects a primary's entry in a new Backup segment.
+        let is_promoted =
+            queue == Queue::Backup && self.normal.role(target.key_hash.slot) == Role::Primary;
+        let kind = SegmentKind { queue: if is_promoted { Queue::Main } else { queue }, class };
         let reservation = Reservation { kind, len: draft.len(), large_charge: None, is_new: false };
         let idx = self.prepare(target, reservation, log)?;
         let Some(Found { idx: at, table_entry, .. }) = self.find(target) else {

@@ -101,6 +101,7 @@ impl Shard {
         let growth = charge_of(len) - large.charge();
         if growth > 0 {
             self.admit_growth(target, entry.item.hard(), growth, 0)?;
+            self.admit_size(found.store_idx, entry.item.hard(), charge_of(len))?;
         }
         let bytes = growth + large.copy_charge(patch);
         // Otherwise stalled readers could displace all entries with old pages.
@@ -135,9 +136,8 @@ impl Shard {
             let version = log.append_patch(target, put, previous, patch);
             item::set_version(bytes, version);
             set_large_len(bytes, large.len());
-            let growth = large.charge() - before;
-            store.usage.of(store.segs[location.seg()].kind()).large_bytes += growth;
-            store.charged_bytes += growth;
+            let (handle, after) = (Item::new(bytes).handle(), large.charge());
+            store.resize_large(handle, before, after);
         } else {
             let start = item.value().as_ptr().addr() - bytes.as_ptr().addr();
             let value = start..start + item.value_len();

@@ -1,23 +1,37 @@
-//! Changes of a slot's role, and the entries that a promotion leaves in the Backup queue.
+//! Changes of a slot's role, and the memory that each role holds.
 //!
-//! Those entries normally move when eviction or a sweep reaches their segment, and do not count
-//! toward a quota until then.
+//! A change moves nothing, so the slot's items are *misplaced* until an evacuation reaches them:
+//! after a promotion in the Backup queue, and after a demotion outside it. Quotas and eviction must
+//! follow the role at once. Large values are therefore counted by role and not by queue, and the
+//! segments of a namespace with a quota are divided in proportion to each role's items.
+
+use core::mem;
 
 use ringhold_types::slot::Slot;
-use ringhold_types::time::UnixTime;
 
 use super::Shard;
-use crate::entry::{Log, Role};
-use crate::evict::EvacuationMode;
-use crate::expiry::TickBudget;
+use crate::entry::{Eviction, Role};
 use crate::namespace::{NamespaceStore, ShardContext};
-use crate::segment::{Queue, TTL_CLASSES};
+use crate::segment::Queue;
+
+/// The counters that attribute a namespace's memory in one shard to the roles.
+#[derive(Debug, Default)]
+pub(crate) struct RoleUsage {
+    /// Bytes of the large entries that are marked as belonging to a backup slot.
+    pub(crate) backup_large_bytes: u64,
+    /// By how many bytes the segments of backup slots exceed those of the Backup queue. `None`
+    /// until a slot with entries changes its role.
+    misplaced_bytes: Option<i64>,
+    /// Whether such a change has happened since the last [`Shard::report_roles`].
+    is_stale: bool,
+}
 
 impl Shard {
-    /// Sets the role of a slot. Its entries change queues only during later evacuations.
+    /// Sets the role of a slot in O(namespaces). Its memory counts under the new role from the next
+    /// tick or [`Shard::report_roles`] on.
     pub fn set_role(&mut self, slot: Slot, role: Role) {
         let table_idx = self.normal.table_idx(slot);
-        let before = core::mem::replace(&mut self.normal.roles[table_idx], role);
+        let before = mem::replace(&mut self.normal.roles[table_idx], role);
         match (before, role) {
             (Role::Primary, Role::Backup) => {
                 self.normal.budget.add_backup();
@@ -31,46 +45,117 @@ impl Shard {
                     store.promoted_seq = self.normal.creation_seq;
                 }
             }
-            (Role::Primary, Role::Primary) | (Role::Backup, Role::Backup) => {}
+            (Role::Primary, Role::Primary) | (Role::Backup, Role::Backup) => return,
+        }
+        for store in &mut self.stores {
+            store.by_role.is_stale |= store.tables[table_idx].len() > 0;
         }
     }
 
-    /// Makes the next ticks move the promoted entries of namespaces with a quota, so that they
-    /// count toward it. That copies the Backup queue once.
-    pub fn requeue_promoted(&mut self) {
+    /// Sets the number of slots that this shard serves as primary. The shards divide memory and
+    /// quotas in that proportion.
+    pub fn set_primary_count(&mut self, count: u64) {
+        self.normal.budget.weights.set(self.normal.idx, count.max(1));
+    }
+
+    /// Reports the memory of backup slots to the other shards. Call it after a series of replicated
+    /// writes or role changes. After the latter it takes O(large values + slots).
+    #[inline]
+    pub fn report_roles(&mut self) {
+        let mut bytes = 0;
         for store in &mut self.stores {
-            (0..).take(TTL_CLASSES).for_each(|class| store.seal(Queue::Backup, class));
-            store.requeue_seq = Some(self.normal.creation_seq);
+            if store.by_role.is_stale {
+                store.recount_roles(&self.normal);
+            }
+            bytes += store.unprotected_backup_bytes(&self.normal);
         }
+        self.normal.budget.backup_bytes.set(self.normal.idx, bytes);
     }
 }
 
 impl NamespaceStore {
-    /// Continues the work of [`Shard::requeue_promoted`]. Returns whether the tick's limits cut it
-    /// short.
-    pub(super) fn requeue(
-        &mut self,
-        context: &mut ShardContext,
-        log: &mut dyn Log,
-        now: UnixTime,
-        work: TickBudget,
-    ) -> bool {
-        let Some(seq) = self.requeue_seq.filter(|_| self.quota.is_some()) else { return false };
-        while let Some(&id) = self.queues[Queue::Backup.idx()]
-            .iter()
-            .find(|id| self.segs[**id as usize].creation_seq <= seq)
-        {
-            if work.is_exhausted(context) || !context.may_copy(self.segs[id as usize].live.into()) {
-                return true;
+    /// Returns the bytes of the segments and large values of backup slots.
+    #[inline]
+    pub(super) fn backup_bytes(&self, context: &ShardContext) -> u64 {
+        let queued = self.usage.queue(Queue::Backup).segs * context.seg_bytes();
+        let in_segments = match self.by_role.misplaced_bytes.filter(|_| self.quota.is_some()) {
+            Some(misplaced) => queued.saturating_add_signed(misplaced),
+            None => queued.saturating_sub(self.promoted),
+        };
+        in_segments + self.by_role.backup_large_bytes
+    }
+
+    /// Returns the part of [`Self::backup_bytes`] that only its role keeps from eviction.
+    #[inline]
+    pub(super) fn unprotected_backup_bytes(&self, context: &ShardContext) -> u64 {
+        match self.eviction {
+            Eviction::All => self.backup_bytes(context),
+            Eviction::Volatile => {
+                let with_ttl = self.usage.queue_with_ttl(Queue::Backup).bytes(context.seg_bytes());
+                with_ttl.min(self.backup_bytes(context))
             }
-            if !self.evacuate(context, log, now, id, EvacuationMode::Compact) {
-                return false;
+            Eviction::Off => 0,
+        }
+    }
+
+    /// Returns about how many bytes of the Backup queue belong to primary slots.
+    pub(crate) fn promoted_bytes(&self) -> u64 {
+        if self.promoted == 0 {
+            return 0;
+        }
+        let large_bytes = self.usage.queue(Queue::Backup).large_bytes;
+        self.promoted + large_bytes.saturating_sub(self.by_role.backup_large_bytes)
+    }
+
+    /// Returns whether a segment of the Backup queue that eviction applies to predates a promotion.
+    pub(crate) fn may_hold_promoted(&self) -> bool {
+        let open = self.open[Queue::Backup.idx()].iter().filter(|id| **id != 0);
+        let mut segs =
+            self.queues[Queue::Backup.idx()].iter().chain(open).map(|id| &self.segs[*id as usize]);
+        segs.any(|seg| {
+            seg.creation_seq <= self.promoted_seq
+                && (self.eviction == Eviction::All || seg.class != 0)
+        })
+    }
+
+    /// Accounts for the large entry at `handle` having changed from `before` to `after` bytes.
+    pub(super) fn resize_large(&mut self, handle: u32, before: u64, after: u64) {
+        let entry = self.handles.get(handle).expect("a resized value has a handle");
+        let resize = |bytes: &mut u64| *bytes = *bytes - before + after;
+        resize(&mut self.usage.of(self.segs[entry.location.seg()].kind()).large_bytes);
+        resize(&mut self.charged_bytes);
+        if entry.role == Role::Backup {
+            resize(&mut self.by_role.backup_large_bytes);
+        }
+    }
+
+    /// Divides the segments between the roles again, if a quota depends on that. O(slots).
+    pub(super) fn count_misplaced(&mut self, context: &ShardContext) {
+        if self.quota.is_none() || self.by_role.misplaced_bytes.is_none() {
+            return;
+        }
+        let (mut all, mut backup) = (0, 0);
+        for (table, role) in self.tables.iter().zip(&context.roles) {
+            all += table.item_bytes();
+            backup += if *role == Role::Backup { table.item_bytes() } else { 0 };
+        }
+        let segs = self.usage.total().segs * backup / all.max(1);
+        let misplaced = segs.cast_signed() - self.usage.queue(Queue::Backup).segs.cast_signed();
+        self.by_role.misplaced_bytes = Some(misplaced * context.seg_bytes().cast_signed());
+    }
+
+    #[cold]
+    fn recount_roles(&mut self, context: &ShardContext) {
+        let mut backup_large_bytes = self.by_role.backup_large_bytes;
+        for entry in self.handles.iter_mut().filter(|it| it.role != context.role(it.slot)) {
+            entry.role = context.role(entry.slot);
+            match entry.role {
+                Role::Backup => backup_large_bytes += entry.charge(),
+                Role::Primary => backup_large_bytes -= entry.charge(),
             }
         }
-        if self.promoted_seq <= seq {
-            self.promoted = 0;
-        }
-        self.requeue_seq = None;
-        false
+        self.by_role = RoleUsage { backup_large_bytes, misplaced_bytes: Some(0), is_stale: false };
+        self.recount_quota(context);
+        self.quota.iter().for_each(|quota| quota.reset_ceiling());
     }
 }

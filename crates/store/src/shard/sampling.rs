@@ -9,7 +9,6 @@ use crate::entry::Role;
 use crate::evict::ENTRY_OVERHEAD;
 use crate::hash::KeyHash;
 use crate::namespace::{NamespaceStore, SPARE_BUFFERS};
-use crate::segment::Queue;
 use crate::sizing::{
     Allowance, SIZE_PERCENTS, Shape, SizingCounts, THRESHOLD_MAX, is_counted, sample_id,
 };
@@ -110,8 +109,10 @@ impl Shard {
         let ceiling = budget.ceiling(BudgetClass::Normal);
         let proportional = scale(self.usage_of(store), ceiling, budget.used());
         let in_shard = scale(budget.shard_bytes(self.normal.idx), ceiling, budget.used());
-        let backups = store.usage.queue(Queue::Backup).bytes(self.normal.seg_bytes());
-        let quota = store.quota.map_or(u64::MAX, |quota| quota.saturating_add(backups));
+        // The free part of a quota is attributed in the same way.
+        let (own, backups) = (store.quota_bytes(&self.normal), store.backup_bytes(&self.normal));
+        let part = store.quota.as_ref().map(|it| scale(own, it.limit, own + it.used_elsewhere()));
+        let quota = part.map_or(u64::MAX, |part| part.saturating_add(backups));
         proportional.max(in_shard / self.stores.len() as u64).min(quota)
     }
 

@@ -136,11 +136,10 @@ fn ticks_reclaim_expired_entries_of_a_promoted_slot() {
 }
 
 #[test]
-fn requeued_entries_count_toward_the_quota() {
+fn promoted_entries_count_toward_the_quota() {
     let mut fixture = promoted();
     let Fixture { shard, model, now, .. } = &mut fixture;
     shard.configure(NS, Some(2_000_000), Eviction::Off, *now, model).unwrap();
-    shard.requeue_promoted();
     while shard.tick(*now, model, 64).has_more {}
     assert_eq!(shard.stats().entries, 2000);
     assert!(fixture.put("new", &[1; 1000], None).is_err());

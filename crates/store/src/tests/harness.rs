@@ -206,7 +206,11 @@ impl Harness {
             let now = self.model.now;
             // In every fourth round, simulate contention on the other shard's lock and evict
             // locally.
-            let is_freed = if round % 4 == 3 {
+            let is_freed = if let Some(shortage) = self.shards[idx].take_quota_shortage() {
+                self.call(shard, CallKind::Evict, |shard, model| {
+                    shard.free_quota(shortage, now, model)
+                })
+            } else if round % 4 == 3 {
                 self.call(idx, CallKind::Evict, |shard, model| shard.free_memory(now, model))
             } else {
                 self.call(shard, CallKind::Evict, |shard, model| shard.evict_one(now, model))

@@ -2,7 +2,7 @@
 //! (docs/design/replication.md, section 6.7).
 //!
 //! A cache is normally full, yet a backup must accept every write. Before a shard applies a
-//! message, it therefore evicts entries from the slots that it is the primary of, which is always
+//! message, the node therefore evicts entries from the slots that it is the primary of, which is always
 //! fast enough. On its own, this would let backup data crowd out a node's primary data. So when
 //! memory is full and the primary slots hold much less than their share, the node nominates its
 //! oldest backup entries to their primaries. The primaries evict the unused ones as ordinary
@@ -25,6 +25,7 @@ use ringhold_types::time::{Duration, Instant, Now};
 use super::super::ShardState;
 use super::ReplicaStore;
 use super::bulk::bulk_bytes_needed;
+use crate::shard::access::OtherShards;
 use crate::shard::effect;
 
 /// Evictions are requested from other primaries when the local primary slots hold less than this
@@ -86,18 +87,24 @@ impl ReplicaStore<'_, '_> {
 
 impl ShardState {
     /// Handles a message that needs memory to be freed first, or that requests evictions.
-    pub(super) fn receive_with_eviction(&mut self, now: Now, from: Member, message: &Message) {
+    pub(super) fn receive_with_eviction(
+        &mut self,
+        now: Now,
+        from: Member,
+        message: &Message,
+        others: &dyn OtherShards,
+    ) {
         if let Body::Evict { entries } = &message.body {
             return self.evict_nominated(now, message.slot, from, entries);
         }
-        self.free_memory_for_replicas(now, message);
+        self.free_memory_for_replicas(now, message, others);
         self.with_replication(now, |replicas, store, out| {
             replicas.receive(now.instant, from, message, store, out);
         });
     }
 
     /// Evicts entries until the operations in `message` fit, or the attempts are used up.
-    fn free_memory_for_replicas(&mut self, now: Now, message: &Message) {
+    fn free_memory_for_replicas(&mut self, now: Now, message: &Message, others: &dyn OtherShards) {
         let Some(need) = memory_needed(&self.store, message) else { return };
         let need = need.max(
             self.replication_mut().map_or(0, |replication| mem::take(&mut replication.needed_len)),
@@ -106,16 +113,40 @@ impl ShardState {
             if self.store.is_ready_for_replicated(message.slot, need) {
                 return;
             }
-            if let Some(replication) = self.replication_mut() {
-                replication.note_memory_pressure();
-            }
-            if !self.evict_one(now) {
+            if !self.evict_for_replicas(now, need, others) {
                 break;
             }
             mark("memory.freed");
         }
         if !self.store.can_fit_replicated(message.slot, need) {
             self.note_shortfall(now.instant, message.slot, need);
+        }
+    }
+
+    /// Evicts one segment for `need` replicated bytes. Returns false if it could not.
+    ///
+    /// A batch of messages reaches the shards in a fixed order. If each evicted for its own, the
+    /// same few would find memory full every time and lose all their entries.
+    fn evict_for_replicas(&mut self, now: Now, need: u64, others: &dyn OtherShards) -> bool {
+        if let Some(replication) = self.replication_mut() {
+            replication.note_memory_pressure();
+        }
+        // A need that cannot be met must not empty the whole node.
+        let is_possible = self.store.can_free_for_backup(need);
+        let evict = |idx| is_possible && others.evict_from(idx, None, now) == Some(true);
+        self.store.fuller_shard().is_some_and(evict)
+            || self.evict_one(now)
+            || self.store.fullest_other().is_some_and(evict)
+    }
+
+    /// Counts the shard's slots by role if the map has changed.
+    fn count_roles(&mut self) {
+        let Some(replication) = self.replication_mut() else { return };
+        let idx = replication.replicas.view().map.idx;
+        if replication.slot_counts.0 != idx {
+            let counts @ (primary_count, _) = replication.replicas.role_counts();
+            replication.slot_counts = (idx, counts);
+            self.store.set_primary_count(primary_count);
         }
     }
 
@@ -145,6 +176,7 @@ impl ShardState {
     /// Requests evictions from other primaries if memory is full and their data exceeds its share,
     /// or if nothing else can make a message fit.
     pub(super) fn request_evictions(&mut self, now: Instant) {
+        self.count_roles();
         let shortfall_len = self.shortfall_len(now);
         let evicted = self.store.work().evicted;
         let Some(replication) = self.replication_mut() else { return };
@@ -155,9 +187,6 @@ impl ShardState {
         let halves = self.store.usage_by_role();
         let Some(replication) = self.replication_mut() else { return };
         let map = Arc::clone(&replication.replicas.view().map);
-        if replication.slot_counts.0 != map.idx {
-            replication.slot_counts = (map.idx, replication.replicas.role_counts());
-        }
         let (primary_slots, backup_slots) = replication.slot_counts.1;
         let share = (halves.primary_bytes + halves.backup_bytes).saturating_mul(primary_slots)
             / (primary_slots + backup_slots).max(1);

@@ -16,7 +16,7 @@ use ringhold_cluster::replication::{ApplyError, SlotStore as _, StoreRole};
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::entry::{Decision, Eviction, Put, Role, Value};
 use ringhold_store::entry::{Lookup, Outcome, UpdateError, ValueRef};
-use ringhold_store::shard::Probe;
+use ringhold_store::shard::{Probe, QuotaShortage};
 use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::id::Incarnation;
 use ringhold_types::prng::Prng;
@@ -438,16 +438,24 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
     Arc::new(View { map: Arc::new(map.clone()), me, leases: Arc::new(leases) })
 }
 
+struct NoOthers;
+
+impl OtherShards for NoOthers {
+    fn evict_from(&self, _: usize, _: Option<QuotaShortage>, _: Now) -> Option<bool> {
+        unreachable!("the node has one shard")
+    }
+}
+
 /// Delivers the pending messages of the first node to the second, and then those of the second to
 /// the first.
 pub(crate) fn exchange(now: Now, first: &mut ShardState, second: &mut ShardState, other: Member) {
     for (to, message) in mem::take(first.outbox().expect("replication is enabled")).messages {
         assert_eq!(to, other);
-        second.receive(now, FIRST_MEMBER, [(&message, &Probe::NONE)].into_iter());
+        second.receive(now, FIRST_MEMBER, [(&message, &Probe::NONE)].into_iter(), &NoOthers);
     }
     for (to, message) in mem::take(second.outbox().expect("replication is enabled")).messages {
         assert_eq!(to, FIRST_MEMBER);
-        first.receive(now, other, [(&message, &Probe::NONE)].into_iter());
+        first.receive(now, other, [(&message, &Probe::NONE)].into_iter(), &NoOthers);
     }
 }
 
