@@ -10,7 +10,9 @@ use super::key_filter::KeyFilter;
 use super::{KeyId, Party};
 
 /// Maximum memory of the table, in bytes.
-const TABLE_LEN_MAX: usize = 64 << 20;
+const TABLE_LEN_MAX: u64 = 64 << 20;
+/// The table also stays below the node's memory limit divided by this.
+const MEMORY_DIVISOR: u64 = 8;
 /// Memory of an entry apart from its key and its readers, in bytes.
 const ENTRY_OVERHEAD_LEN: usize = 128;
 
@@ -71,9 +73,9 @@ impl Readers {
         Some(tracked)
     }
 
-    /// Removes and returns an entry if the table is over its limit.
-    pub(super) fn evict(&mut self) -> Option<(KeyId, Tracked)> {
-        if self.len <= TABLE_LEN_MAX {
+    /// Removes and returns an entry if the table is too large for a node with `memory` bytes.
+    pub(super) fn evict(&mut self, memory: u64) -> Option<(KeyId, Tracked)> {
+        if self.len as u64 <= TABLE_LEN_MAX.min(memory / MEMORY_DIVISOR) {
             return None;
         }
         let next = self.hand.and_then(|hand| self.keys.range(hand..).next());

@@ -283,7 +283,7 @@ impl ShardState {
             part.has_reader = true;
             part.notices.push(Notice::Tracked(OwnedKey::of(key), reader));
         } else if let Some(broker) = &self.log.observer.broker {
-            broker.track(reader, key.id(), key.bytes, now.instant);
+            broker.track(reader, key.id(), key.bytes, self.store.limit(), now.instant);
         }
     }
 

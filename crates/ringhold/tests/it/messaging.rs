@@ -225,3 +225,12 @@ fn events_reach_only_the_users_of_their_namespace() {
         }
     }
 }
+
+#[test]
+fn tracked_keys_take_at_most_an_eighth_of_the_memory() {
+    let node = crate::start();
+    let (client, prefix) = (&mut resp(&node), "k".repeat(50_000));
+    call(client, "CLIENT TRACKING ON", "+OK");
+    (0..300).for_each(|it| call(client, &format!("EXISTS {prefix}{it}"), ":0"));
+    assert!(client.info().contains(&format!("tracking_total_keys:{}\r", (8 << 20) / 50_000)));
+}

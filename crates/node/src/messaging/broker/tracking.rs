@@ -22,15 +22,16 @@ pub(crate) struct Redirect {
 }
 
 impl Broker {
-    /// Records that `reader` has read `key`. The caller holds the key's shard.
-    pub(crate) fn track(&self, reader: Party, id: KeyId, key: &[u8], now: Instant) {
+    /// Records that `reader` has read `key`. The caller holds the key's shard. `memory` is the
+    /// node's memory limit, in bytes.
+    pub(crate) fn track(&self, reader: Party, id: KeyId, key: &[u8], memory: u64, now: Instant) {
         let mut state = self.lock_at(now);
         if let Some(other) = state.readers.take_collision(id, key) {
             state.invalidate(id.namespace, &other, None);
         }
         let reader = state.resolve(reader);
         state.readers.add(id, key, reader);
-        while let Some((id, evicted)) = state.readers.evict() {
+        while let Some((id, evicted)) = state.readers.evict(memory) {
             state.invalidate(id.namespace, &evicted, None);
         }
     }
