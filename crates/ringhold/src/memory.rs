@@ -35,6 +35,8 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
+#[cfg(feature = "node")]
+pub(crate) use pieces::fragmented_bytes;
 use prefault::PrefaultedChunks;
 #[cfg(feature = "node")]
 pub(crate) use trim::trim_if_needed;

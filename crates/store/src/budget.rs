@@ -16,6 +16,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 use crate::atomic::AtomicU64;
 use crate::large::charge_of;
 use crate::quota::{Accounts, PerShard};
+use crate::spare::spared_max;
 
 /// Minimum memory limit of an engine, in bytes.
 pub const LIMIT_MIN: u64 = 8 * MIB;
@@ -38,6 +39,10 @@ const WRITING_DIVISOR: u64 = 8;
 /// New large writes are rejected while removed values that readers still hold exceed the limit
 /// divided by this.
 const PINNED_DIVISOR: u64 = 4;
+/// Fragmentation is charged up to the evictable memory divided by this.
+const FRAGMENTED_DIVISOR: u64 = 3;
+/// That charge grows by at most the limit divided by this at a time, so that eviction keeps up.
+const FRAGMENTED_STEP_DIVISOR: u64 = 128;
 /// Typical extra bytes of an entry whose value is stored outside the log.
 const LARGE_OVERHEAD: usize = 256;
 const KIB: u64 = 1024;
@@ -221,6 +226,8 @@ pub struct Budget {
     /// Bytes of large values that were removed from the store but are still held by readers.
     /// Included in `used`.
     pinned: AtomicU64,
+    /// Bytes charged for the allocator's fragmentation. Included in `used`.
+    fragmented: AtomicU64,
     /// Number of backup slots on this node. The backup reserve applies only while this is nonzero.
     backups: AtomicU64,
     /// Bytes of the namespaces' table directories. Included in `used` and never evicted.
@@ -259,6 +266,7 @@ impl Budget {
             used: AtomicU64::new(0),
             writing: AtomicU64::new(0),
             pinned: AtomicU64::new(0),
+            fragmented: AtomicU64::new(0),
             backups: AtomicU64::new(0),
             directories: AtomicU64::new(0),
             shard_bytes: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
@@ -281,6 +289,21 @@ impl Budget {
     #[must_use]
     pub fn charge(&self, bytes: u64) -> bool {
         self.try_charge(bytes, self.limit())
+    }
+
+    /// Moves the charge for memory that the allocator holds between entries toward `bytes`. One
+    /// thread calls it before each round of ticks, which evict for an increase.
+    ///
+    /// The charge only displaces evictable entries. It ends well before the others fill the memory,
+    /// because a delete must then make room although it leaves a hole.
+    pub fn charge_fragmentation(&self, bytes: u64) {
+        let (limit, before) = (self.limit(), self.fragmented.load(Relaxed));
+        let kept = self.committed.load(Relaxed) + self.spared();
+        let evictable = spared_max(limit).saturating_sub(kept);
+        let now =
+            bytes.min(evictable / FRAGMENTED_DIVISOR).min(before + limit / FRAGMENTED_STEP_DIVISOR);
+        self.fragmented.store(now, Relaxed);
+        self.used.fetch_add(now.wrapping_sub(before), Relaxed);
     }
 
     /// Charges `bytes` that are already allocated, even if that exceeds the limit.
@@ -422,9 +445,12 @@ impl Budget {
 
     /// Returns whether `shard` holds at least its fair share less `slack` bytes.
     ///
-    /// The shards share the memory that is not in flight, spared or taken by backup slots.
+    /// The shards share the memory that is not in flight, fragmented, spared or taken by backup slots.
     pub(crate) fn has_fair_share(&self, shard: usize, slack: u64) -> bool {
-        let taken = self.in_flight() + self.spared() + self.backup_bytes.total();
+        let taken = self.in_flight()
+            + self.spared()
+            + self.backup_bytes.total()
+            + self.fragmented.load(Relaxed);
         let shared = self.ceiling(BudgetClass::Normal).saturating_sub(taken);
         self.shard_bytes_unspared(shard).saturating_add(slack) >= self.share_of(shard, shared)
     }

@@ -51,6 +51,8 @@ pub(super) struct Pieces {
     /// The spans that may have warm pages, oldest first.
     queue: VecDeque<usize>,
     warm_len: usize,
+    /// Bytes that no piece uses in the pages that hold one.
+    pub(super) holes_len: usize,
 }
 
 /// Returns whether `address` is that of a piece.
@@ -86,6 +88,12 @@ pub(super) fn free(address: usize, size: usize) {
     pieces.cool(|offset, len| system::release(mirror(offset), len));
 }
 
+/// Returns the resident bytes between pieces, which cannot be released.
+#[cfg(feature = "node")]
+pub(crate) fn fragmented_bytes() -> u64 {
+    PIECES.lock().unwrap_or_else(PoisonError::into_inner).holes_len as u64
+}
+
 /// Converts an offset to its address, or an address to its offset.
 fn mirror(position: usize) -> usize {
     END.load(Acquire) - (position / SPAN_LEN + 1) * SPAN_LEN + position % SPAN_LEN
@@ -97,6 +105,10 @@ fn overlapping(idx: usize, len: usize, unit_len: usize) -> RangeInclusive<usize>
 }
 
 impl Span {
+    fn is_unused(&self, page: usize, size: usize) -> bool {
+        !overlapping(page, STEP, size).any(|piece| self.is_taken(piece))
+    }
+
     fn is_taken(&self, piece: usize) -> bool {
         self.taken[piece / 64] >> (piece % 64) & 1 == 1
     }
@@ -109,6 +121,7 @@ impl Pieces {
         empty: BTreeSet::new(),
         queue: VecDeque::new(),
         warm_len: 0,
+        holes_len: 0,
     };
 
     /// Adds the spans of one chunk.
@@ -120,8 +133,8 @@ impl Pieces {
     }
 
     /// Allocates a piece and returns its offset, or `None` if that needs another span.
-    pub(super) fn take(&mut self, size: usize) -> Option<usize> {
-        let size = size.next_multiple_of(SIZE_STEP);
+    pub(super) fn take(&mut self, len: usize) -> Option<usize> {
+        let size = len.next_multiple_of(SIZE_STEP);
         let partial = &mut self.partial[size / SIZE_STEP];
         if partial.is_empty() {
             partial.insert(self.empty.pop_first()?);
@@ -130,6 +143,8 @@ impl Pieces {
         let span = &mut self.spans[number];
         let word = span.taken.iter().position(|bits| *bits != u64::MAX)?;
         let piece = 64 * word + span.taken[word].trailing_ones() as usize;
+        let new_pages = overlapping(piece, size, STEP).filter(|page| span.is_unused(*page, size));
+        self.holes_len = self.holes_len + new_pages.count() * STEP - len;
         span.taken[word] |= 1 << (piece % 64);
         span.taken_count += 1;
         if span.taken_count == SPAN_LEN / size {
@@ -142,8 +157,9 @@ impl Pieces {
         Some(number * SPAN_LEN + piece * size)
     }
 
-    pub(super) fn free(&mut self, offset: usize, size: usize) {
-        let size = size.next_multiple_of(SIZE_STEP);
+    pub(super) fn free(&mut self, offset: usize, len: usize) {
+        self.holes_len += len;
+        let size = len.next_multiple_of(SIZE_STEP);
         let (number, piece) = (offset / SPAN_LEN, offset % SPAN_LEN / size);
         let (span, partial) = (&mut self.spans[number], &mut self.partial[size / SIZE_STEP]);
         if !span.is_taken(piece) {
@@ -158,9 +174,10 @@ impl Pieces {
             partial.insert(number);
         }
         for page in overlapping(piece, size, STEP) {
-            if !overlapping(page, STEP, size).any(|other| span.is_taken(other)) {
+            if span.is_unused(page, size) {
                 span.warm |= 1 << page;
                 self.warm_len += STEP;
+                self.holes_len -= STEP;
             }
         }
         if span.warm != 0 && !std::mem::replace(&mut span.is_queued, true) {

@@ -373,5 +373,6 @@ fn pieces_never_overlap_and_only_unused_pages_are_released() {
         }
         let used = BTreeSet::from_iter(live.iter().flat_map(|(at, size)| pages(*at, *size)));
         assert!((resident.len() - used.len()) * STEP <= 1 << 20);
+        assert_eq!(pieces.holes_len, used.len() * STEP - live.values().sum::<usize>());
     }
 }

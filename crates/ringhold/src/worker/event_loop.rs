@@ -773,6 +773,7 @@ impl Worker {
             self.shared.node.stats.sample(now.instant);
             let budget = &self.shared.node.budget;
             memory::expect(budget.limit());
+            budget.charge_fragmentation(memory::fragmented_bytes());
             memory::trim_if_needed(budget.used(), budget.limit());
             if self.ticks.is_multiple_of(TICKS_PER_MEASURE) {
                 process::measure(&self.shared.node.process);

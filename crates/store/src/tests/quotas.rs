@@ -159,3 +159,23 @@ fn backup_entries_and_logs_take_memory_from_all_shards() {
     }
     assert!(counts(engine) > Some(1 << 20), "{:?}", counts(engine));
 }
+
+#[test]
+fn fragmentation_displaces_only_evictable_entries() {
+    let entries = |eviction, fragmented| {
+        let engine = &mut MultiShard::new(16 << 20);
+        for shard in &mut engine.shards {
+            shard.configure(NS, None, eviction, START, &mut engine.log).unwrap();
+        }
+        for round in 0..40 {
+            engine.budget.charge_fragmentation(fragmented);
+            engine.settle();
+            engine.write(&format!("{round}:"), 1000, 500_000);
+        }
+        engine.shards.iter().map(|shard| shard.stats().entries).sum::<u64>()
+    };
+    assert!(
+        (2500..3500).contains(&(entries(Eviction::All, 0) - entries(Eviction::All, 3_000_000)))
+    );
+    assert_eq!(entries(Eviction::Off, 0), entries(Eviction::Off, 3_000_000));
+}
