@@ -1,7 +1,7 @@
 //! Tests that collections stay within memory, quotas and the limits of a request.
 
 use ringhold_store::entry::Eviction;
-use ringhold_store::large::IncomingValue;
+use ringhold_store::large::Arrival;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
@@ -198,8 +198,10 @@ fn list_takes_its_quota_from_other_shards_even_if_they_are_busy() {
     check_in(world, &[("LLEN k", ":5000")]);
 
     let shard = |key: &[u8]| world.shards.write(world.shards.shard_of(Slot::of_key(key)));
-    let (busy, value) = ([shard(b"a"), shard(b"k")], IncomingValue::whole(100_000));
-    let begin = |it: &mut ShardState| it.begin_large(NamespaceId::DEFAULT, value, world.now);
+    let busy = [shard(b"a"), shard(b"k")];
+    let begin = |it: &mut ShardState| {
+        it.begin_large(NamespaceId::DEFAULT, 100_000, Arrival::Whole, world.now)
+    };
     assert!(with_eviction(&world.shards, &mut shard(b"b"), world.now, begin).is_ok());
     drop(busy);
     while world.tick_once() {}

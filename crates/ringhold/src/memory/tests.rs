@@ -347,7 +347,7 @@ fn split_chunk_regains_its_huge_page_once_it_stays_full() {
 fn pieces_never_overlap_and_only_unused_pages_are_released() {
     use std::collections::{BTreeMap, BTreeSet};
 
-    let (mut pieces, mut prng) = (super::pieces::Pieces::NONE, ringhold_types::prng::Prng::new(1));
+    let (mut pieces, mut prng) = (super::pieces::Pieces::NONE, Prng::new(1));
     let mut below = |bound: usize| usize::try_from(prng.below(bound as u64)).unwrap();
     let (mut live, mut resident) = (BTreeMap::new(), BTreeSet::new());
     let is_free = |live: &BTreeMap<usize, usize>, offset: usize, len: usize| {

@@ -54,7 +54,7 @@ impl Shard {
 
     /// Sets the number of slots that this shard serves as primary. The shards divide memory and
     /// quotas in that proportion.
-    pub fn set_primary_count(&mut self, count: u64) {
+    pub fn set_primary_count(&self, count: u64) {
         self.normal.budget.weights.set(self.normal.idx, count.max(1));
     }
 

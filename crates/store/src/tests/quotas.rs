@@ -53,7 +53,7 @@ impl MultiShard {
         while self
             .shards
             .iter_mut()
-            .fold(false, |more, it| it.tick(START, log, 1000).has_more || more)
+            .fold(false, |more, it| it.tick(START, log, 1000).has_more | more)
         {}
         self.check();
     }

@@ -95,7 +95,7 @@ fn mutated_input_decodes_the_same_however_it_is_split() {
 
 #[test]
 fn oversized_set_becomes_a_removal_and_a_refusal() {
-    let expired = super::Store { expiration: super::Expiration::After(0), ..Default::default() };
+    let expired = super::Store { expiration: Expiration::After(0), ..Default::default() };
     let expected =
         [Operation::Store(expired), Operation::Invalid(Invalid::TooLarge), Operation::Noop];
     for line in ["set k 0 0 110", "set k 0 0 110 noreply", "ms k 110 q", "ms aw== 110 b"] {
