@@ -239,14 +239,16 @@ fn namespace_has_its_own_keys_quota_and_ttl() {
     let used_bytes = used(&mut client)["used_bytes"].as_u64().expect("a number");
     assert!((1 << 20..=16 << 20).contains(&used_bytes), "{used_bytes}");
     assert_eq!(fetch(&mut client, "GET /v1/keys/mine").1, "mine");
-    // A value larger than one shard's share of the quota is rejected permanently.
-    let (status, _, problem) =
-        send(&mut client, "PUT /v1/ns/tenant/keys/huge", "", &"x".repeat(5_000_000));
-    assert!(status == 413, "{problem}");
+    // One value may take more than a shard's part of the quota.
+    let huge = "x".repeat(8_000_000);
+    assert_eq!(send(&mut client, "PUT /v1/ns/tenant/keys/huge", "", &huge[..5_000_000]).0, 201);
     // A reduced quota takes effect immediately.
     let policy = "{\"quota\":9000000,\"eviction\":true}";
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", policy).0, 200);
     assert!(used(&mut client)["used_bytes"].as_u64().expect("a number") <= 9_000_000);
+    // A value that the quota cannot hold is rejected permanently.
+    let (status, _, problem) = send(&mut client, "PUT /v1/ns/tenant/keys/huge", "", &huge);
+    assert!(status == 413, "{problem}");
     // With eviction disabled, a full namespace rejects writes with a non-retryable error.
     let policy = "{\"quota\":9000000,\"eviction\":false}";
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", policy).0, 200);

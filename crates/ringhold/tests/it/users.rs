@@ -191,7 +191,7 @@ fn listings_hide_the_keys_of_other_namespaces() {
         let user = &mut resp(&node);
         check(user, "AUTH u pw", "+OK");
         assert_eq!(call(user, &["PUBSUB", "CHANNELS"]).contains("secret"), is_shown, "{rule}");
-        for line in ["GET /v1/cluster/operations", "GET /v1/cluster/operations/test-1"] {
+        for line in ["GET /v1/cluster/operations", "GET /v1/cluster/operations/test-7380-1"] {
             let (status, text) = request(&mut http(&node), "u", line, "");
             assert_eq!((status, text.contains("secret")), (200, is_shown), "{rule}: {text}");
         }
