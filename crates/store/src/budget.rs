@@ -15,6 +15,8 @@ use ringhold_types::slot::{SLOTS, Slot};
 
 use crate::atomic::AtomicU64;
 use crate::large::charge_of;
+use crate::quota::{Accounts, PerShard};
+use crate::spare::spared_max;
 
 /// Minimum memory limit of an engine, in bytes.
 pub const LIMIT_MIN: u64 = 8 * MIB;
@@ -37,6 +39,10 @@ const WRITING_DIVISOR: u64 = 8;
 /// New large writes are rejected while removed values that readers still hold exceed the limit
 /// divided by this.
 const PINNED_DIVISOR: u64 = 4;
+/// Fragmentation is charged up to the evictable memory divided by this.
+const FRAGMENTED_DIVISOR: u64 = 3;
+/// That charge grows by at most the limit divided by this at a time, so that eviction keeps up.
+const FRAGMENTED_STEP_DIVISOR: u64 = 128;
 /// Typical extra bytes of an entry whose value is stored outside the log.
 const LARGE_OVERHEAD: usize = 256;
 const KIB: u64 = 1024;
@@ -220,6 +226,8 @@ pub struct Budget {
     /// Bytes of large values that were removed from the store but are still held by readers.
     /// Included in `used`.
     pinned: AtomicU64,
+    /// Bytes charged for the allocator's fragmentation. Included in `used`.
+    fragmented: AtomicU64,
     /// Number of backup slots on this node. The backup reserve applies only while this is nonzero.
     backups: AtomicU64,
     /// Bytes of the namespaces' table directories. Included in `used` and never evicted.
@@ -234,6 +242,11 @@ pub struct Budget {
     /// Bytes that the entries that may not be evicted would take without dead space, if each had a
     /// TTL.
     committed: AtomicU64,
+    /// Bytes of backup slots, which only their primaries evict. Excludes `shard_protected`.
+    pub(crate) backup_bytes: PerShard,
+    /// The number of each shard's primary slots, but at least 1.
+    pub(crate) weights: PerShard,
+    pub(crate) quotas: Accounts,
     /// Minimum and maximum limit that this geometry supports, in bytes.
     limits: (u64, u64),
     /// Fault injection: the nth charge from now fails even if memory is free. 0 disables it.
@@ -253,6 +266,7 @@ impl Budget {
             used: AtomicU64::new(0),
             writing: AtomicU64::new(0),
             pinned: AtomicU64::new(0),
+            fragmented: AtomicU64::new(0),
             backups: AtomicU64::new(0),
             directories: AtomicU64::new(0),
             shard_bytes: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
@@ -260,6 +274,9 @@ impl Budget {
             shard_spared: (0..geometry.shards).map(|_| AtomicU64::new(0)).collect(),
             spared: AtomicU64::new(0),
             committed: AtomicU64::new(0),
+            backup_bytes: PerShard::new(geometry.shards, 0),
+            weights: PerShard::new(geometry.shards, geometry.slots_per_shard() as u64),
+            quotas: Accounts::new(geometry.shards),
             limits: (min, Geometry::limit_max(shards, seg_len)),
             #[cfg(test)]
             fail_countdown: AtomicU64::new(0),
@@ -272,6 +289,21 @@ impl Budget {
     #[must_use]
     pub fn charge(&self, bytes: u64) -> bool {
         self.try_charge(bytes, self.limit())
+    }
+
+    /// Moves the charge for memory that the allocator holds between entries toward `bytes`. One
+    /// thread calls it before each round of ticks, which evict for an increase.
+    ///
+    /// The charge only displaces evictable entries. It ends well before the others fill the memory,
+    /// because a delete must then make room although it leaves a hole.
+    pub fn charge_fragmentation(&self, bytes: u64) {
+        let (limit, before) = (self.limit(), self.fragmented.load(Relaxed));
+        let kept = self.committed.load(Relaxed) + self.spared();
+        let evictable = spared_max(limit).saturating_sub(kept);
+        let now =
+            bytes.min(evictable / FRAGMENTED_DIVISOR).min(before + limit / FRAGMENTED_STEP_DIVISOR);
+        self.fragmented.store(now, Relaxed);
+        self.used.fetch_add(now.wrapping_sub(before), Relaxed);
     }
 
     /// Charges `bytes` that are already allocated, even if that exceeds the limit.
@@ -366,9 +398,10 @@ impl Budget {
         }
     }
 
+    /// Returns the bytes of `shard` without spared collections and backup slots.
     fn shard_bytes_unspared(&self, shard: usize) -> u64 {
         let spared = self.shard_spared.get(shard).map_or(0, |bytes| bytes.load(Relaxed));
-        self.shard_bytes(shard).saturating_sub(spared)
+        self.shard_bytes(shard).saturating_sub(spared + self.backup_bytes.of(shard))
     }
 
     /// Returns the total usage, in bytes, up to which allocations of the given class succeed.
@@ -412,11 +445,24 @@ impl Budget {
 
     /// Returns whether `shard` holds at least its fair share less `slack` bytes.
     ///
-    /// The fair share is the limit minus in-flight and spared bytes, divided among the shards.
+    /// The shards share the memory that is not in flight, fragmented, spared or taken by backup slots.
     pub(crate) fn has_fair_share(&self, shard: usize, slack: u64) -> bool {
-        let shards = u64::try_from(self.shard_bytes.len()).unwrap_or(u64::MAX).max(1);
-        let shared = self.limit().saturating_sub(self.in_flight() + self.spared());
-        self.shard_bytes_unspared(shard).saturating_add(slack) >= shared / shards
+        let taken = self.in_flight()
+            + self.spared()
+            + self.backup_bytes.total()
+            + self.fragmented.load(Relaxed);
+        let shared = self.ceiling(BudgetClass::Normal).saturating_sub(taken);
+        self.shard_bytes_unspared(shard).saturating_add(slack) >= self.share_of(shard, shared)
+    }
+
+    /// Returns the part of `bytes` that is due to the primary slots of `shard`.
+    pub(crate) fn share_of(&self, shard: usize, bytes: u64) -> u64 {
+        bytes.saturating_mul(self.weights.of(shard)) / self.weights.total().max(1)
+    }
+
+    /// Scales `bytes` of `shard`, so that shards with different numbers of primary slots compare.
+    pub(crate) fn weighted(&self, shard: usize, bytes: u64) -> u64 {
+        bytes.saturating_mul(SLOTS.into()) / self.weights.of(shard).max(1)
     }
 
     /// Returns whether `bytes` more could currently be charged for entries of primary slots.
