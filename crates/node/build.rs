@@ -1,5 +1,4 @@
-//! Builds Lua 5.1 from the sources in the `lua-src` crate, with the fixes that Redis scripts rely on
-//! (docs/design/scripts.md).
+//! Replaces two files of the Lua that `mlua-sys` builds with fixed ones (docs/design/scripts.md).
 
 #[cfg(feature = "scripts")]
 fn main() -> lua::Result<()> {
@@ -33,24 +32,24 @@ mod lua {
         println!("cargo::rerun-if-changed=build.rs");
         let out_dir = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo did not set OUT_DIR")?);
         let source_dir = find_sources(&out_dir.join("probe"))?;
-        let mut sources = files_in(&source_dir, "c")?;
+        let mut build = cc::Build::new();
+        // With these objects linked first and in full, the linker never needs the originals.
+        build.link_lib_modifier("+whole-archive");
         for [name, old, new] in FIXES {
             let text = fs::read_to_string(source_dir.join(name))?;
             if text.matches(old).count() != 1 {
                 return Err(format!("{name} of lua-src has changed: build with --locked").into());
             }
             fs::write(out_dir.join(name), text.replace(old, new))?;
-            sources.retain(|path| !path.ends_with(name));
-            sources.push(out_dir.join(name));
+            build.file(out_dir.join(name));
         }
-        let mut build = cc::Build::new();
         if env::var_os("CARGO_CFG_UNIX").is_some() {
             build.define("LUA_USE_POSIX", None);
         }
         if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
             build.define("LUA_USE_APICHECK", None);
         }
-        Ok(build.warnings(false).include(source_dir).files(sources).try_compile("ringhold_lua")?)
+        Ok(build.warnings(false).include(source_dir).try_compile("ringhold_lua")?)
     }
 
     /// Returns the directory of the Lua sources. `lua-src` does not reveal it, so a child process
@@ -75,12 +74,11 @@ mod lua {
         })
     }
 
-    /// Returns the files with this extension in sorted order, which keeps builds reproducible.
+    /// Returns the files with this extension.
     fn files_in(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
         let mut paths: Vec<_> =
             fs::read_dir(dir)?.map(|it| Ok(it?.path())).collect::<Result<_>>()?;
         paths.retain(|path| path.extension().is_some_and(|it| it == extension));
-        paths.sort();
         Ok(paths)
     }
 }
