@@ -42,7 +42,7 @@ fn value_of_a_refused_request_is_not_executed() {
         assert_eq!(operations(format!("{input}\r\nmn\r\n")), expected, "{input}");
     }
     for (input, invalid) in [
-        (packet(0x02, 8, 1, 200), Invalid::TooLarge),
+        (packet(0x01, 8, 1, 200), Invalid::TooLarge),
         (packet(0x01, 4, 1, 50), Invalid::Syntax),
         (packet(0x00, 0, 251, 251), Invalid::Syntax),
         (packet(0x70, 0, 0, 50), Invalid::Unknown),
@@ -103,9 +103,9 @@ fn oversized_set_becomes_a_removal_and_a_refusal() {
         assert_eq!(operations(input), expected, "{line}");
     }
     for opcode in [0x01, 0x11] {
-        assert_eq!(
-            operations([packet(opcode, 8, 1, 200), packet(0x0A, 0, 0, 0)].concat()),
-            expected
-        );
+        let mut set = packet(opcode, 8, 1, 200);
+        // A CAS value would make the write conditional.
+        set[16..24].fill(0);
+        assert_eq!(operations([set, packet(0x0A, 0, 0, 0)].concat()), expected);
     }
 }
