@@ -17,7 +17,7 @@ REQUESTS = (
     "GET X; MGET X X; SET X v; SET X v GET; GETEX X; STRLEN X; EXISTS X; TYPE X; COPY X X; LCS X X; "
     "GETRANGE X 0 1; SUNION X X; HGETALL X; SORT_RO X; XREAD STREAMS X 0; KEYS X; DBSIZE; "
     "PUBLISH X m; SPUBLISH X m; PUBSUB NUMSUB X; PUBSUB CHANNELS X"
-).split("; ")
+)
 SUBSCRIPTIONS = ["SUBSCRIBE X X", "SSUBSCRIBE X", "PSUBSCRIBE X*", "PSUBSCRIBE *", "PSUBSCRIBE __key*"]
 NAMES = ["a", "ab", "b", "c"]
 
@@ -50,7 +50,7 @@ def observe(server: Client, seed: int) -> list[str]:
     assert admin.call(["FLUSHALL"], events, setup, ["MSET", "a", "1", "b", "2"]) == [("+", "OK")] * 4
     user.call(["HELLO", "3", "AUTH", "u", "pw"])
     seen = [" ".join(rules)]
-    for words in map(fill, REQUESTS):
+    for words in map(fill, REQUESTS.split("; ")):
         script = ["EVAL", "return redis.call(unpack(ARGV))", "0", *words]
         commands = prng.choice(([words], [["MULTI"], words, ["EXEC"]], [script]))
         seen.append(f"{commands}: {[outcome(it) for it in user.call(*commands)]}")

@@ -445,7 +445,7 @@ impl Budget {
 
     /// Returns whether `shard` holds at least its fair share less `slack` bytes.
     ///
-    /// The shards share the memory that is not in flight, fragmented, spared or taken by backup slots.
+    /// The shards share the memory that is not in flight, fragmented, spared or in backup slots.
     pub(crate) fn has_fair_share(&self, shard: usize, slack: u64) -> bool {
         let taken = self.in_flight()
             + self.spared()

@@ -13,7 +13,7 @@ use crate::table::TableEntry;
 
 /// How long a collection is spared after eviction last found that it had been used.
 const PERIOD: Duration = Duration::from_secs(30);
-/// Only a collection of at least the limit, or a shard's part of the quota, divided by this is spared.
+/// A spared collection has at least the limit, or a shard's part of the quota, divided by this.
 const SIZE_DIVISOR: u64 = 256;
 /// The limit or quota divided by this is always left to entries that are not spared.
 const REST_DIVISOR: u64 = 8;

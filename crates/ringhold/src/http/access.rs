@@ -115,7 +115,7 @@ impl State {
         reply
     }
 
-    /// Removes the key prefix from an operation on a namespace that the sender may not list or clear.
+    /// Removes the prefix from an operation on a namespace that the sender may not list or clear.
     pub(super) fn redact_operation(&self, mut operation: Value, parts: &Parts) -> Value {
         let namespace = self.resolve_namespace(operation["namespace"].as_str());
         let target = Target::Namespace(namespace.map_or(UNKNOWN_NAMESPACE, |(id, _)| id));

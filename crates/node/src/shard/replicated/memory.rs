@@ -2,7 +2,7 @@
 //! (docs/design/replication.md, section 6.7).
 //!
 //! A cache is normally full, yet a backup must accept every write. Before a shard applies a
-//! message, the node therefore evicts entries from the slots that it is the primary of, which is always
+//! message, the node therefore evicts from the slots that it is the primary of, which is always
 //! fast enough. On its own, this would let backup data crowd out a node's primary data. So when
 //! memory is full and the primary slots hold much less than their share, the node nominates its
 //! oldest backup entries to their primaries. The primaries evict the unused ones as ordinary
