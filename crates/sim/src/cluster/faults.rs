@@ -310,9 +310,8 @@ fn inject(
             cut_then_crash(world, leader, &cuts.collect::<Vec<_>>(), prng)
         }
         Fault::PausedLeader => {
-            let leader = (*leader)?;
-            world.pause(leader, PauseKind::Between);
-            at_end(vec![Action::Resume(leader)])
+            world.pause((*leader)?, PauseKind::Between);
+            at_end(vec![Action::Resume((*leader)?)])
         }
         Fault::Namesake => {
             let design = NodeConfig { name_of: Some(victim.0), ..context.design.clone() };
@@ -513,7 +512,7 @@ fn perform(world: &mut World, action: Action, takeover: &mut Takeover) {
         Action::Replace(host, design) => world.replace_host(host, design.into_factory()),
         Action::RestoreLatency(from, to) => world.slow(from, to, Duration::ZERO),
         Action::EndStall(host) => {
-            world.machine_mut::<Node>(host).into_iter().for_each(|node| node.set_stall(None))
+            world.machine_mut::<Node>(host).into_iter().for_each(|node| node.set_stall(None));
         }
         Action::EndLoss => world.lose_segments(0),
         Action::RestoreMemory(conditions) => {

@@ -345,7 +345,7 @@ impl Shards {
     fn set_view(&mut self, now: Now, view: &Arc<View>, mut between: impl FnMut(&Self)) {
         for idx in 0..self.states.len() {
             membership::Shards::try_step(self, now, idx, |shard| {
-                shard.set_view(now, Arc::clone(view))
+                shard.set_view(now, Arc::clone(view));
             });
             between(self);
         }

@@ -48,8 +48,10 @@ fn writes_wait_for_a_node_whose_locks_a_long_request_holds() {
     let [other, busy] = nodes.each_ref().map(|node| node.supervisor.local.shared());
     let before = other.status.view().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let builder = Client::builder().timeout(Duration::from_secs(60));
-    let library = runtime.block_on(builder.connect([nodes[0].http()[0].to_string()])).unwrap();
+    let builder = || Client::builder().timeout(Duration::from_secs(60));
+    // On a slow host, the first map can take longer than one attempt allows.
+    let connect = |_| runtime.block_on(builder().connect([nodes[0].http()[0].to_string()])).ok();
+    let library = (0..30).find_map(connect).unwrap();
     busy.watchdog.attach(busy.workers);
     busy.watchdog.begin(busy.workers, boot_time());
     let routes = busy.shards.routes();
