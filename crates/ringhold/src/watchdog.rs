@@ -41,6 +41,7 @@ struct Round {
     thread_id: AtomicU32,
     /// Whether the observer has found the round long since the thread last yielded.
     is_long: AtomicBool,
+    is_yielding: AtomicBool,
 }
 
 /// The work for which the cluster thread needs locks that it could not get.
@@ -117,10 +118,18 @@ impl Watchdog {
     /// The cluster thread does not queue for locks, so long requests in a row would starve it.
     #[cold]
     fn yield_locks(&self, round: &Round) {
+        round.is_yielding.store(true, Relaxed);
         let mut overdue = self.overdue.lock();
         self.overdue_changed.wait_while_for(&mut overdue, |it| *it == Overdue::Tick, TICK_WAIT);
         self.overdue_changed.wait_while(&mut overdue, |it| *it == Overdue::View);
         round.is_long.store(false, Relaxed);
+        round.is_yielding.store(false, Relaxed);
+    }
+
+    /// Returns whether a thread is in a long round and has not yielded its locks.
+    pub(crate) fn may_hold_locks_long(&self) -> bool {
+        let mut begun = self.rounds.iter().filter(|it| it.began_at.load(Relaxed) != NEVER.0);
+        begun.any(|it| it.is_long.load(Relaxed) && !it.is_yielding.load(Relaxed))
     }
 
     /// Makes the threads that finish a long batch wait until `overdue` is done.

@@ -60,7 +60,7 @@ pub(crate) struct MemberShards {
     /// Whether a wait for a lock has failed since the last tick. Nothing waits again before the next
     /// one, because a transaction may hold all shards.
     has_skipped: bool,
-    /// Whether a thread is in a long round. It yields its locks afterward, so waits are shorter.
+    /// Whether a thread is in a long round.
     is_busy: bool,
     is_view_postponed: bool,
     /// `None` until it is first needed.
@@ -141,10 +141,12 @@ impl MemberShards {
     fn try_lock<T>(
         &mut self,
         wait_max: Duration,
-        lock: impl FnOnce(Duration) -> Option<T>,
+        lock: impl Fn(Duration) -> Option<T>,
     ) -> Option<T> {
-        let wait = if self.is_busy { wait_max.min(LOCK_WAIT) } else { wait_max };
-        let guard = lock(if self.has_skipped { Duration::ZERO } else { wait });
+        // A long request yields its locks afterward, and on a loaded machine even the shortest wait
+        // for them would delay heartbeats.
+        let may_wait = || !self.has_skipped && !self.shared.watchdog.may_hold_locks_long();
+        let guard = lock(Duration::ZERO).or_else(|| may_wait().then_some(wait_max).and_then(&lock));
         self.has_skipped |= guard.is_none();
         guard
     }
@@ -407,7 +409,7 @@ impl membership::Shards for MemberShards {
     }
 
     fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
-        self.step_within(now, idx, if self.is_busy { Duration::ZERO } else { LOCK_WAIT }, step)
+        self.step_within(now, idx, LOCK_WAIT, step)
     }
 
     fn try_publish(&mut self, now: Now, view: &Arc<View>) -> bool {
