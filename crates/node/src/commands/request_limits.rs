@@ -15,6 +15,8 @@ use crate::state::NodeState;
 pub(super) const WORK_MAX: u64 = 128_000_000_000;
 /// Lower bound of the limit on temporary memory, in bytes.
 const SCRATCH_LEN_MIN: usize = 64 << 20;
+/// Maximum length of an operation, which must fit in a frame of 1 GiB with other messages.
+const OPERATION_LEN_CEILING: usize = 896 << 20;
 
 pub(super) const TOO_MUCH_WORK: Failure = Failure::limit_text(
     "ERR too many elements for one command (it can look up 100 million or change 50 million, or \
@@ -40,7 +42,7 @@ impl Limits {
         Self {
             memory_len,
             reply_len_max: node.buffer_budget.reply_len_max(),
-            operation_len_max: half.max(2 * node.geometry.value_len_max),
+            operation_len_max: half.max(2 * node.geometry.value_len_max).min(OPERATION_LEN_CEILING),
         }
     }
 

@@ -682,7 +682,13 @@ impl RequestBatch {
                 unreachable!("a session only has requests of its own protocol")
             }
         }
-        if let Some(work) = access.take_work().checked_sub(ORDINARY_WORK) {
+        self.count_work(access.take_work());
+    }
+
+    /// Adds the work of a finished request to that of the batch.
+    #[inline]
+    fn count_work(&mut self, work: u64) {
+        if let Some(work) = work.checked_sub(ORDINARY_WORK) {
             self.work += work;
             self.progress.fetch_add(1, Ordering::Relaxed);
         }

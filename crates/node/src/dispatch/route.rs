@@ -78,6 +78,22 @@ pub(super) fn catch_up<C: ShardLocks>(
     }
 }
 
+/// Returns the shards that the session's request on `slots` must lock.
+fn shards_to_lock<C: ShardLocks, B: FromIterator<usize>>(
+    session: &Session,
+    slots: &[Slot],
+    shards: &C,
+) -> B {
+    match &session.protocol {
+        ProtocolState::Resp(RespSession { queue: Some(queue), .. }) if queue.locks_all_shards() => {
+            (0..shards.count()).collect()
+        }
+        ProtocolState::Resp(_) | ProtocolState::Http(_) => {
+            slots.iter().map(|&slot| shards.shard_of(slot)).collect()
+        }
+    }
+}
+
 /// The slots that a request touches, and whether it may write to them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Footprint<'a> {
@@ -310,16 +326,7 @@ impl RequestBatch {
     ) -> Result<(), Admission> {
         let slots = scope.slots();
         let RouteContext { shards, node, now, .. } = ctx;
-        let shard_idxs = match &session.protocol {
-            ProtocolState::Resp(RespSession { queue: Some(queue), .. })
-                if queue.locks_all_shards() =>
-            {
-                (0..shards.count()).collect()
-            }
-            ProtocolState::Resp(_) | ProtocolState::Http(_) => {
-                slots.iter().map(|&slot| shards.shard_of(slot)).collect()
-            }
-        };
+        let shard_idxs = shards_to_lock(session, slots, shards);
         let namespace = self.namespace_of(idx, is_write, session, ctx);
         let mut access = Access::holding(shards, shard_idxs);
         let now = node.clock.catch_up(now);
