@@ -202,13 +202,14 @@ fn request_that_runs_out_of_memory_anywhere_leaves_no_trace() {
     assert!(stopped_count > 150, "{stopped_count}");
 }
 
-#[test]
-fn backup_gets_only_the_evictions_of_a_stopped_request() {
-    let (prng, (primary, mut backup, member)) = (&mut Prng::new(1), pair());
+/// Returns a function that runs requests on a primary, checks that its backup then has the same
+/// entries, and returns the number of evictions so far.
+fn replicator() -> impl FnMut(&dyn Fn(&mut World)) -> u64 {
+    let (primary, mut backup, member) = pair();
     let mut world = World { now: later(Duration::from_secs(3)), ..World::resp() };
     world.node.hash_seed = ringhold_store::hash::HashSeed::new(SEED);
     world.shards = TestShards(vec![RefCell::new(primary)]);
-    let mut replicate = |act: &dyn Fn(&mut World)| {
+    move |act: &dyn Fn(&mut World)| {
         world.shards.0[0].borrow_mut().begin_step(Slot::of_key(b"t"));
         act(&mut world);
         let primary = &mut *world.shards.0[0].borrow_mut();
@@ -216,8 +217,31 @@ fn backup_gets_only_the_evictions_of_a_stopped_request() {
         primary.flush(world.now);
         exchange(world.now, primary, &mut backup, member);
         assert!(entries_of(primary) == entries_of(&backup));
-        primary.removed()
-    };
+        primary.removed().evicted
+    }
+}
+
+/// Returns a script that sets `count` keys to a kilobyte each, after `first`.
+fn reload(first: &str, count: u64) -> Vec<u8> {
+    let code = format!("for n = 1, {count} do redis.call('set', '{{t}}' .. n, ('x'):rep(999)) end");
+    script(&[first.into()], &code)
+}
+
+#[test]
+fn full_backup_applies_an_operation_that_replaces_data() {
+    let (mut replicate, kilobytes) = (replicator(), pair().0.store().limit() / 1024);
+    for batch in 0..kilobytes * 7 / 1000 {
+        let set = |it| format!("SET {{t}}{} {}\r\n", 100 * batch + it, "y".repeat(999));
+        replicate(&|world| drop(world.request(String::from_iter((0..100).map(set)))));
+    }
+    for first in ["PING", "FLUSHDB"] {
+        replicate(&|world| assert!(!world.request(reload(first, kilobytes / 3)).starts_with('-')));
+    }
+}
+
+#[test]
+fn backup_gets_only_the_evictions_of_a_stopped_request() {
+    let (prng, mut replicate) = (&mut Prng::new(1), replicator());
     for _ in 0..4 {
         replicate(&|world| {
             world.request("FLUSHDB\r\n");
@@ -233,12 +257,11 @@ fn backup_gets_only_the_evictions_of_a_stopped_request() {
         world.request("SET {t}kept old\r\n");
         (0..1000).for_each(|it| drop(world.lines(&format!("SET {{t}}idle{it} {}", kilobyte()))));
     });
-    let flood = "for n = 1, 1e5 do redis.call('set', '{t}' .. n, ('x'):rep(999)) end";
-    let removed = replicate(&|world| {
-        assert!(world.request(script(&["SET {t}kept new".into()], flood)).starts_with('-'));
+    let evicted_count = replicate(&|world| {
+        assert!(world.request(reload("SET {t}kept new", 100_000)).starts_with('-'));
         assert_eq!(world.lines("MGET {t}kept {t}1"), ["old"]);
     });
-    assert!(removed.evicted > 0);
+    assert!(evicted_count > 0);
 }
 
 #[test]

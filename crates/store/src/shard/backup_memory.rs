@@ -12,12 +12,12 @@ use ringhold_types::time::UnixTime;
 
 use super::Shard;
 use crate::budget::BudgetClass;
-use crate::entry::{Change, Eviction, Log, Role};
+use crate::entry::{Change, Eviction, Log, Lookup, Role};
 use crate::evict::LocatedEntry;
 use crate::hash::KeyHash;
 use crate::namespace::{NamespaceStore, ShardContext};
 use crate::segment::Queue;
-use crate::table::{Location, TableEntry};
+use crate::table::{Location, Table, TableEntry};
 
 /// Upper bound on an entry's size beyond its replicated bytes: the header, the table entry and the
 /// metadata of a large value.
@@ -37,6 +37,16 @@ pub struct UsageByRole {
 }
 
 impl NamespaceStore {
+    /// Returns the bytes of the items in `table`, and of their values outside the log.
+    pub(super) fn bytes_of(&self, table: &Table) -> u64 {
+        let mut bytes = table.item_bytes();
+        if self.usage.total().large_bytes > 0 {
+            let values = table.iter(0).filter_map(|it| self.entry(it).large_entry);
+            bytes += values.map(|it| it.value.charge()).sum::<u64>();
+        }
+        bytes
+    }
+
     /// Returns the bytes used by the Backup queue, including large values.
     fn backup_queue_bytes(&self, context: &ShardContext) -> u64 {
         self.usage.queue(Queue::Backup).bytes(context.seg_bytes())
@@ -57,6 +67,27 @@ impl Shard {
         // The remainder of an open segment may be too short for any of the entries.
         let rest = tables.sum::<u64>() + 2 * self.normal.seg_bytes();
         entries.saturating_mul(2).saturating_add(rest)
+    }
+
+    /// Returns the bytes that clearing `slot` in a namespace would free. O(entries of the slot).
+    #[must_use]
+    pub fn slot_bytes(&self, ns: NamespaceId, slot: Slot) -> u64 {
+        self.store(ns).map_or(0, |it| it.bytes_of(&it.tables[self.normal.table_idx(slot)]))
+    }
+
+    /// Returns the bytes of a key's value even if it has expired, or 0 if the key is missing.
+    #[must_use]
+    pub fn stored_len(&self, ns: NamespaceId, slot: Slot, key: &[u8]) -> usize {
+        match self.peek(ns, key, KeyHash { slot, hash: self.normal.seed.hash(key) }, UnixTime(0)) {
+            Lookup::Hit(entry) => entry.stored_len(),
+            Lookup::Miss | Lookup::Expired => 0,
+        }
+    }
+
+    /// Returns the bytes by which the engine exceeds its limit.
+    #[must_use]
+    pub fn overdrawn_bytes(&self) -> u64 {
+        self.normal.budget.used().saturating_sub(self.limit())
     }
 
     /// Presizes the part of a slot's table that covers the given hash for a total of `entries`

@@ -141,7 +141,7 @@ impl Shard {
 
     /// Frees removed data at once while memory is over the limit. Otherwise other shards would
     /// evict live entries for it.
-    fn free_removed_data(&mut self) {
+    pub fn free_removed_data(&mut self) {
         const ENTRIES_PER_STEP: u64 = 1024;
         while self.is_over_limit() {
             let context = &mut self.normal;
@@ -227,11 +227,7 @@ impl Shard {
             return;
         };
         let detached = store.detached.pop_back().expect("the table was just detached");
-        let mut bytes = detached.table.item_bytes();
-        if store.usage.total().large_bytes > 0 {
-            let values = detached.table.iter(0).filter_map(|it| store.entry(it).large_entry);
-            bytes += values.map(|it| it.value.charge()).sum::<u64>();
-        }
+        let bytes = store.bytes_of(&detached.table);
         *journal.cleared_bytes.entry(ns).or_default() += bytes;
         journal.uncharge(bytes, &self.normal.budget);
         journal.current.tables.insert((ns, slot), detached);

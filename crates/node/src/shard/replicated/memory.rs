@@ -58,7 +58,8 @@ fn memory_needed(shard: &Shard, message: &Message) -> Option<u64> {
     let (count, len) = if let Body::Replicate { operations, .. }
     | Body::Fetched { operations, .. } = &message.body
     {
-        let bulk = operations.iter().filter_map(|it| bulk_bytes_needed(shard, &it.effect));
+        let bulk =
+            operations.iter().filter_map(|it| bulk_bytes_needed(shard, message.slot, &it.effect));
         if let Some(need) = bulk.max() {
             return Some(need);
         }
@@ -109,7 +110,7 @@ impl ShardState {
         let need = need.max(
             self.replication_mut().map_or(0, |replication| mem::take(&mut replication.needed_len)),
         );
-        for _ in 0..EVICTIONS_MIN + need / EVICTED_LEN_MIN {
+        for _ in 0..EVICTIONS_MIN + (need + self.store.overdrawn_bytes()) / EVICTED_LEN_MIN {
             if self.store.is_ready_for_replicated(message.slot, need) {
                 return;
             }

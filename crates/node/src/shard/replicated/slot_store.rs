@@ -96,9 +96,9 @@ impl ReplicaStore<'_, '_> {
             return Err(ApplyError::Malformed);
         }
         let mut need = self.memory_needed(slot, &changes, effect.len());
-        if holding == Holding::Everything && need < u64::MAX {
-            need = need.min(bulk_bytes_needed(self.shard, effect).unwrap_or(need));
-        }
+        let is_whole = holding == Holding::Everything && need < u64::MAX;
+        let bulk_need = if is_whole { bulk_bytes_needed(self.shard, slot, effect) } else { None };
+        need = need.min(bulk_need.unwrap_or(need));
         if need > 0 && !self.shard.can_fit_replicated(slot, need) {
             // `u64::MAX` means that there are too many namespaces, which freeing memory cannot fix.
             *self.needed_len = if need < u64::MAX { need } else { 0 };
@@ -112,6 +112,9 @@ impl ReplicaStore<'_, '_> {
             changed.map_err(|error| if number == 0 { error } else { ApplyError::Malformed })
         });
         self.shard.set_overdraft(false);
+        if bulk_need.is_some() {
+            self.shard.free_removed_data();
+        }
         applied?;
         // Grow the table for the following parts only now, because the memory check for this part
         // did not include it.
