@@ -41,7 +41,7 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
             node: self.node,
             session: &mut *self.session,
             access: &mut locked,
-            now: self.now,
+            now: self.node.clock.catch_up(self.now),
             args: self.args,
             large: &mut *self.large,
             may_exceed_budget: self.may_exceed_budget,
