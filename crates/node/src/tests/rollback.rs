@@ -311,3 +311,15 @@ fn mset_is_refused_whole() {
     while world.lines(&format!("MSET last {0:04} k{0} {value}", keys.next().unwrap())) == ["+OK"] {}
     assert_eq!(world.lines("GET last"), [format!("{:04}", keys.start - 2)]);
 }
+
+#[test]
+fn data_that_a_transaction_removes_makes_space_in_the_quota() {
+    let world = &mut small_node(Some(4 << 20), Eviction::All);
+    let sets = |name: &str, count| {
+        Vec::from_iter((0..count).map(|it| format!("SET {{k}}{name}{it} {}", kilobyte())))
+    };
+    world.request(sets("old", 5000).join("\r\n") + "\r\n");
+    world.request(transaction(&[vec!["FLUSHDB".into()], sets("new", 2500)].concat(), ""));
+    world.request(sets("late", 300).join("\r\n") + "\r\n");
+    assert_eq!(world.lines("DBSIZE"), [":2800"]);
+}

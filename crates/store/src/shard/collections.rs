@@ -214,7 +214,8 @@ impl Shard {
         let store_idx = self.stores.iter().position(|it| it.ns == target.ns).filter(|_| is_primary);
         let quota = store_idx.and_then(|idx| self.stores[idx].quota_limit()).unwrap_or(u64::MAX);
         // Otherwise everything could be evicted for a write that then fails.
-        if is_primary && bytes > quota.min(self.normal.budget.limit()) / 2 {
+        let growth = bytes.saturating_sub(self.normal.journal.uncharged_bytes);
+        if is_primary && growth > quota.min(self.normal.budget.limit()) / 2 {
             return Err(UpdateError::Full { retry: false });
         }
         self.normal.incoming_charge = bytes;

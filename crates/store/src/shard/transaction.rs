@@ -102,7 +102,12 @@ impl Shard {
             }
             while let Some(((ns, _), table)) = context.journal.current.tables.pop_first() {
                 let store = self.stores.iter_mut().find(|store| store.ns == ns);
-                store.expect("a cleared namespace has a store").detached.push_back(table);
+                let store = store.expect("a cleared namespace has a store");
+                store.detached.push_back(table);
+                // The data counts toward the quota again, and new entries would be evicted for it.
+                if store.quota.is_some() {
+                    store.reclaim_detached(context, u64::MAX);
+                }
             }
             let Some(earlier) = context.journal.earlier.pop() else { break };
             context.journal.current = earlier;
