@@ -12,6 +12,10 @@ use crate::routing::split;
 use crate::session::queue::Queue;
 use crate::shard::access::{Access, ShardLocks};
 
+const DOES_NOT_FIT: Failure = Failure::limit_text(
+    "OOM the request's writes do not fit together: split it, or raise --memory or the quota",
+);
+
 /// The keys that [`Call::atomically`] locks.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LockScope<'q> {
@@ -89,10 +93,24 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
     /// Runs command `id` as one of the commands of a transaction.
     pub(super) fn run_in_transaction(&mut self, id: CommandId) -> CommandResult {
         self.enlist(id);
-        timing::run_timed(id, self)?;
+        timing::run_timed(id, self).map_err(|failure| self.without_futile_retry(failure))?;
         let Some(transaction) = &self.access.transaction else { return Ok(()) };
         self.limits().admit_operation(transaction.operation_len)?;
         self.limits().admit_scratch(transaction.undo_len)
+    }
+
+    /// A transaction's keys cannot be evicted. If they are what fills the memory, a retry would only
+    /// evict the other keys again.
+    #[cold]
+    fn without_futile_retry(&self, failure: Failure) -> Failure {
+        let transaction =
+            self.access.transaction.as_ref().filter(|_| failure == Failure::TRY_AGAIN);
+        let Some(transaction) = transaction else { return failure };
+        let namespaces = &self.node.namespaces;
+        let namespace = namespaces.get(&namespaces.name_of(self.session.namespace));
+        let quota = namespace.and_then(|it| it.policy.quota).unwrap_or(u64::MAX);
+        let len = (transaction.written_len + transaction.undo_len) as u64;
+        if len > quota.min(self.node.budget.limit()) / 2 { DOES_NOT_FIT } else { failure }
     }
 
     /// Prepares an open transaction for command `id`, and protects its keys from eviction.
@@ -104,6 +122,9 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
             // As in Redis, full memory does not stop a request that starts by removing data.
             let adds_data = command.flags.has(Flags::DENYOOM) && !moves_list_element(id);
             transaction.may_use_headroom.get_or_insert(!adds_data);
+            if adds_data {
+                transaction.written_len += self.args.values().map(<[u8]>::len).sum::<usize>();
+            }
         }
         let foreign = self.locator().foreign_key(id, self.args).map(|(namespace, _)| namespace);
         for namespace in foreign.into_iter().chain([self.session.namespace]) {

@@ -89,6 +89,8 @@ pub(crate) struct Transaction {
     pub(crate) undo_len: usize,
     /// Bytes of the longest operation that would be replicated.
     pub(crate) operation_len: usize,
+    /// Bytes of the arguments of the commands that add data.
+    pub(crate) written_len: usize,
     /// The time that the earlier commands of a `MULTI` have taken, in nanoseconds.
     pub(crate) spent_ns: u64,
 }

@@ -323,3 +323,9 @@ fn data_that_a_transaction_removes_makes_space_in_the_quota() {
     world.request(sets("late", 300).join("\r\n") + "\r\n");
     assert_eq!(world.lines("DBSIZE"), [":2800"]);
 }
+
+#[test]
+fn request_that_can_never_fit_is_not_to_be_retried() {
+    let reply = small_node(None, Eviction::All).request(reload("PING", 20_000));
+    assert!(reply.starts_with("-OOM") && reply.contains("split it"), "{reply}");
+}
