@@ -225,7 +225,8 @@ fn failure_of(lua: &mut Frame<'_>, error: Error, context: &str) -> Failure {
             Value::Null | Value::Function => "ERR unknown error".into(),
         },
     };
-    let failure = if lua.meter().is_aborted() { Failure::limit } else { Failure::owned };
+    let is_limit = lua.meter().is_aborted() || lua.meter().is_too_deep.get();
+    let failure = if is_limit { Failure::limit } else { Failure::owned };
     failure(match lua.run_state().error_line.take() {
         Some(line) => format!("{text} script: on @user_script:{line}."),
         None => text,

@@ -30,8 +30,9 @@ const COMMANDS: &str = "SET @ %; SET ~s % EX 1#; APPEND ~s %; APPEND ~big %; SET
 const KEYS: [&str; 10] = ["a", "b", "big", "e", "h", "l", "n", "s", "x", "z"];
 /// A command that Redis accepts and that exceeds `--max-value`.
 const OVERSIZED: &str = "SETRANGE {t}s 100000000 x";
-/// Lua code that reaches the limit on time, the heap, a command and the result.
-const LUA_STOPS: [&str; 4] = [
+/// Lua code that reaches the limit on nesting, time, the heap, a command and the result.
+const LUA_STOPS: [&str; 5] = [
+    "string.find(('a'):rep(300), ('a?'):rep(300))",
     "pcall(table.insert, {}, -1e9, 1)",
     "pcall(string.rep, 'x', 2^40)",
     "pcall(redis.pcall, 'setrange', KEYS[1], 100000000, 'x')",

@@ -186,6 +186,7 @@ impl Writer<'_> {
     fn array_len(&self, lua: &mut Frame<'_>, depth: u32) -> LuaResult<usize> {
         let Settings { encode_depth_max, sparse_ratio, sparse_len_safe, .. } = self.settings;
         if depth > encode_depth_max.min(DEPTH_MAX) {
+            lua.meter().is_too_deep.set(depth > DEPTH_MAX);
             return Err(Error::Message(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         let Some((count, len)) = array_shape(lua)? else { return Ok(0) };

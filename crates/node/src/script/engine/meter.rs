@@ -59,6 +59,9 @@ pub(super) struct Meter {
     /// The heap length that forces a full collection.
     collect_at: Cell<usize>,
     abort: RefCell<Option<Failure>>,
+    /// Whether the script has exceeded a limit on nesting that Redis does not have. It may catch that
+    /// error, but is rolled back if it fails.
+    pub(super) is_too_deep: Cell<bool>,
 }
 
 impl Meter {
@@ -75,6 +78,7 @@ impl Meter {
         self.heap_len_max.set(limits.heap_len_max);
         self.collect_at.set(self.heap_len() + GARBAGE_LEN_MIN);
         self.abort.take();
+        self.is_too_deep.set(false);
         self.schedule_poll();
     }
 

@@ -182,6 +182,7 @@ fn push_value(lua: &mut Frame<'_>, rest: &mut &[u8], depth: usize) -> LuaResult<
         Head::Map(count) => (count, true),
     };
     if depth == UNPACK_DEPTH_MAX {
+        lua.meter().is_too_deep.set(true);
         return Err("the input is nested more than 500 levels deep".into());
     }
     // The count is not trusted, so the table grows with the data.

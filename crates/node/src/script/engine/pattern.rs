@@ -68,6 +68,7 @@ impl<'a> Matcher<'a> {
         depth: usize,
     ) -> LuaResult<Option<usize>> {
         if depth > DEPTH_MAX {
+            self.meter.is_too_deep.set(true);
             return Err("pattern too complex".into());
         }
         loop {

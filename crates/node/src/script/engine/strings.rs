@@ -152,6 +152,7 @@ fn push_replacement(lua: &mut Frame<'_>, captures: &[Capture<'_>]) -> LuaResult<
     let count = push_captures(lua, captures)?;
     let depth = &lua.run_state().gsub_depth;
     if depth.get() == GSUB_DEPTH_MAX {
+        lua.meter().is_too_deep.set(true);
         return Err("calls of gsub are nested more than 16 levels deep".into());
     }
     depth.set(depth.get() + 1);

@@ -69,6 +69,7 @@ impl<'a> Parser<'a> {
     /// Pushes an array or an object, and stops at its `close`.
     fn table(&mut self, lua: &mut Frame<'_>, close: u8, depth: u32) -> LuaResult<()> {
         if depth > self.settings.decode_depth_max.min(DEPTH_MAX) {
+            lua.meter().is_too_deep.set(depth > DEPTH_MAX);
             let at = self.at;
             let text = format!("Found too many nested data structures ({depth}) at character {at}");
             return Err(Error::Message(text));
