@@ -60,6 +60,7 @@ use crate::dispatch::prefetch::{KeyLocation, ShardSet};
 use crate::forward_frame::Outcome;
 use crate::load::Sampler;
 use crate::output::{Insert, Output, OutputPosition};
+use crate::session::partial::still_missing_len;
 use crate::session::reply_queue::pool::QueuePool;
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;
@@ -451,6 +452,9 @@ impl RequestBatch {
         if session.missing_len > 0 {
             session.leftover.extend_from_slice(&self.input[start..start + len]);
             session.missing_len = session.missing_len.saturating_sub(len);
+            if session.missing_len == 0 {
+                session.missing_len = still_missing_len(session, self.value_len_max);
+            }
             if session.missing_len > 0 {
                 return None;
             }

@@ -4,6 +4,7 @@
 //! request is therefore copied a constant number of times, however slowly the request arrives.
 
 use crate::limits::COMMAND_LEN_MAX;
+use crate::session::large_value::value_awaited;
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 
@@ -33,4 +34,23 @@ pub(crate) fn missing_len(session: &mut Session, rest: &[u8], value_len_max: usi
             Ok(_) | Err(_) => 0,
         },
     }
+}
+
+/// Like [`missing_len`], after the bytes that were known to be missing have been buffered. The lengths
+/// of a command's arguments become known one by one, so it is decoded in its buffer until it is
+/// complete, is invalid or has a value to stream.
+pub(crate) fn still_missing_len(session: &mut Session, value_len_max: usize) -> usize {
+    let ProtocolState::Resp(resp) = &mut session.protocol else { return 0 };
+    let (rest, limits) = (&session.leftover[..], resp.limits(value_len_max));
+    let may_stream = resp.queue.is_none();
+    if !resp.decoder.advance(rest, limits)
+        || may_stream
+            && resp
+                .decoder
+                .pending_arg(rest, limits)
+                .is_some_and(|it| value_awaited(rest, &it).is_some())
+    {
+        return 0;
+    }
+    resp.decoder.missing_len(rest, limits).min((COMMAND_LEN_MAX + 1).saturating_sub(rest.len()))
 }

@@ -208,3 +208,14 @@ fn list_takes_its_quota_from_other_shards_even_if_they_are_busy() {
     let used = |idx| world.shards.read(idx).store().namespace_usage(NamespaceId::DEFAULT).1;
     assert!((0..world.shards.count()).map(used).sum::<u64>() <= quota);
 }
+
+#[test]
+fn long_command_is_not_copied_for_every_read() {
+    let (world, element) = (&mut World::resp(), kilobyte());
+    let args =
+        [&b"RPUSH"[..], b"k"].into_iter().chain(std::iter::repeat_n(element.as_bytes(), 4000));
+    let command = crate::routing::split::encode_args(&Vec::from_iter(args));
+    let receive = || command[..command.len() - 1].chunks(16_000).for_each(|it| world.run_batch(it));
+    assert!(allocation_counter::measure(receive).bytes_total < 8 * command.len() as u64);
+    world.check("\n", ":4000\r\n");
+}

@@ -180,6 +180,21 @@ impl Decoder {
         end.saturating_add(later.saturating_mul(ARG_LEN_MIN)).saturating_sub(input.len())
     }
 
+    /// Continues an incomplete command in `input` without finishing it. Returns whether it is valid
+    /// so far and still incomplete. If not, [`Self::decode`] has the result.
+    pub fn advance(&mut self, input: &[u8], limits: Limits) -> bool {
+        while self.missing > 0 {
+            match bulk(input, self.done, limits) {
+                Ok(Some((range, next))) if self.missing > 1 => {
+                    self.args.push(range);
+                    (self.done, self.missing) = (next, self.missing.saturating_sub(1));
+                }
+                last => return matches!(last, Ok(None)),
+            }
+        }
+        false
+    }
+
     /// Decodes the command at the start of `input` and appends its arguments to `args` as ranges of
     /// `input`.
     ///
