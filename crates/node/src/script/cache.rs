@@ -14,6 +14,8 @@ use super::{Digest, Script};
 const LOADED_LEN_MAX: usize = 16 << 20;
 /// Maximum bytes of scripts that were only evaluated.
 const EVALUATED_LEN_MAX: usize = 4 << 20;
+/// Maximum number of those, as in Valkey. Each engine holds several times a script's length for it.
+const EVALUATED_COUNT_MAX: usize = 500;
 /// Bytes counted for each script in addition to its source.
 const OVERHEAD_LEN: usize = 512;
 
@@ -57,14 +59,14 @@ impl Cache {
         if classes.evaluated.remove(script.digest) {
             classes.evaluated.order.retain(|digest| *digest != script.digest);
         }
-        classes.loaded.add(script, LOADED_LEN_MAX);
+        classes.loaded.add(script, LOADED_LEN_MAX, usize::MAX);
     }
 
     /// Adds a script from `EVAL`.
     pub(crate) fn add_evaluated(&self, script: &Arc<Script>) {
         let mut classes = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if !classes.loaded.scripts.contains_key(&script.digest) {
-            classes.evaluated.add(script, EVALUATED_LEN_MAX);
+            classes.evaluated.add(script, EVALUATED_LEN_MAX, EVALUATED_COUNT_MAX);
         }
     }
 
@@ -84,13 +86,13 @@ impl Cache {
 }
 
 impl Class {
-    fn add(&mut self, script: &Arc<Script>, len_max: usize) {
+    fn add(&mut self, script: &Arc<Script>, len_max: usize, count_max: usize) {
         if self.scripts.contains_key(&script.digest) {
             return;
         }
         self.len += script.source.len() + OVERHEAD_LEN;
         let mut chances = self.order.len();
-        while self.len > len_max
+        while (self.len > len_max || self.order.len() >= count_max)
             && let Some(oldest) = self.order.pop_front()
         {
             if chances > 0 && self.scripts[&oldest].is_used.swap(false, Relaxed) {

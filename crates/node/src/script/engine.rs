@@ -32,6 +32,8 @@ use crate::error::Failure;
 const IDLE_HEAP_LEN_MAX: usize = 8 << 20;
 /// Maximum bytes of sources that an engine keeps alive. Beyond this it is replaced.
 const SOURCES_LEN_MAX: usize = 8 << 20;
+/// An engine is also replaced once this many of its scripts have left the cache.
+const EVICTED_COUNT_MAX: usize = 128;
 
 // Positions in Lua's registry.
 const GLOBALS: usize = 1;
@@ -48,6 +50,8 @@ pub(crate) struct Engine {
     scripts: Vec<Arc<Script>>,
     idxs: BTreeMap<Digest, usize>,
     sources_len: usize,
+    /// The number of `scripts` that had left the cache when they were last counted.
+    evicted_count: usize,
     run_count: u64,
 }
 
@@ -85,7 +89,14 @@ impl Engine {
         let mut vm = Vm::new(Meter::new(hooks, Arc::clone(kill_switch)));
         let limits = Limits { work_max: u64::MAX, heap_len_max: IDLE_HEAP_LEN_MAX };
         vm.enter(limits, None, |lua| install(lua).map_err(|error| failure_of(lua, error, "")))?;
-        Ok(Self { vm, scripts: Vec::new(), idxs: BTreeMap::new(), sources_len: 0, run_count: 0 })
+        Ok(Self {
+            vm,
+            scripts: Vec::new(),
+            idxs: BTreeMap::new(),
+            sources_len: 0,
+            evicted_count: 0,
+            run_count: 0,
+        })
     }
 
     /// Returns the index of a script that is compiled and still in the node's cache.
@@ -114,6 +125,10 @@ impl Engine {
             lua.register(FIRST_SCRIPT + idx);
             Ok::<(), Failure>(())
         })?;
+        if idx.is_multiple_of(EVICTED_COUNT_MAX) {
+            let evicted = self.scripts.iter().filter(|it| !it.is_cached.load(Ordering::Relaxed));
+            self.evicted_count = evicted.count();
+        }
         self.scripts.push(Arc::clone(script));
         self.idxs.insert(script.digest, idx);
         self.sources_len += script.source.len();
@@ -148,7 +163,7 @@ impl Engine {
             self.vm.collect();
             return self.vm.meter().heap_len() <= IDLE_HEAP_LEN_MAX / 2;
         }
-        self.sources_len <= SOURCES_LEN_MAX
+        self.sources_len <= SOURCES_LEN_MAX && self.evicted_count < EVICTED_COUNT_MAX
     }
 }
 

@@ -424,3 +424,14 @@ fn generated_scripts_do_not_displace_loaded_ones() {
     let has = |code: &str| cache.has(Digest::of(code.as_bytes()));
     assert_eq!(["return", "return 0", "return 9999"].map(has), [true, false, true]);
 }
+
+#[test]
+fn distinct_scripts_do_not_accumulate() {
+    let world = &mut World::resp();
+    let run = || {
+        (0..3000).for_each(|it| assert_eq!(world.eval(&format!("return {it}")), format!(":{it}")))
+    };
+    let peak = allocation_counter::measure(run).bytes_max;
+    assert!(peak < 3 << 19, "{peak}");
+    assert_eq!(world.node.scripts.cache.usage().0, 500);
+}
