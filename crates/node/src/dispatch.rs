@@ -323,8 +323,8 @@ impl RequestBatch {
         }
     }
 
-    /// Makes every long request increment `progress` when it ends, so that another thread can tell a
-    /// batch of many such requests from one that hangs.
+    /// Makes every long request increment `progress` when it ends, so that another thread can tell
+    /// a batch of many such requests from one that hangs.
     #[must_use]
     pub fn with_progress(self, progress: Arc<AtomicU64>) -> Self {
         Self { progress, ..self }

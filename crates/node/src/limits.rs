@@ -3,8 +3,8 @@
 /// Maximum length of a RESP command, in bytes. A longer command closes the connection. Values
 /// received directly into store pages do not count.
 pub(crate) const COMMAND_LEN_MAX: usize = 64 * 1024 * 1024;
-/// The most that the limits on a reply and on a replicated operation grow to with the node's memory,
-/// in bytes. Each travels between members in one frame.
+/// The most that the limits on a reply and on a replicated operation grow to with the node's
+/// memory, in bytes. Each travels between members in one frame.
 pub(crate) const MESSAGE_LEN_CEILING: usize = 512 * 1024 * 1024;
 /// Length of a reply that every node can build in memory, in bytes. Large values count only if the
 /// reply is sent between members.

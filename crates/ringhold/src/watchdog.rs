@@ -2,8 +2,8 @@
 //!
 //! Each thread that may hold shards for long records when its *round* began: the work between two
 //! checks for messages. The cluster thread's [`Observer`] reads those times. A request reports no
-//! progress until it ends, so it asks the kernel whether the threads in long rounds are running. One
-//! that is running excuses the others, which may be waiting for its locks.
+//! progress until it ends, so it asks the kernel whether the threads in long rounds are running.
+//! One that is running excuses the others, which may be waiting for its locks.
 
 #[cfg(test)]
 mod tests;
@@ -59,8 +59,8 @@ pub(crate) struct Watchdog {
     rounds: Box<[Round]>,
     overdue: Mutex<Overdue>,
     overdue_changed: Condvar,
-    /// While a test holds this lock, the cluster thread stalls between reading the clock and reading
-    /// its sockets.
+    /// While a test holds this lock, the cluster thread stalls between reading the clock and
+    /// reading its sockets.
     #[cfg(test)]
     pub(crate) stall: Mutex<()>,
 }

@@ -99,8 +99,8 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
         self.limits().admit_scratch(transaction.undo_len)
     }
 
-    /// A transaction's keys cannot be evicted. If they are what fills the memory, a retry would only
-    /// evict the other keys again.
+    /// A transaction's keys cannot be evicted. If they are what fills the memory, a retry would
+    /// only evict the other keys again.
     #[cold]
     fn without_futile_retry(&self, failure: Failure) -> Failure {
         let transaction =

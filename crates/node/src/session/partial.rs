@@ -36,9 +36,9 @@ pub(crate) fn missing_len(session: &mut Session, rest: &[u8], value_len_max: usi
     }
 }
 
-/// Like [`missing_len`], after the bytes that were known to be missing have been buffered. The lengths
-/// of a command's arguments become known one by one, so it is decoded in its buffer until it is
-/// complete, is invalid or has a value to stream.
+/// Like [`missing_len`], after the bytes that were known to be missing have been buffered. The
+/// lengths of a command's arguments become known one by one, so it is decoded in its buffer until
+/// it is complete, is invalid or has a value to stream.
 pub(crate) fn still_missing_len(session: &mut Session, value_len_max: usize) -> usize {
     let ProtocolState::Resp(resp) = &mut session.protocol else { return 0 };
     let (rest, limits) = (&session.leftover[..], resp.limits(value_len_max));

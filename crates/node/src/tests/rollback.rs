@@ -1,5 +1,6 @@
 //! Stops random transactions and scripts after each of their commands, and at each amount of free
-//! memory. A stopped one must leave no trace, and a finished one must equal its commands one by one.
+//! memory. A stopped one must leave no trace, and a finished one must equal its commands one by
+//! one.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -57,8 +57,8 @@ pub(crate) struct MemberShards {
     layouts: LayoutDriver,
     /// Emptied once it has been applied or compared with the map.
     preset: Preset,
-    /// Whether a wait for a lock has failed since the last tick. Nothing waits again before the next
-    /// one, because a transaction may hold all shards.
+    /// Whether a wait for a lock has failed since the last tick. Nothing waits again before the
+    /// next one, because a transaction may hold all shards.
     has_skipped: bool,
     /// Whether a thread is in a long round.
     is_busy: bool,
@@ -203,7 +203,8 @@ impl MemberShards {
         out.reports.iter().for_each(|(id, report)| log(&namespaces.name_of(*id), report));
         self.apply_layouts(now, &view.map)?;
         if matches!(self.mode, Mode::HeldBack) && !self.layouts.holds_back(&view.map) {
-            // All shards get the view or none does, because the member machine counts it as applied.
+            // All shards get the view or none does, because the member machine counts it as
+            // applied.
             self.paused(|it, pause| {
                 let shards = &it.shared.shards;
                 (0..shards.count())
@@ -222,7 +223,8 @@ impl MemberShards {
         node.users.follow(map, &node.namespaces);
     }
 
-    /// Applies changed layouts and the map's namespaces. A request never sees one without the other.
+    /// Applies changed layouts and the map's namespaces. A request never sees one without the
+    /// other.
     fn apply_layouts(&mut self, now: Now, map: &Map) -> Option<()> {
         if self.layouts.is_current(map) {
             return Some(());

@@ -449,8 +449,8 @@ impl Connections {
         self.close(connection);
     }
 
-    /// Returns since when a worker has been receiving one frame that is still arriving. Call this on
-    /// every tick, before [`Connections::heard`].
+    /// Returns since when a worker has been receiving one frame that is still arriving. Call this
+    /// on every tick, before [`Connections::heard`].
     pub(crate) fn receiving_since(&mut self, now: Instant) -> Option<Instant> {
         self.detached.values_mut().filter_map(|detached| detached.receiving_since(now)).min()
     }

@@ -233,8 +233,8 @@ impl SharedOutbox {
         here + writer.map_or(0, |writer| writer.replies_len(length))
     }
 
-    /// Publishes in `view` how long replication messages wait in each member's send queue, and keeps
-    /// the connections to busy members open.
+    /// Publishes in `view` how long replication messages wait in each member's send queue, and
+    /// keeps the connections to busy members open.
     pub(crate) fn review_channels(&self, now: Instant, view: &View) {
         let channels = self.channels.read();
         for (Channel { to, lane }, writer) in

@@ -148,8 +148,8 @@ impl PeerWriter {
         if is_too_much { Err(frame) } else { self.push(frame) }
     }
 
-    /// Like [`PeerWriter::send`], but long frames have a limit of their own. Several slots can have a
-    /// long operation at once, and the retransmission of one would take many seconds to start.
+    /// Like [`PeerWriter::send`], but long frames have a limit of their own. Several slots can have
+    /// a long operation at once, and the retransmission of one would take many seconds to start.
     pub(crate) fn send_operations(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
         self.send(frame).or_else(|frame| {
             let lens = self.pieces.iter().map(Vec::len).chain([frame.len()]);

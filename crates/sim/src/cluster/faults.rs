@@ -43,8 +43,8 @@ const SLOW_LINK_DELAY: Duration = Duration::from_millis(330);
 const MASS_PAUSE: Duration = Duration::from_millis(16_000);
 /// Duration of temporary memory pressure.
 const SQUEEZE: Duration = Duration::from_millis(2500);
-/// The lengths of a worker's stall after the fault's first phase, in ms. They exceed the timeouts of
-/// held requests, of acknowledgments and of dead members.
+/// The lengths of a worker's stall after the fault's first phase, in ms. They exceed the timeouts
+/// of held requests, of acknowledgments and of dead members.
 const STALL_MS: [u64; 6] = [0, 0, 2000, 5500, 5500, 16_000];
 /// Time allowed for messages caused by a fault to arrive.
 const SETTLING: Duration = Duration::from_millis(500);

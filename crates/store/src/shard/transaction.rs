@@ -73,8 +73,8 @@ impl Shard {
         self.normal.journal.len
     }
 
-    /// Sets whether allocations succeed even past the limit and the quotas. This is for changes that
-    /// must not stop halfway.
+    /// Sets whether allocations succeed even past the limit and the quotas. This is for changes
+    /// that must not stop halfway.
     pub fn set_overdraft(&mut self, may_overdraw: bool) {
         self.normal.may_overdraw = may_overdraw;
     }
@@ -222,7 +222,8 @@ impl Shard {
         self.normal.journal.len += len;
     }
 
-    /// Keeps the table of a slot that a transaction has just cleared, unless an earlier one is kept.
+    /// Keeps the table of a slot that a transaction has just cleared, unless an earlier one is
+    /// kept.
     #[cold]
     pub(super) fn save_cleared_table(&mut self, ns: NamespaceId, slot: Slot) {
         let journal = &mut self.normal.journal;

@@ -59,8 +59,8 @@ pub(super) struct Meter {
     /// The heap length that forces a full collection.
     collect_at: Cell<usize>,
     abort: RefCell<Option<Failure>>,
-    /// Whether the script has exceeded a limit on nesting that Redis does not have. It may catch that
-    /// error, but is rolled back if it fails.
+    /// Whether the script has exceeded a limit on nesting that Redis does not have. It may catch
+    /// that error, but is rolled back if it fails.
     pub(super) is_too_deep: Cell<bool>,
 }
 
