@@ -74,6 +74,8 @@ const SPARE_WARM_MAX: usize = 1;
 /// Up to this engine size in bytes, freed buffers are not kept for reuse. That makes values of
 /// several MiB slower, but the buffers would otherwise take more memory than the entries.
 const SMALL_ENGINE_MAX: u64 = 512 << 20;
+/// A smaller engine prefaults nothing, because two idle chunks are too large a part of its memory.
+const PREFAULTED_ENGINE_MIN: u64 = 128 << 20;
 
 /// A global allocator tuned for the storage engine. See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -168,7 +170,9 @@ pub(crate) fn expect(bytes: u64) {
     if bytes <= SMALL_ENGINE_MAX && !TUNED.is_completed() && blocks().used > 0 {
         TUNED.call_once(system::release_large_buffers);
     }
-    prefault::start();
+    if bytes >= PREFAULTED_ENGINE_MIN {
+        prefault::start();
+    }
 }
 
 /// Returns whether chunk `number` is certain to fill up in an engine of `expected` bytes.

@@ -429,7 +429,7 @@ fn generated_scripts_do_not_displace_loaded_ones() {
 fn distinct_scripts_do_not_accumulate() {
     let world = &mut World::resp();
     let run = || {
-        (0..3000).for_each(|it| assert_eq!(world.eval(&format!("return {it}")), format!(":{it}")))
+        (0..3000).for_each(|it| assert_eq!(world.eval(&format!("return {it}")), format!(":{it}")));
     };
     let peak = allocation_counter::measure(run).bytes_max;
     assert!(peak < 3 << 19, "{peak}");

@@ -11,7 +11,7 @@ use super::{blocks, system};
 /// A trim starts when the unaccounted memory has grown by the limit divided by this.
 const GROWTH_DIVISOR: u64 = 32;
 /// Minimum growth in bytes, which is above the usual variation of buffers.
-const GROWTH_MIN: u64 = 4 << 20;
+const GROWTH_MIN: u64 = 2 << 20;
 
 /// The lowest unaccounted memory since the last trim, in bytes.
 static BASELINE: AtomicU64 = AtomicU64::new(u64::MAX);

@@ -92,7 +92,7 @@ fn script_kill_reaches_a_node_whose_workers_are_busy() {
                 operator.send("SCRIPT KILL\r\n");
                 operator.line()
             }));
-            std::thread::sleep(std::time::Duration::from_millis(200));
+            std::thread::park_timeout(std::time::Duration::from_millis(200));
         }
         assert!(kills.into_iter().any(|kill| kill.join().unwrap() == "+OK"));
     });
