@@ -8,6 +8,7 @@
 #![cfg_attr(not(feature = "raft"), allow(dead_code, reason = "the default build checks this"))]
 
 pub mod balancer;
+pub mod busy_periods;
 #[cfg(feature = "raft")]
 pub mod clock;
 pub mod codec;

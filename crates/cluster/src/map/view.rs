@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
-use crate::failover::busy::BusyPeriods;
+use crate::busy_periods::BusyPeriods;
 use crate::map::Map;
 use crate::timing::META_LEASE;
 

@@ -1,4 +1,4 @@
-//! Tests of busy notices and of the timeouts that they extend.
+//! Tests of the timeouts that busy periods extend.
 
 use ringhold_types::id::Incarnation;
 
@@ -46,12 +46,4 @@ fn timeout_ends_in_a_cluster_that_is_always_busy() {
     busy.record(member(1), 2 * EXTENSION_MAX, end);
     assert!(busy.has_passed(SECOND, at(0), end));
     assert!(!busy.has_passed(SECOND, at(1), end));
-}
-
-#[test]
-fn notice_differs_from_replies_and_from_the_clock_offer() {
-    assert_eq!(parse_notice(notice(7 * SECOND)), Some(7 * SECOND));
-    for id in [0, 1 << 40, u64::MAX] {
-        assert_eq!(parse_notice(HeartbeatMessage::Reply { id, idx: MapIdx(0) }), None);
-    }
 }
