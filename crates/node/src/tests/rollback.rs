@@ -132,7 +132,7 @@ impl World {
         if !reply.starts_with('-') {
             return false;
         }
-        let causes = ["--max-value", "no effect", "OOM", "CROSSSLOT"];
+        let causes = ["--max-value", "no effect", "OOM", "CROSSSLOT", "too complex"];
         assert!(causes.iter().any(|cause| reply.contains(cause)), "{reply}");
         let request = String::from_utf8_lossy(request);
         assert!(!output.contains("\n>"), "{request:.3000}: {output:.500}");
@@ -237,7 +237,12 @@ fn full_backup_applies_an_operation_that_replaces_data() {
         replicate(&|world| drop(world.request(String::from_iter((0..100).map(set)))));
     }
     for first in ["PING", "FLUSHDB"] {
-        replicate(&|world| assert!(!world.request(reload(first, kilobytes / 3)).starts_with('-')));
+        let sets = (0..kilobytes / 3).map(|it| format!("SET {{t}}{it} {}", "z".repeat(999)));
+        let commands = Vec::from_iter(std::iter::once(first.to_owned()).chain(sets));
+        replicate(&|world| {
+            let replies = world.request(transaction(&commands, ""));
+            assert_eq!(replies.lines().find(|line| line.starts_with('-')), None, "{first}");
+        });
     }
 }
 
