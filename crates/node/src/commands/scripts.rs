@@ -220,7 +220,9 @@ pub(super) fn script<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 /// `SCRIPT KILL`, which has already been sent to the other nodes.
 fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     let peers = call.session.broadcast.as_deref();
-    if call.node.scripts.kill_switch.kill() || peers.is_some_and(|it| it.replies().next().is_some())
+    let is_forwarded = call.session.record.is_internal();
+    if call.node.scripts.kill_switch.kill(is_forwarded, call.now.instant)
+        || peers.is_some_and(|it| it.replies().next().is_some())
     {
         call.reply().ok();
         return Ok(());

@@ -391,7 +391,7 @@ impl MemberLoop {
         }
         self.shared.shards.outbox.review_channels(now.instant, self.machine.controller().view());
         self.step(Input::Activity { activity });
-        if self.shared.node.scripts.kill_switch.take_request_for_peers() {
+        for _ in 0..self.shared.node.scripts.kill_switch.take_unsent_count() {
             self.step(Input::KillScripts);
         }
         self.step(Input::Tick);
@@ -654,7 +654,7 @@ impl MemberLoop {
             Output::OtherCluster { address } => self.log_other_cluster(now.instant, &address),
             Output::TookOver { replicas } => log_takeover(replicas),
             Output::Rejoin { rejoin } => return Err(Exit::Rejoin(rejoin)),
-            Output::KillScripts => self.shared.node.scripts.kill_switch.kill_early(),
+            Output::KillScripts => self.shared.node.scripts.kill_switch.on_notice(now.instant),
             Output::NameTaken => {
                 let name = self.shared.node.name.clone();
                 return Err(Exit::End(MembershipEnd::NameTaken { name }));
