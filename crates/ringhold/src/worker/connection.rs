@@ -339,7 +339,7 @@ impl Connection {
             });
         self.request_rate.is_too_slow(now, partial, self.active_at, stall_max)
             || idle_max.is_some_and(|most| idle > most)
-                && !self.session.awaits_replies()
+                && (self.is_blocked() || !self.session.awaits_replies())
                 && !self.session.is_monitor()
                 && !self.session.is_subscribed()
     }
