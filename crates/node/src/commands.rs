@@ -87,7 +87,8 @@ use crate::output::Output;
 use crate::session::Disposition;
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::shard::Key;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
+use crate::shard::locks::Shards;
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
@@ -114,28 +115,21 @@ const ECHO_LEN_MAX: usize = 128;
 pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// The shards, node state and time with which a batch of requests is executed.
-pub(crate) struct BatchContext<'a, C: ShardLocks> {
-    pub(crate) shards: &'a C,
+#[derive(Clone, Copy)]
+pub(crate) struct BatchContext<'a> {
+    pub(crate) shards: &'a Shards,
     pub(crate) node: &'a NodeState,
     pub(crate) now: Now,
 }
 
-impl<C: ShardLocks> Clone for BatchContext<'_, C> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<C: ShardLocks> Copy for BatchContext<'_, C> {}
-
 /// The execution context of one command.
-pub(crate) struct Call<'a, 'c, C: ShardLocks> {
+pub(crate) struct Call<'a, 'c> {
     /// Node-wide state.
     pub node: &'a NodeState,
     /// The session of the client that sent the command.
     pub session: &'a mut RespSession,
     /// Locked access to the shards.
-    pub access: &'a mut Access<'c, C>,
+    pub access: &'a mut Access<'c>,
     /// The current time, read after the command was received.
     pub now: Now,
     /// The command name and its arguments.
@@ -150,7 +144,7 @@ pub(crate) struct Call<'a, 'c, C: ShardLocks> {
     pub out: &'a mut Output,
 }
 
-impl<C: ShardLocks> std::fmt::Debug for Call<'_, '_, C> {
+impl std::fmt::Debug for Call<'_, '_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Call").field("args", &self.args).finish_non_exhaustive()
     }
@@ -166,9 +160,9 @@ pub(crate) type CommandResult = Result<(), Failure>;
 /// # Errors
 ///
 /// [`Deferred`] if the command must be executed again later.
-pub(crate) fn command<C: ShardLocks>(
+pub(crate) fn command(
     id: Option<CommandId>,
-    mut call: Call<'_, '_, C>,
+    mut call: Call<'_, '_>,
 ) -> Result<Disposition, Deferred> {
     let mark = (call.out.bytes.len(), call.out.inserts.len());
     let counted = call.counts.snapshot();
@@ -213,9 +207,9 @@ pub(crate) fn command<C: ShardLocks>(
 }
 
 /// Validates a command and executes it, or queues it if a transaction is open.
-fn validate_and_run<C: ShardLocks>(
+fn validate_and_run(
     id: Option<CommandId>,
-    call: &mut Call<'_, '_, C>,
+    call: &mut Call<'_, '_>,
 ) -> Result<Disposition, Failure> {
     let refusal = call.session.login.refusal.take();
     let id = match refusal.map_or_else(|| admit(id, call), |failure| Err(*failure)) {
@@ -256,10 +250,7 @@ fn validate_and_run<C: ShardLocks>(
 
 /// Checks that the command exists, that its arity and keys are valid, and that the client may use
 /// it.
-fn admit<C: ShardLocks>(
-    id: Option<CommandId>,
-    call: &Call<'_, '_, C>,
-) -> Result<CommandId, Failure> {
+fn admit(id: Option<CommandId>, call: &Call<'_, '_>) -> Result<CommandId, Failure> {
     let Some(id) = id else {
         if call.session.is_authenticated {
             call.node.process.unknown_commands.record(call.args.get(0));
@@ -323,7 +314,7 @@ fn check_keys(command: &Command, args: Args<'_>) -> CommandResult {
 /// Fails with `CROSSSLOT` if the keys span several slots. Fails with `MOVED` if a transaction is
 /// open and another node is the key's primary, so that the client resends the whole transaction
 /// there.
-fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> CommandResult {
+fn check_slots(command: &Command, call: &Call<'_, '_>) -> CommandResult {
     let mut slots = call.args.keys(command).map(Slot::of_key);
     let Some(first) = slots.next() else { return Ok(()) };
     let home = call.home_slot();
@@ -341,7 +332,7 @@ fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> Comm
 macro_rules! define_run {
     ($($id:ident => $module:ident::$handler:ident $fields:tt)*) => {
         /// Calls the handler of a command that passed [`admit`].
-        fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
+        fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
             match id {
                 $(CommandId::$id => $module::$handler(call),)*
             }
@@ -448,7 +439,7 @@ pub(crate) fn write_overloaded(out: &mut Output) {
         .error("TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry");
 }
 
-impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
+impl<'a, 'c> Call<'a, 'c> {
     /// Returns an encoder for the reply, in the client's protocol version.
     #[inline]
     pub(crate) fn reply(&mut self) -> Encoder<'_> {

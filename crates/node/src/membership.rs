@@ -2,7 +2,7 @@
 //! and its shards.
 //!
 //! [`MemberMachine`] takes the current time and one input, and returns the connections to open, the
-//! frames to send and the data to write. The caller owns the shards ([`Shards`]) because other
+//! frames to send and the data to write. The caller owns the shards ([`MemberShards`]) because other
 //! threads use them too. Their outgoing messages come back as [`Input::Messages`].
 //!
 //! This module has no sockets, files or timers, so the server and the simulator run the same code.
@@ -43,7 +43,7 @@ use crate::membership::peers::{Frames, Lane, PeerOutput, Peers, RECALL_ACCEPTED,
 use crate::membership::survey::{Finding, Survey};
 pub use entry::{Rejoin, Seeds};
 use shards::Postponed;
-pub use shards::{Shards, receive};
+pub use shards::{MemberShards, receive};
 
 /// Maximum capacity of an output list that is kept for reuse. A map change can produce messages for
 /// thousands of slots.
@@ -306,7 +306,7 @@ impl MemberMachine {
     }
 
     /// Returns the member whose replication messages arrive on `connection`, if there is one. The
-    /// caller may pass such a frame to the shards itself, in order with [`Shards::receive`].
+    /// caller may pass such a frame to the shards itself, in order with [`MemberShards::receive`].
     #[must_use]
     pub fn replication_sender(&self, connection: u64) -> Option<Member> {
         self.peers.replication_sender(connection)
@@ -364,7 +364,7 @@ impl MemberMachine {
         &mut self,
         now: Now,
         input: Input<'_>,
-        shards: &mut impl Shards,
+        shards: &mut impl MemberShards,
         out: &mut Vec<Output>,
     ) {
         if self.is_stopped {
@@ -432,7 +432,7 @@ impl MemberMachine {
         &mut self,
         now: Now,
         input: CoreInput,
-        shards: &mut impl Shards,
+        shards: &mut impl MemberShards,
         out: &mut Vec<Output>,
     ) {
         if let CoreInput::Received { from: Sender::Member(from), control } = &input
@@ -449,7 +449,7 @@ impl MemberMachine {
         &mut self,
         now: Now,
         outputs: Vec<CoreOutput>,
-        shards: &mut impl Shards,
+        shards: &mut impl MemberShards,
         out: &mut Vec<Output>,
     ) {
         let mut queue = VecDeque::from(outputs);
@@ -528,7 +528,7 @@ impl MemberMachine {
         &mut self,
         now: Now,
         mut all: Vec<PeerOutput>,
-        shards: &mut impl Shards,
+        shards: &mut impl MemberShards,
         out: &mut Vec<Output>,
     ) {
         let mut outputs = all.drain(..);
@@ -622,7 +622,7 @@ impl MemberMachine {
         }
     }
 
-    fn tick(&mut self, now: Now, shards: &mut impl Shards, out: &mut Vec<Output>) {
+    fn tick(&mut self, now: Now, shards: &mut impl MemberShards, out: &mut Vec<Output>) {
         if let Some(outcome) = self.postponed.retry(now, shards) {
             self.step_controller(now, outcome, shards, out);
         }
@@ -689,7 +689,7 @@ impl MemberMachine {
 
     /// Lets the shards send transfer data in round-robin order until `len` bytes are sent or no
     /// data is left.
-    fn transfer(&mut self, now: Now, len: usize, shards: &mut impl Shards) {
+    fn transfer(&mut self, now: Now, len: usize, shards: &mut impl MemberShards) {
         let (count, mut left) = (shards.count(), isize::try_from(len).unwrap_or(isize::MAX));
         (self.is_transferring, self.overshoot_len) = (false, 0);
         for _ in 0..count {

@@ -26,7 +26,6 @@ use crate::limits::COMMAND_LEN_MAX;
 use crate::output::Output;
 use crate::session::resp::RespSession;
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::access::ShardLocks;
 use crate::stats::{CallId, Counter, Counts};
 use entry::{Editor, KeyRequest};
 
@@ -109,10 +108,7 @@ pub(crate) fn count(
 }
 
 /// Executes a request that [`access::admit`] has accepted, and appends its reply.
-pub(crate) fn execute<C: ShardLocks>(
-    exchange: Exchange<'_>,
-    call: &mut Call<'_, '_, C>,
-) -> Disposition {
+pub(crate) fn execute(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> Disposition {
     let operation = &exchange.request.operation;
     if let Err(failure) = run(exchange, call) {
         errors::write(&failure, call.counts, call.out);
@@ -121,7 +117,7 @@ pub(crate) fn execute<C: ShardLocks>(
     if is_last { Disposition::Close } else { Disposition::Open }
 }
 
-fn run<C: ShardLocks>(exchange: Exchange<'_>, call: &mut Call<'_, '_, C>) -> CommandResult {
+fn run(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     let (request, out) = (exchange.request, &mut call.out.bytes);
     if access::is_login(request, call.session) {
         return access::log_in(exchange, call.session, call.node, out);
@@ -149,7 +145,7 @@ fn run<C: ShardLocks>(exchange: Exchange<'_>, call: &mut Call<'_, '_, C>) -> Com
     Ok(())
 }
 
-fn run_on_key<C: ShardLocks>(exchange: Exchange<'_>, call: &mut Call<'_, '_, C>) -> CommandResult {
+fn run_on_key(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     let (bytes, operation) = (key_of(exchange), &exchange.request.operation);
     let request = KeyRequest { exchange, key: call.key_of(&bytes), node: call.node, now: call.now };
     let (slot, counts, out) = (request.key.at.slot, &mut *call.counts, &mut *call.out);

@@ -16,7 +16,8 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::database;
 
 use crate::layout::{Layouts, Rules};
-use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::access::with_eviction;
+use crate::shard::locks::Shards;
 
 /// Maximum length of a namespace name, in bytes.
 pub(crate) const NAME_LEN_MAX: usize = 64;
@@ -74,7 +75,7 @@ pub const EVICTION_POLICIES: [&str; 8] = [
 
 impl Namespace {
     /// Returns the quota if shard `idx` shares it. A `single` namespace needs no other shard.
-    pub(crate) fn quota_in(&self, idx: usize, shards: &impl ShardLocks) -> Option<u64> {
+    pub(crate) fn quota_in(&self, idx: usize, shards: &Shards) -> Option<u64> {
         self.policy
             .quota
             .filter(|_| !self.is_single || idx == shards.shard_of(Slot::home_of(self.id)))
@@ -347,15 +348,11 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
 ///
 /// [`UpdateError`] if there is no memory for the namespace's metadata. Some shards may already have
 /// been updated.
-pub fn configure<C: ShardLocks>(
-    shards: &C,
-    namespace: &Namespace,
-    now: Now,
-) -> Result<bool, UpdateError> {
+pub fn configure(shards: &Shards, namespace: &Namespace, now: Now) -> Result<bool, UpdateError> {
     let mut is_within = true;
     for idx in 0..shards.count() {
         let mut shard = shards.write(idx);
-        is_within &= with_eviction(shards, &mut shard, now, |shard| {
+        is_within &= with_eviction(&shards, &mut shard, now, |shard| {
             shard.configure(
                 namespace.id,
                 namespace.quota_in(idx, shards),
@@ -368,7 +365,7 @@ pub fn configure<C: ShardLocks>(
 }
 
 /// Removes all data of a deleted namespace from every shard.
-pub fn drop_from<C: ShardLocks>(shards: &C, id: NamespaceId) {
+pub fn drop_from(shards: &Shards, id: NamespaceId) {
     for idx in 0..shards.count() {
         shards.write(idx).drop_namespace(id);
     }

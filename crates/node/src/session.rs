@@ -31,7 +31,8 @@ use crate::session::large_value::{Body, StreamedValue};
 pub use crate::session::reply_queue::Progress;
 use crate::session::reply_queue::ReplyQueue;
 use crate::session::resp::{ReplyMode, RespSession};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
+use crate::shard::locks::Shards;
 use crate::state::NodeState;
 use crate::telemetry::OpenSample;
 
@@ -493,7 +494,7 @@ impl Session {
 
     /// Releases the session's watches and its share of the buffer budget. Call it exactly once,
     /// before dropping the session.
-    pub fn end<C: ShardLocks>(&mut self, shards: &C, node: &NodeState) {
+    pub fn end(&mut self, shards: &Shards, node: &NodeState) {
         node.buffer_budget.change(std::mem::take(&mut self.buffered_len), 0);
         self.is_served = true;
         self.incoming = None;

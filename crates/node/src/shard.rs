@@ -15,6 +15,7 @@ pub(crate) mod effect;
 mod expiry_scan;
 pub(crate) mod fill_leases;
 pub mod invalidation;
+pub mod locks;
 pub(crate) mod observer;
 mod patches;
 pub(crate) mod receipts;

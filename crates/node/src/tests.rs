@@ -21,10 +21,8 @@ mod value_types;
 mod versions;
 mod wall_time;
 
-use std::cell::{Ref, RefCell, RefMut};
 use std::sync::Arc;
 
-use ringhold_cluster::map::view::View;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_store::large::Arrival;
@@ -35,53 +33,13 @@ use crate::auth::Users;
 use crate::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, BufferBudget, FREE_LEN_MAX};
 use crate::client_registry::{ClientRecord, Clients};
 use crate::dispatch::{RequestBatch, Sessions};
-use crate::forward_frame::SizeClass;
 use crate::layout::locator::Locator;
 use crate::load::Load;
 use crate::session::{ProtocolState, Session};
 use crate::shard::ShardState;
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::{NoPeers, Shards};
 use crate::state::{DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields};
 use crate::stats::{CallStats, Counter, Stats};
-
-/// Shards in `RefCell`s instead of locks, so that a conflicting access panics.
-pub(crate) struct TestShards(Vec<RefCell<ShardState>>);
-
-impl ShardLocks for TestShards {
-    type Read<'a> = Ref<'a, ShardState>;
-    type Write<'a> = RefMut<'a, ShardState>;
-    type Routes<'a> = &'a Option<Arc<View>>;
-
-    fn routes(&self) -> Self::Routes<'_> {
-        &None
-    }
-
-    fn flush(&self, _shard: &mut ShardState, _now: Now) {}
-
-    fn send_request(&self, _to: Member, _frame: Vec<u8>) {}
-
-    fn send_to_self(&self, _me: Member, _frame: Vec<u8>) {}
-
-    fn undelivered_len(&self, _to: Member, _me: Member, _length: SizeClass) -> usize {
-        0
-    }
-
-    fn count(&self) -> usize {
-        self.0.len()
-    }
-
-    fn read(&self, idx: usize) -> Self::Read<'_> {
-        self.0[idx].borrow()
-    }
-
-    fn write(&self, idx: usize) -> Self::Write<'_> {
-        self.0[idx].borrow_mut()
-    }
-
-    fn try_write(&self, idx: usize) -> Option<Self::Write<'_>> {
-        self.0[idx].try_borrow_mut().ok()
-    }
-}
 
 /// Returns the seed for key hashes in tests.
 pub(crate) fn hash_seed() -> HashSeed {
@@ -89,12 +47,12 @@ pub(crate) fn hash_seed() -> HashSeed {
 }
 
 /// Creates the shards of a small standalone node.
-pub(crate) fn test_shards() -> TestShards {
+pub(crate) fn test_shards() -> Shards<NoPeers> {
     let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
     let geometry = Geometry::new(&config).expect("the config is valid");
     let budget = Budget::new(&geometry);
-    let shard = |idx| RefCell::new(ShardState::new(idx, &geometry, hash_seed(), &budget));
-    TestShards((0..geometry.shards).map(shard).collect())
+    let shard = |idx| ShardState::new(idx, &geometry, hash_seed(), &budget);
+    Shards::new((0..geometry.shards).map(shard), NoPeers).single_threaded()
 }
 
 /// Calls `act` with the locator of a new connection.
@@ -115,7 +73,7 @@ impl Sessions for SingleSession {
 /// A node with a single connection.
 struct World {
     node: NodeState,
-    shards: TestShards,
+    shards: Shards<NoPeers>,
     batch: RequestBatch,
     one: SingleSession,
     now: Now,
@@ -128,9 +86,8 @@ impl World {
         let budget = Budget::new(&geometry);
         let seed = HashSeed::new(7);
         let now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 };
-        let shards = (0..geometry.shards)
-            .map(|idx| RefCell::new(ShardState::new(idx, &geometry, seed, &budget)))
-            .collect();
+        let shards = (0..geometry.shards).map(|idx| ShardState::new(idx, &geometry, seed, &budget));
+        let shards = Shards::new(shards, NoPeers).single_threaded();
         let node = NodeState {
             name: "test".to_owned(),
             http_fields: http_fields("test"),
@@ -162,8 +119,7 @@ impl World {
             latest_view: LatestView::default(),
         };
         let batch = RequestBatch::new(&node, 0);
-        let shards = TestShards(shards);
-        shards.0.iter().for_each(|shard| shard.borrow_mut().set_broker(&node.broker));
+        shards.set_broker(&node.broker);
         Self { node, shards, batch, one: SingleSession(session(now)), now }
     }
 
@@ -326,7 +282,7 @@ fn get_and_in_place_set_do_not_allocate() {
         });
         assert_eq!(counted.count_total, 0, "{counted:?}");
     }
-    world.shards.0.iter().for_each(|shard| shard.borrow().check_invariants());
+    world.shards.read_each().for_each(|shard| shard.check_invariants());
 }
 
 #[test]
@@ -379,7 +335,7 @@ fn long_command_is_not_decoded_until_it_can_be_complete() {
         buffered > pieces - 10,
         "only {buffered} of {pieces} chunks were buffered without decoding"
     );
-    world.shards.0.iter().for_each(|shard| shard.borrow().check_invariants());
+    world.shards.read_each().for_each(|shard| shard.check_invariants());
 }
 
 #[test]
@@ -417,7 +373,7 @@ fn replies_do_not_depend_on_how_input_is_split() {
                 replies.extend_from_slice(&output.bytes[at..]);
             }
         }
-        world.shards.0.iter().for_each(|shard| shard.borrow().check_invariants());
+        world.shards.read_each().for_each(|shard| shard.check_invariants());
         replies
     };
     let expected = whole(50_000);
@@ -471,7 +427,7 @@ fn mset_values_are_streamed_into_pages() {
     assert_eq!(send_all(&mut world, b"\r\n"), "+OK\r\n");
     world.check("STRLEN a\r\nSTRLEN b\r\n", &format!(":{len}\r\n").repeat(2));
     assert_eq!(world.node.buffer_budget.bytes(), 0);
-    world.shards.0.iter().for_each(|shard| shard.borrow().check_invariants());
+    world.shards.read_each().for_each(|shard| shard.check_invariants());
 }
 
 #[test]
@@ -489,15 +445,11 @@ fn appended_data_is_streamed_into_pages() {
         // Another upload uses up the in-flight page limit. Copying the old value must not count
         // against it.
         let rest = world.node.geometry.value_len_max - 1_100_000;
-        let other = world.shards.0[0].borrow_mut().begin_large(
-            NamespaceId(0),
-            rest,
-            Arrival::Streamed,
-            world.now,
-        );
+        let other =
+            world.shards.write(0).begin_large(NamespaceId(0), rest, Arrival::Streamed, world.now);
         assert_eq!(send_all(&mut world, format!("{}\r\n", &added[900_000..]).as_bytes()), reply);
         drop(other.expect("the pages were allocated"));
-        world.shards.0.iter().for_each(|shard| shard.borrow().check_invariants());
+        world.shards.read_each().for_each(|shard| shard.check_invariants());
     }
     for verb in ["append", "prepend"] {
         let mut world = World::http();
@@ -518,12 +470,8 @@ fn appended_data_is_buffered_when_pages_are_unavailable() {
     for is_http in [false, true] {
         let mut world = if is_http { World::http() } else { World::resp() };
         let len = world.node.geometry.value_len_max;
-        let other = world.shards.0[0].borrow_mut().begin_large(
-            NamespaceId(0),
-            len,
-            Arrival::Streamed,
-            world.now,
-        );
+        let other =
+            world.shards.write(0).begin_large(NamespaceId(0), len, Arrival::Streamed, world.now);
         let start = if is_http {
             "POST /v1/keys/a:append HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n"
         } else {

@@ -1,12 +1,11 @@
 //! An in-process cache: the storage engine without networking.
 
-mod shards;
-
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringhold_node::shard::access::{Access, with_eviction};
+use ringhold_node::shard::locks::{NoPeers, Shards};
 use ringhold_node::shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
 use ringhold_store::entry::{
@@ -19,7 +18,6 @@ use ringhold_types::time::{Instant, Now, UnixTime};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::random::random_u64;
-use shards::Shards;
 
 /// About one write in `WRITES_PER_TICK` also removes expired entries from its shard, examining at
 /// most `TICK_ITEMS` entries.
@@ -49,7 +47,7 @@ const TICK_ITEMS: u64 = 256;
 /// # Ok::<(), ringhold::CacheError>(())
 /// ```
 pub struct Cache {
-    shards: Shards,
+    shards: Shards<NoPeers>,
     seed: HashSeed,
     /// Unix time in microseconds at which the monotonic clock read 0.
     unix_start: u64,
@@ -99,7 +97,7 @@ impl Cache {
         let budget = Budget::new(&geometry);
         let shards = (0..geometry.shards).map(|idx| ShardState::new(idx, &geometry, seed, &budget));
         let unix_start = micros(ClockId::Realtime).saturating_sub(micros(ClockId::Monotonic));
-        Ok(Self { shards: Shards::new(shards), seed, unix_start, budget })
+        Ok(Self { shards: Shards::new(shards, NoPeers), seed, unix_start, budget })
     }
 
     /// Returns a copy of the value of `key`, or `None` if the key is missing.

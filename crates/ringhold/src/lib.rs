@@ -56,8 +56,6 @@ mod cluster;
 mod http;
 #[cfg(feature = "client")]
 mod json;
-#[cfg(feature = "node")]
-mod locks;
 #[cfg(feature = "client")]
 mod loopback;
 pub mod memory;

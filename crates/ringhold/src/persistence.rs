@@ -36,11 +36,10 @@ pub(crate) fn save(shared: &Shared, dir: &SnapshotDir) -> io::Result<()> {
             && it.map.node(it.me.node).is_some_and(|it| it.state == NodeState::Leaving)
     };
     let Some(view) = shared.status.view().filter(|view| !is_removed(view)) else { return Ok(()) };
-    let (node, mut state) = (&shared.node, None);
-    shared.shards.route_by(View::of_non_member(), || {
-        state = Some(FinalState::capture(&shared.shards, node, &view));
-    });
-    let state = state.expect("the closure has run");
+    let (node, mut pause) = (&shared.node, shared.shards.pause());
+    let state = FinalState::capture(&shared.shards, node, &view);
+    pause.route_by(View::of_non_member());
+    drop(pause);
     let saved = |it| SavedNamespace { json: settings_json(&it).to_string().into(), id: it.id };
     let mut namespaces = node.namespaces.all();
     // If memory runs out during the load, the evictable entries are the ones left out.

@@ -508,7 +508,7 @@ impl Cluster {
                 self.conditions.was_corrupted(slot, me)
                     || self.faults.takeover.resettable.contains(slot)
             };
-            let outbox = node.shards().outbox.borrow();
+            let outbox = node.shards().pending();
             if let Some((slot, check)) = outbox.invalidated.iter().find(|it| !is_expected(it.0)) {
                 return Err(Anomaly {
                     kind: "void",

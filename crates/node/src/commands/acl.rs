@@ -12,12 +12,11 @@ use crate::auth::passwords::hex;
 use crate::auth::{CATEGORIES, DEFAULT_USER, Permission, User};
 use crate::client_registry::ClientRecord;
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 
 const IN_TRANSACTION: Failure = Failure::text("ERR users cannot be changed inside a transaction");
 
 /// `ACL subcommand`
-pub(super) fn acl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn acl(call: &mut Call<'_, '_>) -> CommandResult {
     let users = &call.node.users;
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"setuser" => {
@@ -64,7 +63,7 @@ pub(super) fn acl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLUSTER AS-USER name rules`: restricts the scripts of a forwarded request. It has no reply.
-pub(super) fn as_user<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+pub(super) fn as_user(call: &mut Call<'_, '_>) {
     let [name, rules] = [2, 3].map(|idx| String::from_utf8_lossy(call.args.get(idx)));
     let known = call.node.users.get(name.as_bytes());
     let same = known.filter(|user| user.restrictions.as_deref() == Some(&rules));
@@ -105,7 +104,7 @@ fn write_user(user: &User, reply: &mut Encoder<'_>) {
 }
 
 /// `ACL CAT [category]`
-fn categories<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn categories(call: &mut Call<'_, '_>) -> CommandResult {
     match (call.args.len(), CATEGORIES.iter().find(|name| call.args.is(2, name))) {
         (2, _) => write_list(CATEGORIES, &mut call.reply()),
         (3, Some(name)) => {
@@ -120,7 +119,7 @@ fn categories<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `ACL DRYRUN user command [arg …]`
-fn dry_run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn dry_run(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, node) = (call.args.from(3), call.node);
     let missing =
         |what, idx| Failure::owned(format!("ERR {what} '{}' not found", quoted(call, idx)));
@@ -138,7 +137,7 @@ fn dry_run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `ACL GENPASS [bits]`
-fn generate_password<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn generate_password(call: &mut Call<'_, '_>) -> CommandResult {
     let bits = if call.args.len() == 2 { 256 } else { call.integer(2)? };
     let (Ok(bits @ 1..=4096), ..=3) = (usize::try_from(bits), call.args.len()) else {
         return Err(Failure::text("ERR ACL GENPASS takes a number of bits from 1 to 4096"));
@@ -151,7 +150,7 @@ fn generate_password<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// `ACL LOG [count | RESET]`
-fn log<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn log(call: &mut Call<'_, '_>) -> CommandResult {
     let count = match call.args.len() {
         2 => 10,
         3 if call.args.is(2, "reset") => {
@@ -191,7 +190,7 @@ fn log<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
-fn quoted<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> String {
+fn quoted(call: &Call<'_, '_>, idx: usize) -> String {
     let arg = call.args.get(idx);
     arg[..arg.len().min(super::ECHO_LEN_MAX)].escape_ascii().to_string()
 }

@@ -10,7 +10,7 @@ use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::split;
 use crate::session::queue::Queue;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 
 const DOES_NOT_FIT: Failure = Failure::limit_text(
     "OOM the request's writes do not fit together: split it, or raise --memory or the quota",
@@ -29,13 +29,13 @@ pub(super) enum LockScope<'q> {
     AllShards,
 }
 
-impl<'c, C: ShardLocks> Call<'_, 'c, C> {
+impl<'c> Call<'_, 'c> {
     /// Runs `body` with the shards of `scope` locked, so that other clients see all of its writes
     /// or none. Inside a transaction the shards are already locked.
     pub(super) fn atomically<R>(
         &mut self,
         scope: LockScope<'_>,
-        body: impl FnOnce(&mut Call<'_, 'c, C>) -> R,
+        body: impl FnOnce(&mut Call<'_, 'c>) -> R,
     ) -> R {
         if self.access.is_holding() {
             return body(self);
@@ -61,7 +61,7 @@ impl<'c, C: ShardLocks> Call<'_, 'c, C> {
     pub(super) fn transact<R>(
         &mut self,
         scope: LockScope<'_>,
-        body: impl FnOnce(&mut Call<'_, 'c, C>) -> Result<R, Failure>,
+        body: impl FnOnce(&mut Call<'_, 'c>) -> Result<R, Failure>,
     ) -> Result<R, Failure> {
         self.atomically(scope, |call| {
             let is_outermost = call.access.transaction.is_none();

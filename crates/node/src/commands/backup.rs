@@ -8,7 +8,7 @@ use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::limits::REPLY_LEN_MAX;
 use crate::shard::Key;
-use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::access::with_eviction;
 use crate::snapshot::export::{Cursor, Export, PAGE_LEN};
 use crate::snapshot::import::Import;
 use crate::snapshot::page::{Page, Part, Record};
@@ -17,7 +17,7 @@ use crate::snapshot::page::{Page, Part, Record};
 const ATOMIC_LEN_MAX: usize = REPLY_LEN_MAX / 2;
 
 /// `CLUSTER KEY-BACKUP key cursor`
-pub(super) fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn read(call: &mut Call<'_, '_>) -> CommandResult {
     let (Key { namespace, at, .. }, node, now) = (call.key(2), call.node, call.now);
     let mut next = Some(match call.args.get(3) {
         [] => Cursor::default(),
@@ -49,7 +49,7 @@ pub(super) fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLUSTER KEY-RESTORE key page`
-pub(super) fn write<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn write(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, node, now) = (call.key(2).at.slot, call.node, call.now);
     let page = Page::parse(call.args.get(3)).map_err(|_| Failure::SYNTAX)?;
     let records: Result<Vec<(Key<'_>, Record<'_>)>, _> =

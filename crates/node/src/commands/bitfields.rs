@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::CommandResult;
 use super::entry::ValueType;
-use super::string_call::{Draft, StringCall};
+use super::string_call::Draft;
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::number::parse_i64;
@@ -158,7 +158,7 @@ pub(super) fn has_written(args: Args<'_>, reply: &[u8]) -> bool {
 }
 
 /// Runs the operations and appends one reply for each.
-fn run(call: &mut dyn StringCall<'_>, operations: &[Operation]) -> CommandResult {
+fn run(call: &mut Call<'_, '_>, operations: &[Operation]) -> CommandResult {
     let mut replies = vec![Some(0); operations.len()];
     let mut run_all = |draft: &mut Draft<'_>| {
         replies.iter_mut().zip(operations).for_each(|(reply, it)| *reply = it.run(draft));
@@ -176,34 +176,34 @@ fn run(call: &mut dyn StringCall<'_>, operations: &[Operation]) -> CommandResult
     }
     for reply in replies {
         match reply {
-            Some(number) => call.encoder().integer(number),
-            None => call.encoder().null(),
+            Some(number) => call.reply().integer(number),
+            None => call.reply().null(),
         }
     }
     Ok(())
 }
 
 /// `GETBIT key offset`
-pub(super) fn getbit(call: &mut dyn StringCall<'_>) -> CommandResult {
-    let field = Field::bit(call.args().get(2))?;
+pub(super) fn getbit(call: &mut Call<'_, '_>) -> CommandResult {
+    let field = Field::bit(call.args.get(2))?;
     run(call, &[Operation { field, action: Action::Get, overflow: Overflow::Wrap }])
 }
 
 /// `SETBIT key offset value`
-pub(super) fn setbit(call: &mut dyn StringCall<'_>) -> CommandResult {
-    let field = Field::bit(call.args().get(2))?;
-    let Ok(bit @ 0..=1) = call.args().integer(3) else {
+pub(super) fn setbit(call: &mut Call<'_, '_>) -> CommandResult {
+    let field = Field::bit(call.args.get(2))?;
+    let Ok(bit @ 0..=1) = call.args.integer(3) else {
         return Err(Failure::text("ERR bit is not an integer or out of range"));
     };
     run(call, &[Operation { field, action: Action::Set(bit), overflow: Overflow::Wrap }])
 }
 
 /// `BITFIELD key [GET … | SET … | INCRBY … | OVERFLOW …] …`, and `BITFIELD_RO`
-pub(super) fn bitfield(call: &mut dyn StringCall<'_>) -> CommandResult {
-    let operations = parse_operations(call.args().from(2))?;
-    if call.args().is(0, "bitfield_ro") && len_for(&operations).is_some() {
+pub(super) fn bitfield(call: &mut Call<'_, '_>) -> CommandResult {
+    let operations = parse_operations(call.args.from(2))?;
+    if call.args.is(0, "bitfield_ro") && len_for(&operations).is_some() {
         return Err(Failure::text("ERR BITFIELD_RO only supports the GET subcommand"));
     }
-    call.encoder().array(operations.len());
+    call.reply().array(operations.len());
     run(call, &operations)
 }

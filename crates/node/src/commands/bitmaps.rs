@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use ringhold_store::entry::ValueRef;
 
-use super::CommandResult;
 use super::gather::Sources;
 use super::ranges::range;
-use super::string_call::{StringCall, chunk_at, chunks};
+use super::string_call::{chunk_at, chunks};
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 
@@ -51,8 +51,8 @@ fn is_set(value: ValueRef<'_>, bit: usize) -> bool {
 }
 
 /// `BITCOUNT key [start [end [BYTE | BIT]]]`
-pub(super) fn bitcount(call: &mut dyn StringCall<'_>) -> CommandResult {
-    let (bounds, mut count) = (Bounds::parse(call.args().from(2))?, 0);
+pub(super) fn bitcount(call: &mut Call<'_, '_>) -> CommandResult {
+    let (bounds, mut count) = (Bounds::parse(call.args.from(2))?, 0);
     call.read_string(&mut |value| {
         let [before, bytes, after] = split(&bounds.bits(value.len()));
         count = before.chain(after).filter(|&bit| is_set(value, bit)).count();
@@ -67,11 +67,11 @@ pub(super) fn bitcount(call: &mut dyn StringCall<'_>) -> CommandResult {
 }
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
-pub(super) fn bitpos(call: &mut dyn StringCall<'_>) -> CommandResult {
-    let bit @ 0..=1 = call.args().integer(2)? else {
+pub(super) fn bitpos(call: &mut Call<'_, '_>) -> CommandResult {
+    let bit @ 0..=1 = call.args.integer(2)? else {
         return Err(Failure::text("ERR The bit argument must be 1 or 0."));
     };
-    let (bounds, wants_one) = (Bounds::parse(call.args().from(3))?, bit == 1);
+    let (bounds, wants_one) = (Bounds::parse(call.args.from(3))?, bit == 1);
     let mut found = (!wants_one).then_some(0);
     call.read_string(&mut |value| {
         // Unlike other ranges, two reversed bounds before the start select the first unit.
@@ -83,7 +83,7 @@ pub(super) fn bitpos(call: &mut dyn StringCall<'_>) -> CommandResult {
         found = find(value, &bits, wants_one).or_else(|| is_padded.then_some(bits.end));
         (found.unwrap_or(bits.end) - bits.start) / 8
     })?;
-    call.encoder().integer(found.and_then(|bit| bit.try_into().ok()).unwrap_or(-1));
+    call.reply().integer(found.and_then(|bit| bit.try_into().ok()).unwrap_or(-1));
     Ok(())
 }
 

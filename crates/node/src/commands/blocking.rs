@@ -14,7 +14,6 @@ use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::Lookup;
 use ringhold_wire::resp::table::{CommandId, Group};
 
-use super::collection::CollectionCall;
 use super::collection::arguments::End;
 use super::streams::read::{ReadRequest, last_id};
 use super::{Call, CommandResult, elements, fault_text, lists};
@@ -25,7 +24,6 @@ use crate::messaging::waiters::Line;
 use crate::score;
 use crate::session::blocked::Blocked;
 use crate::shard::Key;
-use crate::shard::access::ShardLocks;
 use crate::shard::receipts::ReceiptId;
 
 /// Maximum number of keys that one command can wait for.
@@ -136,30 +134,30 @@ fn timeout(arg: &[u8]) -> Result<Option<Duration>, Failure> {
 }
 
 /// `BLPOP key [key …] timeout`
-pub(super) fn blpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn blpop(call: &mut Call<'_, '_>) -> CommandResult {
     pop(call, Kind::List, End::Front)
 }
 
 /// `BRPOP key [key …] timeout`
-pub(super) fn brpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn brpop(call: &mut Call<'_, '_>) -> CommandResult {
     pop(call, Kind::List, End::Back)
 }
 
 /// `BZPOPMIN key [key …] timeout`
-pub(super) fn bzpopmin(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn bzpopmin(call: &mut Call<'_, '_>) -> CommandResult {
     pop(call, Kind::SortedSet, End::Front)
 }
 
 /// `BZPOPMAX key [key …] timeout`
-pub(super) fn bzpopmax(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn bzpopmax(call: &mut Call<'_, '_>) -> CommandResult {
     pop(call, Kind::SortedSet, End::Back)
 }
 
-fn pop(call: &mut dyn CollectionCall<'_>, kind: Kind, end: End) -> CommandResult {
-    let args = call.args();
+fn pop(call: &mut Call<'_, '_>, kind: Kind, end: End) -> CommandResult {
+    let args = call.args;
     timeout(args.get(args.len() - 1))?;
     for idx in 1..args.len() - 1 {
-        let lengths = call.edit(idx, kind, &mut |view, task| {
+        let lengths = call.edit_collection(idx, kind, &mut |view, task| {
             let ranks = end.ranks(0..view.len(), 0..1);
             let Some(element) = end.iter(view, ranks.clone()).next() else { return Ok(()) };
             task.reply().array(if kind == Kind::List { 2 } else { 3 });
@@ -174,38 +172,38 @@ fn pop(call: &mut dyn CollectionCall<'_>, kind: Kind, end: End) -> CommandResult
             return Ok(());
         }
     }
-    call.encoder().null_array();
+    call.reply().null_array();
     Ok(())
 }
 
 /// `BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]`
-pub(super) fn blmpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let pop = elements::MultiPop::parse(CommandId::BLMPop, call.args())?;
-    timeout(call.args().get(1)).and_then(|_| pop.run(call))
+pub(super) fn blmpop(call: &mut Call<'_, '_>) -> CommandResult {
+    let pop = elements::MultiPop::parse(CommandId::BLMPop, call.args)?;
+    timeout(call.args.get(1)).and_then(|_| pop.run(call))
 }
 
 /// `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`
-pub(super) fn bzmpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let pop = elements::MultiPop::parse(CommandId::BZMPop, call.args())?;
-    timeout(call.args().get(1)).and_then(|_| pop.run(call))
+pub(super) fn bzmpop(call: &mut Call<'_, '_>) -> CommandResult {
+    let pop = elements::MultiPop::parse(CommandId::BZMPop, call.args)?;
+    timeout(call.args.get(1)).and_then(|_| pop.run(call))
 }
 
 /// `BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout`
-pub(super) fn blmove(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    (3..5).try_for_each(|idx| call.args().end(idx, lists::ENDS).map(drop))?;
-    timeout(call.args().get(5)).and_then(|_| lists::lmove(call))
+pub(super) fn blmove(call: &mut Call<'_, '_>) -> CommandResult {
+    (3..5).try_for_each(|idx| call.args.end(idx, lists::ENDS).map(drop))?;
+    timeout(call.args.get(5)).and_then(|_| lists::lmove(call))
 }
 
 /// `BRPOPLPUSH source destination timeout`
-pub(super) fn brpoplpush(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    timeout(call.args().get(3)).and_then(|_| lists::rpoplpush(call))
+pub(super) fn brpoplpush(call: &mut Call<'_, '_>) -> CommandResult {
+    timeout(call.args.get(3)).and_then(|_| lists::rpoplpush(call))
 }
 
 /// Executes an attempt of `client` at most once. The shards of its keys are locked.
-pub(super) fn run_attempt<C: ShardLocks>(
+pub(super) fn run_attempt(
     id: CommandId,
     (client, attempt): (u64, Attempt),
-    call: &mut Call<'_, '_, C>,
+    call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let request = Request::parse(id, call.args).ok_or(Failure::SYNTAX)?;
     let (slot, start) = (call.key(request.keys.start).at.slot, call.out.bytes.len());
@@ -233,15 +231,15 @@ pub(super) fn run_attempt<C: ShardLocks>(
 }
 
 /// Returns whether the command was served.
-fn pop_or_register<C: ShardLocks>(
+fn pop_or_register(
     request: &Request<'_>,
     attempt: Attempt,
-    call: &mut Call<'_, '_, C>,
+    call: &mut Call<'_, '_>,
 ) -> Result<bool, Failure> {
     let (start, kind) = (call.out.bytes.len(), request.kind() as u8);
     let party = call.session.messaging().party(attempt.id.waiter);
     let keys = Vec::from_iter(request.keys.clone().map(|idx| call.key(idx)));
-    let is_other = |call: &Call<'_, '_, C>, key| call.kind_of(key).is_some_and(|it| it != kind);
+    let is_other = |call: &Call<'_, '_>, key| call.kind_of(key).is_some_and(|it| it != kind);
     let line =
         match request.is_stream_read().then(|| ReadRequest::parse(request.args)).transpose()? {
             Some(read) => {
@@ -289,7 +287,7 @@ fn pop_or_register<C: ShardLocks>(
     Ok(false)
 }
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+impl Call<'_, '_> {
     /// Returns the kind of the value at `key`, or `None` if there is none.
     pub(super) fn kind_of(&self, key: Key<'_>) -> Option<u8> {
         self.access.read(key.at.slot, |shard| match shard.peek(key, self.now) {

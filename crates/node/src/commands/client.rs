@@ -12,7 +12,6 @@ use crate::client_registry::ClientRecord;
 use crate::error::Failure;
 use crate::number;
 use crate::session::resp::ReplyMode;
-use crate::shard::access::ShardLocks;
 
 /// Maximum duration of `CLIENT PAUSE`, in milliseconds (one day).
 const PAUSE_MAX_MILLIS: i64 = 24 * 60 * 60 * 1000;
@@ -20,7 +19,7 @@ const PAUSE_MAX_MILLIS: i64 = 24 * 60 * 60 * 1000;
 const NO_SUCH_CLIENT: Failure = Failure::text("ERR No such client");
 
 /// `CLIENT subcommand [argument …]`
-pub(super) fn client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn client(call: &mut Call<'_, '_>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"id" => {
@@ -76,7 +75,7 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-fn on_or_off<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failure> {
+fn on_or_off(call: &Call<'_, '_>, idx: usize) -> Result<bool, Failure> {
     if call.args.is(idx, "on") {
         Ok(true)
     } else if call.args.is(idx, "off") {
@@ -86,13 +85,13 @@ fn on_or_off<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, 
     }
 }
 
-fn getname<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+fn getname(call: &mut Call<'_, '_>) {
     let name = call.session.record.names().name;
     if name.is_empty() { call.reply().null() } else { call.reply().bulk(name.as_bytes()) }
 }
 
 /// `CLIENT SETINFO LIB-NAME name | LIB-VER version`
-fn setinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn setinfo(call: &mut Call<'_, '_>) -> CommandResult {
     let attribute = call.args.get(2).to_ascii_lowercase();
     let is_library = match attribute.as_slice() {
         b"lib-name" => true,
@@ -117,7 +116,7 @@ fn setinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 type TypeFilter = fn(&ClientRecord) -> bool;
 
 /// Parses the client type in argument `idx`. No client has one of the replication types.
-fn client_type<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<TypeFilter, Failure> {
+fn client_type(call: &Call<'_, '_>, idx: usize) -> Result<TypeFilter, Failure> {
     let arg = call.args.get(idx).to_ascii_lowercase();
     match arg.as_slice() {
         b"normal" => Ok(|record| !record.is_subscribed()),
@@ -131,13 +130,13 @@ fn client_type<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<Type
 }
 
 /// Parses argument `idx` as a client ID.
-fn client_id<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
+fn client_id(call: &Call<'_, '_>, idx: usize) -> Result<u64, Failure> {
     let id = number::parse_u64(call.args.get(idx)).filter(|id| *id > 0);
     id.ok_or(Failure::text("ERR client-id should be greater than 0"))
 }
 
 /// Parses argument `idx` as a connection age, in seconds.
-fn age_s<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
+fn age_s(call: &Call<'_, '_>, idx: usize) -> Result<u64, Failure> {
     let age_s = number::parse_i64(call.args.get(idx));
     let age_s = age_s.ok_or(Failure::text("ERR maxage is not an integer or out of range"))?;
     let age_s = u64::try_from(age_s).ok().filter(|age_s| *age_s > 0);
@@ -145,7 +144,7 @@ fn age_s<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failu
 }
 
 /// `CLIENT LIST [TYPE type] [ID id …]`
-fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn list(call: &mut Call<'_, '_>) -> CommandResult {
     let mut ids = None;
     let mut is_shown: TypeFilter = |_| true;
     if call.args.len() > 2 {
@@ -190,7 +189,7 @@ struct KillFilter {
 
 impl KillFilter {
     /// Parses the filters, starting at argument 2.
-    fn parse<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Self, Failure> {
+    fn parse(call: &Call<'_, '_>) -> Result<Self, Failure> {
         let mut filters = Self { skips_me: true, ..Self::default() };
         let text = |idx: usize| String::from_utf8_lossy(call.args.get(idx)).into_owned();
         for idx in (2..call.args.len()).step_by(2) {
@@ -229,7 +228,7 @@ impl KillFilter {
 }
 
 /// `CLIENT KILL address:port`, or `CLIENT KILL filter value [filter value …]`
-fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn kill(call: &mut Call<'_, '_>) -> CommandResult {
     let (me, now) = (call.session.record.id, call.now);
     if call.args.len() == 3 {
         let address = String::from_utf8_lossy(call.args.get(2)).into_owned();
@@ -246,7 +245,7 @@ fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE | ALL]`
-fn pause<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn pause(call: &mut Call<'_, '_>) -> CommandResult {
     let pauses_all = match call.args.len() {
         3 => true,
         4 if call.args.is(3, "all") => true,
@@ -268,7 +267,7 @@ fn pause<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// Fails if the command was also sent to the other nodes and some of them did not confirm it.
-pub(super) fn check_broadcast<C: ShardLocks>(call: &Call<'_, '_, C>) -> CommandResult {
+pub(super) fn check_broadcast(call: &Call<'_, '_>) -> CommandResult {
     match call.session.broadcast.as_ref().map_or(0, |result| result.missing_count) {
         0 => Ok(()),
         count => Err(Failure::owned(format!(
@@ -279,7 +278,7 @@ pub(super) fn check_broadcast<C: ShardLocks>(call: &Call<'_, '_, C>) -> CommandR
 }
 
 /// `CLIENT REPLY ON | OFF | SKIP`
-fn reply<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn reply(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.is(2, "on") {
         call.session.reply_mode = ReplyMode::On;
         call.reply().ok();
@@ -297,7 +296,7 @@ fn reply<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
-fn unblock<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn unblock(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.len() > 4 {
         let arg = String::from_utf8_lossy(call.args.get(1)).into_owned();
         return Err(Failure::owned(format!(
@@ -315,7 +314,7 @@ fn unblock<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+impl Call<'_, '_> {
     /// Publishes the session's current state to its registry record, so that listings show
     /// up-to-date values for the calling client.
     fn publish_record(&self) {

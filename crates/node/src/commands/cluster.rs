@@ -21,14 +21,13 @@ use sha2::{Digest, Sha256};
 
 use super::{Call, CommandResult, command, internal, load, reports};
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
 const CLUSTER_DISABLED: Failure = Failure::text("ERR This instance has cluster support disabled");
 const UNKNOWN_NODE: &str = "ERR Unknown node ";
 
 /// `CLUSTER subcommand`
-pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn cluster(call: &mut Call<'_, '_>) -> CommandResult {
     if internal::is_step(CommandId::Cluster, call.args) {
         return internal::run(call);
     }
@@ -71,7 +70,7 @@ pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
 }
 
 /// Runs a subcommand of the Redis Cluster protocol.
-fn topology<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn topology(call: &mut Call<'_, '_>) -> CommandResult {
     if !call.session.is_cluster_view {
         return Err(CLUSTER_DISABLED);
     }
@@ -126,7 +125,7 @@ fn topology<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `ASKING`: has no effect, because a slot is never split between two nodes.
-pub(super) fn accept<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn accept(call: &mut Call<'_, '_>) -> CommandResult {
     if !call.session.is_cluster_view {
         return Err(CLUSTER_DISABLED);
     }
@@ -135,7 +134,7 @@ pub(super) fn accept<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// `READONLY`, `READWRITE`: sets whether a node other than the primary may serve reads.
-pub(super) fn set_read_only<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn set_read_only(call: &mut Call<'_, '_>) -> CommandResult {
     accept(call)?;
     call.session.is_read_only = call.args.is(0, "readonly");
     Ok(())
@@ -147,12 +146,12 @@ pub(super) fn availability_zone(node: &NodeState) -> Option<Arc<str>> {
     Some(Arc::clone(&view.map.node(view.me.node)?.announced.zone)).filter(|zone| !zone.is_empty())
 }
 
-fn slot<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Slot, Failure> {
+fn slot(call: &Call<'_, '_>) -> Result<Slot, Failure> {
     let slot = u16::try_from(call.integer(2)?).ok().and_then(Slot::new);
     slot.ok_or(Failure::text("ERR Invalid slot"))
 }
 
-fn keys_in_slot<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn keys_in_slot(call: &mut Call<'_, '_>) -> CommandResult {
     let (slot, count) = (slot(call)?, call.integer(3)?);
     let count = usize::try_from(count).map_err(|_| Failure::text("ERR Invalid number of keys"))?;
     let (namespace, now) = (call.session.namespace, call.now);

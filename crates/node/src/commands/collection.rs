@@ -3,8 +3,6 @@
 //! A handler gets a [`View`] and a [`Task`]. It writes its reply and its edits to the task, and
 //! this module does the rest: locking, expiry, `WRONGTYPE`, creation, the default TTL, eviction and
 //! deletion when empty. If the handler or the write fails, nothing has changed.
-//!
-//! Handlers take a `dyn` [`CollectionCall`], so they are compiled once for all lock types.
 
 pub(super) mod arguments;
 mod task;
@@ -16,17 +14,14 @@ use ringhold_store::entry::{Decision, EntryRef, Lookup};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Now, UnixTime};
-use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
 use super::keys::Source;
 use super::options::Expiry;
-use super::wall_time::WallTime;
 use super::{Call, CommandResult, Limits};
-use crate::args::Args;
 use crate::error::Failure;
-use crate::shard::access::{OtherShards, ShardLocks, with_eviction};
+use crate::shard::access::{OtherShards, with_eviction};
 use crate::shard::collections::NewCollection;
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
@@ -47,58 +42,21 @@ pub(super) struct Lengths {
     pub(super) after: usize,
 }
 
-/// The execution context of a command on collections.
-pub(super) trait CollectionCall<'a> {
-    fn args(&self) -> Args<'a>;
-
-    fn encoder(&mut self) -> Encoder<'_>;
-
-    fn wall_clock(&self) -> WallTime;
-
+impl Call<'_, '_> {
     /// Returns a generator that differs from call to call.
-    fn prng(&self) -> Prng;
-
-    /// Reads the collection whose key is argument `idx`.
-    fn view(&mut self, idx: usize, kind: Kind, read: Decide<'_>) -> CommandResult;
-
-    /// Edits the collection whose key is argument `idx`. `decide` runs a second time if the key is
-    /// evicted to free memory for the edit.
-    fn edit(&mut self, idx: usize, kind: Kind, decide: Decide<'_>) -> Result<Lengths, Failure>;
-
-    /// Runs `body` as a transaction on the keys of command `id`.
-    fn with_keys_locked(
-        &mut self,
-        id: CommandId,
-        body: &mut dyn FnMut(&mut dyn CollectionCall<'_>) -> CommandResult,
-    ) -> CommandResult;
-
-    /// Replies with a count.
-    fn reply_count(&mut self, count: usize) -> CommandResult {
-        self.encoder().integer(i64::try_from(count).unwrap_or(i64::MAX));
-        Ok(())
-    }
-}
-
-impl<'a, C: ShardLocks> CollectionCall<'a> for Call<'a, '_, C> {
-    fn args(&self) -> Args<'a> {
-        self.args
-    }
-
-    fn encoder(&mut self) -> Encoder<'_> {
-        self.reply()
-    }
-
-    fn wall_clock(&self) -> WallTime {
-        self.wall_time()
-    }
-
-    fn prng(&self) -> Prng {
+    pub(super) fn prng(&self) -> Prng {
         let count = self.node.process.random_count.fetch_add(1, Ordering::Relaxed);
         let input = [count.to_le_bytes(), self.now.unix_micros.to_le_bytes()];
         Prng::new(self.node.hash_seed.hash(input.as_flattened()))
     }
 
-    fn view(&mut self, idx: usize, kind: Kind, read: Decide<'_>) -> CommandResult {
+    /// Reads the collection whose key is argument `idx`.
+    pub(super) fn view_collection(
+        &mut self,
+        idx: usize,
+        kind: Kind,
+        read: Decide<'_>,
+    ) -> CommandResult {
         let (key, now, limits) = (self.key(idx), self.now, self.limits());
         let (mut progress, start) = (self.resume(), self.out.bytes.len());
         let step_count = self.step_count(progress.as_deref());
@@ -145,7 +103,14 @@ impl<'a, C: ShardLocks> CollectionCall<'a> for Call<'a, '_, C> {
         Ok(())
     }
 
-    fn edit(&mut self, idx: usize, kind: Kind, decide: Decide<'_>) -> Result<Lengths, Failure> {
+    /// Edits the collection whose key is argument `idx`. `decide` runs a second time if the key is
+    /// evicted to free memory for the edit.
+    pub(super) fn edit_collection(
+        &mut self,
+        idx: usize,
+        kind: Kind,
+        decide: Decide<'_>,
+    ) -> Result<Lengths, Failure> {
         let (key, node, now, limits) = (self.key(idx), self.node, self.now, self.limits());
         let mut task = Task::new(kind, &mut self.out.bytes, self.session.protocol, limits);
         let result = self.access.write(key.at.slot, |shard, shards| {
@@ -162,19 +127,25 @@ impl<'a, C: ShardLocks> CollectionCall<'a> for Call<'a, '_, C> {
         result
     }
 
-    fn with_keys_locked(
+    /// Runs `body` as a transaction on the keys of command `id`.
+    pub(super) fn with_keys_locked(
         &mut self,
         id: CommandId,
-        body: &mut dyn FnMut(&mut dyn CollectionCall<'_>) -> CommandResult,
+        body: &mut dyn FnMut(&mut Call<'_, '_>) -> CommandResult,
     ) -> CommandResult {
         self.transact(LockScope::Command(id), |call| {
             call.enlist(id);
             body(call)
         })
     }
-}
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+    /// Replies with a count.
+    #[expect(clippy::unnecessary_wraps, reason = "ends a handler")]
+    pub(super) fn reply_count(&mut self, count: usize) -> CommandResult {
+        self.reply().integer(i64::try_from(count).unwrap_or(i64::MAX));
+        Ok(())
+    }
+
     /// Returns the limits of the request.
     #[inline]
     pub(super) fn limits(&self) -> Limits {

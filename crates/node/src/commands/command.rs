@@ -10,10 +10,9 @@ use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::glob::Pattern;
-use crate::shard::access::ShardLocks;
 
 /// `COMMAND [COUNT | INFO | DOCS | LIST | GETKEYS | GETKEYSANDFLAGS | HELP]`
-pub(super) fn command<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn command(call: &mut Call<'_, '_>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"" => info_of_all(call),
@@ -32,7 +31,7 @@ pub(super) fn command<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
 }
 
 /// Appends the `HELP` reply of a command: the syntax and summary of each subcommand.
-pub(super) fn help<C: ShardLocks>(call: &mut Call<'_, '_, C>, id: CommandId) {
+pub(super) fn help(call: &mut Call<'_, '_>, id: CommandId) {
     let command = id.command();
     let mut reply = call.reply();
     reply.array(1 + 2 * command.subcommands.len());
@@ -47,14 +46,12 @@ pub(super) fn help<C: ShardLocks>(call: &mut Call<'_, '_, C>, id: CommandId) {
     }
 }
 
-fn enabled<'a, C: ShardLocks>(
-    call: &'a Call<'_, '_, C>,
-) -> impl Iterator<Item = &'static Command> + use<'a, C> {
+fn enabled<'a>(call: &'a Call<'_, '_>) -> impl Iterator<Item = &'static Command> + use<'a> {
     COMMANDS.iter().filter(|command| !call.node.disabled_commands.has(command.id))
 }
 
 /// Looks up an enabled command by `name`, which may have the form `command|subcommand`.
-fn find_enabled<C: ShardLocks>(call: &Call<'_, '_, C>, name: &[u8]) -> Option<&'static Command> {
+fn find_enabled(call: &Call<'_, '_>, name: &[u8]) -> Option<&'static Command> {
     let (name, sub) = match name.iter().position(|byte| *byte == b'|') {
         Some(bar) => (&name[..bar], Some(&name[bar + 1..])),
         None => (name, None),
@@ -66,14 +63,14 @@ fn find_enabled<C: ShardLocks>(call: &Call<'_, '_, C>, name: &[u8]) -> Option<&'
     }
 }
 
-fn info_of_all<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+fn info_of_all(call: &mut Call<'_, '_>) {
     let all: Vec<_> = enabled(call).collect();
     let mut reply = call.reply();
     reply.array(all.len());
     all.iter().for_each(|command| describe(command, &mut reply));
 }
 
-fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn info(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.len() == 2 {
         info_of_all(call);
         return Ok(());
@@ -172,7 +169,7 @@ fn describe_keys(spec: &KeySpec, reply: &mut Encoder<'_>) {
     field(reply, "limit", if spec.follows_streams { 2 } else { 0 });
 }
 
-fn docs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn docs(call: &mut Call<'_, '_>) -> CommandResult {
     let requested: Vec<_> = if call.args.len() == 2 {
         enabled(call).collect()
     } else {
@@ -252,7 +249,7 @@ fn document_arguments(arguments: &[Argument], specs: &mut Range<usize>, reply: &
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`
-fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn list(call: &mut Call<'_, '_>) -> CommandResult {
     let filter = match call.args.len() {
         2 => None,
         5 if call.args.is(2, "filterby") => Some((call.args.get(3), call.args.get(4))),
@@ -286,7 +283,7 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `COMMAND GETKEYS command [argument …]`. Includes each key's access flags if `are_flags_wanted`.
-fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> CommandResult {
+fn keys(call: &mut Call<'_, '_>, are_flags_wanted: bool) -> CommandResult {
     let requested: Args<'_> = call.args.from(2);
     let command = find_enabled(call, requested.get(0))
         .ok_or(Failure::text("ERR Invalid command specified"))?;

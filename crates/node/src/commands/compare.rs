@@ -11,7 +11,6 @@ use super::entry::ValueType;
 use super::strings::read_as;
 use super::{Call, CommandResult, ops};
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 
 /// Returns whether a stored value equals `bytes`.
 pub(super) fn equals(value: ValueRef<'_>, bytes: &[u8]) -> bool {
@@ -48,7 +47,7 @@ fn parse_digest(text: &[u8]) -> Result<u64, Failure> {
 }
 
 /// `DIGEST key`, as in Redis 8.4.
-pub(super) fn digest<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn digest(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, protocol, mut len) = (call.key(1), call.session.protocol, 0);
     read_as(call, key, |_, entry, out| {
         let text = format!("{:016x}", digest_of(entry.value()));
@@ -61,13 +60,13 @@ pub(super) fn digest<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// `DELIFEQ key value`, as in Valkey 9.
-pub(super) fn delifeq<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn delifeq(call: &mut Call<'_, '_>) -> CommandResult {
     let expected = call.args.get(2);
     delete_if(call, ValueType::String, |value| equals(value, expected))
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`, as in Redis 8.4.
-pub(super) fn delex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn delex(call: &mut Call<'_, '_>) -> CommandResult {
     match call.args.len() {
         2 => return delete_if(call, ValueType::Any, |_| true),
         4 => {}
@@ -88,8 +87,8 @@ pub(super) fn delex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
 }
 
 /// Deletes the key in argument 1 if it exists and its value meets `condition`.
-fn delete_if<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn delete_if(
+    call: &mut Call<'_, '_>,
     value_type: ValueType,
     condition: impl Fn(ValueRef<'_>) -> bool,
 ) -> CommandResult {

@@ -10,7 +10,7 @@ use crate::glob::Pattern;
 use crate::namespaces::{EVICTION_POLICIES, NO_EVICTION, Namespace};
 use crate::number;
 use crate::shard::ShardState;
-use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::access::with_eviction;
 use crate::state::NodeState;
 use crate::telemetry::slow_log;
 use ringhold_store::entry::UpdateError;
@@ -175,7 +175,7 @@ pub(super) fn policy(node: &NodeState) -> &'static str {
 
 /// Like [`policy`], but a `single` database reports its own, as one Redis would. Libraries that
 /// cannot tolerate eviction check this in `INFO`.
-pub(super) fn selected_policy<C: ShardLocks>(call: &Call<'_, '_, C>) -> &'static str {
+pub(super) fn selected_policy(call: &Call<'_, '_>) -> &'static str {
     if call.home_slot().is_none() {
         return policy(call.node);
     }
@@ -185,7 +185,7 @@ pub(super) fn selected_policy<C: ShardLocks>(call: &Call<'_, '_, C>) -> &'static
 }
 
 /// Sets the eviction policy of all databases. Rolls back if a shard runs out of memory.
-fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, name: &'static str) -> CommandResult {
+fn set_policy(call: &mut Call<'_, '_>, name: &'static str) -> CommandResult {
     let before = call.node.namespaces.all();
     let name = (name != NO_EVICTION).then_some(name);
     for id in (0..DATABASES).map(NamespaceId) {
@@ -205,10 +205,7 @@ fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, name: &'static str) -> 
 }
 
 /// Applies a database's settings to every shard. Later ticks evict any excess over the quota.
-fn configure_shards<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    namespace: &Namespace,
-) -> Result<(), UpdateError> {
+fn configure_shards(call: &mut Call<'_, '_>, namespace: &Namespace) -> Result<(), UpdateError> {
     let now = call.now;
     // The first N slots map to the N shards, one each.
     for slot in (0..SLOTS).filter_map(Slot::new).take(call.access.shards().count()) {
@@ -250,7 +247,7 @@ fn parse_memory(text: &str) -> Option<u64> {
 }
 
 /// `CONFIG GET | SET | RESETSTAT | HELP`
-pub(super) fn config<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn config(call: &mut Call<'_, '_>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"get" => get(call)?,
@@ -264,7 +261,7 @@ pub(super) fn config<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
     Ok(())
 }
 
-fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn get(call: &mut Call<'_, '_>) -> CommandResult {
     let mut is_requested = [false; SETTINGS.len()];
     for idx in 2..call.args.len() {
         let pattern = call.args.get(idx).to_ascii_lowercase();
@@ -299,7 +296,7 @@ pub(crate) fn shared_config_set(args: Args<'_>) -> Option<Vec<&[u8]>> {
 
 /// `CONFIG SET`: applies all settings or none. If a value is rejected, earlier changes are rolled
 /// back.
-fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn set(call: &mut Call<'_, '_>) -> CommandResult {
     if !call.args.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }

@@ -10,7 +10,6 @@ use crate::args::Args;
 use crate::auth::{DEFAULT_USER, LoginError};
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
 /// The Redis version that the node reports and whose behavior clients can rely on.
@@ -23,7 +22,7 @@ const WRONG_PASSWORD: Failure =
     Failure::text("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// `PING [message]`
-pub(super) fn ping<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn ping(call: &mut Call<'_, '_>) -> CommandResult {
     let message = call.args.get(1);
     match call.args.len() {
         1 | 2 if call.session.is_in_subscribed_mode() => {
@@ -39,20 +38,20 @@ pub(super) fn ping<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `ECHO message`
-pub(super) fn echo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn echo(call: &mut Call<'_, '_>) -> CommandResult {
     let message = call.args.get(1);
     call.reply().bulk(message);
     Ok(())
 }
 
 /// `QUIT`: the connection closes after the reply.
-pub(super) fn quit<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn quit(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply().ok();
     Ok(())
 }
 
 /// `RESET`: restores the connection's initial state, except for its ID and library information.
-pub(super) fn reset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn reset(call: &mut Call<'_, '_>) -> CommandResult {
     unwatch_all(call.session, call.access);
     call.session.end_messaging(&call.node.broker);
     call.session.reset();
@@ -62,7 +61,7 @@ pub(super) fn reset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
 }
 
 /// `SELECT database`
-pub(super) fn select<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn select(call: &mut Call<'_, '_>) -> CommandResult {
     if call.session.is_cluster_view && call.integer(1)? != 0 {
         return Err(Failure::text("ERR SELECT is not allowed in cluster mode"));
     }
@@ -73,7 +72,7 @@ pub(super) fn select<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// `AUTH [username] password`
-pub(super) fn auth<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn auth(call: &mut Call<'_, '_>) -> CommandResult {
     let (user, password) = match call.args.len() {
         2 => (DEFAULT_USER.as_bytes(), call.args.get(1)),
         3 => (call.args.get(1), call.args.get(2)),
@@ -89,11 +88,7 @@ pub(super) fn auth<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
-fn log_in<C: ShardLocks>(
-    name: &[u8],
-    password: &[u8],
-    call: &mut Call<'_, '_, C>,
-) -> CommandResult {
+fn log_in(name: &[u8], password: &[u8], call: &mut Call<'_, '_>) -> CommandResult {
     let user = call.node.log_in(name, password, &call.session.record.address);
     let user = user.map_err(|error| match error {
         LoginError::Wrong => WRONG_PASSWORD,
@@ -159,7 +154,7 @@ pub(crate) fn changes_protocol(args: Args<'_>, node: &NodeState) -> bool {
 }
 
 /// `HELLO [version [AUTH username password] [SETNAME name]]`
-pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn hello(call: &mut Call<'_, '_>) -> CommandResult {
     let Hello { protocol, credentials, name } = parse_hello(call.args)?;
     let protocol = protocol.unwrap_or(call.session.protocol);
     if let Some((user, password)) = credentials {

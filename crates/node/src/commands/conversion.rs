@@ -18,7 +18,7 @@ use crate::error::Failure;
 use crate::namespaces::configure;
 use crate::output::Output;
 use crate::session::resp::RespSession;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::shard::{Key, ShardState};
 use crate::stats::Counts;
 
@@ -32,10 +32,10 @@ const SCAN_LEN: usize = 16 * 1024;
 /// # Errors
 ///
 /// The reason why an entry cannot be moved. It stays where it is.
-pub(crate) fn step<C: ShardLocks>(
+pub(crate) fn step(
     id: NamespaceId,
     from: ScanPosition,
-    ctx: BatchContext<'_, C>,
+    ctx: BatchContext<'_>,
 ) -> Result<Option<ScanPosition>, Failure> {
     let Some(namespace) = ctx.node.namespaces.all().into_iter().find(|it| it.id == id) else {
         return Ok(None);
@@ -50,10 +50,10 @@ pub(crate) fn step<C: ShardLocks>(
     next
 }
 
-fn move_entries<C: ShardLocks>(
+fn move_entries(
     namespace: NamespaceId,
     mut from: ScanPosition,
-    BatchContext { shards, node, now }: BatchContext<'_, C>,
+    BatchContext { shards, node, now }: BatchContext<'_>,
 ) -> Result<Option<ScanPosition>, Failure> {
     let record = ClientRecord::new(0, "layout:0".into(), "layout:0".into(), now.unix());
     let mut session = RespSession::new(Arc::new(record));
@@ -89,9 +89,9 @@ fn next_slot(slot: Slot, shard_count: usize) -> Option<Slot> {
 }
 
 /// Moves the next entries of one slot. Returns the fragment at which the slot continues.
-fn move_some<C: ShardLocks>(
+fn move_some(
     ScanPosition { slot, fragment }: ScanPosition,
-    call: &mut Call<'_, '_, C>,
+    call: &mut Call<'_, '_>,
 ) -> Result<Option<u32>, Failure> {
     if call.home_slot() == Some(slot) {
         return Ok(None);
@@ -112,11 +112,7 @@ fn move_some<C: ShardLocks>(
     Ok(next)
 }
 
-fn move_one<C: ShardLocks>(
-    source: Key<'_>,
-    target: Key<'_>,
-    call: &mut Call<'_, '_, C>,
-) -> CommandResult {
+fn move_one(source: Key<'_>, target: Key<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     let budget = &call.node.budget;
     let mut attempt = || {
         let moved = try_move(source, target, call);
@@ -142,12 +138,8 @@ fn move_one<C: ShardLocks>(
     result
 }
 
-fn try_move<C: ShardLocks>(
-    source: Key<'_>,
-    target: Key<'_>,
-    call: &mut Call<'_, '_, C>,
-) -> CommandResult {
-    let mute = |call: &mut Call<'_, '_, C>, namespace| {
+fn try_move(source: Key<'_>, target: Key<'_>, call: &mut Call<'_, '_>) -> CommandResult {
+    let mute = |call: &mut Call<'_, '_>, namespace| {
         for key in [source, target] {
             call.access.write(key.at.slot, |shard, _| shard.mute_events(namespace));
         }
@@ -158,11 +150,7 @@ fn try_move<C: ShardLocks>(
     moved
 }
 
-fn move_value<C: ShardLocks>(
-    source: Key<'_>,
-    target: Key<'_>,
-    call: &mut Call<'_, '_, C>,
-) -> CommandResult {
+fn move_value(source: Key<'_>, target: Key<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     let shards = call.access.shards();
     let has_trees = call.access.read(source.at.slot, |shard| {
         matches!(shard.peek(source, call.now), Lookup::Hit(entry) if entry.trees().is_some())

@@ -8,35 +8,34 @@ use super::options::Expiry;
 use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::long_double::{LongDouble, TEXT_LEN_MAX};
-use crate::shard::access::ShardLocks;
 
 pub(super) const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
 pub(super) const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
 
 /// `INCR key`
-pub(super) fn incr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn incr(call: &mut Call<'_, '_>) -> CommandResult {
     add(call, 1)
 }
 
 /// `DECR key`
-pub(super) fn decr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn decr(call: &mut Call<'_, '_>) -> CommandResult {
     add(call, -1)
 }
 
 /// `INCRBY key increment`
-pub(super) fn incrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn incrby(call: &mut Call<'_, '_>) -> CommandResult {
     let by = call.integer(2)?;
     add(call, by)
 }
 
 /// `DECRBY key decrement`
-pub(super) fn decrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn decrby(call: &mut Call<'_, '_>) -> CommandResult {
     let by = call.integer(2)?.checked_neg().ok_or(Failure::text("ERR decrement would overflow"))?;
     add(call, by)
 }
 
 /// Adds `by` to the counter named by argument 1 and keeps its TTL. A missing key counts as 0.
-fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> CommandResult {
+fn add(call: &mut Call<'_, '_>, by: i64) -> CommandResult {
     let target = call.target(1, ValueType::String);
     let addition =
         Increment { by, initial: Some(by), ttl_options: keep_ttl(call), is_ttl_kept: true };
@@ -50,7 +49,7 @@ fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> CommandResult {
 }
 
 /// `INCRBYFLOAT key increment`
-pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn incrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
     let by = LongDouble::parse(call.args.get(2)).ok_or(NOT_FLOAT)?;
     let (target, ttl_options) = (call.target(1, ValueType::String), keep_ttl(call));
     let mut buffers = (Err(NOT_FLOAT), ValueFormat::NONE);
@@ -85,6 +84,6 @@ fn float_sum(old: Option<&EntryRef<'_>>, by: LongDouble) -> Result<String, Failu
 }
 
 /// Returns the options of a write that keeps the TTL. A new key gets its namespace's default TTL.
-fn keep_ttl<C: ShardLocks>(call: &Call<'_, '_, C>) -> TtlOptions {
+fn keep_ttl(call: &Call<'_, '_>) -> TtlOptions {
     TtlOptions::of(Expiry::Keep, call.node.namespaces.default_ttl(call.session.namespace))
 }

@@ -6,14 +6,13 @@
 use super::{Call, CommandResult};
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 
 /// Signals that a command must be executed again later, because it would exceed the buffer budget
 /// or has more work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Deferred;
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+impl Call<'_, '_> {
     /// Checks the length of the reply that starts at offset `start`.
     ///
     /// # Errors

@@ -7,10 +7,9 @@ use ringhold_store::sizing::SizingCounts;
 
 use super::Call;
 use crate::diagnostics::{Explanation, SizingReport};
-use crate::shard::access::ShardLocks;
 
 /// `CLUSTER KEY-EXPLAIN key`
-pub(super) fn explain<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+pub(super) fn explain(call: &mut Call<'_, '_>) {
     let key = call.key(2);
     let finding = call.access.read(key.at.slot, |shard| shard.explain(key, call.now));
     let explanation = Explanation { node: call.node.name.as_str().into(), finding };
@@ -18,7 +17,7 @@ pub(super) fn explain<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
 }
 
 /// `CLUSTER SIZING`
-pub(super) fn sizing<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+pub(super) fn sizing(call: &mut Call<'_, '_>) {
     let mut sums = BTreeMap::<_, SizingCounts>::new();
     call.access.read_each(|shard| {
         for (namespace, counts) in shard.store().sizing() {

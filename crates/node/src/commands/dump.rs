@@ -7,20 +7,19 @@ use ringhold_wire::rdb::encode::Payload;
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
-use super::collection::{CollectionCall as _, Task};
+use super::collection::Task;
 use super::entry::{Usage, ValueType};
 use super::expire::millis;
 use super::wall_time::WallTime;
 use super::{Call, CommandResult, streams};
 use crate::error::Failure;
 use crate::limits::REPLY_LEN_MAX;
-use crate::shard::access::ShardLocks;
 
 /// Maximum length of an encoded value. The rest of a reply is left for the framing.
 const VALUE_LEN_MAX: usize = REPLY_LEN_MAX - 64;
 
 /// `DUMP key`
-pub(super) fn dump<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn dump(call: &mut Call<'_, '_>) -> CommandResult {
     call.atomically(LockScope::Command(CommandId::Dump), |call| {
         let (key, wall) = (call.key(1), call.wall_time());
         let kind = call.access.read(key.at.slot, |shard| match shard.peek(key, call.now) {
@@ -28,7 +27,7 @@ pub(super) fn dump<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
             Lookup::Miss | Lookup::Expired => None,
         });
         let Some(kind) = kind else { return dump_string(call) };
-        call.view(1, kind, &mut |view, task| {
+        call.view_collection(1, kind, &mut |view, task| {
             if view.is_empty() {
                 return task.bulk_or_null(None);
             }
@@ -46,7 +45,7 @@ pub(super) fn check_len(len: usize) -> CommandResult {
     Err(Failure::limit_text("ERR the payload would exceed 64 MiB: read the value in ranges"))
 }
 
-fn dump_string<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn dump_string(call: &mut Call<'_, '_>) -> CommandResult {
     let target = call.target(1, ValueType::String);
     let usage = if call.session.is_no_touch { Usage::Peek } else { Usage::Touch };
     let payload = call.read(target, usage, |entry, _, _| {

@@ -8,9 +8,9 @@ use ringhold_store::collection::{Element, Kind, View};
 use ringhold_types::prng::Prng;
 use ringhold_wire::resp::table::CommandId;
 
-use super::CommandResult;
 use super::collection::arguments::{End, NO_KEYS, magnitude};
-use super::collection::{CollectionCall, Shape, Task};
+use super::collection::{Shape, Task};
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::glob::Pattern;
@@ -25,7 +25,7 @@ const SCAN_LEN_MAX: usize = 4 << 20;
 /// Defines handlers that pass a collection type to a shared function.
 macro_rules! typed_handlers {
     ($($name:ident = $shared:ident($kind:ident);)*) => {$(
-        pub(super) fn $name(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+        pub(super) fn $name(call: &mut Call<'_, '_>) -> CommandResult {
             $shared(call, Kind::$kind)
         }
     )*};
@@ -52,20 +52,20 @@ typed_handlers! {
 }
 
 /// `HLEN key`
-fn length(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
-    call.view(1, kind, &mut |view, task| task.count(view.len()))
+fn length(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
+    call.view_collection(1, kind, &mut |view, task| task.count(view.len()))
 }
 
 /// `HEXISTS key field`
-fn contains(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
-    let name = call.args().get(2);
-    call.view(1, kind, &mut |view, task| task.count(view.get(name).is_some().into()))
+fn contains(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
+    let name = call.args.get(2);
+    call.view_collection(1, kind, &mut |view, task| task.count(view.get(name).is_some().into()))
 }
 
 /// `HDEL key field [field …]`
-fn remove(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
-    let names = call.args().from(2);
-    let lengths = call.edit(1, kind, &mut |view, task| {
+fn remove(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
+    let names = call.args.from(2);
+    let lengths = call.edit_collection(1, kind, &mut |view, task| {
         for name in names.values() {
             if task.get(view, name)?.is_some() {
                 task.remove(name)?;
@@ -77,8 +77,10 @@ fn remove(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
 }
 
 /// Replies with all elements of the collection at argument 1.
-pub(super) fn all(call: &mut dyn CollectionCall<'_>, kind: Kind, shape: Shape) -> CommandResult {
-    call.view(1, kind, &mut |view, task| task.range(shape, view, 0..view.stored_len(), End::Front))
+pub(super) fn all(call: &mut Call<'_, '_>, kind: Kind, shape: Shape) -> CommandResult {
+    call.view_collection(1, kind, &mut |view, task| {
+        task.range(shape, view, 0..view.stored_len(), End::Front)
+    })
 }
 
 struct ScanOptions<'a> {
@@ -121,10 +123,10 @@ impl<'a> ScanOptions<'a> {
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 ///
 /// The cursor is a hash value under the cluster's seed, so it stays valid through a failover.
-fn scan(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
-    let args = call.args();
+fn scan(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
+    let args = call.args;
     let cursor = number::parse_u64(args.get(2)).ok_or(Failure::text("ERR invalid cursor"))?;
-    call.view(1, kind, &mut |view, task| {
+    call.view_collection(1, kind, &mut |view, task| {
         // Redis ignores the options for a missing key.
         let options =
             ScanOptions::parse(args.from(if view.is_empty() { args.len() } else { 3 }), kind)?;
@@ -156,8 +158,8 @@ fn scan(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
-fn random(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
-    let (args, mut prng) = (call.args(), call.prng());
+fn random(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
+    let (args, mut prng) = (call.args, call.prng());
     if kind == Kind::Set && args.len() > 3 {
         return Err(Failure::SYNTAX);
     }
@@ -172,7 +174,7 @@ fn random(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
     if shape == Shape::Pairs && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
         return Err(Failure::text("ERR value is out of range"));
     }
-    call.view(1, kind, &mut |view, task| {
+    call.view_collection(1, kind, &mut |view, task| {
         let picked = pick(view, count.unwrap_or(1), &mut prng, task)?;
         match count {
             Some(_) => task.elements(shape, picked.len(), &mut picked.into_iter()),
@@ -225,9 +227,9 @@ pub(super) fn pop(
 }
 
 /// `LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]`
-fn pop_from_first(call: &mut dyn CollectionCall<'_>, kind: Kind) -> CommandResult {
+fn pop_from_first(call: &mut Call<'_, '_>, kind: Kind) -> CommandResult {
     let id = if kind == Kind::List { CommandId::LMPop } else { CommandId::ZMPop };
-    MultiPop::parse(id, call.args())?.run(call)
+    MultiPop::parse(id, call.args)?.run(call)
 }
 
 /// A pop from the first of several keys that exists.
@@ -258,12 +260,12 @@ impl MultiPop {
         Ok(Self { id, kind, keys, end, count })
     }
 
-    pub(super) fn run(self, call: &mut dyn CollectionCall<'_>) -> CommandResult {
-        let (Self { id, kind, keys, end, count }, args) = (self, call.args());
+    pub(super) fn run(self, call: &mut Call<'_, '_>) -> CommandResult {
+        let (Self { id, kind, keys, end, count }, args) = (self, call.args);
         let shape = if kind == Kind::List { Shape::Names } else { Shape::NestedPairs };
         call.with_keys_locked(id, &mut |call| {
             for idx in keys.clone() {
-                let lengths = call.edit(idx, kind, &mut |view, task| {
+                let lengths = call.edit_collection(idx, kind, &mut |view, task| {
                     if view.is_empty() {
                         return Ok(());
                     }
@@ -275,7 +277,7 @@ impl MultiPop {
                     return Ok(());
                 }
             }
-            call.encoder().null_array();
+            call.reply().null_array();
             Ok(())
         })
     }

@@ -11,7 +11,7 @@ use ringhold_types::time::{Now, UnixTime};
 use super::Call;
 use crate::error::Failure;
 use crate::output::Output;
-use crate::shard::access::{Access, OtherShards, ShardLocks, with_eviction};
+use crate::shard::access::{Access, OtherShards, with_eviction};
 use crate::shard::{Key, ShardState};
 use crate::stats::Counter;
 
@@ -79,8 +79,8 @@ pub(super) enum Usage {
 /// # Errors
 ///
 /// [`EntryError`]. `decide` is not called for a value of the wrong type.
-pub(super) fn edit<'v, C: ShardLocks>(
-    access: &mut Access<'_, C>,
+pub(super) fn edit<'v>(
+    access: &mut Access<'_>,
     target: Target<'_>,
     mut decide: impl FnMut(Option<EntryRef<'_>>, UnixTime) -> Decision<'v>,
 ) -> Result<Outcome, EntryError> {
@@ -116,7 +116,7 @@ pub(super) fn edit_locked<S>(
     if is_wrong_type { Err(EntryError::WrongType) } else { Ok(outcome) }
 }
 
-impl<'a, C: ShardLocks> Call<'a, '_, C> {
+impl<'a> Call<'a, '_> {
     /// Returns the entry whose key is argument `idx`.
     pub(super) fn target(&self, idx: usize, value_type: ValueType) -> Target<'a> {
         Target { key: self.key(idx), value_type, now: self.now }

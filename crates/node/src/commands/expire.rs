@@ -11,27 +11,26 @@ use super::options::{Base, DEADLINE_MAX_MILLIS, Unit};
 use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 
 /// `TTL key`
-pub(super) fn ttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn ttl(call: &mut Call<'_, '_>) -> CommandResult {
     // Redis rounds to the nearest second.
     reply_with_deadline(call, |deadline, clock| (remaining(deadline, clock) + 500) / 1000)
 }
 
 /// `PTTL key`
-pub(super) fn pttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn pttl(call: &mut Call<'_, '_>) -> CommandResult {
     reply_with_deadline(call, remaining)
 }
 
 /// `EXPIRETIME key`
-pub(super) fn expiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn expiretime(call: &mut Call<'_, '_>) -> CommandResult {
     let wall = call.wall_time();
     reply_with_deadline(call, |deadline, clock| (wall.to_unix(deadline, clock) + 500) / 1000)
 }
 
 /// `PEXPIRETIME key`
-pub(super) fn pexpiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn pexpiretime(call: &mut Call<'_, '_>) -> CommandResult {
     let wall = call.wall_time();
     reply_with_deadline(call, |deadline, clock| wall.to_unix(deadline, clock))
 }
@@ -43,8 +42,8 @@ fn remaining(deadline: i64, clock: UnixTime) -> i64 {
 
 /// Replies with `convert(deadline, now)` for the key in argument 1, where both times are on its
 /// slot's clock. Replies -1 if the key has no TTL and -2 if it does not exist.
-fn reply_with_deadline<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn reply_with_deadline(
+    call: &mut Call<'_, '_>,
     convert: impl Fn(i64, UnixTime) -> i64,
 ) -> CommandResult {
     let number = call.read(call.target(1, ValueType::Any), Usage::Peek, |entry, clock, _| {
@@ -55,7 +54,7 @@ fn reply_with_deadline<C: ShardLocks>(
 }
 
 /// `PERSIST key`
-pub(super) fn persist<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn persist(call: &mut Call<'_, '_>) -> CommandResult {
     update_deadline(call, |deadlines, _| {
         deadlines.hard.map_or(Decision::Keep, |_| Decision::Touch(Deadlines::NEVER))
     })
@@ -110,31 +109,26 @@ impl Condition {
 }
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
-pub(super) fn expire<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn expire(call: &mut Call<'_, '_>) -> CommandResult {
     set_deadline(call, "expire", Unit::Seconds, Base::Now)
 }
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub(super) fn pexpire<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn pexpire(call: &mut Call<'_, '_>) -> CommandResult {
     set_deadline(call, "pexpire", Unit::Millis, Base::Now)
 }
 
 /// `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`
-pub(super) fn expireat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn expireat(call: &mut Call<'_, '_>) -> CommandResult {
     set_deadline(call, "expireat", Unit::Seconds, Base::Epoch)
 }
 
 /// `PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]`
-pub(super) fn pexpireat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn pexpireat(call: &mut Call<'_, '_>) -> CommandResult {
     set_deadline(call, "pexpireat", Unit::Millis, Base::Epoch)
 }
 
-fn set_deadline<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    command: &str,
-    unit: Unit,
-    base: Base,
-) -> CommandResult {
+fn set_deadline(call: &mut Call<'_, '_>, command: &str, unit: Unit, base: Base) -> CommandResult {
     let invalid = || Failure::invalid_expire(command);
     let condition = Condition::parse(call.args, 3..call.args.len())?;
     let number = call.integer(2)?;
@@ -166,8 +160,8 @@ pub(super) fn millis(time: UnixTime) -> i64 {
 
 /// Passes the deadlines of the key in argument 1 and its slot's clock to `decide`, and applies the
 /// decision. Replies 1 if the entry changed, otherwise 0.
-fn update_deadline<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn update_deadline(
+    call: &mut Call<'_, '_>,
     decide: impl Fn(Deadlines, UnixTime) -> Decision<'static>,
 ) -> CommandResult {
     let outcome = entry::edit(call.access, call.target(1, ValueType::Any), |old, clock| {

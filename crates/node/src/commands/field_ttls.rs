@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use ringhold_store::collection::{Element, Kind};
 use ringhold_types::time::UnixTime;
 
-use super::CommandResult;
-use super::collection::{CollectionCall, Task};
+use super::collection::Task;
 use super::expire::{Condition, millis};
 use super::options::{Base, ExpiryOption, Unit};
 use super::wall_time::WallTime;
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 
@@ -26,7 +26,7 @@ const DELETED: i64 = 2;
 /// Defines handlers that pass the unit and origin of their time to a shared function.
 macro_rules! timed_handlers {
     ($($name:ident = $shared:ident($unit:ident, $base:ident);)*) => {$(
-        pub(super) fn $name(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+        pub(super) fn $name(call: &mut Call<'_, '_>) -> CommandResult {
             $shared(call, Unit::$unit, Base::$base)
         }
     )*};
@@ -53,8 +53,8 @@ enum Ttl {
 }
 
 impl Ttl {
-    fn parse(call: &dyn CollectionCall<'_>, option: ExpiryOption) -> Result<Self, Failure> {
-        let (args, wall) = (call.args(), call.wall_clock());
+    fn parse(call: &Call<'_, '_>, option: ExpiryOption) -> Result<Self, Failure> {
+        let (args, wall) = (call.args, call.wall_time());
         let from = if option.base == Base::Now { wall.unix_ms() } else { 0 };
         let time = option.unit.millis(args.integer(option.idx)?);
         let time = time.filter(|time| *time >= 0 && time.checked_add(from).is_some());
@@ -97,12 +97,8 @@ type PerField<'f> =
 
 /// Replies with an array that has one element per name. A field whose new deadline has passed is
 /// deleted. A repeated name sees the effect of its earlier occurrences.
-fn update_each(
-    call: &mut dyn CollectionCall<'_>,
-    names: Args<'_>,
-    update: PerField<'_>,
-) -> CommandResult {
-    call.edit(1, Kind::Hash, &mut |hash, task| {
+fn update_each(call: &mut Call<'_, '_>, names: Args<'_>, update: PerField<'_>) -> CommandResult {
+    call.edit_collection(1, Kind::Hash, &mut |hash, task| {
         let mut changed = BTreeMap::new();
         task.reply().array(names.len());
         for name in names.values() {
@@ -127,8 +123,8 @@ fn write<'e>(field: Element<'e>, task: &mut Task<'_>) -> Result<Option<Element<'
 }
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
-fn expire(call: &mut dyn CollectionCall<'_>, unit: Unit, base: Base) -> CommandResult {
-    let args = call.args();
+fn expire(call: &mut Call<'_, '_>, unit: Unit, base: Base) -> CommandResult {
+    let args = call.args;
     let idx = fields_idx(args, 3)?;
     let (condition, names) = (Condition::parse(args, 3..idx)?, fields(args, idx, 1)?);
     let ttl = Ttl::parse(call, ExpiryOption { idx: 2, unit, base })?;
@@ -146,11 +142,11 @@ fn expire(call: &mut dyn CollectionCall<'_>, unit: Unit, base: Base) -> CommandR
 }
 
 /// `HTTL key FIELDS numfields field [field …]`
-fn report(call: &mut dyn CollectionCall<'_>, unit: Unit, base: Base) -> CommandResult {
-    let (args, wall) = (call.args(), call.wall_clock());
+fn report(call: &mut Call<'_, '_>, unit: Unit, base: Base) -> CommandResult {
+    let (args, wall) = (call.args, call.wall_time());
     args.integer(3)?;
     let names = fields(args, 2, 1).map_err(|_| Failure::SYNTAX)?;
-    call.view(1, Kind::Hash, &mut |hash, task| {
+    call.view_collection(1, Kind::Hash, &mut |hash, task| {
         let clock = task.clock;
         let convert = |deadline| {
             let time = match base {
@@ -169,8 +165,8 @@ fn report(call: &mut dyn CollectionCall<'_>, unit: Unit, base: Base) -> CommandR
 }
 
 /// `HPERSIST key FIELDS numfields field [field …]`
-pub(super) fn hpersist(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let names = fields(call.args(), 2, 1)?;
+pub(super) fn hpersist(call: &mut Call<'_, '_>) -> CommandResult {
+    let names = fields(call.args, 2, 1)?;
     update_each(call, names, &|field, task| {
         task.reply().integer(field.map_or(NO_FIELD, |it| it.deadline.map_or(NO_TTL, |_| SET)));
         Ok(None)
@@ -178,19 +174,19 @@ pub(super) fn hpersist(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `HGETDEL key FIELDS numfields field [field …]`
-pub(super) fn hgetdel(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (names, at_once) = (fields(call.args(), 2, 1)?, Ttl::Set(0, Base::Now, call.wall_clock()));
+pub(super) fn hgetdel(call: &mut Call<'_, '_>) -> CommandResult {
+    let (names, at_once) = (fields(call.args, 2, 1)?, Ttl::Set(0, Base::Now, call.wall_time()));
     get_and_expire(call, names, at_once)
 }
 
 /// `HGETEX key [EX seconds | … | PERSIST] FIELDS numfields field [field …]`
-pub(super) fn hgetex(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let options = Options::parse(call.args(), &["persist"], 1)?;
+pub(super) fn hgetex(call: &mut Call<'_, '_>) -> CommandResult {
+    let options = Options::parse(call.args, &["persist"], 1)?;
     let ttl = options.ttl(call, if options.has("persist") { Ttl::Remove } else { Ttl::Keep })?;
     get_and_expire(call, options.fields, ttl)
 }
 
-fn get_and_expire(call: &mut dyn CollectionCall<'_>, names: Args<'_>, ttl: Ttl) -> CommandResult {
+fn get_and_expire(call: &mut Call<'_, '_>, names: Args<'_>, ttl: Ttl) -> CommandResult {
     update_each(call, names, &|field, task| {
         task.bulk_or_null(field.map(|it| it.value))?;
         Ok(ttl.deadline(field.and_then(|it| it.deadline), task.clock))
@@ -198,10 +194,10 @@ fn get_and_expire(call: &mut dyn CollectionCall<'_>, names: Args<'_>, ttl: Ttl) 
 }
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX seconds | … | KEEPTTL] FIELDS numfields field value […]`
-pub(super) fn hsetex(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let options = Options::parse(call.args(), &["nx", "xx", "fnx", "fxx", "keepttl"], 2)?;
+pub(super) fn hsetex(call: &mut Call<'_, '_>) -> CommandResult {
+    let options = Options::parse(call.args, &["nx", "xx", "fnx", "fxx", "keepttl"], 2)?;
     let ttl = options.ttl(call, if options.has("keepttl") { Ttl::Keep } else { Ttl::Remove });
-    call.edit(1, Kind::Hash, &mut |hash, task| {
+    call.edit_collection(1, Kind::Hash, &mut |hash, task| {
         if options.has(if hash.is_empty() { "xx" } else { "nx" }) {
             return task.count(0);
         }
@@ -253,7 +249,7 @@ impl<'a> Options<'a> {
         self.flags.contains(&flag)
     }
 
-    fn ttl(&self, call: &dyn CollectionCall<'_>, default: Ttl) -> Result<Ttl, Failure> {
+    fn ttl(&self, call: &Call<'_, '_>, default: Ttl) -> Result<Ttl, Failure> {
         self.expiry.map_or(Ok(default), |option| Ttl::parse(call, option))
     }
 }

@@ -15,14 +15,13 @@ use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
 use ringhold_wire::resp::table::{CommandId, Group, find};
 
 use super::atomic::LockScope;
-use super::collection::{CollectionCall as _, Task};
+use super::collection::Task;
 use super::keys::Source;
 use super::sorted_ranges::{Form, Query};
 use super::{Call, CommandResult, layout};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::shard::Key;
-use crate::shard::access::ShardLocks;
 pub(crate) use sort::{has_patterns as sort_has_patterns, store_idx as sort_store_idx};
 
 /// The keys that a command reads.
@@ -80,7 +79,7 @@ pub(crate) fn compute(
 }
 
 /// Runs any of these commands on this node.
-pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn run(call: &mut Call<'_, '_>) -> CommandResult {
     let id = find(call.args.get(0)).expect("the command was found by this name");
     // Only a standalone node lets patterns reach other slots, and only it has no locks by now.
     let has_patterns =
@@ -113,7 +112,7 @@ pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     })
 }
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+impl Call<'_, '_> {
     /// Returns the entry of a key whose shard is locked, and its collection.
     fn locked_entry(
         &self,
@@ -126,7 +125,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
     }
 }
 
-impl<C: ShardLocks> Sources for Call<'_, '_, C> {
+impl Sources for Call<'_, '_> {
     fn string(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, Failure> {
         match self.locked_entry(self.key_of(key))? {
             Some((_, Some(_))) => Err(Failure::WRONG_TYPE),

@@ -3,33 +3,33 @@
 use ringhold_store::collection::{Element, Kind};
 use ringhold_wire::resp::table::CommandId;
 
-use super::collection::{CollectionCall, Shape};
+use super::collection::Shape;
 use super::counters::{NOT_FINITE, NOT_FLOAT};
-use super::{CommandResult, elements};
+use super::{Call, CommandResult, elements};
 use crate::error::Failure;
 use crate::long_double::LongDouble;
 use crate::number;
 
 /// `HSET key field value [field value …]`
-pub(super) fn hset(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn hset(call: &mut Call<'_, '_>) -> CommandResult {
     let added = set_fields(call, CommandId::HSet)?;
     call.reply_count(added)
 }
 
 /// `HMSET key field value [field value …]`
-pub(super) fn hmset(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn hmset(call: &mut Call<'_, '_>) -> CommandResult {
     set_fields(call, CommandId::HMSet)?;
-    call.encoder().ok();
+    call.reply().ok();
     Ok(())
 }
 
 /// Writes the fields, which removes their TTLs, and returns the number of new ones.
-fn set_fields(call: &mut dyn CollectionCall<'_>, id: CommandId) -> Result<usize, Failure> {
-    let fields = call.args().from(2);
+fn set_fields(call: &mut Call<'_, '_>, id: CommandId) -> Result<usize, Failure> {
+    let fields = call.args.from(2);
     if !fields.len().is_multiple_of(2) {
         return Err(Failure::arity(id.command()));
     }
-    let lengths = call.edit(1, Kind::Hash, &mut |_, task| {
+    let lengths = call.edit_collection(1, Kind::Hash, &mut |_, task| {
         fields
             .pairs()
             .try_for_each(|(name, value)| task.put(Element { value, ..Element::named(name) }))
@@ -38,24 +38,26 @@ fn set_fields(call: &mut dyn CollectionCall<'_>, id: CommandId) -> Result<usize,
 }
 
 /// `HSETNX key field value`
-pub(super) fn hsetnx(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let field = Element { value: call.args().get(3), ..Element::named(call.args().get(2)) };
-    let lengths = call.edit(1, Kind::Hash, &mut |hash, task| {
+pub(super) fn hsetnx(call: &mut Call<'_, '_>) -> CommandResult {
+    let field = Element { value: call.args.get(3), ..Element::named(call.args.get(2)) };
+    let lengths = call.edit_collection(1, Kind::Hash, &mut |hash, task| {
         if hash.get(field.name).is_none() { task.put(field) } else { Ok(()) }
     })?;
     call.reply_count(lengths.after - lengths.before)
 }
 
 /// `HGET key field`
-pub(super) fn hget(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let name = call.args().get(2);
-    call.view(1, Kind::Hash, &mut |hash, task| task.bulk_or_null(hash.get(name).map(|it| it.value)))
+pub(super) fn hget(call: &mut Call<'_, '_>) -> CommandResult {
+    let name = call.args.get(2);
+    call.view_collection(1, Kind::Hash, &mut |hash, task| {
+        task.bulk_or_null(hash.get(name).map(|it| it.value))
+    })
 }
 
 /// `HMGET key field [field …]`
-pub(super) fn hmget(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let names = call.args().from(2);
-    call.view(1, Kind::Hash, &mut |hash, task| {
+pub(super) fn hmget(call: &mut Call<'_, '_>) -> CommandResult {
+    let names = call.args.from(2);
+    call.view_collection(1, Kind::Hash, &mut |hash, task| {
         task.search_in(hash, names.len())?;
         task.reply().array(names.len());
         names.values().try_for_each(|name| task.bulk_or_null(hash.get(name).map(|it| it.value)))
@@ -63,32 +65,32 @@ pub(super) fn hmget(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `HSTRLEN key field`
-pub(super) fn hstrlen(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let name = call.args().get(2);
-    call.view(1, Kind::Hash, &mut |hash, task| {
+pub(super) fn hstrlen(call: &mut Call<'_, '_>) -> CommandResult {
+    let name = call.args.get(2);
+    call.view_collection(1, Kind::Hash, &mut |hash, task| {
         task.count(hash.get(name).map_or(0, |it| it.value.len()))
     })
 }
 
 /// `HGETALL key`
-pub(super) fn hgetall(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn hgetall(call: &mut Call<'_, '_>) -> CommandResult {
     elements::all(call, Kind::Hash, Shape::Map)
 }
 
 /// `HKEYS key`
-pub(super) fn hkeys(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn hkeys(call: &mut Call<'_, '_>) -> CommandResult {
     elements::all(call, Kind::Hash, Shape::Names)
 }
 
 /// `HVALS key`
-pub(super) fn hvals(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn hvals(call: &mut Call<'_, '_>) -> CommandResult {
     elements::all(call, Kind::Hash, Shape::Values)
 }
 
 /// `HINCRBY key field increment`
-pub(super) fn hincrby(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (zero, by) = (zero_field(call.args().get(2)), call.args().integer(3)?);
-    call.edit(1, Kind::Hash, &mut |hash, task| {
+pub(super) fn hincrby(call: &mut Call<'_, '_>) -> CommandResult {
+    let (zero, by) = (zero_field(call.args.get(2)), call.args.integer(3)?);
+    call.edit_collection(1, Kind::Hash, &mut |hash, task| {
         let field = hash.get(zero.name).unwrap_or(zero);
         let old = number::parse_i64(field.value)
             .ok_or(Failure::text("ERR hash value is not an integer"))?;
@@ -100,11 +102,11 @@ pub(super) fn hincrby(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `HINCRBYFLOAT key field increment`
-pub(super) fn hincrbyfloat(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let zero = zero_field(call.args().get(2));
-    let by = LongDouble::parse(call.args().get(3)).ok_or(NOT_FLOAT)?;
+pub(super) fn hincrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
+    let zero = zero_field(call.args.get(2));
+    let by = LongDouble::parse(call.args.get(3)).ok_or(NOT_FLOAT)?;
     LongDouble::ZERO.checked_add(by).ok_or(Failure::text("ERR value is NaN or Infinity"))?;
-    call.edit(1, Kind::Hash, &mut |hash, task| {
+    call.edit_collection(1, Kind::Hash, &mut |hash, task| {
         let field = hash.get(zero.name).unwrap_or(zero);
         // Converting a number of thousands of digits is slow.
         task.search(field.value.len().min(crate::long_double::TEXT_LEN_MAX))?;

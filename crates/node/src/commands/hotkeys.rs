@@ -19,7 +19,6 @@ use super::load::to_integer;
 use super::{Call, CommandResult, command};
 use crate::error::Failure;
 use crate::load::{Amounts, HotKey, Measure, TrackingOptions, TrackingReport};
-use crate::shard::access::ShardLocks;
 
 /// Maximum number of keys reported, and maximum session duration in seconds.
 const COUNT_MAX: i64 = 64;
@@ -40,7 +39,7 @@ const BAD_SLOTS: Failure =
     Failure::text("ERR SLOTS requires a count, followed by distinct slots that this node serves");
 
 /// `HOTKEYS START|STOP|GET|RESET|HELP`
-pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn hotkeys(call: &mut Call<'_, '_>) -> CommandResult {
     let now = call.now.instant;
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"start" => return start(call),
@@ -74,14 +73,14 @@ pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
 }
 
 /// Returns the user and system CPU time of this process, in microseconds.
-fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>) -> [u64; 2] {
+fn cpu(call: &Call<'_, '_>) -> [u64; 2] {
     let process = &call.node.process;
     [&process.cpu_user_us, &process.cpu_system_us].map(|gauge| gauge.load(Relaxed))
 }
 
 /// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS
 /// count slot [slot ...]]`
-fn start<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn start(call: &mut Call<'_, '_>) -> CommandResult {
     let plan = plan(call)?;
     if !call.node.load.tracking().start(plan, call.now, cpu(call)) {
         return Err(IN_PROGRESS);
@@ -90,7 +89,7 @@ fn start<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
-fn plan<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<TrackingOptions, Failure> {
+fn plan(call: &Call<'_, '_>) -> Result<TrackingOptions, Failure> {
     if !call.args.is(2, "metrics") {
         return Err(NO_METRICS);
     }
@@ -134,10 +133,7 @@ fn plan<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<TrackingOptions, Failur
 
 /// Parses the arguments in `arg_idxs` as slots. Each slot must belong to this node and appear only
 /// once.
-fn own_slots<C: ShardLocks>(
-    call: &Call<'_, '_, C>,
-    arg_idxs: std::ops::Range<usize>,
-) -> Result<SlotSet, Failure> {
+fn own_slots(call: &Call<'_, '_>, arg_idxs: std::ops::Range<usize>) -> Result<SlotSet, Failure> {
     let mut slots = SlotSet::default();
     for idx in arg_idxs {
         let number = call.integer(idx).ok().and_then(|number| u16::try_from(number).ok());
@@ -148,7 +144,7 @@ fn own_slots<C: ShardLocks>(
     Ok(slots)
 }
 
-fn all_own_slots<C: ShardLocks>(call: &Call<'_, '_, C>) -> SlotSet {
+fn all_own_slots(call: &Call<'_, '_>) -> SlotSet {
     let mut slots = SlotSet::default();
     call.access.read_each(|shard| {
         shard.slots().filter(|&slot| shard.is_primary(slot)).for_each(|slot| slots.insert(slot));

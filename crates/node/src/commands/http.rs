@@ -23,7 +23,7 @@ use crate::args::LargeArg;
 use crate::auth::http::AccessError;
 use crate::output::Output;
 use crate::session::Disposition;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::shard::content_types::OwnedContentType;
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
@@ -172,10 +172,10 @@ pub fn too_many_connections() -> Refusal {
 
 /// Executes a request, and adds it to the slow log if necessary. `decoded` is its plain form, if it
 /// has one. Returns whether the connection stays open.
-pub(crate) fn execute<C: ShardLocks>(
+pub(crate) fn execute(
     decoded: Option<&PlainRequest>,
     raw: RawRequest<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     ctx: RequestContext<'_>,
 ) -> Disposition {
     let (node, now, head) = (ctx.node, ctx.now, raw.head);
@@ -194,9 +194,9 @@ pub(crate) fn execute<C: ShardLocks>(
 }
 
 /// Decodes and executes one request. Returns whether the connection stays open.
-fn request<C: ShardLocks>(
+fn request(
     raw: RawRequest<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     RequestContext { node, now, counts, out }: RequestContext<'_>,
 ) -> Disposition {
     counts.add(Counter::Requests, 1);
@@ -233,10 +233,10 @@ pub fn namespace_of(request: &Request<'_>, node: &NodeState) -> Option<Namespace
 
 /// Executes a request that was already validated during decoding. Returns whether the connection
 /// stays open.
-fn plain<C: ShardLocks>(
+fn plain(
     plain: &PlainRequest,
     raw: RawRequest<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     ctx: RequestContext<'_>,
 ) -> Disposition {
     ctx.counts.add(Counter::Requests, 1);
@@ -282,10 +282,10 @@ pub(crate) fn respond_to_read(
     Some(disposition)
 }
 
-fn serve<C: ShardLocks>(
+fn serve(
     request: &Request<'_>,
     mut raw: RawRequest<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     RequestContext { node, now, counts, out }: RequestContext<'_>,
 ) -> Disposition {
     let mut response = ResponseWriter::to(request, raw.at, node, out);
@@ -326,10 +326,10 @@ pub fn write_refusal(refusal: &Refusal, node: &NodeState, out: &mut Output) -> D
     disposition
 }
 
-fn read<C: ShardLocks>(
+fn read(
     request: &Request<'_>,
     key: Key<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {
@@ -435,11 +435,11 @@ fn content_type_of(
     kept
 }
 
-fn put<C: ShardLocks>(
+fn put(
     request: &Request<'_>,
     key: Key<'_>,
     Body { bytes, large }: Body<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {
@@ -471,10 +471,10 @@ fn put<C: ShardLocks>(
     }
 }
 
-fn delete<C: ShardLocks>(
+fn delete(
     request: &Request<'_>,
     key: Key<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {

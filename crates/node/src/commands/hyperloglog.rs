@@ -7,10 +7,10 @@ mod format;
 
 use ringhold_store::entry::ValueRef;
 
-use super::CommandResult;
 use super::entry::ValueType;
 use super::gather::Sources;
-use super::string_call::{Draft, StringCall, Write};
+use super::string_call::{Draft, Write};
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use estimate::{Histogram, estimate, register_of};
@@ -21,8 +21,8 @@ use format::{REGISTER_COUNT, Register, Sketch};
 pub(super) const SKETCH_WORK: usize = 4 * REGISTER_COUNT;
 
 /// `PFADD key [element …]`
-pub(super) fn pfadd(call: &mut dyn StringCall<'_>) -> CommandResult {
-    let added: Vec<_> = call.args().from(2).values().map(register_of).collect();
+pub(super) fn pfadd(call: &mut Call<'_, '_>) -> CommandResult {
+    let added: Vec<_> = call.args.from(2).values().map(register_of).collect();
     let mut is_changed = false;
     call.edit_string(1, ValueType::String, &mut |value| {
         add(value, &added).inspect(|write| is_changed = !matches!(write, Write::Nothing))

@@ -15,12 +15,11 @@ use super::connection::REDIS_VERSION;
 use super::{Call, CommandResult, KeyCounts};
 use crate::args::Args;
 use crate::shard::Removed;
-use crate::shard::access::ShardLocks;
 use crate::stats::{CallId, CallStats, Counter};
 use crate::telemetry::micros;
 
 /// A function that writes one section.
-type Section<C> = fn(&Call<'_, '_, C>, &mut Lines);
+type Section = fn(&Call<'_, '_>, &mut Lines);
 
 /// The `field:value` lines of a section.
 #[derive(Default)]
@@ -34,9 +33,9 @@ impl Lines {
 }
 
 /// `INFO [section …]`
-pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     // Name, heading, whether the section is included by default, and its writer.
-    let sections: [(&str, &str, bool, Section<C>); 13] = [
+    let sections: [(&str, &str, bool, Section); 13] = [
         ("server", "Server", true, server),
         ("clients", "Clients", true, clients),
         ("memory", "Memory", true, memory),
@@ -83,7 +82,7 @@ pub(crate) fn has_keyspace_section(args: Args<'_>) -> bool {
     is_requested(args, "keyspace", true)
 }
 
-fn server<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn server(call: &Call<'_, '_>, lines: &mut Lines) {
     let node = call.node;
     let uptime = node.uptime(call.now).as_secs();
     lines.add("redis_version", REDIS_VERSION);
@@ -114,7 +113,7 @@ fn server<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("io_threads_active", u8::from(node.workers > 1));
 }
 
-fn clients<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn clients(call: &Call<'_, '_>, lines: &mut Lines) {
     let mut watched = 0;
     call.access.read_each(|shard| watched += shard.watched());
     lines.add("connected_clients", call.node.clients.count());
@@ -154,7 +153,7 @@ fn kibibytes(bytes: u64) -> String {
     format!("{}.{:02}", bytes / 1024, bytes % 1024 * 100 / 1024)
 }
 
-fn memory<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn memory(call: &Call<'_, '_>, lines: &mut Lines) {
     let (node, process) = (call.node, &call.node.process);
     let (used, limit) = (node.budget.used(), node.budget.limit());
     for (field, bytes) in [
@@ -202,7 +201,7 @@ fn memory<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn persistence<C: ShardLocks>(_call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn persistence(_call: &Call<'_, '_>, lines: &mut Lines) {
     for (field, value) in [
         ("loading", "0"),
         ("async_loading", "0"),
@@ -229,7 +228,7 @@ fn persistence<C: ShardLocks>(_call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn stats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn stats(call: &Call<'_, '_>, lines: &mut Lines) {
     let stats = &call.node.stats;
     let removed = stats.removed_since_reset(removed(call));
     lines.add("total_connections_received", stats.total(Counter::Connections));
@@ -275,7 +274,7 @@ fn stats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn replication<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn replication(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("role", "master");
     lines.add("connected_slaves", 0);
     lines.add("master_failover_state", "no-failover");
@@ -292,7 +291,7 @@ fn replication<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn cpu(call: &Call<'_, '_>, lines: &mut Lines) {
     let seconds = |micros: u64| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
     lines.add("used_cpu_sys", seconds(call.node.process.cpu_system_us.load(Relaxed)));
     lines.add("used_cpu_user", seconds(call.node.process.cpu_user_us.load(Relaxed)));
@@ -302,7 +301,7 @@ fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 
 /// Writes per-command call counts and execution times. The total time is the measured mean times
 /// the number of calls, because not every call is timed.
-fn commandstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn commandstats(call: &Call<'_, '_>, lines: &mut Lines) {
     let times = call.node.telemetry.execution_times();
     for CallStats { name, calls, rejected, failed } in call.node.stats.calls() {
         let sum_us = |count| times.get(name).map_or(0, |times| micros(times.sum_of(count)));
@@ -317,7 +316,7 @@ fn commandstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn latencystats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn latencystats(call: &Call<'_, '_>, lines: &mut Lines) {
     for (name, times) in call.node.telemetry.execution_times() {
         let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|it| times.quantile(it).as_secs_f64() * 1e6);
         lines.add(
@@ -328,13 +327,13 @@ fn latencystats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 }
 
 /// Writes error counts by error code.
-fn errorstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn errorstats(call: &Call<'_, '_>, lines: &mut Lines) {
     for (code, count) in call.node.stats.errors().filter(|(_, count)| *count > 0) {
         lines.add(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
-fn cluster<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn cluster(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("cluster_enabled", u8::from(call.session.is_cluster_view));
     if let Some(view) = call.node.latest_view.get() {
         let (nodes, slots) = (NodeCounts::of(&view.map), SlotCounts::of(&view.map));
@@ -348,7 +347,7 @@ fn cluster<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 
 /// Writes the counts of each database: those of the whole cluster if the nodes were asked for them,
 /// and otherwise those of the slots that this node serves.
-fn keyspace<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn keyspace(call: &Call<'_, '_>, lines: &mut Lines) {
     let totals = call.session.broadcast.as_deref();
     for database in 0..DATABASES {
         let counts = match totals {
@@ -366,7 +365,7 @@ fn keyspace<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn local_counts<C: ShardLocks>(call: &Call<'_, '_, C>, namespace: NamespaceId) -> KeyCounts {
+fn local_counts(call: &Call<'_, '_>, namespace: NamespaceId) -> KeyCounts {
     let (mut keys, mut expiring) = (0, TtlStats::default());
     call.access.read_each(|shard| {
         if shard.store().namespace_stats(namespace).entries > 0 {
@@ -379,7 +378,7 @@ fn local_counts<C: ShardLocks>(call: &Call<'_, '_, C>, namespace: NamespaceId) -
 }
 
 /// Returns the entries that this node has expired and evicted since it started.
-fn removed<C: ShardLocks>(call: &Call<'_, '_, C>) -> Removed {
+fn removed(call: &Call<'_, '_>) -> Removed {
     let mut removed = Removed::default();
     call.access.read_each(|shard| {
         removed.expired += shard.removed().expired;
@@ -390,7 +389,7 @@ fn removed<C: ShardLocks>(call: &Call<'_, '_, C>) -> Removed {
 
 /// `CONFIG RESETSTAT`: zeroes the counters, including those of earlier commands in this batch. As
 /// in Redis, the command itself is the first to be counted again.
-pub(super) fn reset_stats<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+pub(super) fn reset_stats(call: &mut Call<'_, '_>) {
     call.node.stats.take(0, call.counts);
     call.node.stats.reset(removed(call));
     call.node.telemetry.take(0, &mut call.counts.timings);

@@ -20,7 +20,6 @@ use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::session::queue::Queue;
-use crate::shard::access::ShardLocks;
 use crate::shard::content_types;
 use crate::shard::watch::Token;
 use crate::state::NodeState;
@@ -119,7 +118,7 @@ pub(super) fn is_step(id: CommandId, args: Args<'_>) -> bool {
 }
 
 /// Executes a `CLUSTER KEY-…` subcommand.
-pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn run(call: &mut Call<'_, '_>) -> CommandResult {
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"key-export" => call.atomically(LockScope::Slot(call.key(2).at.slot), export)?,
         b"key-import" => call.atomically(LockScope::Slot(call.key(2).at.slot), import)?,
@@ -136,7 +135,7 @@ pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLUSTER KEY-EXPORT key`
-fn export<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn export(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, now, protocol) = (call.key(2), call.now, call.session.protocol);
     let contents = call.contents_of(key)?;
     call.access.write(key.at.slot, |shard, _| {
@@ -154,7 +153,7 @@ fn export<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLUSTER KEY-IMPORT key expected header value`
-fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn import(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, node) = (call.target(2, ValueType::Any), call.node);
     let (expected, value) = (call.args.get(3), call.args.get(5));
     let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
@@ -195,7 +194,7 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLUSTER KEY-DELETE key expected [MOVE]`. The option only selects the keyspace notification.
-fn delete<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, expected, node) = (call.target(2, ValueType::Any), call.args.get(3), call.node);
     let mut is_same = false;
     entry::edit(call.access, target, |old, _| {
@@ -207,7 +206,7 @@ fn delete<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `CLUSTER KEY-WATCH key`
-fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+fn watch(call: &mut Call<'_, '_>) {
     let (key, now) = (call.key(2), call.now);
     let token = call.access.write(key.at.slot, |shard, _| {
         shard.remove_if_expired(key, now);
@@ -222,7 +221,7 @@ fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
 /// all guarded keys are unchanged.
 ///
 /// The transaction's shards must be locked.
-pub(super) fn guards_hold<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
+pub(super) fn guards_hold(queue: &Queue, call: &mut Call<'_, '_>) -> bool {
     let mut is_changed = false;
     for (_, args) in
         queue.iter().filter(|(id, args)| *id == CommandId::Cluster && args.is(1, "key-guard"))

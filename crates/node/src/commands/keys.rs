@@ -16,13 +16,13 @@ use super::entry::{Usage, ValueType};
 use super::{Call, CommandResult, ops};
 use crate::args::Args;
 use crate::error::Failure;
-use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::access::with_eviction;
 use crate::shard::collections::TreesMove;
 use crate::shard::content_types::OwnedContentType;
 use crate::shard::{Key, ShardState};
 
 /// `DEL key [key …]` and `UNLINK key [key …]`
-pub(super) fn del<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn del(call: &mut Call<'_, '_>) -> CommandResult {
     let mut deleted = 0;
     for idx in 1..call.args.len() {
         let found = ops::delete(call.access, call.target(idx, ValueType::Any), |_| true)?;
@@ -33,16 +33,16 @@ pub(super) fn del<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `EXISTS key [key …]`
-pub(super) fn exists<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn exists(call: &mut Call<'_, '_>) -> CommandResult {
     count_present(call, Usage::Peek)
 }
 
 /// `TOUCH key [key …]`
-pub(super) fn touch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn touch(call: &mut Call<'_, '_>) -> CommandResult {
     count_present(call, Usage::Touch)
 }
 
-fn count_present<C: ShardLocks>(call: &mut Call<'_, '_, C>, usage: Usage) -> CommandResult {
+fn count_present(call: &mut Call<'_, '_>, usage: Usage) -> CommandResult {
     let mut count = 0;
     for idx in 1..call.args.len() {
         let found = call.read(call.target(idx, ValueType::Any), usage, |_, _, _| ())?;
@@ -61,7 +61,7 @@ pub(super) fn kind_name(kind: u8) -> &'static str {
 }
 
 /// `TYPE key`
-pub(super) fn kind<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn kind(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, now) = (call.key(1), call.now);
     let name = call.access.read(key.at.slot, |shard| match shard.peek(key, now) {
         Lookup::Hit(entry) => kind_name(entry.kind()),
@@ -72,14 +72,14 @@ pub(super) fn kind<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `RENAME key newkey`
-pub(super) fn rename<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn rename(call: &mut Call<'_, '_>) -> CommandResult {
     call.atomically(LockScope::Command(CommandId::Rename), |call| move_entry(call, true))?;
     call.reply().ok();
     Ok(())
 }
 
 /// `RENAMENX key newkey`
-pub(super) fn renamenx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn renamenx(call: &mut Call<'_, '_>) -> CommandResult {
     let is_moved =
         call.atomically(LockScope::Command(CommandId::Rename), |call| move_entry(call, false))?;
     call.reply().integer(i64::from(is_moved));
@@ -87,7 +87,7 @@ pub(super) fn renamenx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
 }
 
 /// `COPY source destination [DB database] [REPLACE]`
-pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn copy(call: &mut Call<'_, '_>) -> CommandResult {
     let (database, may_replace) = copy_options(call.args, call.session.namespace)?;
     let target = call.key_in(database, call.args.get(2));
     if call.key(1).bytes == target.bytes && call.session.namespace == database {
@@ -101,7 +101,7 @@ pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `MOVE key database`
-pub(super) fn move_to_database<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn move_to_database(call: &mut Call<'_, '_>) -> CommandResult {
     if call.session.is_cluster_view {
         return Err(Failure::text("ERR MOVE is not allowed in cluster mode"));
     }
@@ -147,8 +147,8 @@ pub(crate) fn copy_options(
 
 /// Copies the entry of argument 1 to `target` and returns whether it was copied. An existing target
 /// is overwritten only if `may_replace`.
-fn copy_entry<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn copy_entry(
+    call: &mut Call<'_, '_>,
     target: Key<'_>,
     may_replace: bool,
     fate: Source,
@@ -162,8 +162,8 @@ fn copy_entry<C: ShardLocks>(
 }
 
 /// Writes the entry at `source`, of which `content` is a snapshot, to `target`.
-fn write_copy<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn write_copy(
+    call: &mut Call<'_, '_>,
     source: Key<'_>,
     target: Key<'_>,
     content: &OwnedEntry,
@@ -240,7 +240,7 @@ impl OwnedValue {
 }
 
 /// Returns a snapshot of the entry at `source`, or `None` if the key does not exist.
-fn content_of<C: ShardLocks>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<OwnedEntry> {
+fn content_of(call: &Call<'_, '_>, source: Key<'_>) -> Option<OwnedEntry> {
     let now = call.now;
     call.access.read(source.at.slot, |shard| match shard.peek(source, now) {
         Lookup::Hit(entry) => Some(OwnedEntry {
@@ -258,22 +258,19 @@ fn content_of<C: ShardLocks>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<
     })
 }
 
-pub(super) fn is_present<C: ShardLocks>(call: &Call<'_, '_, C>, key: Key<'_>) -> bool {
+pub(super) fn is_present(call: &Call<'_, '_>, key: Key<'_>) -> bool {
     call.access.read(key.at.slot, |shard| matches!(shard.peek(key, call.now), Lookup::Hit(_)))
 }
 
 /// Moves the entry of argument 1 to the key in argument 2 and returns whether it was moved. An
 /// existing target is overwritten only if `may_replace`.
-fn move_entry<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    may_replace: bool,
-) -> Result<bool, Failure> {
+fn move_entry(call: &mut Call<'_, '_>, may_replace: bool) -> Result<bool, Failure> {
     move_between(call, call.key(1), call.key(2), may_replace)
 }
 
 /// Like [`move_entry`], for any two keys. A change of the layout moves a key to another slot.
-pub(super) fn move_between<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+pub(super) fn move_between(
+    call: &mut Call<'_, '_>,
     source: Key<'_>,
     target: Key<'_>,
     may_replace: bool,

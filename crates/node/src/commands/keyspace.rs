@@ -22,7 +22,7 @@ use crate::glob::Pattern;
 use crate::layout::locator::Locator;
 use crate::number;
 use crate::shard::ShardState;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 
 /// Number of cursor bits that hold the hash fragment.
 const FRAGMENT_BITS: u32 = 26;
@@ -76,8 +76,8 @@ impl ScanPosition {
 /// Stops after `count_max` entries or when `visit` returns true. Entries with the same hash
 /// fragment are always visited together. Returns the position to resume from, or `None` at the end.
 /// Holds one shard lock at a time, and only while it scans one slot.
-pub fn walk<C: ShardLocks>(
-    access: &mut Access<'_, C>,
+pub fn walk(
+    access: &mut Access<'_>,
     namespace: NamespaceId,
     from: ScanPosition,
     count_max: u64,
@@ -121,8 +121,8 @@ pub fn walk<C: ShardLocks>(
 }
 
 /// Visits the entries of one slot until `visit` returns true. Returns the position to resume from.
-fn walk_slot<C: ShardLocks>(
-    access: &mut Access<'_, C>,
+fn walk_slot(
+    access: &mut Access<'_>,
     namespace: NamespaceId,
     ScanPosition { slot, fragment }: ScanPosition,
     now: Now,
@@ -146,8 +146,8 @@ fn walk_slot<C: ShardLocks>(
 
 /// Like [`walk`], but touches only the home shard of a `single` database, which may be the only
 /// one that the request has locked.
-fn walk_database<C: ShardLocks>(
-    access: &mut Access<'_, C>,
+fn walk_database(
+    access: &mut Access<'_>,
     locator: Locator<'_>,
     from: ScanPosition,
     count_max: u64,
@@ -167,7 +167,7 @@ fn walk_database<C: ShardLocks>(
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let from = number::parse_u64(call.args.get(1)).and_then(ScanPosition::of_cursor);
     let from = from.ok_or(Failure::text("ERR invalid cursor"))?;
     let (mut pattern, mut kind) = (None, None);
@@ -205,7 +205,7 @@ pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `KEYS pattern`
-pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn keys(call: &mut Call<'_, '_>) -> CommandResult {
     let (pattern, limits) = (Pattern::new(call.args.get(1))?, call.limits());
     let bounds = (usize::MAX, limits.reply_len_max);
     let found = list(call, ScanPosition::START, bounds, &|entry| pattern.matches(entry.key()))?;
@@ -217,8 +217,8 @@ pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 
 /// Lists keys from `from` on, as a [long read](super::long_read). Ends after examining `count_max`
 /// keys, or once the listed ones exceed `len_max` bytes.
-fn list<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn list(
+    call: &mut Call<'_, '_>,
     from: ScanPosition,
     (count_max, len_max): (usize, usize),
     is_listed: &dyn Fn(EntryRef<'_>) -> bool,
@@ -255,7 +255,7 @@ fn list<C: ShardLocks>(
 }
 
 /// `RANDOMKEY`: returns the first key at or after a pseudo-random slot, seeded by the current time.
-pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
     let mut prng = ringhold_types::prng::Prng::new(call.now.unix_micros);
     let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
     let locator = call.locator();
@@ -283,7 +283,7 @@ pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandRes
 }
 
 /// `DBSIZE`: as in Redis, includes expired entries that have not been reclaimed yet.
-pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn dbsize(call: &mut Call<'_, '_>) -> CommandResult {
     let namespace = call.session.namespace;
     let in_slot = |shard: &ShardState, slot| shard.store().slot_stats(namespace, slot).entries;
     let count = if let Some(home) = call.home_slot() {
@@ -300,7 +300,7 @@ pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 
 /// Counts the entries of a namespace that this member serves, including expired entries that have
 /// not been reclaimed yet.
-pub fn entries<C: ShardLocks>(access: &Access<'_, C>, namespace: NamespaceId) -> u64 {
+pub fn entries(access: &Access<'_>, namespace: NamespaceId) -> u64 {
     let mut count = 0;
     access.read_each(|shard| count += shard.entries(namespace));
     count
@@ -308,7 +308,7 @@ pub fn entries<C: ShardLocks>(access: &Access<'_, C>, namespace: NamespaceId) ->
 
 /// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`, which clears the 16 databases but no other namespace.
 /// Memory is always reclaimed asynchronously.
-pub(super) fn flush<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
     let NamespaceId(own) = call.session.namespace;
     let is_all = call.args.is(0, "flushall");
     let namespaces = if is_all { 0..DATABASES } else { own..own + 1 };

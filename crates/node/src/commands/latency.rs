@@ -7,7 +7,6 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult, command};
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 use crate::telemetry::spikes::{EventSpikes, Spike, Spikes};
 use crate::telemetry::{Distribution, micros};
 
@@ -15,7 +14,7 @@ use crate::telemetry::{Distribution, micros};
 const BAR_LEN_MAX: u64 = 50;
 
 /// `LATENCY LATEST | HISTORY | RESET | GRAPH | DOCTOR | HISTOGRAM | HELP`
-pub(super) fn latency<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn latency(call: &mut Call<'_, '_>) -> CommandResult {
     let (spikes, args) = (&call.node.telemetry.spikes, call.args);
     let event = String::from_utf8_lossy(args.get(2));
     match args.get(1).to_ascii_lowercase().as_slice() {
@@ -96,7 +95,7 @@ fn diagnosis(spikes: &Spikes) -> String {
 }
 
 /// `LATENCY HISTOGRAM [command …]`. A command's name also selects its subcommands.
-fn histogram<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+fn histogram(call: &mut Call<'_, '_>) {
     let args = call.args;
     let mut times = call.node.telemetry.execution_times();
     times.retain(|name, _| {

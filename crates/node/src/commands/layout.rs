@@ -11,10 +11,9 @@ use crate::layout::locator::Locator;
 use crate::layout::{Gate, is_gated};
 use crate::session::queue::Queue;
 use crate::shard::Key;
-use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
-impl<'a, C: ShardLocks> Call<'a, '_, C> {
+impl<'a> Call<'a, '_> {
     /// Returns `bytes` as a key in the client's selected database.
     #[inline]
     pub(crate) fn key_of<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
@@ -77,7 +76,7 @@ fn needs_single(id: CommandId, args: Args<'_>, locator: Locator<'_>) -> bool {
 
 /// Checks a command that is about to run or to be queued.
 #[inline]
-pub(super) fn admit<C: ShardLocks>(id: CommandId, call: &Call<'_, '_, C>) -> CommandResult {
+pub(super) fn admit(id: CommandId, call: &Call<'_, '_>) -> CommandResult {
     let mut locator = call.locator();
     if let Some(queue) = &call.session.queue {
         // The transaction may be discarded, so nothing is recorded before `EXEC`.
@@ -91,16 +90,16 @@ pub(super) fn admit<C: ShardLocks>(id: CommandId, call: &Call<'_, '_, C>) -> Com
 
 /// Checks the commands of a transaction that is about to run. The cluster may have changed since
 /// they were queued.
-pub(super) fn admit_queue<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> CommandResult {
+pub(super) fn admit_queue(queue: &Queue, call: &Call<'_, '_>) -> CommandResult {
     call.locator().through(queue).try_for_each(|(id, args, locator)| check(id, args, locator, call))
 }
 
 #[inline]
-fn check<C: ShardLocks>(
+fn check(
     id: CommandId,
     args: Args<'_>,
     locator: Locator<'_>,
-    call: &Call<'_, '_, C>,
+    call: &Call<'_, '_>,
 ) -> CommandResult {
     if !call.node.layouts().is_gate(Gate::Open) && is_gated(id.command()) {
         require_upgrade(id.command().name, call.node)?;

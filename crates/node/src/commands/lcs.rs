@@ -14,7 +14,6 @@ use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::ShardLocks;
 
 /// Maximum size of the table in 64-bit words (20 MiB). It admits the longest strings of equal
 /// length that Redis does by default.
@@ -38,7 +37,7 @@ struct Match {
 }
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]`
-pub(super) fn lcs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn lcs(call: &mut Call<'_, '_>) -> CommandResult {
     let values = call.atomically(LockScope::Command(CommandId::Lcs), |call| {
         [1, 2].map(|idx| {
             call.read(call.target(idx, ValueType::String), Usage::Touch, |entry, _, _| match entry

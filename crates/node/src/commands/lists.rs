@@ -4,8 +4,8 @@ use ringhold_store::collection::{Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::collection::arguments::{End, index_range, magnitude};
-use super::collection::{CollectionCall, Shape, Task};
-use super::{CommandResult, elements};
+use super::collection::{Shape, Task};
+use super::{Call, CommandResult, elements};
 use crate::error::Failure;
 
 pub(super) const ENDS: [&str; 2] = ["left", "right"];
@@ -18,28 +18,28 @@ enum IfMissing {
 }
 
 /// `LPUSH key element [element …]`
-pub(super) fn lpush(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn lpush(call: &mut Call<'_, '_>) -> CommandResult {
     push(call, End::Front, IfMissing::Create)
 }
 
 /// `RPUSH key element [element …]`
-pub(super) fn rpush(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn rpush(call: &mut Call<'_, '_>) -> CommandResult {
     push(call, End::Back, IfMissing::Create)
 }
 
 /// `LPUSHX key element [element …]`
-pub(super) fn lpushx(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn lpushx(call: &mut Call<'_, '_>) -> CommandResult {
     push(call, End::Front, IfMissing::Skip)
 }
 
 /// `RPUSHX key element [element …]`
-pub(super) fn rpushx(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn rpushx(call: &mut Call<'_, '_>) -> CommandResult {
     push(call, End::Back, IfMissing::Skip)
 }
 
-fn push(call: &mut dyn CollectionCall<'_>, end: End, if_missing: IfMissing) -> CommandResult {
-    let names = call.args().from(2);
-    let lengths = call.edit(1, Kind::List, &mut |list, task| {
+fn push(call: &mut Call<'_, '_>, end: End, if_missing: IfMissing) -> CommandResult {
+    let names = call.args.from(2);
+    let lengths = call.edit_collection(1, Kind::List, &mut |list, task| {
         if list.is_empty() && if_missing == IfMissing::Skip {
             return Ok(());
         }
@@ -56,21 +56,21 @@ fn push_idx(end: End, len: usize) -> usize {
 }
 
 /// `LPOP key [count]`
-pub(super) fn lpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn lpop(call: &mut Call<'_, '_>) -> CommandResult {
     pop(call, End::Front, CommandId::LPop)
 }
 
 /// `RPOP key [count]`
-pub(super) fn rpop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn rpop(call: &mut Call<'_, '_>) -> CommandResult {
     pop(call, End::Back, CommandId::RPop)
 }
 
-fn pop(call: &mut dyn CollectionCall<'_>, end: End, id: CommandId) -> CommandResult {
-    if call.args().len() > 3 {
+fn pop(call: &mut Call<'_, '_>, end: End, id: CommandId) -> CommandResult {
+    if call.args.len() > 3 {
         return Err(Failure::arity(id.command()));
     }
-    let count = call.args().pop_count()?;
-    call.edit(1, Kind::List, &mut |list, task| match count {
+    let count = call.args.pop_count()?;
+    call.edit_collection(1, Kind::List, &mut |list, task| match count {
         Some(_) if list.is_empty() => {
             task.reply().null_array();
             Ok(())
@@ -89,46 +89,48 @@ fn peek(list: View<'_>, end: End) -> Option<&[u8]> {
 }
 
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`
-pub(super) fn lmove(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (from, to) = (call.args().end(3, ENDS)?, call.args().end(4, ENDS)?);
+pub(super) fn lmove(call: &mut Call<'_, '_>) -> CommandResult {
+    let (from, to) = (call.args.end(3, ENDS)?, call.args.end(4, ENDS)?);
     call.with_keys_locked(CommandId::LMove, &mut |call| move_element(call, from, to))
 }
 
 /// `RPOPLPUSH source destination`
-pub(super) fn rpoplpush(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn rpoplpush(call: &mut Call<'_, '_>) -> CommandResult {
     call.with_keys_locked(CommandId::RPopLPush, &mut |call| {
         move_element(call, End::Back, End::Front)
     })
 }
 
 /// Pushes before it pops, because the push checks a type. That order also rotates a single list.
-fn move_element(call: &mut dyn CollectionCall<'_>, from: End, to: End) -> CommandResult {
+fn move_element(call: &mut Call<'_, '_>, from: End, to: End) -> CommandResult {
     let mut moved = None;
-    call.edit(1, Kind::List, &mut |list, task| {
+    call.edit_collection(1, Kind::List, &mut |list, task| {
         moved = peek(list, from).map(<[u8]>::to_vec);
         task.bulk_or_null(moved.as_deref())
     })?;
     let Some(moved) = moved else { return Ok(()) };
-    call.edit(2, Kind::List, &mut |list, task| task.insert(push_idx(to, list.len()), &moved))?;
-    call.edit(1, Kind::List, &mut |list, task| {
+    call.edit_collection(2, Kind::List, &mut |list, task| {
+        task.insert(push_idx(to, list.len()), &moved)
+    })?;
+    call.edit_collection(1, Kind::List, &mut |list, task| {
         task.remove_ranks(list, from.ranks(0..list.len(), 0..1))
     })?;
     Ok(())
 }
 
 /// `LRANGE key start stop`
-pub(super) fn lrange(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (start, stop) = (call.args().integer(2)?, call.args().integer(3)?);
-    call.view(1, Kind::List, &mut |list, task| {
+pub(super) fn lrange(call: &mut Call<'_, '_>) -> CommandResult {
+    let (start, stop) = (call.args.integer(2)?, call.args.integer(3)?);
+    call.view_collection(1, Kind::List, &mut |list, task| {
         let ranks = index_range(start, stop, list.len());
         task.range(Shape::Names, list, ranks, End::Front)
     })
 }
 
 /// `LTRIM key start stop`
-pub(super) fn ltrim(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (start, stop) = (call.args().integer(2)?, call.args().integer(3)?);
-    call.edit(1, Kind::List, &mut |list, task| {
+pub(super) fn ltrim(call: &mut Call<'_, '_>) -> CommandResult {
+    let (start, stop) = (call.args.integer(2)?, call.args.integer(3)?);
+    call.edit_collection(1, Kind::List, &mut |list, task| {
         let kept = index_range(start, stop, list.len());
         task.reply().ok();
         task.remove_ranks(list, kept.end..list.len())?;
@@ -138,18 +140,18 @@ pub(super) fn ltrim(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `LINDEX key index`
-pub(super) fn lindex(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let args = call.args();
-    call.view(1, Kind::List, &mut |list, task| {
+pub(super) fn lindex(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
+    call.view_collection(1, Kind::List, &mut |list, task| {
         let idx = if list.is_empty() { 0 } else { args.integer(2)? };
         task.bulk_or_null(list.range(index_range(idx, idx, list.len())).next().map(|it| it.name))
     })
 }
 
 /// `LSET key index element`
-pub(super) fn lset(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let args = call.args();
-    call.edit(1, Kind::List, &mut |list, task| {
+pub(super) fn lset(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
+    call.edit_collection(1, Kind::List, &mut |list, task| {
         if list.is_empty() {
             return Err(Failure::text("ERR no such key"));
         }
@@ -205,10 +207,10 @@ fn end_of_sign(number: i64) -> End {
 }
 
 /// `LINSERT key BEFORE | AFTER pivot element`
-pub(super) fn linsert(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let args = call.args();
+pub(super) fn linsert(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
     let offset = usize::from(args.end(2, ["before", "after"])? == End::Back);
-    call.edit(1, Kind::List, &mut |list, task| {
+    call.edit_collection(1, Kind::List, &mut |list, task| {
         let [pivot] = Search::first(args.get(3)).run(list, task)?[..] else {
             task.reply().integer(if list.is_empty() { 0 } else { -1 });
             return Ok(());
@@ -220,14 +222,14 @@ pub(super) fn linsert(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `LREM key count element`
-pub(super) fn lrem(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let count = call.args().symmetric_integer(2)?;
+pub(super) fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
+    let count = call.args.symmetric_integer(2)?;
     let search = Search {
         from: end_of_sign(count),
         count: magnitude(count),
-        ..Search::first(call.args().get(3))
+        ..Search::first(call.args.get(3))
     };
-    call.edit(1, Kind::List, &mut |list, task| {
+    call.edit_collection(1, Kind::List, &mut |list, task| {
         let mut found = search.run(list, task)?;
         found.sort_unstable();
         // Removing from the back keeps the other ranks valid.
@@ -240,8 +242,8 @@ pub(super) fn lrem(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`
-pub(super) fn lpos(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let args = call.args();
+pub(super) fn lpos(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
     let (mut search, mut has_count) = (Search::first(args.get(2)), false);
     for idx in (3..args.len()).step_by(2) {
         let is = |option| idx + 1 < args.len() && args.is(idx, option);
@@ -263,7 +265,7 @@ pub(super) fn lpos(call: &mut dyn CollectionCall<'_>) -> CommandResult {
             return Err(Failure::SYNTAX);
         }
     }
-    call.view(1, Kind::List, &mut |list, task| {
+    call.view_collection(1, Kind::List, &mut |list, task| {
         let found = search.run(list, task)?;
         if has_count {
             task.reply().array(found.len());

@@ -18,7 +18,7 @@ use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::load::{Amounts, MEASURES, Measure, SlotLoad, WINDOWS, add};
 use crate::shard::ShardState;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::state::NodeState;
 
 /// Number of slot costs added to a report between two pauses (some tens of microseconds of work).
@@ -39,11 +39,7 @@ struct SlotUsage {
 
 /// Returns the usage of every slot that this node serves or has received requests for. The map key
 /// `None` stands for requests without a key.
-fn rows<C: ShardLocks>(
-    access: &Access<'_, C>,
-    node: &NodeState,
-    now: Now,
-) -> BTreeMap<Option<Slot>, SlotUsage> {
+fn rows(access: &Access<'_>, node: &NodeState, now: Now) -> BTreeMap<Option<Slot>, SlotUsage> {
     let mut rows: BTreeMap<Option<Slot>, SlotUsage> = BTreeMap::new();
     access.read_each(|state| {
         let namespaces: Vec<_> = state.store().namespaces().collect();
@@ -66,7 +62,7 @@ fn rows<C: ShardLocks>(
 
 /// `CLUSTER SLOT-LOAD count`: returns [`load_text`] in an array, so that the replies of all nodes
 /// can be concatenated.
-pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn slot_load(call: &mut Call<'_, '_>) -> CommandResult {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let text = load_text(call.access, call.node, call.now, count);
     let mut reply = call.reply();
@@ -80,12 +76,7 @@ pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandRes
 /// The first line is the node name. Each further line has a slot, its entry count, its size in
 /// bytes, and the rate of every [`Measure`] over each of [`WINDOWS`]. The first such line has the
 /// totals over all slots. The rest are this node's `count` slots with the most CPU time.
-pub fn load_text<C: ShardLocks>(
-    access: &Access<'_, C>,
-    node: &NodeState,
-    now: Now,
-    count: usize,
-) -> String {
+pub fn load_text(access: &Access<'_>, node: &NodeState, now: Now, count: usize) -> String {
     let rows = rows(access, node, now);
     let mut total = SlotUsage::default();
     let mut total_rates = [[0.0; MEASURES]; WINDOWS.len()];
@@ -128,8 +119,8 @@ fn line(
 /// Builds this node's load report for the balancer.
 ///
 /// The report covers thousands of slots, so `pause` is called periodically, with no lock held.
-pub fn load_report<C: ShardLocks>(
-    access: &Access<'_, C>,
+pub fn load_report(
+    access: &Access<'_>,
     node: &NodeState,
     now: Now,
     mut pause: impl FnMut(),
@@ -185,7 +176,7 @@ fn cost_of(rates: &Amounts) -> Cost {
 
 /// `CLUSTER LOAD-REPORT`: returns this member's ID and its [`load_report`] in the peer encoding,
 /// wrapped in an array.
-pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+pub(super) fn report(call: &mut Call<'_, '_>) {
     let me = call.node.latest_view.get().map(|view| view.me).unwrap_or_default();
     let mut bytes = me.to_bytes();
     load_report(call.access, call.node, call.now, || {}).encode(&mut bytes);
@@ -198,7 +189,7 @@ pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
 ///
 /// Each key is an array of the node name, `requests` or `bytes`, the namespace, the key, the rate
 /// per second, and the maximum amount by which the rate is underestimated.
-pub(super) fn hot_keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn hot_keys(call: &mut Call<'_, '_>) -> CommandResult {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let hot = call.node.load.hot_keys(call.now.instant, count);
     let namespaces = call.node.namespaces.all();
@@ -233,7 +224,7 @@ const FIELDS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network
 
 /// `CLUSTER SLOT-STATS SLOTSRANGE first last`, or `ORDERBY metric [LIMIT count] [ASC|DESC]`. Covers
 /// the slots that this node serves.
-pub(super) fn slot_stats<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn slot_stats(call: &mut Call<'_, '_>) -> CommandResult {
     let field_values = |row: SlotUsage| -> [i64; FIELDS.len()] {
         let total = |measure: Measure| row.load.map_or(0.0, |load| load.total[measure as usize]);
         [

@@ -9,7 +9,6 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::Call;
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 
 /// Number of keys or elements that a read examines before it yields (at most about 2 ms).
 pub(crate) const STEP_COUNT: usize = 10_000;
@@ -40,7 +39,7 @@ impl Progress {
     }
 }
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+impl Call<'_, '_> {
     /// Takes the progress of the command, if it has yielded under the current map.
     #[inline]
     pub(super) fn resume(&mut self) -> Option<Box<Progress>> {

@@ -8,7 +8,6 @@ use ringhold_wire::resp::table::CommandId;
 use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::ShardLocks;
 
 /// Maximum length of a string that Redis stores with the `embstr` encoding, in bytes.
 const EMBEDDED_LEN_MAX: usize = 44;
@@ -19,7 +18,7 @@ const NO_IDLE_TIME: Failure = Failure::text(
 );
 
 /// `OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key`, `OBJECT HELP`
-pub(super) fn object<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn object(call: &mut Call<'_, '_>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"encoding" => match inspect(call, encoding) {
@@ -38,7 +37,7 @@ pub(super) fn object<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`, `MEMORY HELP`
-pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn memory(call: &mut Call<'_, '_>) -> CommandResult {
     if !call.args.is(1, "usage") {
         super::command::help(call, CommandId::Memory);
         return Ok(());
@@ -55,10 +54,7 @@ pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// Applies `inspect` to the entry of argument 2 without counting an access.
-fn inspect<C: ShardLocks, R>(
-    call: &Call<'_, '_, C>,
-    inspect: impl FnOnce(&EntryRef<'_>) -> R,
-) -> Option<R> {
+fn inspect<R>(call: &Call<'_, '_>, inspect: impl FnOnce(&EntryRef<'_>) -> R) -> Option<R> {
     let (key, now) = (call.key(2), call.now);
     call.access.read(key.at.slot, |shard| match shard.peek(key, now) {
         Lookup::Hit(entry) => Some(inspect(&entry)),
@@ -66,7 +62,7 @@ fn inspect<C: ShardLocks, R>(
     })
 }
 
-fn integer<C: ShardLocks>(call: &mut Call<'_, '_, C>, of: impl FnOnce(&EntryRef<'_>) -> i64) {
+fn integer(call: &mut Call<'_, '_>, of: impl FnOnce(&EntryRef<'_>) -> i64) {
     match inspect(call, of) {
         Some(number) => call.reply().integer(number),
         None => call.reply().null(),

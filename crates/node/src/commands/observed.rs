@@ -18,19 +18,18 @@ use crate::error::Failure;
 use crate::messaging::KeyId;
 use crate::messaging::caller::Caller;
 use crate::messaging::events::EventClasses;
-use crate::shard::access::ShardLocks;
 use crate::shard::observer::{Capture, KeyOutcome};
 use crate::shard::{Key, ShardState};
 
 /// `CLUSTER AS-CLIENT caller`, which has no reply.
-pub(super) fn as_client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn as_client(call: &mut Call<'_, '_>) -> CommandResult {
     let caller = Caller::from_bytes(call.args.get(2)).map_err(|_| Failure::SYNTAX)?;
     call.session.messaging().caller = Some(caller);
     Ok(())
 }
 
 #[inline(never)]
-pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let (command, classes) = (id.resolve(call.args.get(1)), call.node.broker.active_events());
     let caller = call.session.caller().unwrap_or_default();
     let is_read = command.flags.has(Flags::READONLY) || command.name == "cluster|key-export";
@@ -101,7 +100,7 @@ pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> C
     })
 }
 
-impl<'a, C: ShardLocks> Call<'a, '_, C> {
+impl<'a> Call<'a, '_> {
     /// Returns the keys of the command with their indices, in the order of their events. The
     /// destination of `MOVE` has index 2.
     fn observed_keys(&self, id: CommandId) -> Vec<(usize, Key<'a>)> {

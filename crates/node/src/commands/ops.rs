@@ -8,7 +8,7 @@ use super::entry::{self, EntryError, Target};
 use super::options::{DEADLINE_MAX_MILLIS, Expiry};
 use crate::args::LargeArg;
 use crate::number;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::shard::content_types::OwnedContentType;
 
 /// The TTL options of a write.
@@ -77,8 +77,8 @@ pub(super) struct Stored {
 /// # Errors
 ///
 /// [`EntryError`]: the value does not fit, or the key holds another type.
-pub(super) fn put<C: ShardLocks>(
-    access: &mut Access<'_, C>,
+pub(super) fn put(
+    access: &mut Access<'_>,
     target: Target<'_>,
     mut new: NewValue<'_>,
     mut condition: impl FnMut(Option<&EntryRef<'_>>) -> bool,
@@ -135,8 +135,8 @@ pub(super) struct DeleteResult {
 /// # Errors
 ///
 /// [`EntryError`]: the key holds another type.
-pub(super) fn delete<C: ShardLocks>(
-    access: &mut Access<'_, C>,
+pub(super) fn delete(
+    access: &mut Access<'_>,
     target: Target<'_>,
     condition: impl Fn(Option<&EntryRef<'_>>) -> bool,
 ) -> Result<DeleteResult, EntryError> {
@@ -175,8 +175,8 @@ pub(super) enum NotAdded {
 /// # Errors
 ///
 /// [`EntryError`]: the value does not fit, or the key holds another type.
-pub(super) fn add<C: ShardLocks>(
-    access: &mut Access<'_, C>,
+pub(super) fn add(
+    access: &mut Access<'_>,
     target: Target<'_>,
     increment: Increment,
     condition: impl Fn(Option<&EntryRef<'_>>) -> bool,

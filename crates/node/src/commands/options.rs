@@ -8,7 +8,6 @@ use super::Call;
 use super::wall_time::WallTime;
 use crate::args::Args;
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 
 /// The latest possible deadline, in Unix milliseconds (November 2059). The store keeps deadlines in
 /// 40 bits, counted from 2025. Later deadlines are clamped to this one.
@@ -119,7 +118,7 @@ impl ExpiryOption {
     }
 }
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+impl Call<'_, '_> {
     /// Parses the number of a TTL option, which must be positive. `command` is the name used in the
     /// error.
     pub(super) fn parse_expiry(

@@ -18,7 +18,6 @@ use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::number;
 use crate::routing::split::encode_args;
-use crate::shard::access::ShardLocks;
 
 /// The parsed arguments of such a command.
 #[derive(Clone, Debug)]
@@ -106,21 +105,21 @@ impl Pairs {
 }
 
 /// `MSET key value [key value …]`
-pub(super) fn mset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn mset(call: &mut Call<'_, '_>) -> CommandResult {
     store(CommandId::MSet, call)?;
     call.reply().ok();
     Ok(())
 }
 
 /// `MSETNX key value [key value …]`
-pub(super) fn msetnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn msetnx(call: &mut Call<'_, '_>) -> CommandResult {
     let is_stored = store(CommandId::MSetNx, call)?;
     call.reply().integer(i64::from(is_stored));
     Ok(())
 }
 
 /// `MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(super) fn msetex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn msetex(call: &mut Call<'_, '_>) -> CommandResult {
     let is_stored = store(CommandId::MSetEx, call)?;
     call.reply().integer(i64::from(is_stored));
     Ok(())
@@ -128,7 +127,7 @@ pub(super) fn msetex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 
 /// Writes all pairs if the condition holds, and returns whether it did. Other clients see all
 /// writes at once, or none if memory runs out.
-fn store<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Result<bool, Failure> {
+fn store(id: CommandId, call: &mut Call<'_, '_>) -> Result<bool, Failure> {
     let pairs = Pairs::parse(id, call.args)?;
     let expiry = match pairs.expiry {
         Some(option) => call.parse_expiry(option, id.command().name)?,
@@ -149,11 +148,7 @@ fn store<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Result<boo
     })
 }
 
-fn put_all<C: ShardLocks>(
-    pairs: &Pairs,
-    expiry: Expiry,
-    call: &mut Call<'_, '_, C>,
-) -> CommandResult {
+fn put_all(pairs: &Pairs, expiry: Expiry, call: &mut Call<'_, '_>) -> CommandResult {
     let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
     let ttl_options = TtlOptions::of(expiry, default_ttl);
     for idx in pairs.key_idxs() {

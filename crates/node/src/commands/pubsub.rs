@@ -12,7 +12,6 @@ use crate::glob::Pattern;
 use crate::limits::REPLY_LEN_MAX;
 use crate::messaging::events::KEYSPACE_PREFIX;
 use crate::messaging::{CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, TopicKind};
-use crate::shard::access::ShardLocks;
 use crate::shard::transaction::Notice;
 
 /// Maximum bytes of a pattern from its first `*` on. They are matched at each offset of a channel.
@@ -29,7 +28,7 @@ pub(super) const TOO_MANY_SUBSCRIPTIONS: Failure = Failure::text(
 /// Defines handlers that pass their name and a kind of topic to a shared function.
 macro_rules! topic_handlers {
     ($($name:ident = $shared:ident($kind:ident);)*) => {$(
-        pub(super) fn $name<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+        pub(super) fn $name(call: &mut Call<'_, '_>) -> CommandResult {
             $shared(call, stringify!($name), TopicKind::$kind)
         }
     )*};
@@ -62,7 +61,7 @@ pub(super) fn check_name(kind: TopicKind, name: &[u8]) -> CommandResult {
 }
 
 /// `SUBSCRIBE channel [channel …]`
-fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, verb: &str, kind: TopicKind) -> CommandResult {
+fn add(call: &mut Call<'_, '_>, verb: &str, kind: TopicKind) -> CommandResult {
     let (names, broker) = (call.args.from(1), &call.node.broker);
     names.values().try_for_each(|name| check_name(kind, name))?;
     if !broker.can_subscribe(names.values()) {
@@ -78,7 +77,7 @@ fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, verb: &str, kind: TopicKind) -
 
 /// `UNSUBSCRIBE [channel …]`
 #[expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
-fn remove<C: ShardLocks>(call: &mut Call<'_, '_, C>, verb: &str, kind: TopicKind) -> CommandResult {
+fn remove(call: &mut Call<'_, '_>, verb: &str, kind: TopicKind) -> CommandResult {
     let mut names = Vec::from_iter(call.args.from(1).values().map(Arc::from));
     if names.is_empty() {
         names.extend(call.session.messaging().names(kind).iter().cloned());
@@ -94,12 +93,7 @@ fn remove<C: ShardLocks>(call: &mut Call<'_, '_, C>, verb: &str, kind: TopicKind
     Ok(())
 }
 
-fn confirm<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    verb: &str,
-    kind: TopicKind,
-    name: Option<&[u8]>,
-) {
+fn confirm(call: &mut Call<'_, '_>, verb: &str, kind: TopicKind, name: Option<&[u8]>) {
     let [channels, patterns, shard_channels] =
         TopicKind::PUBSUB.map(|kind| call.session.messaging().names(kind).len());
     let mut reply = call.reply();
@@ -117,16 +111,16 @@ fn confirm<C: ShardLocks>(
 }
 
 /// `PUBLISH channel message`
-pub(super) fn publish<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn publish(call: &mut Call<'_, '_>) -> CommandResult {
     send(call, MessageKind::Plain)
 }
 
 /// `SPUBLISH shardchannel message`
-pub(super) fn spublish<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn spublish(call: &mut Call<'_, '_>) -> CommandResult {
     send(call, MessageKind::Shard)
 }
 
-fn send<C: ShardLocks>(call: &mut Call<'_, '_, C>, kind: MessageKind) -> CommandResult {
+fn send(call: &mut Call<'_, '_>, kind: MessageKind) -> CommandResult {
     let (channel, payload, broker) = (call.args.get(1), call.args.get(2), &call.node.broker);
     check_name(TopicKind::Channel, channel)?;
     if payload.len() > MESSAGE_LEN_MAX {
@@ -162,7 +156,7 @@ fn send<C: ShardLocks>(call: &mut Call<'_, '_, C>, kind: MessageKind) -> Command
 }
 
 /// `PUBSUB CHANNELS | NUMPAT | NUMSUB | SHARDCHANNELS | SHARDNUMSUB | HELP`
-pub(super) fn pubsub<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn pubsub(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, broker, reach) = (call.args, &call.node.broker, call.session.reach());
     let sub = args.get(1).to_ascii_lowercase();
     let (sub, kind) = sub

@@ -15,7 +15,6 @@ use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::encode::Encoder;
 
-use super::collection::CollectionCall as _;
 use super::entry::{EntryError, Usage, ValueType};
 use super::ops::ValueFormat;
 use super::options::Expiry;
@@ -24,14 +23,14 @@ use crate::args::LargeArg;
 use crate::error::Failure;
 use crate::layout::Gate;
 use crate::number;
-use crate::shard::access::{Access, ShardLocks, with_eviction};
+use crate::shard::access::{Access, with_eviction};
 use crate::shard::{Key, ShardState};
 
 /// Maximum length of a new value that is assembled in a buffer, in bytes.
 const BUFFERED_LEN_MAX: usize = 16 * 1024;
 
 /// `STRLEN key`
-pub(super) fn strlen<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn strlen(call: &mut Call<'_, '_>) -> CommandResult {
     let target = call.target(1, ValueType::String);
     let len = call.read(target, Usage::Peek, |entry, _, _| entry.value().len())?;
     call.reply().integer(i64::try_from(len.unwrap_or(0)).unwrap_or(i64::MAX));
@@ -39,7 +38,7 @@ pub(super) fn strlen<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// `GETRANGE key start end`: both offsets are inclusive, and negative offsets count from the end.
-pub(super) fn getrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn getrange(call: &mut Call<'_, '_>) -> CommandResult {
     let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);
     let (start, end) = (call.integer(2)?, call.integer(3)?);
     let found = call.read(target, Usage::Touch, |entry, _, out| {
@@ -75,7 +74,7 @@ pub(super) fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> 
 }
 
 /// `APPEND key value`
-pub(super) fn append<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn append(call: &mut Call<'_, '_>) -> CommandResult {
     let new = segment_of_arg(call, 2)?;
     let len = match patch(call, None, new)? {
         Some(len) => len,
@@ -86,7 +85,7 @@ pub(super) fn append<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// `SETRANGE key offset value`
-pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn setrange(call: &mut Call<'_, '_>) -> CommandResult {
     let offset = number::parse_i64(call.args.get(2)).ok_or(Failure::NOT_INTEGER)?;
     let offset =
         usize::try_from(offset).map_err(|_| Failure::text("ERR offset is out of range"))?;
@@ -119,8 +118,8 @@ pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
 
 /// Writes `new` into the stored string, at `offset` or else at its end, and returns the new length.
 /// Returns `None` if the caller must write a whole value instead.
-fn patch<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn patch(
+    call: &mut Call<'_, '_>,
     offset: Option<usize>,
     new: Segment<'_>,
 ) -> Result<Option<usize>, Failure> {
@@ -194,10 +193,7 @@ impl<'a> Segment<'a> {
 }
 
 /// Returns argument `idx` as a segment of the new value.
-fn segment_of_arg<'a, C: ShardLocks>(
-    call: &Call<'a, '_, C>,
-    idx: usize,
-) -> Result<Segment<'a>, Failure> {
+fn segment_of_arg<'a>(call: &Call<'a, '_>, idx: usize) -> Result<Segment<'a>, Failure> {
     Segment::from_request(call.args.get(idx), call.large.first())
         .map_err(|error| failure_of(error.into()))
 }
@@ -243,8 +239,8 @@ impl Old {
 
 /// Replaces the value of argument 1 with the segments that `parts` returns for the old length.
 /// Keeps the TTL and returns the new length.
-fn compose<'p, C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn compose<'p>(
+    call: &mut Call<'_, '_>,
     parts: impl Fn(usize) -> Vec<Segment<'p>>,
 ) -> Result<usize, Failure> {
     let (key, now) = (call.key(1), call.now);
@@ -269,8 +265,8 @@ fn compose<'p, C: ShardLocks>(
 /// # Errors
 ///
 /// [`EntryError`] if the value does not fit or the key holds another type. The old value is kept.
-pub(super) fn rewrite<'p, C: ShardLocks>(
-    access: &mut Access<'_, C>,
+pub(super) fn rewrite<'p>(
+    access: &mut Access<'_>,
     key: Key<'_>,
     now: Now,
     default_ttl: Option<Duration>,

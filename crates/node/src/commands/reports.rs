@@ -5,11 +5,10 @@ use ringhold_wire::resp::table::find;
 use super::{Call, CommandResult, admit, run};
 use crate::error::Failure;
 use crate::routing::merge::elements;
-use crate::shard::access::ShardLocks;
 
 /// `CLUSTER EACH-NODE command …`: returns the name and reply of each node that responded to the
 /// broadcast, in one flat array. Unlike a command on all slots, it works during a failover.
-pub(super) fn each_node<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn each_node(call: &mut Call<'_, '_>) -> CommandResult {
     let (outer, inner) = (call.args, call.args.from(2));
     let broadcast = call.session.broadcast.take();
     let replies = broadcast.iter().flat_map(|result| result.replies());
@@ -30,7 +29,7 @@ pub(super) fn each_node<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandRes
 }
 
 /// `CLUSTER REPORT kind number`: returns a report of the I/O layer, as an array of one JSON text.
-pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn report(call: &mut Call<'_, '_>) -> CommandResult {
     let number = u64::try_from(call.integer(3)?).map_err(|_| Failure::NOT_INTEGER)?;
     // The reporter locks shards itself.
     let reporter = call.node.telemetry.reporter.get().filter(|_| !call.access.is_holding());

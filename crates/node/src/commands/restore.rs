@@ -18,7 +18,7 @@ use super::streams::StreamBuilder;
 use super::{Call, CommandResult, ops};
 use crate::args::Args;
 use crate::error::Failure;
-use crate::shard::access::{ShardLocks, VISIT_WORK};
+use crate::shard::access::VISIT_WORK;
 
 /// Maximum number of strings and numbers in a payload. A stream entry has five or more.
 const ITEMS_MAX: usize = 100_000_000;
@@ -76,14 +76,14 @@ impl Options {
 }
 
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
-pub(super) fn restore<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn restore(call: &mut Call<'_, '_>) -> CommandResult {
     let options = Options::parse(call.args)?;
     call.atomically(LockScope::Command(CommandId::Restore), |call| write(call, &options))?;
     call.reply().ok();
     Ok(())
 }
 
-fn write<C: ShardLocks>(call: &mut Call<'_, '_, C>, options: &Options) -> CommandResult {
+fn write(call: &mut Call<'_, '_>, options: &Options) -> CommandResult {
     let target = call.target(1, ValueType::Any);
     let (key, slot) = (target.key, target.key.at.slot);
     if !options.may_replace && is_present(call, key) {
@@ -114,7 +114,7 @@ fn write<C: ShardLocks>(call: &mut Call<'_, '_, C>, options: &Options) -> Comman
 }
 
 /// Decodes the payload within the limits of the request. `clock` is the time of the key's slot.
-fn decode<C: ShardLocks>(call: &mut Call<'_, '_, C>, clock: UnixTime) -> Result<Contents, Failure> {
+fn decode(call: &mut Call<'_, '_>, clock: UnixTime) -> Result<Contents, Failure> {
     let (payload, limits, wall) = (call.args.get(3), call.limits(), call.wall_time());
     let (slot, value_len_max) = (call.key(1).at.slot, call.node.geometry.value_len_max);
     call.access.add_work(payload.len() as u64);

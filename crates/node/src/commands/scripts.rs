@@ -12,7 +12,6 @@ use super::atomic::LockScope;
 use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script};
-use crate::shard::access::ShardLocks;
 
 /// Lower bound of the limit on a script's heap, in bytes. Above it, that is half the node's memory.
 const HEAP_LEN_MIN: usize = 32 << 20;
@@ -20,26 +19,26 @@ const HEAP_LEN_MIN: usize = 32 << 20;
 const FETCHED_LEN_MAX: usize = 4 << 20;
 
 /// `EVAL script numkeys [key …] [arg …]`
-pub(super) fn eval<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn eval(call: &mut Call<'_, '_>) -> CommandResult {
     evaluate(CommandId::Eval, call)
 }
 
 /// `EVAL_RO script numkeys [key …] [arg …]`
-pub(super) fn eval_ro<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn eval_ro(call: &mut Call<'_, '_>) -> CommandResult {
     evaluate(CommandId::EvalRo, call)
 }
 
 /// `EVALSHA sha1 numkeys [key …] [arg …]`
-pub(super) fn evalsha<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn evalsha(call: &mut Call<'_, '_>) -> CommandResult {
     evaluate(CommandId::EvalSha, call)
 }
 
 /// `EVALSHA_RO sha1 numkeys [key …] [arg …]`
-pub(super) fn evalsha_ro<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn evalsha_ro(call: &mut Call<'_, '_>) -> CommandResult {
     evaluate(CommandId::EvalShaRo, call)
 }
 
-fn evaluate<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
+fn evaluate(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let key_count = usize::try_from(call.integer(2)?)
         .map_err(|_| Failure::text("ERR Number of keys can't be negative"))?;
     if key_count > call.args.len() - 3 {
@@ -98,11 +97,7 @@ fn make_final(failure: Failure) -> Failure {
 }
 
 /// Returns the engine's index of the script in argument 1, which is compiled if necessary.
-fn prepare<C: ShardLocks>(
-    id: CommandId,
-    engine: &mut Engine,
-    call: &mut Call<'_, '_, C>,
-) -> Result<usize, Failure> {
+fn prepare(id: CommandId, engine: &mut Engine, call: &mut Call<'_, '_>) -> Result<usize, Failure> {
     let (arg, cache) = (call.args.get(1), &call.node.scripts.cache);
     if id.with_source().is_some() {
         return match Digest::parse(arg).and_then(|digest| engine.find(digest)) {
@@ -118,10 +113,10 @@ fn prepare<C: ShardLocks>(
 }
 
 /// Returns the engine's index of `source`, and whether it had to be compiled.
-fn prepare_source<C: ShardLocks>(
+fn prepare_source(
     source: &[u8],
     engine: &mut Engine,
-    call: &mut Call<'_, '_, C>,
+    call: &mut Call<'_, '_>,
 ) -> Result<(usize, bool), Failure> {
     let digest = Digest::of(source);
     if let Some(idx) = engine.find(digest) {
@@ -132,10 +127,10 @@ fn prepare_source<C: ShardLocks>(
     Ok((compile(&script, engine, call)?, true))
 }
 
-fn compile<C: ShardLocks>(
+fn compile(
     script: &Arc<Script>,
     engine: &mut Engine,
-    call: &mut Call<'_, '_, C>,
+    call: &mut Call<'_, '_>,
 ) -> Result<usize, Failure> {
     let compiled = engine.compile(script, limits(call));
     call.access.add_work(engine.work());
@@ -143,7 +138,7 @@ fn compile<C: ShardLocks>(
 }
 
 /// Returns the limits that remain after the earlier commands of a transaction.
-fn limits<C: ShardLocks>(call: &Call<'_, '_, C>) -> Limits {
+fn limits(call: &Call<'_, '_>) -> Limits {
     let spent_ns = call.access.transaction.as_ref().map_or(0, |it| it.spent_ns);
     let half = usize::try_from(call.node.geometry.limit / 2).unwrap_or(usize::MAX);
     Limits {
@@ -152,11 +147,7 @@ fn limits<C: ShardLocks>(call: &Call<'_, '_, C>) -> Limits {
     }
 }
 
-fn check_shebang<C: ShardLocks>(
-    id: CommandId,
-    script: &Script,
-    call: &Call<'_, '_, C>,
-) -> CommandResult {
+fn check_shebang(id: CommandId, script: &Script, call: &Call<'_, '_>) -> CommandResult {
     let Some(shebang) = script.shebang else { return Ok(()) };
     if !shebang.is_no_writes && !id.command().is_write() {
         return Err(Failure::text(
@@ -175,7 +166,7 @@ fn check_shebang<C: ShardLocks>(
 }
 
 /// `SCRIPT DEBUG | EXISTS | FETCH | FLUSH | HELP | KILL | LOAD | SHOW`
-pub(super) fn script<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn script(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, cache) = (call.args, &call.node.scripts.cache);
     let named = (2..args.len()).map(|idx| cache.named(args.get(idx)));
     match args.get(1).to_ascii_lowercase().as_slice() {
@@ -218,7 +209,7 @@ pub(super) fn script<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult
 }
 
 /// `SCRIPT KILL`, which has already been sent to the other nodes.
-fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn kill(call: &mut Call<'_, '_>) -> CommandResult {
     let peers = call.session.broadcast.as_deref();
     let is_forwarded = call.session.record.is_internal();
     if call.node.scripts.kill_switch.kill(is_forwarded, call.now.instant)

@@ -9,10 +9,9 @@ use super::{Call, CommandResult};
 use crate::error::Failure;
 use crate::number;
 use crate::session::resp::Wait;
-use crate::shard::access::ShardLocks;
 
 /// `TIME`: returns the Unix time as seconds and microseconds.
-pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn time(call: &mut Call<'_, '_>) -> CommandResult {
     let micros = call.node.clock.wall(call.now).unix_micros;
     let mut reply = call.reply();
     reply.array(2);
@@ -22,7 +21,7 @@ pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `ROLE`: always reports `master`, because every node accepts writes for every key.
-pub(super) fn role<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn role(call: &mut Call<'_, '_>) -> CommandResult {
     let mut reply = call.reply();
     reply.array(3);
     reply.bulk(b"master");
@@ -36,7 +35,7 @@ pub(super) fn role<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 /// A write is acknowledged only once every in-sync replica has it, so this replies at once if there
 /// are enough backups. Otherwise it blocks for `timeout` milliseconds, or indefinitely for 0. It
 /// never blocks inside a transaction, which holds shard locks.
-pub(super) fn wait<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn wait(call: &mut Call<'_, '_>) -> CommandResult {
     let replicas = call.integer(1)?;
     let millis = number::parse_i64(call.args.get(2)).ok_or(Failure::BAD_TIMEOUT)?;
     let millis = u64::try_from(millis).map_err(|_| Failure::NEGATIVE_TIMEOUT)?;

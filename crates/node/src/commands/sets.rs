@@ -3,21 +3,21 @@
 use ringhold_store::collection::{Element, Kind};
 use ringhold_wire::resp::table::CommandId;
 
-use super::collection::{CollectionCall, Shape};
-use super::{CommandResult, elements};
+use super::collection::Shape;
+use super::{Call, CommandResult, elements};
 use crate::args::Args;
 use crate::error::Failure;
 
 /// `SADD key member [member …]`
-pub(super) fn sadd(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let names = call.args().from(2);
+pub(super) fn sadd(call: &mut Call<'_, '_>) -> CommandResult {
+    let names = call.args.from(2);
     let added = add(call, 1, names)?;
     call.reply_count(added)
 }
 
 /// Adds members to the set at argument `idx`, and returns the number of new ones.
-fn add(call: &mut dyn CollectionCall<'_>, idx: usize, names: Args<'_>) -> Result<usize, Failure> {
-    let lengths = call.edit(idx, Kind::Set, &mut |set, task| {
+fn add(call: &mut Call<'_, '_>, idx: usize, names: Args<'_>) -> Result<usize, Failure> {
+    let lengths = call.edit_collection(idx, Kind::Set, &mut |set, task| {
         task.search_in(set, names.len())?;
         let mut new = names.values().filter(|name| set.get(name).is_none());
         new.try_for_each(|name| task.put(Element::named(name)))
@@ -26,14 +26,14 @@ fn add(call: &mut dyn CollectionCall<'_>, idx: usize, names: Args<'_>) -> Result
 }
 
 /// `SMEMBERS key`
-pub(super) fn smembers(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn smembers(call: &mut Call<'_, '_>) -> CommandResult {
     elements::all(call, Kind::Set, Shape::Set)
 }
 
 /// `SMISMEMBER key member [member …]`
-pub(super) fn smismember(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let names = call.args().from(2);
-    call.view(1, Kind::Set, &mut |set, task| {
+pub(super) fn smismember(call: &mut Call<'_, '_>) -> CommandResult {
+    let names = call.args.from(2);
+    call.view_collection(1, Kind::Set, &mut |set, task| {
         task.search_in(set, names.len())?;
         task.reply().array(names.len());
         names.values().try_for_each(|name| task.count(set.get(name).is_some().into()))
@@ -41,9 +41,9 @@ pub(super) fn smismember(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `SPOP key [count]`
-pub(super) fn spop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (count, mut prng) = (call.args().pop_count()?, call.prng());
-    call.edit(1, Kind::Set, &mut |set, task| {
+pub(super) fn spop(call: &mut Call<'_, '_>) -> CommandResult {
+    let (count, mut prng) = (call.args.pop_count()?, call.prng());
+    call.edit_collection(1, Kind::Set, &mut |set, task| {
         let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
         let picked = elements::pick(set, wanted, &mut prng, task)?;
         picked.iter().try_for_each(|member| task.remove(member.name))?;
@@ -56,11 +56,11 @@ pub(super) fn spop(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `SMOVE source destination member`
-pub(super) fn smove(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let args = call.args();
+pub(super) fn smove(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
     call.with_keys_locked(CommandId::SMove, &mut |call| {
         let mut is_member = false;
-        let source = call.edit(1, Kind::Set, &mut |set, _| {
+        let source = call.edit_collection(1, Kind::Set, &mut |set, _| {
             is_member = set.get(args.get(3)).is_some();
             Ok(())
         })?;
@@ -68,7 +68,7 @@ pub(super) fn smove(call: &mut dyn CollectionCall<'_>) -> CommandResult {
             // Adding nothing still checks the type.
             add(call, 2, args.from(if is_member { 3 } else { 4 }))?;
             if is_member {
-                call.edit(1, Kind::Set, &mut |_, task| task.remove(args.get(3)))?;
+                call.edit_collection(1, Kind::Set, &mut |_, task| task.remove(args.get(3)))?;
             }
         }
         call.reply_count(is_member.into())

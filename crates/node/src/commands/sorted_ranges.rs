@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use ringhold_store::collection::{Element, Kind, View};
 
-use super::CommandResult;
+use super::collection::Shape;
 use super::collection::arguments::{End, index_range};
-use super::collection::{CollectionCall, Shape};
+use super::{Call, CommandResult};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::score;
@@ -22,7 +22,7 @@ pub(super) enum By {
 /// Defines handlers that pass constants to a shared function.
 macro_rules! range_handlers {
     ($($name:ident = $shared:ident($constant:expr);)*) => {$(
-        pub(super) fn $name(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+        pub(super) fn $name(call: &mut Call<'_, '_>) -> CommandResult {
             $shared(call, $constant)
         }
     )*};
@@ -184,27 +184,28 @@ impl<'a> Query<'a> {
 }
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-fn read(call: &mut dyn CollectionCall<'_>, form: Form) -> CommandResult {
-    let query = Query::parse(call.args().from(2), form)?;
-    call.view(1, Kind::SortedSet, &mut |set, task| {
+fn read(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
+    let query = Query::parse(call.args.from(2), form)?;
+    call.view_collection(1, Kind::SortedSet, &mut |set, task| {
         task.search(2)?;
         task.range(query.shape, set, query.ranks(set), query.from)
     })
 }
 
 /// `ZCOUNT key min max`
-fn count(call: &mut dyn CollectionCall<'_>, by: By) -> CommandResult {
-    let bounds = Bounds::parse(call.args().from(2), by, End::Front)?;
-    call.view(1, Kind::SortedSet, &mut |set, task| {
+fn count(call: &mut Call<'_, '_>, by: By) -> CommandResult {
+    let bounds = Bounds::parse(call.args.from(2), by, End::Front)?;
+    call.view_collection(1, Kind::SortedSet, &mut |set, task| {
         task.search(2)?;
         task.count(bounds.ranks(set).len())
     })
 }
 
 /// `ZREMRANGEBYSCORE key min max`
-fn remove(call: &mut dyn CollectionCall<'_>, by: By) -> CommandResult {
-    let bounds = Bounds::parse(call.args().from(2), by, End::Front)?;
-    let lengths =
-        call.edit(1, Kind::SortedSet, &mut |set, task| task.remove_ranks(set, bounds.ranks(set)))?;
+fn remove(call: &mut Call<'_, '_>, by: By) -> CommandResult {
+    let bounds = Bounds::parse(call.args.from(2), by, End::Front)?;
+    let lengths = call.edit_collection(1, Kind::SortedSet, &mut |set, task| {
+        task.remove_ranks(set, bounds.ranks(set))
+    })?;
     call.reply_count(lengths.before - lengths.after)
 }

@@ -6,10 +6,10 @@ use ringhold_store::collection::{Element, Kind};
 use ringhold_wire::resp::table::CommandId;
 use smallvec::SmallVec;
 
+use super::collection::Shape;
 use super::collection::arguments::End;
-use super::collection::{CollectionCall, Shape};
 use super::counters::NOT_FLOAT;
-use super::{CommandResult, elements};
+use super::{Call, CommandResult, elements};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::score;
@@ -69,20 +69,20 @@ impl AddOptions {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`
-pub(super) fn zadd(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn zadd(call: &mut Call<'_, '_>) -> CommandResult {
     add(call, AddOptions::default())
 }
 
 /// `ZINCRBY key increment member`
-pub(super) fn zincrby(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn zincrby(call: &mut Call<'_, '_>) -> CommandResult {
     add(call, AddOptions { is_increment: true, ..AddOptions::default() })
 }
 
-fn add(call: &mut dyn CollectionCall<'_>, mut options: AddOptions) -> CommandResult {
-    let members = options.parse(call.args().from(2))?;
+fn add(call: &mut Call<'_, '_>, mut options: AddOptions) -> CommandResult {
+    let members = options.parse(call.args.from(2))?;
     let scores = members.pairs().map(|(text, _)| score::parse(text));
     let scores = scores.collect::<Option<SmallVec<[f64; 4]>>>().ok_or(NOT_FLOAT)?;
-    call.edit(1, Kind::SortedSet, &mut |set, task| {
+    call.edit_collection(1, Kind::SortedSet, &mut |set, task| {
         // A repeated member sees the score that this command has given it.
         let (mut written, mut count, mut new) = (BTreeMap::new(), 0, None);
         for ((_, name), &given) in members.pairs().zip(&scores) {
@@ -102,15 +102,17 @@ fn add(call: &mut dyn CollectionCall<'_>, mut options: AddOptions) -> CommandRes
 }
 
 /// `ZSCORE key member`
-pub(super) fn zscore(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let name = call.args().get(2);
-    call.view(1, Kind::SortedSet, &mut |set, task| task.score(set.get(name).map(|it| it.score)))
+pub(super) fn zscore(call: &mut Call<'_, '_>) -> CommandResult {
+    let name = call.args.get(2);
+    call.view_collection(1, Kind::SortedSet, &mut |set, task| {
+        task.score(set.get(name).map(|it| it.score))
+    })
 }
 
 /// `ZMSCORE key member [member …]`
-pub(super) fn zmscore(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let names = call.args().from(2);
-    call.view(1, Kind::SortedSet, &mut |set, task| {
+pub(super) fn zmscore(call: &mut Call<'_, '_>) -> CommandResult {
+    let names = call.args.from(2);
+    call.view_collection(1, Kind::SortedSet, &mut |set, task| {
         task.search_in(set, names.len())?;
         task.reply().array(names.len());
         names.values().try_for_each(|name| task.score(set.get(name).map(|it| it.score)))
@@ -118,24 +120,24 @@ pub(super) fn zmscore(call: &mut dyn CollectionCall<'_>) -> CommandResult {
 }
 
 /// `ZRANK key member [WITHSCORE]`
-pub(super) fn zrank(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn zrank(call: &mut Call<'_, '_>) -> CommandResult {
     rank(call, End::Front, CommandId::ZRank)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
-pub(super) fn zrevrank(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn zrevrank(call: &mut Call<'_, '_>) -> CommandResult {
     rank(call, End::Back, CommandId::ZRevRank)
 }
 
-fn rank(call: &mut dyn CollectionCall<'_>, from: End, id: CommandId) -> CommandResult {
-    let args = call.args();
+fn rank(call: &mut Call<'_, '_>, from: End, id: CommandId) -> CommandResult {
+    let args = call.args;
     let has_score = match args.len() {
         ..=3 => false,
         4 if args.is(3, "withscore") => true,
         4 => return Err(Failure::SYNTAX),
         _ => return Err(Failure::arity(id.command())),
     };
-    call.view(1, Kind::SortedSet, &mut |set, task| {
+    call.view_collection(1, Kind::SortedSet, &mut |set, task| {
         let Some(member) = task.get(set, args.get(2))? else {
             if has_score {
                 task.reply().null_array();
@@ -156,18 +158,20 @@ fn rank(call: &mut dyn CollectionCall<'_>, from: End, id: CommandId) -> CommandR
 }
 
 /// `ZPOPMIN key [count]`
-pub(super) fn zpopmin(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn zpopmin(call: &mut Call<'_, '_>) -> CommandResult {
     pop(call, End::Front)
 }
 
 /// `ZPOPMAX key [count]`
-pub(super) fn zpopmax(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(super) fn zpopmax(call: &mut Call<'_, '_>) -> CommandResult {
     pop(call, End::Back)
 }
 
-fn pop(call: &mut dyn CollectionCall<'_>, end: End) -> CommandResult {
+fn pop(call: &mut Call<'_, '_>, end: End) -> CommandResult {
     let (count, shape) =
-        call.args().pop_count()?.map_or((1, Shape::FlatPairs), |it| (it, Shape::Pairs));
-    call.edit(1, Kind::SortedSet, &mut |set, task| elements::pop(set, end, count, shape, task))?;
+        call.args.pop_count()?.map_or((1, Shape::FlatPairs), |it| (it, Shape::Pairs));
+    call.edit_collection(1, Kind::SortedSet, &mut |set, task| {
+        elements::pop(set, end, count, shape, task)
+    })?;
     Ok(())
 }

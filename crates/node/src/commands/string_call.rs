@@ -1,6 +1,4 @@
 //! The interface through which bitmap and `HyperLogLog` commands read and edit strings.
-//!
-//! Handlers take a `dyn` [`StringCall`], so they are compiled once for all lock types.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,14 +8,13 @@ use ringhold_store::large::Patch;
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::Now;
 
-use super::collection::CollectionCall;
 use super::entry::{Usage, ValueType};
 use super::ops::ValueFormat;
 use super::options::Expiry;
 use super::ranges::{TOO_LONG, failure_of};
 use super::{Call, CommandResult, Limits};
 use crate::error::Failure;
-use crate::shard::access::{OtherShards, ShardLocks, with_eviction};
+use crate::shard::access::{OtherShards, with_eviction};
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
@@ -42,22 +39,9 @@ type Decide<'d> = &'d mut dyn FnMut(Option<ValueRef<'_>>) -> Result<Write, Failu
 /// Reads the stored string, and returns its work in bytes.
 type Read<'r> = &'r mut dyn FnMut(ValueRef<'_>) -> usize;
 
-/// The execution context of a command on parts of a string.
-pub(super) trait StringCall<'a>: CollectionCall<'a> {
+impl Call<'_, '_> {
     /// Calls `read` unless the key in argument 1 is missing.
-    fn read_string(&mut self, read: Read<'_>) -> CommandResult;
-
-    /// Edits the entry whose key is argument `idx`.
-    fn edit_string(
-        &mut self,
-        idx: usize,
-        value_type: ValueType,
-        decide: Decide<'_>,
-    ) -> CommandResult;
-}
-
-impl<'a, C: ShardLocks> StringCall<'a> for Call<'a, '_, C> {
-    fn read_string(&mut self, read: Read<'_>) -> CommandResult {
+    pub(super) fn read_string(&mut self, read: Read<'_>) -> CommandResult {
         let usage = if self.session.is_no_touch { Usage::Peek } else { Usage::Touch };
         let work =
             self.read(self.target(1, ValueType::String), usage, |it, _, _| read(it.value()))?;
@@ -65,7 +49,8 @@ impl<'a, C: ShardLocks> StringCall<'a> for Call<'a, '_, C> {
         Ok(())
     }
 
-    fn edit_string(
+    /// Edits the entry whose key is argument `idx`.
+    pub(super) fn edit_string(
         &mut self,
         idx: usize,
         value_type: ValueType,

@@ -16,7 +16,7 @@ use super::{BatchContext, Call, CommandResult};
 use crate::args::{Args, LargeArg};
 use crate::error::Failure;
 use crate::output::Output;
-use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::access::with_eviction;
 use crate::shard::{Key, ShardState};
 use crate::stats::{CallId, Counter, Counts};
 
@@ -89,7 +89,7 @@ pub(crate) fn reply_to_get(
 }
 
 /// Appends the string value of `key`, or null.
-fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>, key: Key<'_>) -> CommandResult {
+fn read(call: &mut Call<'_, '_>, key: Key<'_>) -> CommandResult {
     let protocol = call.session.protocol;
     read_as(call, key, |_, entry, out| {
         bulk_of(entry, out, protocol);
@@ -104,8 +104,8 @@ fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>, key: Key<'_>) -> CommandResul
 ///
 /// [`Failure::WRONG_TYPE`] if the key holds another type. Nothing is appended.
 #[inline]
-pub(super) fn read_as<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+pub(super) fn read_as(
+    call: &mut Call<'_, '_>,
     key: Key<'_>,
     reply: impl FnOnce(&ShardState, &EntryRef<'_>, &mut Output) -> bool,
 ) -> CommandResult {
@@ -137,10 +137,10 @@ pub(super) fn read_as<C: ShardLocks>(
 /// Executes `SET key value` on the fast path: no options and no open transaction. `shard` must be
 /// the key's shard.
 #[inline]
-pub(crate) fn set_plain<C: ShardLocks>(
+pub(crate) fn set_plain(
     PlainSet { key, value, probe }: PlainSet<'_>,
     shard: &mut ShardState,
-    BatchContext { shards, node, now }: BatchContext<'_, C>,
+    BatchContext { shards, node, now }: BatchContext<'_>,
     counts: &mut Counts,
     out: &mut Output,
 ) {
@@ -149,7 +149,7 @@ pub(crate) fn set_plain<C: ShardLocks>(
     if !is_replaced {
         let clock = shard.clock(key.at.slot, now);
         let deadlines = Expiry::Default.deadlines(None, clock, default_ttl);
-        let written = with_eviction(shards, shard, now, |shard| {
+        let written = with_eviction(&shards, shard, now, |shard| {
             shard.update(key, now, |_| put_as(Value::Bytes(value), deadlines, ContentType::NONE))
         });
         if let Err(error) = written {
@@ -164,13 +164,13 @@ pub(crate) fn set_plain<C: ShardLocks>(
 }
 
 /// `GET key`
-pub(super) fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn get(call: &mut Call<'_, '_>) -> CommandResult {
     let key = call.key(1);
     read(call, key)
 }
 
 /// `MGET key [key …]`
-pub(super) fn mget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn mget(call: &mut Call<'_, '_>) -> CommandResult {
     let count = call.args.len() - 1;
     let start = call.out.bytes.len();
     call.reply().array(count);
@@ -189,7 +189,7 @@ pub(super) fn mget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 }
 
 /// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(super) fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn set(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.len() == 3 {
         store(call, 2, SetOptions::PLAIN)?;
         call.reply().ok();
@@ -205,7 +205,7 @@ pub(super) fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
     Ok(())
 }
 
-fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Failure> {
+fn set_options(call: &Call<'_, '_>) -> Result<SetOptions, Failure> {
     let (mut options, mut time) = (SetOptions::PLAIN, None);
     let mut idx = 3;
     while idx < call.args.len() {
@@ -238,20 +238,16 @@ fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Fail
 }
 
 /// `SETEX key seconds value`
-pub(super) fn setex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn setex(call: &mut Call<'_, '_>) -> CommandResult {
     set_with_ttl(call, "setex", Unit::Seconds)
 }
 
 /// `PSETEX key milliseconds value`
-pub(super) fn psetex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn psetex(call: &mut Call<'_, '_>) -> CommandResult {
     set_with_ttl(call, "psetex", Unit::Millis)
 }
 
-fn set_with_ttl<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    command: &str,
-    unit: Unit,
-) -> CommandResult {
+fn set_with_ttl(call: &mut Call<'_, '_>, command: &str, unit: Unit) -> CommandResult {
     let expiry = call.parse_expiry(ExpiryOption { idx: 2, unit, base: Base::Now }, command)?;
     store(call, 3, SetOptions { expiry, ..SetOptions::PLAIN })?;
     call.reply().ok();
@@ -259,7 +255,7 @@ fn set_with_ttl<C: ShardLocks>(
 }
 
 /// `SETNX key value`
-pub(super) fn setnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn setnx(call: &mut Call<'_, '_>) -> CommandResult {
     let is_written =
         store(call, 2, SetOptions { condition: Condition::IfAbsent, ..SetOptions::PLAIN })?;
     call.reply().integer(i64::from(is_written));
@@ -267,18 +263,14 @@ pub(super) fn setnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
 }
 
 /// `GETSET key value`
-pub(super) fn getset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn getset(call: &mut Call<'_, '_>) -> CommandResult {
     store(call, 2, SetOptions { is_old_wanted: true, ..SetOptions::PLAIN })?;
     Ok(())
 }
 
 /// Writes argument `value_idx` to the key in argument 1 if the condition holds, and returns whether
 /// it did. Appends the old value to the reply if requested.
-fn store<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    value_idx: usize,
-    options: SetOptions,
-) -> Result<bool, Failure> {
+fn store(call: &mut Call<'_, '_>, value_idx: usize, options: SetOptions) -> Result<bool, Failure> {
     let reads_value = options.is_old_wanted || matches!(options.condition, Condition::IfEqual(_));
     let target = call.target(1, if reads_value { ValueType::String } else { ValueType::Any });
     let (protocol, args) = (call.session.protocol, call.args);
@@ -316,7 +308,7 @@ fn store<C: ShardLocks>(
 }
 
 /// Fails if the pages for a streamed argument could not be allocated.
-pub(super) fn check_streamed<C: ShardLocks>(call: &Call<'_, '_, C>) -> CommandResult {
+pub(super) fn check_streamed(call: &Call<'_, '_>) -> CommandResult {
     call.large.iter().find_map(|large| large.error).map_or(Ok(()), |error| Err(error.into()))
 }
 
@@ -340,7 +332,7 @@ pub(super) fn new_value<'a>(
 }
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
-pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn getex(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.len() == 2 {
         return get(call);
     }
@@ -378,14 +370,14 @@ pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
 }
 
 /// `GETDEL key`
-pub(super) fn getdel<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn getdel(call: &mut Call<'_, '_>) -> CommandResult {
     get_and_update(call, |_, _| Decision::Delete)
 }
 
 /// Replies with the value of argument 1, then applies the decision that `decide` makes from the
 /// entry and its slot's clock.
-fn get_and_update<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
+fn get_and_update(
+    call: &mut Call<'_, '_>,
     mut decide: impl FnMut(&EntryRef<'_>, UnixTime) -> Decision<'static>,
 ) -> CommandResult {
     let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);

@@ -5,7 +5,6 @@ use ringhold_wire::resp::table::{CommandId, Flags, ReturnsValue, Traits};
 
 use super::{Call, CommandResult, observed, run};
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 use crate::stats::CallId;
 use crate::telemetry::{Series, redacted};
 
@@ -16,7 +15,7 @@ const UNFLUSHED_MAX: usize = 4096;
 
 /// Runs a command, and times it if it is sampled or may be slow.
 #[inline]
-pub(super) fn run_timed<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn run_timed(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let timings = &mut call.counts.timings;
     let is_sampled_only = !timings.is_tracing && takes_constant_time(id, call.args.len());
     let weight = if is_sampled_only { timings.weight_of(id) } else { 1 };
@@ -39,12 +38,7 @@ fn takes_constant_time(id: CommandId, args_count: usize) -> bool {
 }
 
 #[inline(never)]
-fn record<C: ShardLocks>(
-    id: CommandId,
-    duration: Duration,
-    weight: u64,
-    call: &mut Call<'_, '_, C>,
-) {
+fn record(id: CommandId, duration: Duration, weight: u64, call: &mut Call<'_, '_>) {
     let (telemetry, command) = (&call.node.telemetry, id.resolve(call.args.get(1)));
     let series = Series::Execution(CallId::of(id, call.args.get(1)));
     call.counts.timings.finished.push((series, duration, weight));

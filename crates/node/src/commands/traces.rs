@@ -10,12 +10,11 @@ use ringhold_wire::resp::table::CommandId;
 use super::{Call, CommandResult, client, command};
 use crate::error::Failure;
 use crate::routing::merge::{elements, head};
-use crate::shard::access::ShardLocks;
 use crate::telemetry::micros;
 use crate::telemetry::slow_log::SlowRequest;
 
 /// `MONITOR`
-pub(super) fn monitor<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn monitor(call: &mut Call<'_, '_>) -> CommandResult {
     if let Some(queue) = &mut call.session.queue {
         queue.has_error = true;
         return Err(Failure::text("ERR Command not allowed inside a transaction"));
@@ -28,7 +27,7 @@ pub(super) fn monitor<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
 }
 
 /// `SLOWLOG GET | LEN | RESET | HELP`. The logs of the other nodes count if they were asked.
-pub(super) fn slowlog<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn slowlog(call: &mut Call<'_, '_>) -> CommandResult {
     let log = &call.node.telemetry.slow_log;
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"get" => get(call)?,
@@ -47,7 +46,7 @@ pub(super) fn slowlog<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
     Ok(())
 }
 
-fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+fn get(call: &mut Call<'_, '_>) -> CommandResult {
     let count = match (call.args.len(), call.integer(2)) {
         (2, _) => 10,
         (3, Ok(count @ -1..)) => usize::try_from(count).unwrap_or(usize::MAX),

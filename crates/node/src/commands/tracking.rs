@@ -9,7 +9,6 @@ use crate::args::Args;
 use crate::error::Failure;
 use crate::messaging::{Redirect, TopicKind};
 use crate::session::messaging::{Tracking, TrackingMode};
-use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
 #[derive(Default)]
@@ -97,7 +96,7 @@ impl<'a> Options<'a> {
 }
 
 /// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
-pub(super) fn tracking<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn tracking(call: &mut Call<'_, '_>) -> CommandResult {
     let options = Options::parse(call.args.from(3), call.node)?;
     if call.args.is(2, "on") {
         enable(options, call)?;
@@ -111,7 +110,7 @@ pub(super) fn tracking<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
     Ok(())
 }
 
-fn enable<C: ShardLocks>(mut options: Options<'_>, call: &mut Call<'_, '_, C>) -> CommandResult {
+fn enable(mut options: Options<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     let (session, broker) = (&mut *call.session, &call.node.broker);
     let mode = options.mode(session.tracking().map(|it| it.mode))?;
     options.check_overlap(session.messaging().names(TopicKind::Prefix))?;
@@ -138,7 +137,7 @@ fn enable<C: ShardLocks>(mut options: Options<'_>, call: &mut Call<'_, '_, C>) -
 }
 
 /// `CLIENT CACHING YES | NO`
-pub(super) fn caching<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn caching(call: &mut Call<'_, '_>) -> CommandResult {
     let tracking = call.session.messaging().tracking.as_mut().ok_or(Failure::text(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
          OPTOUT mode enabled",
@@ -164,7 +163,7 @@ pub(crate) fn redirect_id(tracking: Option<Tracking>) -> i64 {
 }
 
 /// `CLIENT TRACKINGINFO`
-pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
+pub(super) fn info(call: &mut Call<'_, '_>) {
     let tracking = call.session.tracking();
     let mut flags = vec![if tracking.is_some() { "on" } else { "off" }];
     if let Some(Tracking { mode, is_no_loop, redirect, is_caching_given }) = tracking {

@@ -16,11 +16,11 @@ use crate::script::TIMED_OUT;
 use crate::session::queue::Queue;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard::Key;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::stats::CallId;
 
 /// `MULTI`
-pub(super) fn multi<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn multi(call: &mut Call<'_, '_>) -> CommandResult {
     if call.session.queue.is_some() {
         return Err(Failure::text("ERR MULTI calls can not be nested"));
     }
@@ -30,7 +30,7 @@ pub(super) fn multi<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
 }
 
 /// Queues a command for `EXEC`.
-pub(super) fn queue<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn queue(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     call.check_transaction_budget(
         call.session.queue.as_ref().map_or(0, |queue| queue.buffered_len()),
@@ -53,7 +53,7 @@ pub(super) fn queue<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) ->
 }
 
 /// `DISCARD`
-pub(super) fn discard<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn discard(call: &mut Call<'_, '_>) -> CommandResult {
     if call.session.queue.take().is_none() {
         return Err(Failure::text("ERR DISCARD without MULTI"));
     }
@@ -63,7 +63,7 @@ pub(super) fn discard<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResul
 }
 
 /// `WATCH key [key …]`
-pub(super) fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn watch(call: &mut Call<'_, '_>) -> CommandResult {
     if call.session.queue.is_some() {
         return Err(Failure::text("ERR WATCH inside MULTI is not allowed"));
     }
@@ -95,14 +95,14 @@ pub(super) fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
 }
 
 /// `UNWATCH`
-pub(super) fn unwatch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn unwatch(call: &mut Call<'_, '_>) -> CommandResult {
     unwatch_all(call.session, call.access);
     call.reply().ok();
     Ok(())
 }
 
 /// Unwatches all keys of a session. Must be called before a session with watched keys is dropped.
-pub fn unwatch_all<C: ShardLocks>(session: &mut RespSession, access: &mut Access<'_, C>) {
+pub fn unwatch_all(session: &mut RespSession, access: &mut Access<'_>) {
     for ((namespace, _), watched) in std::mem::take(&mut session.watched) {
         if !watched.is_detached {
             access.write(watched.at.slot, |shard, _| shard.unwatch(namespace, watched.at));
@@ -113,11 +113,7 @@ pub fn unwatch_all<C: ShardLocks>(session: &mut RespSession, access: &mut Access
 
 /// Detaches the watches from a session whose transaction runs as a multi-step command. The
 /// transaction's guards end the watches.
-pub(crate) fn detach_watched<C: ShardLocks>(
-    session: &mut RespSession,
-    access: &mut Access<'_, C>,
-    now: Now,
-) {
+pub(crate) fn detach_watched(session: &mut RespSession, access: &mut Access<'_>, now: Now) {
     for watched in session.watched.values_mut().filter(|watched| !watched.is_detached) {
         access
             .write(watched.at.slot, |shard, _| shard.detach_watch(watched.at, watched.token, now));
@@ -127,7 +123,7 @@ pub(crate) fn detach_watched<C: ShardLocks>(
 }
 
 /// `EXEC`
-pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn exec(call: &mut Call<'_, '_>) -> CommandResult {
     if !call.may_exceed_budget && call.node.buffer_budget.is_exhausted() {
         return Err(Failure::OVER_BUDGET);
     }
@@ -156,11 +152,7 @@ pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
 
 /// Completes a transaction that was forwarded without its `local` commands and got `reply`. They
 /// run only if the reply shows that it was executed.
-pub(crate) fn finish_forwarded<C: ShardLocks>(
-    local: &LocalCommands,
-    reply: &[u8],
-    call: &mut Call<'_, '_, C>,
-) {
+pub(crate) fn finish_forwarded(local: &LocalCommands, reply: &[u8], call: &mut Call<'_, '_>) {
     if !matches!(head(reply), Some(Item::Array(_))) {
         return call.out.bytes.extend_from_slice(reply);
     }
@@ -185,10 +177,7 @@ pub(crate) fn finish_forwarded<C: ShardLocks>(
 
 /// Discards the open transaction, if any, after `EXEC` was rejected with `reason`. Returns the
 /// `EXECABORT` error to reply with.
-pub(super) fn abort<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    Failure { text: reason, .. }: &Failure,
-) -> Failure {
+pub(super) fn abort(call: &mut Call<'_, '_>, Failure { text: reason, .. }: &Failure) -> Failure {
     call.session.queue = None;
     unwatch_all(call.session, call.access);
     let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
@@ -197,7 +186,7 @@ pub(super) fn abort<C: ShardLocks>(
 
 /// Ends the watches of a transaction whose shards are locked, and returns whether their keys are
 /// unchanged.
-fn watches_hold<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
+fn watches_hold(queue: &Queue, call: &mut Call<'_, '_>) -> bool {
     let now = call.now;
     let mut is_changed = !internal::guards_hold(queue, call);
     for ((namespace, _), watched) in &call.session.watched {
@@ -215,7 +204,7 @@ fn watches_hold<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> boo
 }
 
 /// Executes the queued commands, until one reaches a limit or the time is up.
-fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> CommandResult {
+fn execute(queue: &Queue, call: &mut Call<'_, '_>) -> CommandResult {
     let scripts = &call.node.scripts;
     let (started_ns, timeout_ns) = (scripts.clock_ns(call.access.work()), scripts.timeout_ns());
     let mut replies_len = ReplyLen { start: call.out.bytes.len(), copied_len: 0 };
@@ -240,11 +229,11 @@ struct ReplyLen {
 }
 
 /// Executes one command of a transaction and appends its reply or error. Fails only at a limit.
-fn run_queued<C: ShardLocks>(
+fn run_queued(
     id: CommandId,
     args: Args<'_>,
     replies_len: &mut ReplyLen,
-    call: &mut Call<'_, '_, C>,
+    call: &mut Call<'_, '_>,
 ) -> CommandResult {
     let mark = (call.out.bytes.len(), call.out.inserts.len());
     let mut inner = Call {

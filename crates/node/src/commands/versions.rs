@@ -16,7 +16,6 @@ use super::options::{Expiry, ExpiryOption};
 use super::strings::{bulk_of, read_as};
 use super::{Call, CommandResult};
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 use crate::shard::content_types::ABSENT;
 
 /// The version in a write does not match the entry's version.
@@ -30,7 +29,7 @@ const MISSING_TTL: Failure = Failure::text("ERR STALEFOR needs a time to live: a
 /// `WITHTTL` adds the milliseconds until the entry becomes stale or expires: zero or negative if it
 /// is already stale, null if it has no TTL. A negative cache entry, which only records that a value
 /// is absent, reads as null.
-pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn exget(call: &mut Call<'_, '_>) -> CommandResult {
     let is_ttl_wanted = match call.args.len() {
         2 => false,
         3 if call.args.is(2, "withttl") => true,
@@ -80,11 +79,7 @@ impl Condition {
     }
 
     /// Replies to a write whose precondition failed against the current version `before`.
-    fn refuse<C: ShardLocks>(
-        self,
-        before: Option<Version>,
-        call: &mut Call<'_, '_, C>,
-    ) -> CommandResult {
+    fn refuse(self, before: Option<Version>, call: &mut Call<'_, '_>) -> CommandResult {
         if self.exists.is_some_and(|exists| before.is_some() != exists) {
             call.reply().null();
             return Ok(());
@@ -105,7 +100,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse<C: ShardLocks>(call: &Call<'_, '_, C>, command: &str) -> Result<Self, Failure> {
+    fn parse(call: &Call<'_, '_>, command: &str) -> Result<Self, Failure> {
         let mut options = Self::default();
         let mut idx = 3;
         while idx < call.args.len() {
@@ -142,9 +137,9 @@ impl Options {
 
     /// Returns the TTL options for a new entry, or for an existing entry that does not keep its
     /// TTL.
-    fn ttl_options<C: ShardLocks>(
+    fn ttl_options(
         &self,
-        call: &Call<'_, '_, C>,
+        call: &Call<'_, '_>,
         fallback: Expiry,
         command: &str,
     ) -> Result<TtlOptions, Failure> {
@@ -159,7 +154,7 @@ impl Options {
 ///
 /// Replies null if `NX` or `XX` fails. `VER` is ignored for a missing key; add `XX` to avoid
 /// creating it.
-pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn exset(call: &mut Call<'_, '_>) -> CommandResult {
     let options = Options::parse(call, "exset")?;
     let Options { condition, is_ttl_kept, stale_for, .. } = options;
     if options.initial.is_some() || is_ttl_kept && (options.time.is_some() || stale_for.is_some()) {
@@ -186,7 +181,7 @@ pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
 
 /// `EXCAD key version`: replies 1 if the key was deleted, 0 if its version differs, and -1 if it
 /// does not exist.
-pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn excad(call: &mut Call<'_, '_>) -> CommandResult {
     let version = call.version(2)?;
     let target = call.target(1, ValueType::String);
     let found =
@@ -202,7 +197,7 @@ pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult 
 /// A missing counter is set to the `DEF` value without adding the increment, or to the increment if
 /// there is no `DEF`. The command's TTL replaces any existing TTL. With `KEEPTTL`, it applies only
 /// to a new counter.
-pub(super) fn exincrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn exincrby(call: &mut Call<'_, '_>) -> CommandResult {
     let by = call.integer(2)?;
     let options = Options::parse(call, "exincrby")?;
     let Options { condition, is_ttl_kept, .. } = options;
@@ -231,7 +226,7 @@ pub(super) fn exincrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResu
     }
 }
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+impl Call<'_, '_> {
     /// Parses argument `idx` as a version.
     fn version(&self, idx: usize) -> Result<Version, Failure> {
         let version = self.integer(idx).ok().and_then(|version| u64::try_from(version).ok());

@@ -3,7 +3,6 @@
 use ringhold_types::time::UnixTime;
 
 use super::Call;
-use crate::shard::access::ShardLocks;
 
 /// A slot clock that is at most this many milliseconds ahead of the node's counts as equal to it.
 /// Ordinary skew after a failover then does not change how a deadline reads back.
@@ -41,7 +40,7 @@ impl WallTime {
     }
 }
 
-impl<C: ShardLocks> Call<'_, '_, C> {
+impl Call<'_, '_> {
     pub(super) fn wall_time(&self) -> WallTime {
         WallTime { now: self.now.unix(), offset_ms: self.node.clock.wall_offset_ms() }
     }

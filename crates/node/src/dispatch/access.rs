@@ -10,7 +10,7 @@ use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::auth::{KeyAccess, Permission, Target, audit, change};
 use crate::commands::BatchContext;
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::state::NodeState;
 
 impl RequestBatch {
@@ -53,13 +53,13 @@ impl RequestBatch {
 
     /// Authorizes request `idx`, and then executes it, forwards it or puts it on hold.
     #[inline]
-    pub(super) fn execute_general<C: ShardLocks>(
+    pub(super) fn execute_general(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
-        batch: BatchContext<'_, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        batch: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
     ) -> RouteOutcome {
         let (kind, from) = (&self.requests[idx].kind, self.output.position());
         let is_messaging = session.uses_messaging()
@@ -104,12 +104,12 @@ impl RequestBatch {
 
     /// Refuses or holds request `idx`. Returns `None` if it is to be routed as usual.
     #[inline(never)]
-    fn inspect<C: ShardLocks>(
+    fn inspect(
         &mut self,
         idx: usize,
         session: &mut Session,
-        BatchContext { shards, node, now }: BatchContext<'_, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        BatchContext { shards, node, now }: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
     ) -> Option<RouteOutcome> {
         // An earlier command may still need the state that its check has left.
         if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier() || it.is_full()) {

@@ -11,18 +11,18 @@ use crate::commands::http::{self, RequestContext};
 use crate::routing::split::Scope;
 use crate::session::{ProtocolState, Session};
 use crate::shard::Key;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::stats::Counter;
 
 impl RequestBatch {
     /// Returns whether request `idx` is a read that a cluster client has sent to a replica. Such a
     /// read is served or forwarded, because a redirect would make the client reload the topology.
-    pub(super) fn is_replica_read<C: ShardLocks>(
+    pub(super) fn is_replica_read(
         &self,
         idx: usize,
         session: &Session,
         scope: &Scope,
-        RouteContext { node, view, .. }: RouteContext<'_, C>,
+        RouteContext { node, view, .. }: RouteContext<'_>,
     ) -> bool {
         let (true, ProtocolState::Resp(resp), Scope::Slot(slot)) =
             (node.has_replica_reads, &session.protocol, scope)
@@ -45,12 +45,12 @@ impl RequestBatch {
 
     /// Tries to serve request `idx` as a [replica read](Self::is_replica_read). Returns whether it
     /// was executed.
-    pub(super) fn read_replica<C: ShardLocks>(
+    pub(super) fn read_replica(
         &mut self,
         idx: usize,
         session: &mut Session,
         scope: &Scope,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> bool {
         if !self.is_replica_read(idx, session, scope, ctx) {
             return false;
@@ -86,11 +86,11 @@ impl RequestBatch {
 
     /// Tries to serve HTTP request `idx`, whose slot has another primary. Returns whether the
     /// response was written.
-    pub(super) fn read_backup<C: ShardLocks>(
+    pub(super) fn read_backup(
         &mut self,
         idx: usize,
         session: &mut Session,
-        RouteContext { shards, node, now, view }: RouteContext<'_, C>,
+        RouteContext { shards, node, now, view }: RouteContext<'_>,
     ) -> bool {
         let RequestKind::Http { head, key, plain: None, .. } = &self.requests[idx].kind else {
             return false;

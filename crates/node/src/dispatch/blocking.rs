@@ -29,18 +29,18 @@ use crate::session::queue::Queue;
 use crate::session::reply_queue::{Part, RETRY_INTERVAL, Route, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::state::NodeState;
 
 impl RequestBatch {
     /// Starts or continues request `idx` of a client. Returns `None` if it does not block.
-    pub(super) fn execute_blocking<C: ShardLocks>(
+    pub(super) fn execute_blocking(
         &mut self,
         idx: usize,
         connection: usize,
         session: &mut Session,
-        batch: BatchContext<'_, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        batch: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
     ) -> Option<RouteOutcome> {
         let (id, args) = self.command_of(idx)?;
         let (request, is_clustered) = (Request::parse(id, args)?, ctx.is_some());
@@ -117,11 +117,11 @@ impl RequestBatch {
         (command, slot)
     }
 
-    fn attempt_here<C: ShardLocks>(
+    fn attempt_here(
         &mut self,
         idx: usize,
         resp: &mut RespSession,
-        BatchContext { shards, node, now }: BatchContext<'_, C>,
+        BatchContext { shards, node, now }: BatchContext<'_>,
     ) -> Next {
         let (command, _) = self.prepare_attempt(idx, resp, node);
         let (id, args) = command.iter().next().expect("an attempt is one command");
@@ -151,12 +151,12 @@ impl RequestBatch {
     }
 
     /// Fails with the `MOVED` reply if the client must go to another node itself.
-    fn send_attempt<C: ShardLocks>(
+    fn send_attempt(
         &mut self,
         idx: usize,
         connection: usize,
         session: &mut Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Result<(), Vec<u8>> {
         let ProtocolState::Resp(resp) = &mut session.protocol else { return Ok(()) };
         let (command, slot) = self.prepare_attempt(idx, resp, ctx.node);
@@ -188,10 +188,10 @@ fn is_refused(request: &Request<'_>, resp: &RespSession, locator: Locator<'_>) -
         || must_be_atomic && locator.spans_slots(request.id, request.args)
 }
 
-fn begin<'s, C: ShardLocks>(
+fn begin<'s>(
     request: &Request<'_>,
     resp: &'s mut RespSession,
-    BatchContext { node, now, .. }: BatchContext<'_, C>,
+    BatchContext { node, now, .. }: BatchContext<'_>,
 ) -> &'s mut Blocked {
     resp.record.inbox.set_woken(false);
     resp.record.begin_wait(request.timeout.is_some());
@@ -212,11 +212,7 @@ fn begin<'s, C: ShardLocks>(
 }
 
 /// Returns how a sleeping command continues, or `None` if it sleeps on.
-fn wake<C: ShardLocks>(
-    resp: &mut RespSession,
-    is_split: bool,
-    batch: BatchContext<'_, C>,
-) -> Option<Next> {
+fn wake(resp: &mut RespSession, is_split: bool, batch: BatchContext<'_>) -> Option<Next> {
     if resp.record.is_unblocked() || blocked_of(resp).is_expired(batch.now.instant) {
         let mut reply = Vec::new();
         let mut encoder = Encoder::new(&mut reply, resp.protocol);

@@ -15,7 +15,6 @@ use crate::routing::client_context::ClientContext;
 use crate::routing::split::{self, Kind};
 use crate::session::reply_queue::direct::Target;
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 use crate::stats::Counter;
 
@@ -34,12 +33,12 @@ impl RequestBatch {
     /// Forwards request `idx`, or answers it from the hot-key cache. Returns false if it needs the
     /// general path.
     #[inline(never)]
-    pub(super) fn forward_directly<C: ShardLocks>(
+    pub(super) fn forward_directly(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> bool {
         let bytes = self.requests[idx].start..self.start_after(idx, read);
         let target = self.direct_target(idx, session, ctx);
@@ -78,15 +77,16 @@ impl RequestBatch {
         let request = ForwardedRequest { ticket, map, namespace, protocol, mode, bytes };
         let queue = session.reply_queue.as_mut().expect("the output has been queued");
         ctx.shards
+            .outbox
             .send_copy(target.primary, queue.push_direct(request, target, ctx.view.map.idx, now));
         true
     }
 
-    fn direct_target<C: ShardLocks>(
+    fn direct_target(
         &self,
         idx: usize,
         session: &mut Session,
-        RouteContext { node, view, .. }: RouteContext<'_, C>,
+        RouteContext { node, view, .. }: RouteContext<'_>,
     ) -> Option<Target> {
         let slot = self.requests[idx].key()?.slot;
         if session.forwarded.is_some()

@@ -34,7 +34,8 @@ use crate::session::reply_queue::ReplyQueue;
 use crate::session::resp::RespSession;
 use crate::session::{Disposition, HotKeyLease, ProtocolState, Session};
 use crate::shard::Key;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
+use crate::shard::locks::Shards;
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter};
 
@@ -59,10 +60,10 @@ pub(super) struct Executed {
 
 impl RequestBatch {
     /// Executes the decoded requests in order.
-    pub fn execute<C: ShardLocks>(
+    pub fn execute(
         &mut self,
         sessions: &mut impl Sessions,
-        shards: &C,
+        shards: &Shards,
         node: &NodeState,
         now: Now,
     ) {
@@ -116,13 +117,13 @@ impl RequestBatch {
     /// Saves a connection's remaining input, releases its ready replies and schedules its next
     /// poll.
     #[inline(always)]
-    pub(super) fn finish_read<'c, C: ShardLocks>(
+    pub(super) fn finish_read<'c>(
         &mut self,
         read: &ConnectionInput,
         Executed { consumed, from }: Executed,
         session: &mut Session,
-        block: &mut Block<'c, C>,
-        (batch, ctx): (BatchContext<'c, C>, Option<RouteContext<'_, C>>),
+        block: &mut Block<'c>,
+        (batch, ctx): (BatchContext<'c>, Option<RouteContext<'_>>),
     ) {
         let BatchContext { node, now, .. } = batch;
         if !session.is_paused {
@@ -172,13 +173,13 @@ impl RequestBatch {
     }
 
     /// Executes the requests of one connection. Returns the offset of its first unconsumed byte.
-    pub(super) fn execute_read<'c, C: ShardLocks>(
+    pub(super) fn execute_read<'c>(
         &mut self,
         read: &ConnectionInput,
         session: &mut Session,
-        block: &mut Block<'c, C>,
-        mut batch: BatchContext<'c, C>,
-        mut ctx: Option<RouteContext<'_, C>>,
+        block: &mut Block<'c>,
+        mut batch: BatchContext<'c>,
+        mut ctx: Option<RouteContext<'_>>,
     ) -> usize {
         let BatchContext { shards, node, now } = batch;
         let (out_len_max, work_max) = self.limits(session, node);
@@ -257,13 +258,13 @@ impl RequestBatch {
     /// Executes the leading requests of `run` on a fast path. Returns the index of the first
     /// request that was not executed, and holds no lock if that is the first.
     #[inline(always)]
-    fn execute_plain<C: ShardLocks>(
+    fn execute_plain(
         &mut self,
         mut run: Run,
         connection: usize,
         session: &mut Session,
-        block: &mut Block<'_, C>,
-        batch: BatchContext<'_, C>,
+        block: &mut Block<'_>,
+        batch: BatchContext<'_>,
     ) -> usize {
         if session.is_memcache() {
             return self.execute_plain_memcache(run, connection, session, block, batch);
@@ -350,12 +351,12 @@ impl RequestBatch {
     }
 
     /// Saves the unexecuted input of a connection for a later batch.
-    fn save_leftover<C: ShardLocks>(
+    fn save_leftover(
         &self,
         session: &mut Session,
         read: &ConnectionInput,
         consumed: usize,
-        batch: BatchContext<'_, C>,
+        batch: BatchContext<'_>,
     ) {
         let is_interrupted = consumed < read.decoded;
         if session.disposition != Disposition::Open {
@@ -423,11 +424,11 @@ impl RequestBatch {
     /// the end of the block, or once the output exceeds `out_len_max` bytes. Returns the index of
     /// the first request that was not executed.
     #[inline]
-    fn execute_plain_reads<C: ShardLocks>(
+    fn execute_plain_reads(
         &mut self,
         Run { requests, out_len_max, .. }: Run,
         session: &mut Session,
-        block: &Block<'_, C>,
+        block: &Block<'_>,
         node: &NodeState,
         now: Now,
     ) -> usize {
@@ -459,11 +460,11 @@ impl RequestBatch {
     /// The function is never inlined, so that its loop has all registers to itself. Its callees are
     /// `inline(always)` for the same reason.
     #[inline(never)]
-    fn execute_gets<C: ShardLocks>(
+    fn execute_gets(
         &mut self,
         requests: Range<usize>,
         resp: &mut RespSession,
-        block: &Block<'_, C>,
+        block: &Block<'_>,
         now: Now,
         out_len_max: usize,
     ) -> usize {
@@ -509,10 +510,10 @@ impl RequestBatch {
 
     /// Executes request `idx` if it is a plain HTTP read, and returns the connection's disposition.
     #[inline]
-    fn execute_http_read<C: ShardLocks>(
+    fn execute_http_read(
         &mut self,
         idx: usize,
-        block: &Block<'_, C>,
+        block: &Block<'_>,
         node: &NodeState,
         now: Now,
     ) -> Option<Disposition> {
@@ -534,13 +535,13 @@ impl RequestBatch {
     /// or once the output exceeds `out_len_max` bytes. Returns the index of the first request that
     /// was not executed.
     #[inline]
-    fn execute_plain_writes<C: ShardLocks>(
+    fn execute_plain_writes(
         &mut self,
         Run { requests, out_len_max, .. }: Run,
         connection: usize,
         session: &mut Session,
-        block: &Block<'_, C>,
-        batch: BatchContext<'_, C>,
+        block: &Block<'_>,
+        batch: BatchContext<'_>,
     ) -> usize {
         let (mut next, end) = (requests.start, requests.end.min(block.end()));
         while next < end
@@ -556,13 +557,13 @@ impl RequestBatch {
     /// Executes request `idx` if it is a plain `SET` that can run here at once. Returns whether it
     /// did.
     #[inline]
-    fn execute_set<C: ShardLocks>(
+    fn execute_set(
         &mut self,
         idx: usize,
         probe: Probe,
         connection: usize,
         session: &mut Session,
-        batch: BatchContext<'_, C>,
+        batch: BatchContext<'_>,
     ) -> bool {
         let BatchContext { shards, now, .. } = batch;
         let (
@@ -605,11 +606,11 @@ impl RequestBatch {
         true
     }
 
-    pub(super) fn execute_one<C: ShardLocks>(
+    pub(super) fn execute_one(
         &mut self,
         idx: usize,
         session: &mut Session,
-        access: &mut Access<'_, C>,
+        access: &mut Access<'_>,
         node: &NodeState,
         now: Now,
     ) {
@@ -698,11 +699,11 @@ impl RequestBatch {
 /// Starts streaming the large value at the end of `rest`, the unexecuted input, into the store's
 /// pages. Returns the value and the request bytes to retain, or `None` if there is no value to
 /// stream.
-fn begin_streaming<C: ShardLocks>(
+fn begin_streaming(
     session: &mut Session,
     rest: &[u8],
     value_len_max: usize,
-    BatchContext { shards, node, now }: BatchContext<'_, C>,
+    BatchContext { shards, node, now }: BatchContext<'_>,
 ) -> Option<(StreamedValue, Vec<u8>)> {
     match &mut session.protocol {
         ProtocolState::Resp(resp) if resp.memcache.is_some() => None,

@@ -22,7 +22,6 @@ use crate::routing::split::{self, RoutedCommand, Scope, SplitRequest};
 use crate::session::reply_queue::{Dependency, Part, Route, Scatter};
 use crate::session::resp::ReplyMode;
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::access::ShardLocks;
 use crate::stats::Counter;
 
 /// Maximum time to delay a redirect to a member that may not yet know that it owns the slot. That
@@ -42,13 +41,13 @@ fn are_primaries_current(view: &View, slots: &[Slot]) -> bool {
 
 impl RequestBatch {
     /// Forwards, redirects or holds a request that this member cannot execute.
-    pub(super) fn forward_or_redirect<C: ShardLocks>(
+    pub(super) fn forward_or_redirect(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         footprint: Footprint<'_>,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         if let Some(origin) = &mut session.forwarded {
             origin.redirect_map = Some(ctx.view.map.idx);
@@ -66,13 +65,13 @@ impl RequestBatch {
     }
 
     /// Does the same for a client's request that needs nothing from this node.
-    pub(super) fn forward_parts<C: ShardLocks>(
+    pub(super) fn forward_parts(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         footprint: Footprint<'_>,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let Footprint { scope, is_write } = footprint;
         let is_single_slot = matches!(scope, Scope::Slot(_));
@@ -131,12 +130,7 @@ impl RequestBatch {
     }
 
     /// Returns the parts of request `idx` if it is an `MGET` that can be grouped by primary.
-    fn key_groups<C: ShardLocks>(
-        &self,
-        idx: usize,
-        session: &Session,
-        ctx: RouteContext<'_, C>,
-    ) -> Option<Scatter> {
+    fn key_groups(&self, idx: usize, session: &Session, ctx: RouteContext<'_>) -> Option<Scatter> {
         match (self.command_of(idx)?, &session.protocol) {
             ((CommandId::MGet, args), ProtocolState::Resp(resp))
                 if resp.is_plain() && !resp.is_cluster_view =>
@@ -162,12 +156,12 @@ impl RequestBatch {
     }
 
     /// Rejects a request with an error instead of forwarding it.
-    pub(super) fn fail<C: ShardLocks>(
+    pub(super) fn fail(
         &mut self,
         idx: usize,
         session: &mut Session,
         Failure { text, .. }: &Failure,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) {
         let from = self.output.position();
         commands::write_error(text, &mut self.counts, &mut self.output);
@@ -175,13 +169,13 @@ impl RequestBatch {
     }
 
     /// Splits a request into the parts that other members execute.
-    fn split_request_parts<C: ShardLocks>(
+    fn split_request_parts(
         &self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         scope: &Scope,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Result<SplitRequest, Failure> {
         let whole =
             |slot, bytes, merge| Ok(SplitRequest::of((vec![(Route::Slot(slot), bytes)], merge)));
@@ -318,13 +312,13 @@ impl RequestBatch {
     /// Tries to serve a read of a remote key from the hot-key cache. Returns `Err` if the reply was
     /// written, and otherwise whether the forwarded request should ask for a hot-key lease.
     #[inline]
-    pub(super) fn read_hot_key<C: ShardLocks>(
+    pub(super) fn read_hot_key(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         is_write: bool,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Result<bool, CacheHit> {
         let is_cacheable = match (&self.requests[idx].kind, &session.protocol) {
             (

@@ -19,7 +19,7 @@ use crate::output::{Insert, Output};
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::ReplyFormatter as _;
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::Shards;
 use crate::state::NodeState;
 
 /// The recipient of the reply to a forwarded request.
@@ -83,16 +83,16 @@ impl PeerSessions {
     }
 
     #[inline]
-    pub(super) fn reply(&mut self, to: Requester, outcome: Outcome<'_>, shards: &impl ShardLocks) {
+    pub(super) fn reply(&mut self, to: Requester, outcome: Outcome<'_>, shards: &Shards) {
         let frame = Frame::Reply { ticket: to.ticket, map: to.map, outcome };
         if to.is_local {
-            shards.send_to_self(to.member, frame.to_bytes());
+            shards.outbox.send_to_self(to.member, frame.to_bytes());
         } else if matches!(outcome, Outcome::Done(bytes) if bytes.len() <= SHORT_LEN_MAX) {
             self.frame.clear();
             frame.encode(&mut self.frame);
-            shards.send_copy(to.member, &self.frame);
+            shards.outbox.send_copy(to.member, &self.frame);
         } else {
-            shards.send_request(to.member, frame.to_bytes());
+            shards.outbox.send_request(to.member, frame.to_bytes());
         }
     }
 
@@ -103,7 +103,7 @@ impl PeerSessions {
         &mut self,
         ticket: Ticket,
         release: Release,
-        shards: &impl ShardLocks,
+        shards: &Shards,
         node: &NodeState,
     ) -> bool {
         let (idx, number) = connection_and_number_of(ticket);
@@ -131,7 +131,7 @@ impl PeerSessions {
         &mut self,
         batch: &RequestBatch,
         output: ConnectionOutput<'_>,
-        shards: &impl ShardLocks,
+        shards: &Shards,
         node: &NodeState,
     ) -> bool {
         let Some(Waiting::Session(session, reply)) = self.get(output.connection) else {

@@ -22,7 +22,7 @@ use crate::routing::scripts;
 use crate::session::reply_queue::{Part, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 
 /// The state of a request whose forwarded part is in flight or has just been answered.
 #[derive(Debug)]
@@ -58,12 +58,12 @@ impl RequestBatch {
     /// Starts or continues the interception for request `idx`. Returns `None` if the request is to
     /// be routed as usual.
     #[inline]
-    pub(super) fn intercept<C: ShardLocks>(
+    pub(super) fn intercept(
         &mut self,
         idx: usize,
         connection: usize,
         session: &mut Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Option<RouteOutcome> {
         let RequestKind::Resp {
             command:
@@ -104,12 +104,12 @@ impl RequestBatch {
         }
     }
 
-    fn begin_broadcast<C: ShardLocks>(
+    fn begin_broadcast(
         &mut self,
         idx: usize,
         connection: usize,
         session: &mut Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Option<RouteOutcome> {
         let has_pending = self.has_pending_replies(session);
         let RequestKind::Resp { args, command: Some(id), is_inline, .. } = &self.requests[idx].kind
@@ -158,13 +158,13 @@ impl RequestBatch {
 
     /// Forwards the `EXEC` at `idx` without its local commands. Returns `None` if the request is
     /// not a transaction that has any.
-    pub(super) fn forward_without_local_commands<C: ShardLocks>(
+    pub(super) fn forward_without_local_commands(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         footprint: Footprint<'_>,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Option<RouteOutcome> {
         let has_pending = self.has_pending_replies(session);
         let resp = resp_client(session)?;
@@ -210,13 +210,13 @@ impl RequestBatch {
     }
 
     /// Runs the local commands of a transaction and writes its complete reply.
-    fn finish_transaction<C: ShardLocks>(
+    fn finish_transaction(
         &mut self,
         local: &LocalCommands,
         mode: ReplyMode,
         reply: &[u8],
         resp: &mut RespSession,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) {
         let from = self.output.position();
         resp.reply_mode = if mode == ReplyMode::Off { mode } else { ReplyMode::On };

@@ -10,18 +10,18 @@ use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::error::Fault;
 use crate::session::Session;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::shard::slot_walk::SlotWalk;
 
 impl RequestBatch {
     /// Executes a keyless command on all slots for which this member is the primary.
-    pub(super) fn execute_keyless<C: ShardLocks>(
+    pub(super) fn execute_keyless(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         is_write: bool,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Result<(), Admission> {
         let RouteContext { shards, node, now, view } = ctx;
         // A Redis Cluster client that visits every primary would miss the slots being restored.
@@ -73,13 +73,13 @@ impl RequestBatch {
     }
 
     /// Executes a keyless command, or a transaction that contains one, with all shards locked.
-    fn execute_keyless_atomically<C: ShardLocks>(
+    fn execute_keyless_atomically(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         is_write: bool,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Result<(), Admission> {
         let RouteContext { shards, node, now, view } = ctx;
         let mut access = Access::holding(shards, (0..shards.count()).collect());

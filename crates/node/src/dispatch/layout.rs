@@ -19,7 +19,7 @@ use crate::layout::{Gate, is_gated};
 use crate::routing::split::{self, Scope};
 use crate::session::reply_queue::ACK_TIMEOUT;
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::state::NodeState;
 use crate::stats::Counter;
 
@@ -47,11 +47,11 @@ impl RequestBatch {
 
     /// Executes request `idx` on a standalone node, or puts it on hold.
     #[inline]
-    pub(super) fn execute_standalone<C: ShardLocks>(
+    pub(super) fn execute_standalone(
         &mut self,
         idx: usize,
         session: &mut Session,
-        BatchContext { shards, node, now }: BatchContext<'_, C>,
+        BatchContext { shards, node, now }: BatchContext<'_>,
     ) -> RouteOutcome {
         if self.is_frozen(idx, session, node)
             && let Some(view) = &node.latest_view.get()
@@ -102,11 +102,11 @@ impl RequestBatch {
     /// Puts a request on hold for a change of the map. Rejects it before a member that forwarded it
     /// would report it as in doubt.
     #[cold]
-    pub(super) fn hold_for_map<C: ShardLocks>(
+    pub(super) fn hold_for_map(
         &mut self,
         idx: usize,
         session: &mut Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let since = *session.held_since.get_or_insert(ctx.now.instant);
         if !ctx.view.busy().has_passed(ACK_TIMEOUT * 3 / 5, since, ctx.now.instant) {

@@ -13,7 +13,6 @@ use crate::commands::{BatchContext, http};
 use crate::load::{KEY_LEN_MAX, MEASURES, Measure, SampledKeys};
 use crate::memcache;
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 use crate::stats::Counter;
 
@@ -74,13 +73,13 @@ impl RequestBatch {
 
     /// Informs the sampler that `requests`, a run or a prefix of one, have been executed.
     #[inline]
-    pub(super) fn record_executed<C: ShardLocks>(
+    pub(super) fn record_executed(
         &mut self,
         requests: Range<usize>,
         read: &ConnectionInput,
         session: &mut Session,
-        batch: BatchContext<'_, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        batch: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
     ) {
         if self.sampler.left() == 0 {
             self.end_sample(requests.start, read, session, batch, ctx);
@@ -158,13 +157,13 @@ impl RequestBatch {
 
     #[cold]
     #[inline(never)]
-    fn end_sample<C: ShardLocks>(
+    fn end_sample(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
-        BatchContext { node, now, .. }: BatchContext<'_, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        BatchContext { node, now, .. }: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
     ) {
         let Some((mut sample, cpu)) = self.sampler.end(&node.load) else { return };
         self.await_sampled_reply(idx, sample.is_write, session, now);

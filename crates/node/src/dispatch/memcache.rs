@@ -20,7 +20,7 @@ use crate::memcache::{self, access, errors};
 use crate::routing::split::Scope;
 use crate::session::resp::RespSession;
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::state::NodeState;
 
 /// Maximum number of requests decoded for a connection per batch. A request may take only two
@@ -140,13 +140,13 @@ impl RequestBatch {
 
     /// Checks and routes request `idx` of a memcached client, and translates its failure.
     #[inline(never)]
-    pub(super) fn route_memcache<C: ShardLocks>(
+    pub(super) fn route_memcache(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
-        batch: BatchContext<'_, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        batch: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
     ) -> RouteOutcome {
         let request = &self.memcache_at(self.requests[idx].start).request;
         let (envelope, is_end) = (request.envelope(), request.format == Format::End);
@@ -180,12 +180,12 @@ impl RequestBatch {
     }
 
     /// Refuses or holds request `idx`. Returns `None` if it is to be routed.
-    fn admit_memcache<C: ShardLocks>(
+    fn admit_memcache(
         &mut self,
         idx: usize,
         session: &mut Session,
-        BatchContext { node, .. }: BatchContext<'_, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        BatchContext { node, .. }: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
     ) -> Option<RouteOutcome> {
         // The general path holds every request until the users are known.
         let (ProtocolState::Resp(resp), false) = (&mut session.protocol, self.is_awaiting_users)
@@ -212,11 +212,11 @@ impl RequestBatch {
 
     /// Executes a request on this node.
     #[inline(never)]
-    pub(super) fn execute_memcache<C: ShardLocks>(
+    pub(super) fn execute_memcache(
         &mut self,
         number: usize,
         session: &mut RespSession,
-        access: &mut Access<'_, C>,
+        access: &mut Access<'_>,
         node: &NodeState,
         now: Now,
     ) -> Disposition {

@@ -16,7 +16,7 @@ use crate::output::OutputPosition;
 use crate::script::Script;
 use crate::session::reply_queue::Dependency;
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::shard::observer::HeldMessages;
 use crate::state::NodeState;
 
@@ -63,13 +63,13 @@ impl RequestBatch {
 
     /// Prepares request `idx`, and runs it if it blocks. Returns `None` if it is routed as usual.
     #[inline(never)]
-    pub(super) fn before_messaging<C: ShardLocks>(
+    pub(super) fn before_messaging(
         &mut self,
         idx: usize,
         connection: usize,
         session: &mut Session,
-        batch: BatchContext<'_, C>,
-        ctx: Option<RouteContext<'_, C>>,
+        batch: BatchContext<'_>,
+        ctx: Option<RouteContext<'_>>,
     ) -> Option<RouteOutcome> {
         // The later steps of an earlier command still need its caller.
         if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier()) {
@@ -117,13 +117,13 @@ impl RequestBatch {
 
     /// Finishes request `idx`, whose reply starts at `from`.
     #[inline(never)]
-    pub(super) fn after_messaging<C: ShardLocks>(
+    pub(super) fn after_messaging(
         &mut self,
         idx: usize,
         connection: usize,
         from: OutputPosition,
         session: &mut Session,
-        BatchContext { node, now, .. }: BatchContext<'_, C>,
+        BatchContext { node, now, .. }: BatchContext<'_>,
     ) {
         session.end_hold();
         let id = self.command_of(idx).map(|(id, _)| id);
@@ -152,13 +152,13 @@ impl RequestBatch {
     /// Makes the messages of a script or a transaction wait for its commit in all `slots`, and its
     /// reply, which starts at `from`, for their delivery. Returns false if there are no messages.
     #[inline(never)]
-    pub(super) fn hold_messages<C: ShardLocks>(
+    pub(super) fn hold_messages(
         &mut self,
         (connection, session): (usize, &mut Session),
         from: OutputPosition,
         slots: &[Slot],
-        access: &mut Access<'_, C>,
-        ctx: RouteContext<'_, C>,
+        access: &mut Access<'_>,
+        ctx: RouteContext<'_>,
     ) -> bool {
         let ProtocolState::Resp(resp) = &mut session.protocol else { return false };
         let messages = std::mem::take(&mut resp.messaging().unpublished);

@@ -23,16 +23,17 @@ use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{Dependency, Part, Resume, Route, RunningCommand, Scatter};
 use crate::session::resp::ReplyMode;
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
+use crate::shard::locks::Shards;
 use crate::state::NodeState;
 
 impl RequestBatch {
     /// Advances a command that [must complete](Session::must_complete), outside a batch. Executes
     /// no other request of the session and releases no reply.
-    pub fn continue_command<C: ShardLocks>(
+    pub fn continue_command(
         &mut self,
         session: &mut Session,
-        shards: &C,
+        shards: &Shards,
         node: &NodeState,
         now: Now,
     ) {
@@ -46,13 +47,13 @@ impl RequestBatch {
 
     /// Starts request `idx`, which touches `slots`, if it is a multi-step command. Returns whether
     /// it is.
-    pub(super) fn begin_multi_step<C: ShardLocks>(
+    pub(super) fn begin_multi_step(
         &mut self,
         idx: usize,
         connection: usize,
         session: &mut Session,
         slots: &[Slot],
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> bool {
         let (
             RequestKind::Resp { args, command: Some(id), is_inline, .. },
@@ -100,12 +101,7 @@ impl RequestBatch {
     /// Advances the multi-step command whose step has completed. Takes no shard lock, because the
     /// batch may hold a block's read locks.
     #[cold]
-    pub(super) fn end_step<C: ShardLocks>(
-        &mut self,
-        step: Scatter,
-        session: &mut Session,
-        ctx: RouteContext<'_, C>,
-    ) {
+    pub(super) fn end_step(&mut self, step: Scatter, session: &mut Session, ctx: RouteContext<'_>) {
         let formatter =
             SessionFormatter::of(session, ctx.node, ctx.view.has_leader(ctx.now.instant));
         let (Some((mut running, replies)), ProtocolState::Resp(resp)) =

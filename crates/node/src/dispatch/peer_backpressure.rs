@@ -22,7 +22,6 @@ use crate::args::Args;
 use crate::forward_frame::{SHORT_LEN_MAX, SizeClass};
 use crate::routing::split::{self, Kind};
 use crate::session::{PeerReplyState, ProtocolState, Session};
-use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
 /// Maximum bytes of queued replies per member and [`SizeClass`] class. An acknowledgment may have
@@ -60,16 +59,13 @@ impl Undelivered {
 
     /// Returns the total bytes of replies in class `class` that are queued for `to`. Queries the
     /// I/O layer at most once per batch.
-    fn total<C: ShardLocks>(
-        &mut self,
-        to: Member,
-        class: SizeClass,
-        ctx: RouteContext<'_, C>,
-    ) -> &mut usize {
+    fn total(&mut self, to: Member, class: SizeClass, ctx: RouteContext<'_>) -> &mut usize {
         let at = self.totals.iter().position(|(of, _)| *of == (to, class)).unwrap_or_else(|| {
             let here = class.sum(self.of_sessions.iter().filter(|it| it.1 == to).map(|it| it.2));
-            self.totals
-                .push(((to, class), here + ctx.shards.undelivered_len(to, ctx.view.me, class)));
+            self.totals.push((
+                (to, class),
+                here + ctx.shards.outbox.undelivered_len(to, ctx.view.me, class),
+            ));
             self.totals.len() - 1
         });
         &mut self.totals[at].1
@@ -78,12 +74,12 @@ impl Undelivered {
 
 impl RequestBatch {
     /// Returns whether forwarded request `idx` may be executed now. If not, marks it as deferred.
-    pub(super) fn may_begin<C: ShardLocks>(
+    pub(super) fn may_begin(
         &mut self,
         idx: usize,
         session: &mut Session,
         Footprint { is_write, .. }: Footprint<'_>,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> bool {
         let kind = self.kind_of(idx, session, is_write);
         let Some(origin) = session.forwarded.as_mut().filter(|_| kind != Kind::Read) else {
@@ -130,11 +126,11 @@ impl RequestBatch {
 
     /// Counts the reply just written for a peer session if it is long. Discards a repeatable reply
     /// that exceeds the limit, and defers its request.
-    pub(super) fn limit_peer_reply<C: ShardLocks>(
+    pub(super) fn limit_peer_reply(
         &mut self,
         connection: usize,
         session: &mut Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) {
         let from = self.released_end;
         let inserted: usize =

@@ -27,7 +27,7 @@ use crate::forward_frame::{
 use crate::output::OutputPosition;
 use crate::session::reply_queue::Dependency;
 use crate::session::{Disposition, ForwardedOrigin, ProtocolState, Session};
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::Shards;
 use crate::state::NodeState;
 
 /// The forwarded requests of the current batch, in the order of its reads.
@@ -143,10 +143,10 @@ impl RequestBatch {
     /// Executes the forwarded requests, sends the replies that are ready, and begins a new batch.
     /// Returns the indexes of the new peer sessions, which the caller must poll when they are due.
     #[must_use]
-    pub fn execute_forwarded<C: ShardLocks>(
+    pub fn execute_forwarded(
         &mut self,
         peer_sessions: &mut PeerSessions,
-        shards: &C,
+        shards: &Shards,
         node: &NodeState,
         now: Now,
     ) -> Vec<usize> {
@@ -203,13 +203,13 @@ impl RequestBatch {
 
     /// Hands a session, whose output starts at `from`, to `peer_sessions`. Returns its index unless
     /// its reply is already complete.
-    fn keep_session<C: ShardLocks>(
+    fn keep_session(
         &mut self,
         session: Box<Session>,
         to: Requester,
         from: OutputPosition,
         peer_sessions: &mut PeerSessions,
-        batch: BatchContext<'_, C>,
+        batch: BatchContext<'_>,
     ) -> Option<usize> {
         let (connection, inserts) =
             (peer_sessions.next_idx(), &self.output.inserts[from.inserts..]);
@@ -245,7 +245,7 @@ impl RequestBatch {
         session: &Session,
         to: Requester,
         peer_sessions: &mut PeerSessions,
-        shards: &impl ShardLocks,
+        shards: &Shards,
     ) -> bool {
         let reply = &self.output.bytes[self.released_end.bytes..];
         let is_short =

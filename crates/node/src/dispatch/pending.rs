@@ -14,7 +14,8 @@ use crate::session::Session;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{self, Dependency, ReplyQueue, Resume, Scatter};
 use crate::shard::ShardState;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
+use crate::shard::locks::Shards;
 use crate::stats::Counter;
 
 /// A reply of the current connection that cannot be sent with this batch.
@@ -49,12 +50,12 @@ pub(super) struct ExecutedWrite {
 
 impl RequestBatch {
     /// Holds back the reply that starts at output position `from` until all `gates` are committed.
-    pub(super) fn await_commits<C: ShardLocks>(
+    pub(super) fn await_commits(
         &mut self,
         connection: usize,
         from: OutputPosition,
         Gated { gates, is_write, retry }: Gated,
-        access: &mut Access<'_, C>,
+        access: &mut Access<'_>,
     ) {
         let left = u32::try_from(gates.len()).unwrap_or(u32::MAX);
         if left == 0 {
@@ -167,11 +168,7 @@ impl RequestBatch {
 
     /// Queues the connection's replies that must wait, and releases those that are ready into the
     /// output.
-    pub(super) fn release_ready_replies<C: ShardLocks>(
-        &mut self,
-        session: &mut Session,
-        ctx: RouteContext<'_, C>,
-    ) {
+    pub(super) fn release_ready_replies(&mut self, session: &mut Session, ctx: RouteContext<'_>) {
         if !self.waiting.is_empty() || session.reply_queue.is_some() {
             self.queue_output(session, ctx.now.instant);
         }
@@ -200,12 +197,7 @@ impl RequestBatch {
 
     /// Sends the session's pending requests to other members, and advances a multi-step command
     /// whose step has completed.
-    pub(super) fn advance<C: ShardLocks>(
-        &mut self,
-        session: &mut Session,
-        target: Resume,
-        ctx: RouteContext<'_, C>,
-    ) {
+    pub(super) fn advance(&mut self, session: &mut Session, target: Resume, ctx: RouteContext<'_>) {
         while let Some(mut queue) = session.reply_queue.take() {
             queue.resume(target, ctx.now.instant, ctx.view, || {
                 session.may_buffer_next_reply(&ctx.node.buffer_budget)
@@ -214,10 +206,10 @@ impl RequestBatch {
             let queue = session.reply_queue.insert(queue);
             queue.poll(ctx.now.instant, ctx.view, |to, frame| {
                 if to == ctx.view.me {
-                    ctx.shards.send_to_self(to, frame);
+                    ctx.shards.outbox.send_to_self(to, frame);
                 } else {
                     self.counts.add(Counter::Forwarded, is_client.into());
-                    ctx.shards.send_request(to, frame);
+                    ctx.shards.outbox.send_request(to, frame);
                 }
             });
             let Some(step) = queue.take_finished_step() else { return };
@@ -227,7 +219,7 @@ impl RequestBatch {
     }
 
     /// Flushes the pending replication messages and notifications of the batch's dirty shards.
-    pub(super) fn flush_dirty_shards<C: ShardLocks>(&mut self, shards: &C, now: Now) {
+    pub(super) fn flush_dirty_shards(&mut self, shards: &Shards, now: Now) {
         for shard_idx in std::mem::take(&mut self.dirty).iter() {
             shards.flush(&mut shards.write(shard_idx), now);
         }

@@ -18,7 +18,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Now, UnixTime};
 
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::{ReadGuard, Shards};
 use crate::shard::{ShardState, effect};
 
 /// Maximum number of requests in a block: enough to overlap cache misses, but few enough that
@@ -33,11 +33,7 @@ const NO_NAMESPACE: NamespaceId = NamespaceId(u16::MAX);
 
 /// Prefetches the entries that a peer's replication `messages` refer to, so that applying them does
 /// not stall on memory. Returns one probe per message.
-pub fn probe_messages<C: ShardLocks>(
-    shards: &C,
-    seed: HashSeed,
-    messages: &[Message],
-) -> Vec<Probe> {
+pub fn probe_messages(shards: &Shards, seed: HashSeed, messages: &[Message]) -> Vec<Probe> {
     let location = |message: &Message| {
         let key = message.body.effect().and_then(|effect| effect::first_key(effect, seed));
         // For a message without a key, prefetch only the slot's replication state.
@@ -56,8 +52,8 @@ pub fn probe_messages<C: ShardLocks>(
 
 /// Prefetches the entries of a multi-key read. The caller must hold no shard lock.
 #[inline(never)]
-pub(super) fn prefetch_keys<C: ShardLocks>(
-    shards: &C,
+pub(super) fn prefetch_keys(
+    shards: &Shards,
     namespace: NamespaceId,
     keys: impl Iterator<Item = KeyHash>,
 ) {
@@ -113,7 +109,7 @@ impl LockedProbe {
 }
 
 /// A block of requests and the read locks of their shards.
-pub(crate) struct Block<'c, C: ShardLocks> {
+pub(crate) struct Block<'c> {
     /// Index of the block's first request in the batch.
     first: usize,
     /// One element per request, of which the first `len` are valid. An array avoids the capacity
@@ -121,7 +117,7 @@ pub(crate) struct Block<'c, C: ShardLocks> {
     probes: [LockedProbe; BLOCK_LEN],
     len: usize,
     /// Empty after the locks have been released.
-    locks: ArrayVec<C::Read<'c>, BLOCK_LEN>,
+    locks: ArrayVec<ReadGuard<'c>, BLOCK_LEN>,
     /// Index into `locks` for each shard. Entries for shards outside the block are stale.
     lock_of: [u8; SHARDS_MAX as usize],
 }
@@ -130,7 +126,7 @@ pub(crate) struct Block<'c, C: ShardLocks> {
 const NO_LOCK: u8 = u8::MAX;
 const _: () = assert!(BLOCK_LEN < NO_LOCK as usize, "a lock index must fit in a byte");
 
-impl<'c, C: ShardLocks> Block<'c, C> {
+impl<'c> Block<'c> {
     /// Creates a block without requests.
     pub(crate) fn empty() -> Self {
         Self {
@@ -153,7 +149,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
     #[inline(never)] // Keeps the registers free for its loops.
     pub(crate) fn open(
         &mut self,
-        shards: &'c C,
+        shards: &'c Shards,
         first: usize,
         locations: impl Iterator<Item = Option<KeyLocation>> + Clone,
     ) {

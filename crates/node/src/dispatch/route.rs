@@ -32,7 +32,8 @@ use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{HotKeyLease, ProtocolState, Session};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
+use crate::shard::locks::Shards;
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
@@ -49,28 +50,18 @@ pub(super) enum RouteOutcome {
 }
 
 /// The shards, node state, time and cluster view used to route a request.
-pub(super) struct RouteContext<'a, C: ShardLocks> {
-    pub(super) shards: &'a C,
+#[derive(Clone, Copy)]
+pub(super) struct RouteContext<'a> {
+    pub(super) shards: &'a Shards,
     pub(super) node: &'a NodeState,
     pub(super) now: Now,
     pub(super) view: &'a View,
 }
 
-impl<C: ShardLocks> Clone for RouteContext<'_, C> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<C: ShardLocks> Copy for RouteContext<'_, C> {}
-
 /// Advances the time of a batch past a long request, which would otherwise count against the TTLs
 /// that later requests set.
 #[inline]
-pub(super) fn catch_up<C: ShardLocks>(
-    batch: &mut BatchContext<'_, C>,
-    ctx: &mut Option<RouteContext<'_, C>>,
-) {
+pub(super) fn catch_up(batch: &mut BatchContext<'_>, ctx: &mut Option<RouteContext<'_>>) {
     let now = batch.node.clock.catch_up(batch.now);
     if now.instant > batch.now.instant {
         batch.now = now;
@@ -79,11 +70,7 @@ pub(super) fn catch_up<C: ShardLocks>(
 }
 
 /// Returns the shards that the session's request on `slots` must lock.
-fn shards_to_lock<C: ShardLocks, B: FromIterator<usize>>(
-    session: &Session,
-    slots: &[Slot],
-    shards: &C,
-) -> B {
+fn shards_to_lock<B: FromIterator<usize>>(session: &Session, slots: &[Slot], shards: &Shards) -> B {
     match &session.protocol {
         ProtocolState::Resp(RespSession { queue: Some(queue), .. }) if queue.locks_all_shards() => {
             (0..shards.count()).collect()
@@ -103,12 +90,12 @@ pub(super) struct Footprint<'a> {
 
 impl RequestBatch {
     /// Executes request `idx` locally, forwards it, or puts it on hold.
-    pub(super) fn execute_routed<C: ShardLocks>(
+    pub(super) fn execute_routed(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         if session.reply_queue.as_ref().is_some_and(|it| it.has_barrier() || it.is_full()) {
             return RouteOutcome::Held;
@@ -137,12 +124,12 @@ impl RequestBatch {
 
     /// Routes a request. A forwarded request is put on hold if an earlier one is on hold for any of
     /// its slots.
-    fn execute_in_order<C: ShardLocks>(
+    fn execute_in_order(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let (scope, is_write) = self.scope_of(idx, session, ctx.node);
         let footprint = Footprint { scope: &scope, is_write };
@@ -180,13 +167,13 @@ impl RequestBatch {
         step
     }
 
-    fn route_by_scope<C: ShardLocks>(
+    fn route_by_scope(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         footprint: Footprint<'_>,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         if self.is_frozen(idx, session, ctx.node) || self.awaits_gate(idx, session, ctx.node) {
             return self.hold_for_map(idx, session, ctx);
@@ -316,13 +303,13 @@ impl RequestBatch {
     }
 
     /// Executes a request if this member is the serving primary of all its `slots`.
-    fn execute_locally<C: ShardLocks>(
+    fn execute_locally(
         &mut self,
         idx: usize,
         read: &ConnectionInput,
         session: &mut Session,
         Footprint { scope, is_write }: Footprint<'_>,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Result<(), Admission> {
         let slots = scope.slots();
         let RouteContext { shards, node, now, .. } = ctx;
@@ -408,11 +395,11 @@ impl RequestBatch {
     }
 
     /// Grants a hot-key lease on the reply just written, unless the entry expires soon.
-    fn grant_hot_key_lease<C: ShardLocks>(
+    fn grant_hot_key_lease(
         &self,
         idx: usize,
         session: &mut Session,
-        access: &mut Access<'_, C>,
+        access: &mut Access<'_>,
         slot: Slot,
         now: Now,
     ) {
@@ -442,12 +429,12 @@ impl RequestBatch {
 
     /// Returns the namespace of all keys of a request. Returns `None` if strict acknowledgment
     /// applies regardless of the namespace, as when all namespaces are strict.
-    fn namespace_of<C: ShardLocks>(
+    fn namespace_of(
         &self,
         idx: usize,
         is_write: bool,
         session: &Session,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> Option<NamespaceId> {
         if ctx.view.map.is_strict() {
             return None;
@@ -502,12 +489,12 @@ impl RequestBatch {
 
     /// Puts a request on hold until it can be executed. After [`HOLD_TIMEOUT`], rejects it with
     /// `fault`.
-    fn hold<C: ShardLocks>(
+    fn hold(
         &mut self,
         idx: usize,
         session: &mut Session,
         fault: Fault,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let since = *session.held_since.get_or_insert(ctx.now.instant);
         if !ctx.view.busy().has_passed(HOLD_TIMEOUT, since, ctx.now.instant) {
@@ -517,12 +504,12 @@ impl RequestBatch {
     }
 
     /// Replies to request `idx` with the error for `fault`.
-    pub(super) fn reject<C: ShardLocks>(
+    pub(super) fn reject(
         &mut self,
         idx: usize,
         session: &mut Session,
         fault: Fault,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         session.end_hold();
         // Drop the request's large value, so that the next request does not pick it up.
@@ -539,12 +526,12 @@ impl RequestBatch {
 
     /// Updates the session after a rejected request as execution would have: ends the transaction
     /// and applies `CLIENT REPLY` to the error that starts at `from`.
-    pub(super) fn finish_rejected<C: ShardLocks>(
+    pub(super) fn finish_rejected(
         &mut self,
         idx: usize,
         session: &mut Session,
         from: OutputPosition,
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) {
         let ProtocolState::Resp(resp) = &mut session.protocol else { return };
         resp.queue = None;
@@ -590,7 +577,7 @@ fn request_leases(scope: &Scope, view: &View) {
 
 /// Returns whether a Redis Cluster client must get `CLUSTERDOWN`, because this node has no valid
 /// metadata lease.
-fn is_down<C: ShardLocks>(session: &Session, ctx: &RouteContext<'_, C>) -> bool {
+fn is_down(session: &Session, ctx: &RouteContext<'_>) -> bool {
     session.is_cluster_view() && !ctx.view.has_meta_lease(ctx.now.instant)
 }
 

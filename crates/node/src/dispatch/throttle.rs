@@ -15,7 +15,7 @@ use crate::error::Fault;
 use crate::session::reply_queue::HOLD_TIMEOUT;
 use crate::session::reply_queue::reservation::DEFERRAL_TIMEOUT;
 use crate::session::{PeerReplyState, Session};
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::Shards;
 
 /// A write that is waiting for replication to catch up.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct Throttled {
 }
 
 /// Returns whether writes to `slot` must wait for replication, and for nothing else.
-pub(super) fn is_throttled<C: ShardLocks>(slot: Slot, shards: &C, now: Now) -> bool {
+pub(super) fn is_throttled(slot: Slot, shards: &Shards, now: Now) -> bool {
     shards.read(shards.shard_of(slot)).may_write(slot, now) == Err(Admission::Throttled)
 }
 
@@ -37,12 +37,12 @@ fn wait_max(session: &Session) -> Duration {
 
 impl RequestBatch {
     /// Holds back request `idx`, which writes to `slots`, until replication has caught up.
-    pub(super) fn throttle<C: ShardLocks>(
+    pub(super) fn throttle(
         &mut self,
         idx: usize,
         session: &mut Session,
         slots: &[Slot],
-        ctx: RouteContext<'_, C>,
+        ctx: RouteContext<'_>,
     ) -> RouteOutcome {
         let RouteContext { shards, node, now, .. } = ctx;
         let since = session.throttled_since().unwrap_or(now.instant);
@@ -70,11 +70,11 @@ impl RequestBatch {
     /// again, which would copy its value twice. Returns false, and does nothing, for any other
     /// session.
     #[inline]
-    pub fn add_if_throttled<C: ShardLocks>(
+    pub fn add_if_throttled(
         &mut self,
         connection: usize,
         session: &mut Session,
-        shards: &C,
+        shards: &Shards,
         now: Now,
     ) -> bool {
         let Some(Throttled { since, slot: Some(slot) }) = session.throttled else { return false };

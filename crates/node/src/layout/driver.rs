@@ -20,7 +20,8 @@ use super::{Gate, NamespaceRules, Rules};
 use crate::commands::keyspace::{ScanPosition, entries};
 use crate::commands::{BatchContext, conversion};
 use crate::namespaces::configure;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
+use crate::shard::locks::Shards;
 use crate::state::NodeState;
 
 /// Time after which a member aborts a vote, so that the namespace is served again.
@@ -134,7 +135,7 @@ impl LayoutDriver {
     }
 
     /// Gives the node the rules that follow from `map`. No batch may be executing.
-    pub fn apply<C: ShardLocks>(&mut self, map: &Map, node: &NodeState, shards: &C, now: Now) {
+    pub fn apply(&mut self, map: &Map, node: &NodeState, shards: &Shards, now: Now) {
         let before = node.namespaces.all();
         self.rules = self.rules_of(map);
         node.namespaces.set_rules(self.rules.clone());
@@ -153,11 +154,11 @@ impl LayoutDriver {
     }
 
     /// Does a bounded amount of work. The rules must be current for `view`.
-    pub fn step<C: ShardLocks>(
+    pub fn step(
         &mut self,
         view: &View,
         node: &NodeState,
-        shards: &C,
+        shards: &Shards,
         now: Now,
     ) -> LayoutOutput {
         let (map, ctx) = (&*view.map, BatchContext { shards, node, now });
@@ -185,12 +186,7 @@ impl LayoutDriver {
         out
     }
 
-    fn vote<C: ShardLocks>(
-        &mut self,
-        view: &View,
-        ctx: BatchContext<'_, C>,
-        out: &mut LayoutOutput,
-    ) {
+    fn vote(&mut self, view: &View, ctx: BatchContext<'_>, out: &mut LayoutOutput) {
         let (access, now) = (Access::each(ctx.shards), ctx.now.instant);
         self.votes.retain(|&id, (ver, _)| view.map.layout(id).is_some_and(|it| it.ver == *ver));
         for (namespace, record) in view.map.layouts() {
@@ -237,11 +233,11 @@ impl LayoutDriver {
 
 impl Conversion {
     /// Takes the next step. Returns false once the conversion is over.
-    fn advance<C: ShardLocks>(
+    fn advance(
         &mut self,
         namespace: NamespaceId,
         View { map, me, .. }: &View,
-        ctx: BatchContext<'_, C>,
+        ctx: BatchContext<'_>,
         out: &mut LayoutOutput,
     ) -> bool {
         match *self {

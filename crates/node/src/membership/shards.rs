@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Ticks, transfers and migration orders | skipped, because they are repeated |
 //! | Views and reconnections | [`Postponed`], and retried on every tick |
-//! | Replication messages | left to the owner of the shards ([`Shards::receive`]) |
+//! | Replication messages | left to the owner of the shards ([`MemberShards::receive`]) |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use ringhold_types::time::Now;
 use super::controller::Input;
 use crate::dispatch::prefetch;
 use crate::shard::ShardState;
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::Shards;
 
 /// A node's shards, which workers may keep locked for a long time.
-pub trait Shards {
+pub trait MemberShards {
     /// Returns the number of replicated shards: a power of two, or 0 while the node is standalone.
     fn count(&self) -> usize;
 
@@ -48,25 +48,30 @@ pub(super) struct Postponed {
 
 impl Postponed {
     /// Applies or postpones `view`, and returns the outcome for the controller.
-    pub(super) fn publish(&mut self, now: Now, view: Arc<View>, shards: &mut impl Shards) -> Input {
+    pub(super) fn publish(
+        &mut self,
+        now: Now,
+        view: Arc<View>,
+        shards: &mut impl MemberShards,
+    ) -> Input {
         let idx = view.map.idx;
         self.view = (!shards.try_publish(now, &view)).then_some(view);
         if self.view.is_some() { Input::Postponed } else { Input::Applied { idx } }
     }
 
     /// Tells the shards that messages to `member` may have been lost with a connection.
-    pub(super) fn reconnected(&mut self, now: Now, member: Member, shards: &mut impl Shards) {
+    pub(super) fn reconnected(&mut self, now: Now, member: Member, shards: &mut impl MemberShards) {
         self.reconnections.extend((0..shards.count()).map(|idx| (member, idx)));
         self.report_reconnections(now, shards);
     }
 
     /// Tries all work again. Returns the outcome for the controller if a view was waiting.
-    pub(super) fn retry(&mut self, now: Now, shards: &mut impl Shards) -> Option<Input> {
+    pub(super) fn retry(&mut self, now: Now, shards: &mut impl MemberShards) -> Option<Input> {
         self.report_reconnections(now, shards);
         self.view.take().map(|view| self.publish(now, view, shards))
     }
 
-    fn report_reconnections(&mut self, now: Now, shards: &mut impl Shards) {
+    fn report_reconnections(&mut self, now: Now, shards: &mut impl MemberShards) {
         self.reconnections.retain(|&(member, idx)| {
             !shards.try_step(now, idx, |shard| shard.reconnected(now, member))
         });
@@ -74,7 +79,7 @@ impl Postponed {
 }
 
 /// Passes a migration order to the shards of its slots.
-pub(super) fn migrate(now: Now, order: &MigrationOrder, shards: &mut impl Shards) {
+pub(super) fn migrate(now: Now, order: &MigrationOrder, shards: &mut impl MemberShards) {
     let Some(mask) = shards.count().checked_sub(1) else { return };
     for slot in order.batch.slots.iter() {
         shards.try_step(now, slot.index() & mask, |shard| {
@@ -88,13 +93,7 @@ pub(super) fn migrate(now: Now, order: &MigrationOrder, shards: &mut impl Shards
 
 /// Delivers a member's replication messages to replicated shards, waiting for each lock once. `now`
 /// must have been read after the messages were received, because slot clocks continue from it.
-pub fn receive<C: ShardLocks>(
-    now: Now,
-    from: Member,
-    messages: &[Message],
-    shards: &C,
-    seed: HashSeed,
-) {
+pub fn receive(now: Now, from: Member, messages: &[Message], shards: &Shards, seed: HashSeed) {
     let probes = prefetch::probe_messages(shards, seed, messages);
     // Group the messages by shard, preserving their order. Counting sort is used because messages
     // outnumber shards.
@@ -117,7 +116,7 @@ pub fn receive<C: ShardLocks>(
         if start < end {
             let own = order[start..end].iter().map(|&number| (&messages[number], &probes[number]));
             let mut shard = shards.write(idx);
-            shard.receive(now, from, own, shards);
+            shard.receive(now, from, own, &shards);
             shards.flush(&mut shard, now);
         }
         start = end;

@@ -8,16 +8,12 @@ use ringhold_wire::memcache::encode::Exchange;
 use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
 use crate::shard::Removed;
-use crate::shard::access::ShardLocks;
 use crate::stats::Counter;
 
 type Stats = Vec<(&'static str, String)>;
 
 /// `stats [group]`
-pub(super) fn report<C: ShardLocks>(
-    exchange: Exchange<'_>,
-    call: &mut Call<'_, '_, C>,
-) -> CommandResult {
+pub(super) fn report(exchange: Exchange<'_>, call: &mut Call<'_, '_>) -> CommandResult {
     // Include the earlier requests of this batch.
     call.node.stats.take(0, call.counts);
     let stats = match exchange.key() {
@@ -35,7 +31,7 @@ pub(super) fn report<C: ShardLocks>(
     Ok(())
 }
 
-fn process<C: ShardLocks>(&Call { node, now, .. }: &Call<'_, '_, C>) -> Stats {
+fn process(&Call { node, now, .. }: &Call<'_, '_>) -> Stats {
     let seconds = |micros: &AtomicU64| {
         let micros = micros.load(Relaxed);
         format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000)
@@ -54,7 +50,7 @@ fn process<C: ShardLocks>(&Call { node, now, .. }: &Call<'_, '_, C>) -> Stats {
     ]
 }
 
-fn traffic<C: ShardLocks>(&Call { node, .. }: &Call<'_, '_, C>) -> Stats {
+fn traffic(&Call { node, .. }: &Call<'_, '_>) -> Stats {
     let total = |counter| node.stats.total(counter);
     let commands: Vec<_> = node.stats.calls().collect();
     let calls = |names: [&str; 2]| {
@@ -75,7 +71,7 @@ fn traffic<C: ShardLocks>(&Call { node, .. }: &Call<'_, '_, C>) -> Stats {
     counts.map(|(name, count)| (name, count.to_string())).into()
 }
 
-fn entries<C: ShardLocks>(call: &Call<'_, '_, C>) -> Stats {
+fn entries(call: &Call<'_, '_>) -> Stats {
     let (mut count, mut removed) = (0, Removed::default());
     call.access.read_each(|shard| {
         count += shard.entries(call.session.namespace);
@@ -92,7 +88,7 @@ fn entries<C: ShardLocks>(call: &Call<'_, '_, C>) -> Stats {
     ]
 }
 
-fn settings<C: ShardLocks>(call: &Call<'_, '_, C>) -> Stats {
+fn settings(call: &Call<'_, '_>) -> Stats {
     let node = call.node;
     let value_len_max = super::value_len_max(call.session, node.geometry.value_len_max);
     vec![

@@ -28,7 +28,8 @@ use ringhold_wire::resp::table::{CommandId, Streamed, find};
 
 use crate::args::LargeArg;
 use crate::shard::Key;
-use crate::shard::access::{ShardLocks, with_eviction};
+use crate::shard::access::with_eviction;
+use crate::shard::locks::Shards;
 
 /// Minimum length of a value that is streamed into pages, in bytes.
 pub const STREAMED_LEN_MIN: usize = 64 * 1024;
@@ -54,15 +55,9 @@ pub(crate) struct StreamedValue {
 
 impl StreamedValue {
     /// Allocates pages for a value of `len` bytes for `key`, evicting entries if necessary.
-    pub(crate) fn begin<C: ShardLocks>(
-        shards: &C,
-        key: Key<'_>,
-        arg: usize,
-        len: usize,
-        now: Now,
-    ) -> Self {
+    pub(crate) fn begin(shards: &Shards, key: Key<'_>, arg: usize, len: usize, now: Now) -> Self {
         let mut shard = shards.write(shards.shard_of(key.at.slot));
-        let pages = with_eviction(shards, &mut shard, now, |shard| {
+        let pages = with_eviction(&shards, &mut shard, now, |shard| {
             shard.begin_large(key.namespace, len, Arrival::Streamed, now)
         });
         Self { earlier: Vec::new(), arg, pages, len, remaining: len }
@@ -173,7 +168,7 @@ pub(crate) fn has_many_values(id: CommandId) -> bool {
 /// A value for another member is buffered and forwarded whole. In a cluster, the same applies if
 /// the command has other keys (`has_other_keys`), because they may be on other members.
 #[must_use]
-pub fn is_streamed_locally<C: ShardLocks>(shards: &C, slot: Slot, has_other_keys: bool) -> bool {
+pub fn is_streamed_locally(shards: &Shards, slot: Slot, has_other_keys: bool) -> bool {
     let shard = shards.read(shards.shard_of(slot));
     shard.is_standalone() || !has_other_keys && shard.is_primary(slot)
 }
@@ -194,10 +189,10 @@ pub struct Body {
 
 impl Body {
     /// Starts receiving the body of a request for `key`. `len` is its length in bytes, if known.
-    pub fn begin<C: ShardLocks>(shards: &C, key: Key<'_>, len: Option<usize>, now: Now) -> Self {
+    pub fn begin(shards: &Shards, key: Key<'_>, len: Option<usize>, now: Now) -> Self {
         let Key { namespace, at, .. } = key;
         let mut shard = shards.write(shards.shard_of(at.slot));
-        let pages = with_eviction(shards, &mut shard, now, |shard| {
+        let pages = with_eviction(&shards, &mut shard, now, |shard| {
             shard.begin_large(namespace, len.unwrap_or(0), Arrival::Streamed, now)
         });
         Self { namespace, at, pages, filled: 0 }
@@ -206,12 +201,12 @@ impl Body {
     /// Appends `bytes`. Returns false if there is no memory for them, in which case the request can
     /// be answered without reading the rest of the body.
     #[must_use]
-    pub fn write<C: ShardLocks>(&mut self, shards: &C, bytes: &[u8], now: Now) -> bool {
+    pub fn write(&mut self, shards: &Shards, bytes: &[u8], now: Now) -> bool {
         let len = self.filled.saturating_add(bytes.len());
         let Ok(pages) = &mut self.pages else { return false };
         if len > pages.len() {
             let mut shard = shards.write(shards.shard_of(self.at.slot));
-            let grown = with_eviction(shards, &mut shard, now, |shard| {
+            let grown = with_eviction(&shards, &mut shard, now, |shard| {
                 shard.grow_large(self.namespace, pages, len, Arrival::Streamed, now)
             });
             if let Err(error) = grown {

@@ -1,98 +1,30 @@
 //! Locked access to the shards that a request needs.
 //!
-//! The I/O layer implements [`ShardLocks`], which provides the node's [`ShardState`]s behind locks.
-//! The simulator needs no real locks. Commands receive an [`Access`], which either locks one shard
-//! per key as needed, or holds all shards of a multi-key command or transaction at once.
+//! Commands receive an [`Access`], which either locks one of the node's [`Shards`] per key as
+//! needed, or holds all shards of a multi-key command or transaction at once.
 //!
 //! Deadlock freedom: a thread that holds a shard lock only waits for a shard with a higher index. A
 //! thread that needs to evict from another shard only *tries* its lock ([`with_eviction`]).
 
 use std::cell::RefCell;
-use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
 
-use ringhold_cluster::map::view::View;
 use ringhold_store::entry::UpdateError;
 use ringhold_store::shard::QuotaShortage;
-use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
-use crate::forward_frame::SizeClass;
 use crate::shard::ShardState;
+use crate::shard::locks::{Delivery, Shards, WriteGuard};
 use crate::shard::slot_walk::SlotWalk;
 use crate::shard::transaction::Transaction;
 
-/// The node's shards, each behind its own lock.
-pub trait ShardLocks: 'static {
-    /// Guard for shared access to a shard.
-    type Read<'a>: Deref<Target = ShardState>
-    where
-        Self: 'a;
-    /// Guard for exclusive access to a shard.
-    type Write<'a>: DerefMut<Target = ShardState>
-    where
-        Self: 'a;
-
-    /// Guard for the cluster view that is used for routing.
-    type Routes<'a>: Deref<Target = Option<Arc<View>>>
-    where
-        Self: 'a;
-
-    /// Returns the view used for routing, which is `None` on a standalone node that serves every
-    /// slot.
-    ///
-    /// The view cannot change while the guard exists, so a caller that sees `None` may write to
-    /// shards without admission checks.
-    fn routes(&self) -> Self::Routes<'_>;
-
-    /// Flushes the pending replication messages and commit notifications of `shard`.
-    ///
-    /// Call it after each operation on a replicated shard while still holding the lock, so that a
-    /// slot's messages are sent in the slot's order.
-    fn flush(&self, shard: &mut ShardState, now: Now);
-
-    /// Sends a [`crate::forward_frame`] frame to another member.
-    fn send_request(&self, to: Member, frame: Vec<u8>);
-
-    /// Like [`Self::send_request`], for a frame that is cheaper to copy than to allocate. It must
-    /// not be a [long reply](crate::forward_frame::long_reply_len).
-    fn send_copy(&self, to: Member, frame: &[u8]) {
-        self.send_request(to, frame.to_vec());
-    }
-
-    /// Delivers a [`crate::forward_frame`] frame to this member, `me`, as if a peer had sent it.
-    fn send_to_self(&self, me: Member, frame: Vec<u8>);
-
-    /// Returns the bytes of long replies ([`crate::forward_frame::long_reply_len`]) in class
-    /// `class` that are queued for `to`. The recipient may be this member, `me`.
-    fn undelivered_len(&self, to: Member, me: Member, class: SizeClass) -> usize;
-
-    /// Returns the number of shards, which is a power of two.
-    fn count(&self) -> usize;
-
-    /// Locks shard `idx` for reading, blocking if necessary.
-    fn read(&self, idx: usize) -> Self::Read<'_>;
-
-    /// Locks shard `idx` for writing, blocking if necessary.
-    fn write(&self, idx: usize) -> Self::Write<'_>;
-
-    /// Locks shard `idx` for writing if its lock is free.
-    fn try_write(&self, idx: usize) -> Option<Self::Write<'_>>;
-
-    /// Returns the index of the shard that holds `slot`.
-    #[inline]
-    fn shard_of(&self, slot: Slot) -> usize {
-        slot.index() & (self.count() - 1)
-    }
-}
-
 /// One command's access to the shards.
-pub struct Access<'c, C: ShardLocks> {
-    shards: &'c C,
+pub struct Access<'c> {
+    shards: &'c Shards,
     /// Shards that stay locked for the whole command, in ascending order. If empty, each key locks
     /// its shard separately.
-    held: Vec<(usize, C::Write<'c>)>,
+    held: Vec<(usize, WriteGuard<'c>)>,
     /// Selects the slots of a keyless command. `None` means all slots for which this member is the
     /// primary.
     slot_walk: Option<SlotWalk<'c>>,
@@ -105,22 +37,22 @@ pub struct Access<'c, C: ShardLocks> {
 /// Work charged for each slot or entry that a scan visits, in bytes.
 pub(crate) const VISIT_WORK: u64 = 128;
 
-impl<C: ShardLocks> std::fmt::Debug for Access<'_, C> {
+impl std::fmt::Debug for Access<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let held: Vec<usize> = self.held.iter().map(|(idx, _)| *idx).collect();
         f.debug_struct("Access").field("held", &held).finish_non_exhaustive()
     }
 }
 
-impl<'c, C: ShardLocks> Access<'c, C> {
+impl<'c> Access<'c> {
     /// Creates an access that locks each key's shard on demand.
     #[inline]
-    pub fn each(shards: &'c C) -> Self {
+    pub fn each(shards: &'c Shards) -> Self {
         Self { shards, held: Vec::new(), slot_walk: None, work: 0, transaction: None }
     }
 
     /// Creates an access for a keyless command on a cluster member.
-    pub(crate) fn with_slot_walk(shards: &'c C, slot_walk: SlotWalk<'c>) -> Self {
+    pub(crate) fn with_slot_walk(shards: &'c Shards, slot_walk: SlotWalk<'c>) -> Self {
         Self { shards, held: Vec::new(), slot_walk: Some(slot_walk), work: 0, transaction: None }
     }
 
@@ -131,7 +63,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
 
     /// Creates an access that keeps `shard_idxs` locked until it is dropped, so that its operations
     /// are atomic. `shard_idxs` may be in any order and contain duplicates.
-    pub(crate) fn holding(shards: &'c C, mut shard_idxs: Vec<usize>) -> Self {
+    pub(crate) fn holding(shards: &'c Shards, mut shard_idxs: Vec<usize>) -> Self {
         shard_idxs.sort_unstable();
         shard_idxs.dedup();
         let held = shard_idxs.into_iter().map(|idx| (idx, shards.write(idx))).collect();
@@ -303,7 +235,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
 
     /// Returns the underlying shard locks.
     #[inline]
-    pub fn shards(&self) -> &'c C {
+    pub fn shards(&self) -> &'c Shards {
         self.shards
     }
 
@@ -339,7 +271,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         write: impl FnOnce(&mut ShardState, &dyn OtherShards) -> R,
     ) -> R {
         if self.held.is_empty() {
-            return write(&mut self.shards.write(idx), self.shards);
+            return write(&mut self.shards.write(idx), &self.shards);
         }
         match self.held.binary_search_by_key(&idx, |(held, _)| *held) {
             Ok(at) => {
@@ -368,19 +300,20 @@ pub trait OtherShards {
     fn evict_from(&self, idx: usize, quota: Option<QuotaShortage>, now: Now) -> Option<bool>;
 }
 
-impl<C: ShardLocks> OtherShards for C {
+// Only a sized type can become a `dyn OtherShards`, so this is implemented for the reference.
+impl<D: Delivery + ?Sized> OtherShards for &Shards<D> {
     fn evict_from(&self, idx: usize, quota: Option<QuotaShortage>, now: Now) -> Option<bool> {
         Some(evict_and_flush(self, &mut *self.try_write(idx)?, quota, now))
     }
 }
 
 /// All shards, including those that the command itself has locked.
-struct HeldShards<'h, C, G> {
-    shards: &'h C,
-    held: RefCell<[&'h mut [(usize, G)]; 2]>,
+struct HeldShards<'h, 'c> {
+    shards: &'h Shards,
+    held: RefCell<[&'h mut [(usize, WriteGuard<'c>)]; 2]>,
 }
 
-impl<C: ShardLocks, G: DerefMut<Target = ShardState>> OtherShards for HeldShards<'_, C, G> {
+impl OtherShards for HeldShards<'_, '_> {
     fn evict_from(&self, idx: usize, quota: Option<QuotaShortage>, now: Now) -> Option<bool> {
         match self.held.borrow_mut().iter_mut().flat_map(|it| it.iter_mut()).find(|it| it.0 == idx)
         {
@@ -391,7 +324,7 @@ impl<C: ShardLocks, G: DerefMut<Target = ShardState>> OtherShards for HeldShards
 }
 
 fn evict_and_flush(
-    shards: &impl ShardLocks,
+    shards: &Shards<impl Delivery + ?Sized>,
     shard: &mut ShardState,
     quota: Option<QuotaShortage>,
     now: Now,
@@ -420,8 +353,8 @@ const EVICTION_MISSES_MAX: usize = 8;
 ///
 /// The last error from `attempt`, or [`UpdateError::Full`] if not enough memory could be freed.
 #[inline]
-pub fn with_eviction<C: OtherShards + ?Sized, R>(
-    shards: &C,
+pub fn with_eviction<R>(
+    shards: &dyn OtherShards,
     shard: &mut ShardState,
     now: Now,
     mut attempt: impl FnMut(&mut ShardState) -> Result<R, UpdateError>,
@@ -435,8 +368,8 @@ pub fn with_eviction<C: OtherShards + ?Sized, R>(
 }
 
 #[cold]
-fn evict_and_retry<C: OtherShards + ?Sized, R>(
-    shards: &C,
+fn evict_and_retry<R>(
+    shards: &dyn OtherShards,
     shard: &mut ShardState,
     now: Now,
     first: usize,

@@ -7,7 +7,7 @@ use ringhold_store::shard::Target;
 use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::time::Now;
 
-use super::access::{Access, ShardLocks, with_eviction};
+use super::access::{Access, with_eviction};
 use super::{Key, OrderingMode, ShardState};
 use crate::diagnostics::Cause;
 
@@ -53,9 +53,9 @@ pub(crate) struct TreesMove<'k> {
 
 impl TreesMove<'_> {
     /// Moves the elements in O(1). Both shards must be held, and the caller deletes the source.
-    pub(crate) fn run<C: ShardLocks>(
+    pub(crate) fn run(
         self,
-        access: &mut Access<'_, C>,
+        access: &mut Access<'_>,
         seed: &HashSeed,
         now: Now,
     ) -> Result<(), UpdateError> {
@@ -82,8 +82,8 @@ impl TreesMove<'_> {
 
 /// Exchanges the unpacked collections of two keys in O(1). The second key must have one. Returns
 /// false if the first has none.
-pub(super) fn exchange_trees<C: ShardLocks>(
-    access: &mut Access<'_, C>,
+pub(super) fn exchange_trees(
+    access: &mut Access<'_>,
     [one, other]: [Key<'_>; 2],
     kind: Kind,
     now: Now,

@@ -28,7 +28,7 @@ use ringhold_store::entry::Change;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::Shards;
 
 /// Number of parts into which a slot's keys are divided. A set of parts fits in one byte.
 pub(crate) const PARTS: usize = 8;
@@ -150,7 +150,7 @@ impl InvalidationPolls {
     /// `now` must have been read after the poll arrived.
     pub fn poll(
         &self,
-        shards: &impl ShardLocks,
+        shards: &Shards,
         cluster: ClusterId,
         since: Option<Position>,
         now: Now,

@@ -11,7 +11,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
-use super::access::{Access, ShardLocks};
+use super::access::Access;
 use super::collections::exchange_trees;
 use super::observer::KeyUpdate;
 use super::{Key, ShardState};
@@ -122,7 +122,7 @@ impl Transaction {
     }
 }
 
-impl<C: ShardLocks> Access<'_, C> {
+impl Access<'_> {
     /// Starts a transaction on the held shards. It must end before the access is dropped.
     pub(crate) fn begin(&mut self) {
         let earlier = self.transaction.replace(Transaction::default());

@@ -14,7 +14,7 @@ use ringhold_types::time::Now;
 use super::file::{Block, FileReader, ReadError, SavedSlot};
 use super::import::{Import, Tally};
 use super::page::{Contents, Page, Part, Record};
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::Shards;
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
@@ -80,7 +80,7 @@ impl<R: Read> Load<R> {
         input: R,
         request: &LoadRequest,
         map: &Map,
-        shards: &impl ShardLocks,
+        shards: &Shards,
     ) -> Result<Self, LoadError> {
         let mut file = FileReader::new(input)?;
         let origin = file.origin()?;
@@ -116,7 +116,7 @@ impl<R: Read> Load<R> {
     /// [`LoadError`]. The entries loaded so far are dropped when their slots are forfeited.
     pub fn step(
         &mut self,
-        shards: &impl ShardLocks,
+        shards: &Shards,
         node: &NodeState,
         now: Now,
     ) -> Result<Option<SlotSet>, LoadError> {

@@ -9,29 +9,29 @@ use ringhold_types::time::Now;
 
 use super::export::{Cursor, Export};
 use super::file::{FileWriter, Origin, SavedNamespace, SavedSlot};
-use crate::shard::access::ShardLocks;
+use crate::shard::locks::{Shards, WriteGuard};
 use crate::state::NodeState;
 
 /// Maximum number of peer addresses in a snapshot.
 const PEERS_MAX: usize = 16;
 
 /// The final state of a member. Its shards stay locked for as long as this exists.
-pub struct FinalState<'a, C: ShardLocks + 'a> {
-    shards: Vec<C::Write<'a>>,
+pub struct FinalState<'a> {
+    shards: Vec<WriteGuard<'a>>,
     node: &'a NodeState,
     origin: Origin,
 }
 
-impl<C: ShardLocks> std::fmt::Debug for FinalState<'_, C> {
+impl std::fmt::Debug for FinalState<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FinalState").field("member", &self.origin.member).finish_non_exhaustive()
     }
 }
 
-impl<'a, C: ShardLocks> FinalState<'a, C> {
+impl<'a> FinalState<'a> {
     /// Takes every slot out of service for good, so that no write is acknowledged that the snapshot
     /// lacks. No batch may be executing, and the shards must get no further view.
-    pub fn capture(shards: &'a C, node: &'a NodeState, view: &View) -> Self {
+    pub fn capture(shards: &'a Shards, node: &'a NodeState, view: &View) -> Self {
         let mut shards: Vec<_> = (0..shards.count()).map(|idx| shards.write(idx)).collect();
         let slots = shards.iter_mut().flat_map(|it| it.retire(view, &node.content_types)).collect();
         let others = view

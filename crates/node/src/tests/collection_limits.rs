@@ -8,7 +8,7 @@ use ringhold_types::slot::Slot;
 use super::World;
 use super::commands::{OK, check_in};
 use crate::shard::ShardState;
-use crate::shard::access::{ShardLocks as _, with_eviction};
+use crate::shard::access::with_eviction;
 
 const LIMIT: u64 = 16 << 20;
 
@@ -202,7 +202,7 @@ fn list_takes_its_quota_from_other_shards_even_if_they_are_busy() {
     let begin = |it: &mut ShardState| {
         it.begin_large(NamespaceId::DEFAULT, 100_000, Arrival::Whole, world.now)
     };
-    assert!(with_eviction(&world.shards, &mut shard(b"b"), world.now, begin).is_ok());
+    assert!(with_eviction(&&world.shards, &mut shard(b"b"), world.now, begin).is_ok());
     drop(busy);
     while world.tick_once() {}
     let used = |idx| world.shards.read(idx).store().namespace_usage(NamespaceId::DEFAULT).1;

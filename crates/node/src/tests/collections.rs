@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use super::World;
 use super::commands::{NIL, OK, check, check_in};
-use crate::shard::access::ShardLocks as _;
 
 impl World {
     /// Runs an inline command and returns the lines of its reply, without length headers.

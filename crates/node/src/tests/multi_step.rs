@@ -117,7 +117,7 @@ impl Cluster {
     }
 
     fn watched(&self) -> usize {
-        self.world.shards.0.iter().map(|shard| shard.borrow().watched()).sum()
+        self.world.shards.read_each().map(|shard| shard.watched()).sum()
     }
 }
 
@@ -135,7 +135,7 @@ fn check(commands: &str, events: &[Event], expected: &str, values: &str) {
     };
     assert!(reply.starts_with(expected), "{reply}");
     assert_eq!(cluster.run_concurrent("GET a; GET b; GET c"), values);
-    cluster.world.shards.0.iter().for_each(|shard| shard.borrow().check_invariants());
+    cluster.world.shards.read_each().for_each(|shard| shard.check_invariants());
 }
 
 const HALF: &str = "-INDOUBT 1 of 2 parts were done, 0 in doubt";
@@ -248,8 +248,8 @@ fn expired_watch_aborts_even_if_the_key_is_watched_again() {
     cluster.run("WATCH a", &[]);
     let World { now, shards, .. } = &mut cluster.world;
     now.instant = now.instant.after(DETACHED_TIMEOUT);
-    for shard in &shards.0 {
-        let _tick = shard.borrow_mut().tick(*now, 1);
+    for mut shard in shards.write_each() {
+        let _tick = shard.tick(*now, 1);
     }
     assert_eq!(cluster.watched(), 0);
     assert_eq!(cluster.exec("SET a 5", &[Concurrent("SET a 2; CLUSTER KEY-WATCH a")]), "*-1");

@@ -2,7 +2,6 @@
 //! memory. A stopped one must leave no trace, and a finished one must equal its commands one by
 //! one.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use ringhold_store::entry::{Eviction, ValueRef};
@@ -13,8 +12,9 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::collection_limits::{kilobyte, small_node};
-use super::{TestShards, World, send_all};
+use super::{World, send_all};
 use crate::routing::split::encode_args;
+use crate::shard::locks::{NoPeers, Shards};
 use crate::shard::replicated_tests::{SEED, exchange, later, pair};
 use crate::shard::{Key, ShardState};
 
@@ -91,7 +91,7 @@ fn script(commands: &[String], last: &str) -> Vec<u8> {
 
 impl World {
     fn entries(&self) -> Entries {
-        self.shards.0.iter().flat_map(|shard| entries_of(&shard.borrow())).collect()
+        self.shards.read_each().flat_map(|shard| entries_of(&shard)).collect()
     }
 
     /// Returns the replies to `request`, and the pushes that follow them.
@@ -124,9 +124,9 @@ impl World {
     #[track_caller]
     fn is_stopped_cleanly(&mut self, request: &[u8], before: &Entries) -> bool {
         let (namespace, at) = (NamespaceId(0), self.node.hash_seed.key(b"s"));
-        let shard_idx = at.slot.index() % self.shards.0.len();
+        let shard_idx = at.slot.index() % self.shards.count();
         let key = Key { namespace, bytes: b"s", at };
-        let token = self.shards.0[shard_idx].borrow_mut().watch(key, self.now);
+        let token = self.shards.write(shard_idx).watch(key, self.now);
         let output = self.request(request);
         let reply = output.lines().find(|line| !line.starts_with('+')).unwrap();
         if !reply.starts_with('-') {
@@ -136,7 +136,7 @@ impl World {
         assert!(causes.iter().any(|cause| reply.contains(cause)), "{reply}");
         let request = String::from_utf8_lossy(request);
         assert!(!output.contains("\n>"), "{request:.3000}: {output:.500}");
-        assert!(!self.shards.0[shard_idx].borrow().is_changed(at, token), "{request:.3000}");
+        assert!(!self.shards.read(shard_idx).is_changed(at, token), "{request:.3000}");
         assert!(self.entries() == *before, "{request:.3000}: {reply}");
         true
     }
@@ -210,11 +210,11 @@ fn replicator() -> impl FnMut(&dyn Fn(&mut World)) -> u64 {
     let (primary, mut backup, member) = pair();
     let mut world = World { now: later(Duration::from_secs(3)), ..World::resp() };
     world.node.hash_seed = ringhold_store::hash::HashSeed::new(SEED);
-    world.shards = TestShards(vec![RefCell::new(primary)]);
+    world.shards = Shards::new([primary], NoPeers).single_threaded();
     move |act: &dyn Fn(&mut World)| {
-        world.shards.0[0].borrow_mut().begin_step(Slot::of_key(b"t"));
+        world.shards.write(0).begin_step(Slot::of_key(b"t"));
         act(&mut world);
-        let primary = &mut *world.shards.0[0].borrow_mut();
+        let primary = &mut *world.shards.write(0);
         primary.end_steps();
         primary.flush(world.now);
         exchange(world.now, primary, &mut backup, member);

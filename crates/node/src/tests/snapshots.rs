@@ -12,7 +12,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 
 use super::World;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::shard::{Key, ShardState};
 use crate::snapshot::export::{Cursor, Export};
 use crate::snapshot::file::{FileReader, FileWriter, ReadError, SavedNamespace};
@@ -86,7 +86,7 @@ impl World {
                 RestartStep::Done => break,
             }
         }
-        self.shards.0.iter().for_each(|shard| shard.borrow_mut().settle_loads(&view_of(map)));
+        self.shards.write_each().for_each(|mut shard| shard.settle_loads(&view_of(map)));
         Access::each(&self.shards).read_each(ShardState::check_invariants);
     }
 

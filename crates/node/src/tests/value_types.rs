@@ -6,7 +6,6 @@ use ringhold_types::id::NamespaceId;
 
 use super::World;
 use crate::shard::Key;
-use crate::shard::access::ShardLocks as _;
 
 const KIND_HASH: u8 = 1;
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringhold_node::session::Session;
 use ringhold_node::shard::Key;
-use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_node::stats::Counter;
 use ringhold_store::entry::{KIND_BYTES, Lookup, ValueRef};
 use ringhold_store::hash::KeyHash;

@@ -13,7 +13,6 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use ringhold_cluster::replication::message::Message;
 use ringhold_node::membership::{self, peers::messages_in};
-use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 

@@ -15,9 +15,9 @@ use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_cluster::replication::Replicas;
 use ringhold_cluster::replication::message::Message;
 use ringhold_node::layout::driver::{LayoutDriver, Preset, Report};
-use ringhold_node::membership::{self, Shards as _};
+use ringhold_node::membership::{self, MemberShards as _};
 use ringhold_node::shard::ShardState;
-use ringhold_node::shard::access::ShardLocks;
+use ringhold_node::shard::locks::Pause;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::{Duration, Now};
@@ -25,7 +25,7 @@ use ringhold_types::time::{Duration, Now};
 use super::applier::{Applier, Task};
 use super::notice::Notice;
 use crate::peer::connection::LONG_FRAME_LEN;
-use crate::shards::{Pause, Shards};
+use crate::shards::{Shards, write_within};
 use crate::shared::Shared;
 use crate::watchdog::Overdue;
 
@@ -92,7 +92,10 @@ impl MemberShards {
     /// Wraps the shards of a joining node. They are empty and serve no slot until the map assigns
     /// one.
     pub(super) fn joining(shared: Arc<Shared>, preset: Preset) -> Self {
-        shared.shards.route_by(View::of_non_member(), || replicate_without_slots(&shared));
+        let mut pause = shared.shards.pause();
+        replicate_without_slots(&shared);
+        pause.route_by(View::of_non_member());
+        drop(pause);
         shared.node.users.await_map();
         Self::new(shared, Mode::Replicated, LayoutDriver::default(), preset)
     }
@@ -154,7 +157,8 @@ impl MemberShards {
     /// Runs `act` while no batch is in progress. Returns `None` if a batch takes too long.
     fn paused<T>(&mut self, act: impl FnOnce(&mut Self, &mut Pause<'_>) -> T) -> Option<T> {
         let shared = Arc::clone(&self.shared);
-        let mut pause = self.try_lock(VIEW_WAIT, |wait| shared.shards.pause_within(wait))?;
+        let mut pause =
+            self.try_lock(VIEW_WAIT, |wait| shared.shards.try_pause(|it| write_within(it, wait)))?;
         Some(act(self, &mut pause))
     }
 
@@ -166,7 +170,7 @@ impl MemberShards {
         step: impl FnOnce(&mut ShardState),
     ) -> bool {
         let shared = Arc::clone(&self.shared);
-        let lock = |wait| shared.shards.write_within(idx, wait);
+        let lock = |wait| write_within(shared.shards.lock_of(idx), wait);
         let Some(mut shard) = self.try_lock(wait_max, lock) else { return false };
         step(&mut shard);
         shard.flush(now);
@@ -405,7 +409,7 @@ fn convert_shards(shared: &Shared, replicas: impl Fn(usize, usize) -> Replicas) 
     }
 }
 
-impl membership::Shards for MemberShards {
+impl membership::MemberShards for MemberShards {
     fn count(&self) -> usize {
         if self.is_standalone() { 0 } else { self.shared.shards.count() }
     }

@@ -39,6 +39,7 @@ use super::routes::{Reply, State};
 use super::server::body::ResponseBody;
 use super::server::long_uri;
 use crate::clock::{Clock, SharedClock};
+use crate::shards::check_clock;
 use crate::shared::Shared;
 use crate::worker::mailbox::{Mail, Mailbox};
 
@@ -164,7 +165,7 @@ impl LocalWorker {
         }
         self.batch.received(&shared.node, idx, &mut entry.session, len);
         let now = self.clock.now();
-        shared.shards.check_clock(&mut self.clock);
+        check_clock(&shared.shards, &mut self.clock);
         shared.watchdog.attach(shared.workers);
         shared.watchdog.begin(shared.workers, now.instant);
         self.batch.execute(&mut self.requests, &shared.shards, &shared.node, now);
@@ -275,7 +276,7 @@ impl LocalDispatcher {
     /// Returns the time to use when reading a shard outside a batch.
     pub(crate) fn now(&self) -> Now {
         let shards = &self.shared.shards;
-        let check = |clock: &mut Clock| shards.check_clock(clock);
+        let check = |clock: &mut Clock| check_clock(shards, clock);
         // A standalone node holds no leases, so a clock error cannot invalidate any.
         if shards.is_routed() { self.clock.now(check) } else { self.clock.now_unchecked(check) }
     }

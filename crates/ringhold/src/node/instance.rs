@@ -31,6 +31,7 @@ use crate::cluster::{
     WaitingRoom,
 };
 use crate::http::{ControlPlane, LocalDispatcher};
+use crate::peer::outbox::SharedOutbox;
 use crate::persistence::{self, Loader, SnapshotDir};
 use crate::process;
 use crate::random::random_u64;
@@ -338,10 +339,12 @@ pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
     node.broker.preset_events(settings.event_classes().expect("the settings were checked"));
     let (geometry, seed, budget) = (&node.geometry, node.hash_seed, &node.budget);
     let shard_states = (0..geometry.shards)
-        .map(|idx| ShardState::new(idx, geometry, seed, budget).with_diagnostics())
-        .collect();
+        .map(|idx| ShardState::new(idx, geometry, seed, budget).with_diagnostics());
+    let mut shards = Shards::new(shard_states, SharedOutbox::default());
+    shards.set_broker(&node.broker);
+    shards.outbox.broker = Arc::clone(&node.broker);
     Shared {
-        shards: Shards::new(shard_states).with_broker(&node.broker),
+        shards,
         node,
         status: MemberStatus::default(),
         memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),

@@ -11,7 +11,6 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use ringhold_node::auth::LocalUsers;
 use ringhold_node::membership::Rejoin;
-use ringhold_node::shard::access::ShardLocks as _;
 
 use super::StartError;
 use super::instance::Instance;

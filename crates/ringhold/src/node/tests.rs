@@ -132,8 +132,6 @@ fn node_with_a_hung_worker_loses_its_slots_and_warns() {
 /// A long transaction holds its shards in the same way.
 #[test]
 fn heartbeats_continue_while_the_shards_are_locked() {
-    use ringhold_node::shard::access::ShardLocks as _;
-
     let start = |name: &str, join: Vec<String>| {
         let free = ListenAddress::loopback(0);
         let (http, resp, resp_cluster) = (vec![free.clone()], vec![], vec![]);

@@ -24,9 +24,11 @@ use ringhold_cluster::replication::{Event, Outbox, Release, Ticket};
 use ringhold_node::forward_frame::{self, SizeClass};
 use ringhold_node::membership::peers::{Channel, Frames, Lane};
 use ringhold_node::messaging::{Broker, Outputs};
+use ringhold_node::shard::ShardState;
+use ringhold_node::shard::locks::Delivery;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Instant, Now};
 
 use super::request_queue::{Packet, pack};
 use super::writer::Flush;
@@ -207,18 +209,6 @@ impl SharedOutbox {
             drop(writer);
             self.requests_unsent(&refused);
         }
-    }
-
-    /// Queues a forwarded request or reply for another member.
-    pub(crate) fn send_request(&self, to: Member, frame: Vec<u8>) {
-        self.outgoing.lock().requests.push((to, Packet::Single(frame)));
-        self.is_due.store(true, Ordering::Release);
-    }
-
-    /// Like [`Self::send_request`], but copies a short frame next to the others for that member.
-    pub(crate) fn send_copy(&self, to: Member, frame: &[u8]) {
-        pack(&mut self.outgoing.lock().requests, to, frame);
-        self.is_due.store(true, Ordering::Release);
     }
 
     /// Returns the bytes of replies in the size class `length` that are waiting to be sent to `to`.
@@ -419,5 +409,32 @@ impl SharedOutbox {
         for worker in self.workers.get().into_iter().flatten() {
             worker.put(Mail::Lost { to });
         }
+    }
+}
+
+impl Delivery for SharedOutbox {
+    fn flush(&self, shard: &mut ShardState, now: Now) {
+        shard.flush(now);
+        if let Some(outbox) = shard.outbox() {
+            self.take_from(outbox);
+        }
+    }
+
+    fn send_request(&self, to: Member, frame: Vec<u8>) {
+        self.outgoing.lock().requests.push((to, Packet::Single(frame)));
+        self.is_due.store(true, Ordering::Release);
+    }
+
+    fn send_copy(&self, to: Member, frame: &[u8]) {
+        pack(&mut self.outgoing.lock().requests, to, frame);
+        self.is_due.store(true, Ordering::Release);
+    }
+
+    fn send_to_self(&self, me: Member, frame: Vec<u8>) {
+        self.route_received(me, frame);
+    }
+
+    fn undelivered_len(&self, to: Member, me: Member, class: SizeClass) -> usize {
+        if to == me { self.unread_len(me, class) } else { self.unsent_len(to, class) }
     }
 }

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ringhold_node::number;
-use ringhold_node::shard::access::{Access, ShardLocks, with_eviction};
+use ringhold_node::shard::access::{Access, with_eviction};
+use ringhold_node::shard::locks::{NoPeers, Shards};
 use ringhold_node::shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Put, UpdateError, Value, ValueRef};
@@ -20,7 +21,6 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use super::Shards;
 use history::{Event, Operation, is_linearizable};
 use threads::{Body, check, run_concurrently};
 
@@ -36,7 +36,7 @@ const THREADS: u64 = 3;
 
 /// The state shared by the threads of a scenario.
 struct World {
-    shards: Shards,
+    shards: Shards<NoPeers>,
     budget: Arc<Budget>,
     seed: HashSeed,
     keys: Vec<String>,
@@ -53,7 +53,7 @@ impl World {
         let seed = HashSeed::new(7);
         let shard = |idx| ShardState::new(idx, &GEOMETRY, seed, &budget);
         Arc::new(Self {
-            shards: Shards::new((0..GEOMETRY.shards).map(shard).collect()),
+            shards: Shards::new((0..GEOMETRY.shards).map(shard), NoPeers),
             budget: Arc::clone(&budget),
             seed,
             keys: keys.iter().map(|&key| key.to_owned()).collect(),
@@ -255,7 +255,7 @@ fn shards_that_evict_from_each_other_do_not_deadlock() {
             Box::new(move || {
                 let mut shard = world.shards.write(own);
                 let mut attempts = 0;
-                let done = with_eviction(&world.shards, &mut shard, now(0), |_| {
+                let done = with_eviction(&&world.shards, &mut shard, now(0), |_| {
                     attempts += 1;
                     if attempts < 3 { Err(UpdateError::NeedRoom { shard: other }) } else { Ok(()) }
                 });

@@ -25,7 +25,6 @@ use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{RequestBatch, Sessions as _};
 use ringhold_node::forward_frame::PEER_SESSION_FIRST;
 use ringhold_node::session::{Disposition, Session};
-use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::time::{Instant, Now};
 
 use super::accept::AnyListener;
@@ -40,6 +39,7 @@ use super::uring::UringBatch;
 use crate::clock::Clock;
 use crate::http::ControlPlane;
 use crate::settings::IoUring;
+use crate::shards::{check_clock, write_within};
 use crate::shared::Shared;
 use crate::{memory, process};
 
@@ -368,7 +368,7 @@ impl Worker {
     pub(super) fn time_of_batch(&mut self) -> Now {
         let now = self.clock.now();
         // Check before any reply relies on leases that a clock jump has invalidated.
-        self.shared.shards.check_clock(&mut self.clock);
+        check_clock(&self.shared.shards, &mut self.clock);
         now
     }
 
@@ -684,7 +684,7 @@ impl Worker {
             self.check_clients(now);
             self.batch.report_load(&self.shared.node, now);
             // Otherwise a clock jump would go unnoticed until the next request.
-            self.shared.shards.check_clock(&mut self.clock);
+            check_clock(&self.shared.shards, &mut self.clock);
         }
         let due = self.upkeep.max(self.upkeep_before);
         let items_max = if due > Upkeep::Background { TICK_ITEMS } else { TICK_ITEMS_BACKGROUND };
@@ -716,7 +716,8 @@ impl Worker {
             if self.tick_shard >= self.shared.shards.count() {
                 break;
             }
-            let Some(mut shard) = self.shared.shards.write_within(self.tick_shard, TICK_LOCK_WAIT)
+            let Some(mut shard) =
+                write_within(self.shared.shards.lock_of(self.tick_shard), TICK_LOCK_WAIT)
             else {
                 self.tick_shard += self.shared.workers;
                 break;

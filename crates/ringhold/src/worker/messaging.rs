@@ -5,7 +5,6 @@
 
 use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::forward_frame::connection_and_number_of;
-use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_node::stats::Counter;
 use ringhold_types::time::Now;
 

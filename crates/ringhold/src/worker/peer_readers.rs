@@ -10,7 +10,6 @@ use ringhold_cluster::replication::message::Message;
 use ringhold_node::membership;
 use ringhold_node::membership::peers::{Lane, messages_in};
 use ringhold_node::messaging::is_link_frame;
-use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 

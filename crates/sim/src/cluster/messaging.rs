@@ -13,7 +13,6 @@ mod queues;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::id::NamespaceId;

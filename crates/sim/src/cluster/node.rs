@@ -8,7 +8,6 @@ mod snapshots;
 pub(crate) mod stall;
 mod surveyor;
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -195,7 +194,9 @@ impl Node {
             Rc::clone(&config.conditions),
             matches!(origin, Origin::Bootstrap(_)),
         );
-        shards.journal = (config.ack == AckMode::Relaxed).then(RefCell::default);
+        if config.ack == AckMode::Relaxed {
+            shards.enable_journal();
+        }
         let worker = Worker::new(&memory, content_types);
         shards.set_broker(&worker.node().broker);
         if config.conditions.has_transactions.get() {
@@ -304,12 +305,11 @@ impl Node {
     fn run_until_idle(&mut self, now: Now, out: &mut Outputs) {
         while self.worker.has_ready_sessions()
             || self.worker.node().broker.is_due()
-            || !self.shards.outbox.get_mut().is_empty()
+            || !self.shards.pending().is_empty()
         {
             self.worker.serve(now, &self.shards, out);
-            let outbox = self.shards.outbox.get_mut();
-            let messages = std::mem::take(&mut outbox.messages);
-            let requests = std::mem::take(&mut outbox.requests);
+            let messages = std::mem::take(&mut self.shards.pending().messages);
+            let requests = std::mem::take(&mut self.shards.pending().requests);
             if messages.is_empty() && requests.is_empty() {
                 break;
             }
@@ -322,8 +322,7 @@ impl Node {
             }
             self.apply_outputs(now, member_outputs, out);
         }
-        self.shards.journal.iter_mut().for_each(|journal| journal.get_mut().report(out));
-        self.shards.covered.drain(..).for_each(|event| out.cover(event));
+        self.shards.report(out);
     }
 
     fn apply_outputs(
@@ -349,7 +348,7 @@ impl Node {
                 MemberOutput::Close { connection } => out.push(Output::Close(conn(connection))),
                 MemberOutput::Write { write } => self.write_log(write, out),
                 MemberOutput::Request { from, frame } => {
-                    self.shards.outbox.get_mut().received.push((from, frame));
+                    self.shards.pending().received.push((from, frame));
                 }
                 MemberOutput::Unsent { frames, .. } => self.worker.unsent(&frames),
                 MemberOutput::Lost { to } => self.worker.lost(to),

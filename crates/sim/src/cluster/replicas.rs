@@ -4,7 +4,6 @@
 //! expiry.
 
 use ringhold_cluster::map::Map;
-use ringhold_node::shard::access::ShardLocks;
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::entry::Deadlines;

@@ -12,7 +12,6 @@ use std::rc::Rc;
 use ringhold_cluster::map::{AckMode, Settings};
 use ringhold_cluster::readiness::{Observation, Readiness};
 use ringhold_node::membership::leave::HandOver;
-use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 

@@ -4,7 +4,8 @@
 
 mod layouts;
 
-use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
+use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -15,11 +16,10 @@ use ringhold_cluster::replication::{Event, Phase, Release, Replicas, Role, Ticke
 use ringhold_node::forward_frame::SizeClass;
 use ringhold_node::membership;
 use ringhold_node::membership::peers::Frames;
-use ringhold_node::messaging::Broker;
 use ringhold_node::namespaces::configure;
 use ringhold_node::shard::ShardState;
-use ringhold_node::shard::access::ShardLocks;
 use ringhold_node::shard::content_types::ContentTypes;
+use ringhold_node::shard::locks::{self, Delivery, ReadGuard, WriteGuard};
 use ringhold_node::state::NodeState;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::Member;
@@ -70,23 +70,15 @@ impl ShardOutbox {
 /// All shards of one simulated node.
 #[derive(Debug)]
 pub struct Shards {
-    states: Vec<RefCell<ShardState>>,
-    routes: RefCell<Option<Arc<View>>>,
-    /// Pending output of the shards.
-    pub outbox: RefCell<ShardOutbox>,
+    locks: locks::Shards<Collector>,
     content_types: Arc<ContentTypes>,
     hash_seed: HashSeed,
-    conditions: Rc<Conditions>,
-    /// Serving history, present only if the keys are in a relaxed namespace.
-    pub journal: Option<RefCell<Journal>>,
     /// Coverage events that have not been reported yet.
     pub covered: Vec<&'static str>,
     /// Total number of evicted entries at the last check.
     evicted: u64,
     /// The latest view, while this node has bootstrapped a cluster and is still its only member.
     standalone_view: Option<Arc<View>>,
-    /// Number of backpressure checks made for long replies.
-    backpressure_checks: Cell<u64>,
     /// Present only if the node runs the layout driver.
     layouts: Option<layouts::Layouts>,
     /// Present only if the namespaces of this node follow the map without that driver.
@@ -113,21 +105,22 @@ impl Shards {
             me: Member::default(),
             leases: Arc::new(Leases::default()),
         });
-        let shards = Self {
-            states: (0..count).map(|idx| RefCell::new(shard(idx))).collect(),
-            routes: RefCell::new(None),
+        let collector = Collector {
             outbox: RefCell::default(),
+            conditions,
+            journal: None,
+            backpressure_checks: Cell::new(0),
+        };
+        let shards = Self {
+            locks: locks::Shards::new((0..count).map(shard), collector).single_threaded(),
             content_types,
             hash_seed: memory.seed,
             covered: Vec::new(),
             evicted: 0,
-            conditions,
-            journal: None,
             layouts: None,
             namespaces_of: None,
             stall: Cell::new(None),
             unread: Vec::new(),
-            backpressure_checks: Cell::new(0),
             standalone_view: is_bootstrap.then(|| Arc::clone(&view)),
         };
         if !is_bootstrap {
@@ -136,8 +129,20 @@ impl Shards {
         shards
     }
 
-    pub(crate) fn set_broker(&self, broker: &Arc<Broker>) {
-        self.states.iter().for_each(|shard| shard.borrow_mut().set_broker(broker));
+    /// Returns the pending output of the shards.
+    pub fn pending(&self) -> RefMut<'_, ShardOutbox> {
+        self.locks.outbox.outbox.borrow_mut()
+    }
+
+    /// Starts to record the serving history, for keys in a relaxed namespace.
+    pub(crate) fn enable_journal(&mut self) {
+        self.locks.outbox.journal = Some(RefCell::default());
+    }
+
+    /// Reports the serving history and the coverage since the last call.
+    pub(crate) fn report(&mut self, out: &mut Outputs) {
+        self.locks.outbox.journal.iter_mut().for_each(|journal| journal.get_mut().report(out));
+        self.covered.drain(..).for_each(|event| out.cover(event));
     }
 
     /// Makes `node` apply the settings of the namespaces in the map.
@@ -148,7 +153,7 @@ impl Shards {
     /// Applies the messages that have waited for the end of a stall.
     pub(super) fn receive_unread(&mut self, now: Now) {
         for (from, messages) in std::mem::take(&mut self.unread) {
-            membership::Shards::receive(self, now, from, messages);
+            membership::MemberShards::receive(self, now, from, messages);
         }
     }
 
@@ -167,42 +172,47 @@ impl Shards {
 
     /// Returns the shards for a node that bootstraps, to replace these unused ones.
     pub(crate) fn standalone(&self, memory: &Memory) -> Self {
-        Self::new(memory, Arc::clone(&self.content_types), Rc::clone(&self.conditions), true)
+        Self::new(
+            memory,
+            Arc::clone(&self.content_types),
+            Rc::clone(&self.locks.outbox.conditions),
+            true,
+        )
     }
 
     /// Returns whether the node is its cluster's only member and holds no entries.
     pub(crate) fn is_standalone_and_empty(&self) -> bool {
-        let is_empty = |state: &RefCell<ShardState>| state.borrow().store().stats().entries == 0;
-        self.standalone_view.is_some() && self.states.iter().all(is_empty)
+        let is_empty = |state: WriteGuard<'_>| state.store().stats().entries == 0;
+        self.standalone_view.is_some() && self.write_each().all(is_empty)
     }
 
     /// Enables replication on every shard and routes requests by `view`.
     fn enable_replication(&self, view: &Arc<View>, replicas: impl Fn(usize) -> Replicas) {
-        let log_excess = self.states[0].borrow().new_log_excess();
-        for (idx, shard) in self.states.iter().enumerate() {
+        let log_excess = self.read(0).new_log_excess();
+        for (idx, mut shard) in self.write_each().enumerate() {
             let (types, excess) = (Arc::clone(&self.content_types), Arc::clone(&log_excess));
-            shard.borrow_mut().enable_replication(replicas(idx), types, excess);
+            shard.enable_replication(replicas(idx), types, excess);
         }
-        *self.routes.borrow_mut() = Some(Arc::clone(view));
+        self.pause().route_by(Arc::clone(view));
     }
 
     /// Returns whether the outbox has anything for this node's worker.
     pub(crate) fn has_notifications(&self) -> bool {
-        let outbox = self.outbox.borrow();
+        let outbox = self.pending();
         outbox.is_ready || !outbox.released.is_empty() || !outbox.received.is_empty()
     }
 
     /// Returns the replication state of a slot's shard, or `None` if this node has always been the
     /// only member.
     #[must_use]
-    pub(crate) fn replicas(&self, slot: Slot) -> Option<Ref<'_, Replicas>> {
-        Ref::filter_map(self.read(self.shard_of(slot)), ShardState::replicas).ok()
+    pub(crate) fn replicas(&self, slot: Slot) -> Option<impl Deref<Target = Replicas>> {
+        ReadGuard::try_map(self.read(self.shard_of(slot)), ShardState::replicas).ok()
     }
 
     /// Returns whether this node's replica of a slot was ever invalidated.
     #[must_use]
     pub(crate) fn was_invalidated(&self, slot: Slot) -> bool {
-        self.outbox.borrow().invalidated.iter().any(|it| it.0 == slot)
+        self.pending().invalidated.iter().any(|it| it.0 == slot)
     }
 
     /// Returns this member's role for a slot.
@@ -218,8 +228,7 @@ impl Shards {
     ///
     /// Panics if an invariant is violated.
     pub fn check_invariants(&self) {
-        for shard in &self.states {
-            let shard = shard.borrow();
+        for shard in self.write_each() {
             shard.replicas().inspect(|replicas| replicas.check_invariants());
             shard.check_invariants();
         }
@@ -228,8 +237,7 @@ impl Shards {
     /// Reclaims expired entries and records coverage for expiry and eviction.
     pub(crate) fn reclaim(&mut self, now: Now, items_max: u64) {
         let mut is_any = false;
-        for shard in &self.states {
-            let mut shard = shard.borrow_mut();
+        for mut shard in self.write_each() {
             let expired = shard.removed().expired;
             shard.tick(now, items_max);
             self.flush(&mut shard, now);
@@ -238,7 +246,7 @@ impl Shards {
         if is_any {
             self.covered.push("cluster.expired");
         }
-        let evicted = self.states.iter().map(|shard| shard.borrow().removed().evicted).sum();
+        let evicted = self.write_each().map(|shard| shard.removed().evicted).sum();
         if evicted > self.evicted {
             self.evicted = evicted;
             self.covered.push("cluster.evicted");
@@ -246,16 +254,16 @@ impl Shards {
     }
 }
 
-impl membership::Shards for Shards {
+impl membership::MemberShards for Shards {
     fn count(&self) -> usize {
-        if self.standalone_view.is_some() { 0 } else { self.states.len() }
+        if self.standalone_view.is_some() { 0 } else { self.locks.count() }
     }
 
     fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
         if self.stall.get().is_some_and(|(stall, _)| stall.holds_shard(idx)) {
             return false;
         }
-        let mut shard = self.states[idx].borrow_mut();
+        let mut shard = self.write(idx);
         step(&mut shard);
         self.flush(&mut shard, now);
         true
@@ -286,9 +294,9 @@ pub(crate) struct Staggered<'a> {
     pub out: &'a mut Outputs,
 }
 
-impl membership::Shards for Staggered<'_> {
+impl membership::MemberShards for Staggered<'_> {
     fn count(&self) -> usize {
-        membership::Shards::count(self.shards)
+        membership::MemberShards::count(self.shards)
     }
 
     fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
@@ -338,13 +346,13 @@ impl Shards {
 
     /// Enables replication under `last`, the last standalone view, and routes requests by `routes`.
     fn leave_standalone(&self, last: &Arc<View>, routes: &Arc<View>) {
-        let count = self.states.len();
+        let count = self.locks.count();
         self.enable_replication(routes, |idx| Replicas::standalone(Arc::clone(last), idx, count));
     }
 
     fn set_view(&mut self, now: Now, view: &Arc<View>, mut between: impl FnMut(&Self)) {
-        for idx in 0..self.states.len() {
-            membership::Shards::try_step(self, now, idx, |shard| {
+        for idx in 0..self.locks.count() {
+            membership::MemberShards::try_step(self, now, idx, |shard| {
                 shard.set_view(now, Arc::clone(view));
             });
             between(self);
@@ -352,20 +360,31 @@ impl Shards {
         if self.are_routes_held() {
             return self.covered.push("stall.view-postponed");
         }
-        *self.routes.borrow_mut() = Some(Arc::clone(view));
-        self.outbox.borrow_mut().is_ready = true;
+        self.pause().route_by(Arc::clone(view));
+        self.pending().is_ready = true;
     }
 }
 
-impl ShardLocks for Shards {
-    type Read<'a> = Ref<'a, ShardState>;
-    type Write<'a> = RefMut<'a, ShardState>;
-    type Routes<'a> = Ref<'a, Option<Arc<View>>>;
+impl Deref for Shards {
+    type Target = locks::Shards;
 
-    fn routes(&self) -> Self::Routes<'_> {
-        self.routes.borrow()
+    fn deref(&self) -> &Self::Target {
+        &self.locks
     }
+}
 
+/// Collects the output of the shards.
+#[derive(Debug)]
+struct Collector {
+    outbox: RefCell<ShardOutbox>,
+    conditions: Rc<Conditions>,
+    /// Serving history, present only if the keys are in a relaxed namespace.
+    journal: Option<RefCell<Journal>>,
+    /// Number of backpressure checks made for long replies.
+    backpressure_checks: Cell<u64>,
+}
+
+impl Delivery for Collector {
     fn flush(&self, shard: &mut ShardState, now: Now) {
         shard.flush(now);
         if let (Some(journal), Some(replicas)) = (&self.journal, shard.replicas()) {
@@ -399,21 +418,5 @@ impl ShardLocks for Shards {
     fn undelivered_len(&self, _to: Member, _me: Member, _length: SizeClass) -> usize {
         let checks = self.backpressure_checks.replace(self.backpressure_checks.get() + 1);
         if checks.is_multiple_of(CONGESTED_EVERY) { usize::MAX / 2 } else { 0 }
-    }
-
-    fn count(&self) -> usize {
-        self.states.len()
-    }
-
-    fn read(&self, idx: usize) -> Self::Read<'_> {
-        self.states[idx].borrow()
-    }
-
-    fn write(&self, idx: usize) -> Self::Write<'_> {
-        self.states[idx].borrow_mut()
-    }
-
-    fn try_write(&self, idx: usize) -> Option<Self::Write<'_>> {
-        self.states[idx].try_borrow_mut().ok()
     }
 }

@@ -21,7 +21,7 @@ use ringhold_node::load::Load;
 use ringhold_node::messaging::is_link_frame;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::{Disposition, Progress, Session};
-use ringhold_node::shard::access::{Access, ShardLocks as _};
+use ringhold_node::shard::access::Access;
 use ringhold_node::shard::content_types::ContentTypes;
 use ringhold_node::state::{
     DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
@@ -351,7 +351,7 @@ impl Worker {
             return;
         }
         let outputs = self.node.broker.flush(|outputs| outputs);
-        shards.outbox.borrow_mut().requests.extend(outputs.frames);
+        shards.pending().requests.extend(outputs.frames);
         outputs.woken.into_iter().for_each(|address| self.with_session(address, |_, _| true));
         outputs.released.into_iter().for_each(|ticket| self.release(ticket, Release::Done, shards));
     }
@@ -365,7 +365,7 @@ impl Worker {
     }
 
     fn drain_outbox(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
-        let mut outbox = shards.outbox.borrow_mut();
+        let mut outbox = shards.pending();
         let (released, received) =
             (std::mem::take(&mut outbox.released), std::mem::take(&mut outbox.received));
         let is_ready = std::mem::take(&mut outbox.is_ready);

@@ -8,10 +8,9 @@ use super::{Sources, destination_idx};
 use crate::args::Args;
 use crate::commands::entry::ValueType;
 use crate::commands::request_limits::admit_string_work;
-use crate::commands::string_call::{StringCall as _, Write};
+use crate::commands::string_call::Write;
 use crate::commands::{Call, CommandResult, bitmaps, hyperloglog};
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 
 /// The result of a command.
 pub(crate) struct Computed {
@@ -51,7 +50,7 @@ pub(crate) fn compute(
 }
 
 /// Runs a command whose keys are locked.
-pub(super) fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(super) fn run(id: CommandId, call: &mut Call<'_, '_>) -> CommandResult {
     let Computed { mut value, reply, work } = compute(id, call.args, call)?;
     call.access.record_copy(work);
     call.out.bytes.extend(reply);

@@ -10,7 +10,7 @@ use ringhold_wire::http::decode::Request;
 
 use super::response::ResponseWriter;
 use crate::commands::entry::{EntryError, ValueType};
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::shard::fill_leases::{Claim, Grant};
 use crate::shard::{Key, ShardState};
 
@@ -20,10 +20,10 @@ use crate::shard::{Key, ShardState};
 /// - 201 if the client is granted the lease;
 /// - 202 if the client must wait for the lease holder;
 /// - 204 if the client releases its lease.
-pub(super) fn fill_lease<C: ShardLocks>(
+pub(super) fn fill_lease(
     request: &Request<'_>,
     key: Key<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {

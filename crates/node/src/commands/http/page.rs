@@ -24,7 +24,7 @@ use crate::number::parse_u64;
 use crate::output::Output;
 use crate::session::resp::RespSession;
 use crate::shard::Key;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 use crate::state::NodeState;
 use crate::stats::Counts;
 
@@ -37,10 +37,10 @@ const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usiz
 
 /// Responds to a read of `key`, which held a collection a moment ago.
 #[cold]
-pub(super) fn read<C: ShardLocks>(
+pub(super) fn read(
     request: &Request<'_>,
     key: Key<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {
@@ -81,9 +81,9 @@ pub(super) fn read<C: ShardLocks>(
 }
 
 /// Runs commands on one key.
-struct Reader<'a, 'c, C: ShardLocks> {
+struct Reader<'a, 'c> {
     node: &'a NodeState,
-    access: &'a mut Access<'c, C>,
+    access: &'a mut Access<'c>,
     now: Now,
     key: &'a [u8],
     session: RespSession,
@@ -92,7 +92,7 @@ struct Reader<'a, 'c, C: ShardLocks> {
     out: Output,
 }
 
-impl<C: ShardLocks> Reader<'_, '_, C> {
+impl Reader<'_, '_> {
     /// Returns the number of elements, or `None` if all have expired.
     fn length(&mut self, kind: Kind) -> Option<u64> {
         let id = match kind {

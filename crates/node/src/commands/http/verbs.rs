@@ -11,14 +11,14 @@ use super::super::ranges::{Segment, rewrite};
 use super::response::{ResponseWriter, to_u64};
 use super::{Body, preconditions_hold, ttl_options_of};
 use crate::shard::Key;
-use crate::shard::access::{Access, ShardLocks};
+use crate::shard::access::Access;
 
 /// `:incr`: a missing counter starts at `initial=` and gets `ttl=`. An existing counter keeps its
 /// TTL.
-pub(super) fn incr<C: ShardLocks>(
+pub(super) fn incr(
     request: &Request<'_>,
     key: Key<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {
@@ -58,10 +58,10 @@ pub(super) fn incr<C: ShardLocks>(
 }
 
 /// `:touch`: changes the TTL and keeps the value and version.
-pub(super) fn touch<C: ShardLocks>(
+pub(super) fn touch(
     request: &Request<'_>,
     key: Key<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {
@@ -86,11 +86,11 @@ pub(super) fn touch<C: ShardLocks>(
 }
 
 /// `:append` and `:prepend`: a missing key counts as an empty value.
-pub(super) fn concatenate<C: ShardLocks>(
+pub(super) fn concatenate(
     request: &Request<'_>,
     key: Key<'_>,
     Body { bytes, large }: Body<'_>,
-    access: &mut Access<'_, C>,
+    access: &mut Access<'_>,
     now: Now,
     response: &mut ResponseWriter<'_>,
 ) {

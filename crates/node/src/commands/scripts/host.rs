@@ -12,13 +12,12 @@ use crate::error::Failure;
 use crate::output::Output;
 use crate::routing::split::{self, Scope};
 use crate::script::{Host, Shebang};
-use crate::shard::access::ShardLocks;
 use crate::stats::{CallId, Counter};
 use crate::telemetry::redacted;
 
 /// Gives a script access to the shards that its command has locked.
-pub(super) struct ScriptHost<'h, 'a, 'c, C: ShardLocks> {
-    call: &'h mut Call<'a, 'c, C>,
+pub(super) struct ScriptHost<'h, 'a, 'c> {
+    call: &'h mut Call<'a, 'c>,
     rules: Rules,
 }
 
@@ -32,8 +31,8 @@ pub(super) struct Rules {
     is_queued: bool,
 }
 
-impl<'h, 'a, 'c, C: ShardLocks> ScriptHost<'h, 'a, 'c, C> {
-    pub(super) fn new(rules: Rules, call: &'h mut Call<'a, 'c, C>) -> Self {
+impl<'h, 'a, 'c> ScriptHost<'h, 'a, 'c> {
+    pub(super) fn new(rules: Rules, call: &'h mut Call<'a, 'c>) -> Self {
         if let Some(transaction) =
             call.access.transaction.as_mut().filter(|_| rules.shebang.allows_oom)
         {
@@ -43,7 +42,7 @@ impl<'h, 'a, 'c, C: ShardLocks> ScriptHost<'h, 'a, 'c, C> {
     }
 }
 
-impl<C: ShardLocks> Host for ScriptHost<'_, '_, '_, C> {
+impl Host for ScriptHost<'_, '_, '_> {
     fn is_permitted(&self, id: CommandId, args: Args<'_>) -> bool {
         let session = &*self.call.session;
         session.login.user().is_none_or(|it| it.check_command(id, args, session.namespace).is_ok())
@@ -93,18 +92,18 @@ impl<C: ShardLocks> Host for ScriptHost<'_, '_, '_, C> {
 
 impl Rules {
     /// Returns the rules for script command `id`, whose transaction has not begun.
-    pub(super) fn new<C: ShardLocks>(
+    pub(super) fn new(
         id: CommandId,
         shebang: Option<Shebang>,
         slot: Option<Slot>,
-        call: &Call<'_, '_, C>,
+        call: &Call<'_, '_>,
     ) -> Self {
         let shebang = shebang.unwrap_or_default();
         let may_write = id.command().is_write() && !shebang.is_no_writes;
         Self { slot, shebang, may_write, is_queued: call.access.transaction.is_some() }
     }
 
-    fn execute<C: ShardLocks>(&self, call: &mut Call<'_, '_, C>) -> CommandResult {
+    fn execute(&self, call: &mut Call<'_, '_>) -> CommandResult {
         let command = self.command_of(call)?;
         if call.session.login.user().is_some_and(|user| user.restrictions.is_some()) {
             let verdict =
@@ -137,10 +136,7 @@ impl Rules {
     }
 
     /// Returns the row of the command, if this script may use it.
-    fn command_of<C: ShardLocks>(
-        &self,
-        call: &Call<'_, '_, C>,
-    ) -> Result<&'static Command, Failure> {
+    fn command_of(&self, call: &Call<'_, '_>) -> Result<&'static Command, Failure> {
         let id = find(call.args.get(0)).filter(|id| !call.node.disabled_commands.has(*id));
         let id = id.ok_or(Failure::text("ERR Unknown command called from script"))?;
         let command = id.resolve(call.args.get(1));
@@ -162,12 +158,7 @@ impl Rules {
         Ok(command)
     }
 
-    fn check_scope<C: ShardLocks>(
-        &self,
-        id: CommandId,
-        scope: &Scope,
-        call: &Call<'_, '_, C>,
-    ) -> CommandResult {
+    fn check_scope(&self, id: CommandId, scope: &Scope, call: &Call<'_, '_>) -> CommandResult {
         let (layouts, namespace) = (call.node.layouts(), call.session.namespace);
         // The router has only checked the database in which the script started.
         if layouts.is_any_frozen() && *scope != Scope::Session {

@@ -10,9 +10,9 @@ use super::id::StreamId;
 use super::stream::Stream;
 use super::{echo, no_key_or_group};
 use crate::args::Args;
-use crate::commands::CommandResult;
-use crate::commands::collection::{CollectionCall, Task};
+use crate::commands::collection::Task;
 use crate::commands::wall_time::WallTime;
+use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
 
 /// The default and the maximum `COUNT` of `XAUTOCLAIM`, as in Redis.
@@ -140,10 +140,10 @@ impl<'a> Claims<'a> {
 }
 
 /// `XCLAIM key group consumer min-idle-time id [id …] [option …]`
-pub(in crate::commands) fn xclaim(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (args, wall) = (call.args(), call.wall_clock());
+pub(in crate::commands) fn xclaim(call: &mut Call<'_, '_>) -> CommandResult {
+    let (args, wall) = (call.args, call.wall_time());
     let ids: Vec<_> = args.from(5).values().map_while(|it| StreamId::parse(it).ok()).collect();
-    call.edit(1, Kind::Stream, &mut |view, task| {
+    call.edit_collection(1, Kind::Stream, &mut |view, task| {
         let (mut claims, mut options) = (Claims::new(args, view)?, Options::new(args, "XCLAIM")?);
         options.parse(args.from(5 + ids.len()), wall, task)?;
         claims.group.last_id = claims.group.last_id.max(options.last_id);
@@ -160,8 +160,8 @@ pub(in crate::commands) fn xclaim(call: &mut dyn CollectionCall<'_>) -> CommandR
 }
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
-pub(in crate::commands) fn xautoclaim(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let args = call.args();
+pub(in crate::commands) fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
     let mut options = Options::new(args, "XAUTOCLAIM")?;
     let ids = StreamId::parse_range(args.get(5), b"+")?;
     let (mut count, mut idxs) = (COUNT_DEFAULT, 6..args.len());
@@ -177,7 +177,7 @@ pub(in crate::commands) fn xautoclaim(call: &mut dyn CollectionCall<'_>) -> Comm
             return Err(Failure::SYNTAX);
         }
     }
-    call.edit(1, Kind::Stream, &mut |view, task| {
+    call.edit_collection(1, Kind::Stream, &mut |view, task| {
         let mut claims = Claims::new(args, view)?;
         let mut all = claims.group.pending_in(None, &ids);
         for pending in all.by_ref().take(count * ATTEMPTS_FACTOR) {

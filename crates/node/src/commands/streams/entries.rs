@@ -6,9 +6,9 @@ use super::id::StreamId;
 use super::stream::{Oldest, Stream};
 use super::{NO_KEY, block};
 use crate::args::Args;
-use crate::commands::CommandResult;
+use crate::commands::collection::Task;
 use crate::commands::collection::arguments::{End, magnitude};
-use crate::commands::collection::{CollectionCall, Task};
+use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
 
 /// The default `LIMIT` of a trim with `~`, as in Redis.
@@ -128,8 +128,8 @@ impl NewId {
 }
 
 /// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] id field value …`
-pub(in crate::commands) fn xadd(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (options, rest) = Options::parse(call.args().from(2))?;
+pub(in crate::commands) fn xadd(call: &mut Call<'_, '_>) -> CommandResult {
+    let (options, rest) = Options::parse(call.args.from(2))?;
     let new_id = rest.values().next().map(NewId::parse).transpose()?;
     options.check_limit()?;
     let Some(new_id) = new_id.filter(|_| rest.len() > 1 && rest.len() % 2 == 1) else {
@@ -138,8 +138,8 @@ pub(in crate::commands) fn xadd(call: &mut dyn CollectionCall<'_>) -> CommandRes
     if new_id == NewId::Exact(StreamId::ZERO) {
         return Err(Failure::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let now_ms = call.wall_clock().unix_ms().try_into().unwrap_or(0);
-    call.edit(1, Kind::Stream, &mut |view, task| {
+    let now_ms = call.wall_time().unix_ms().try_into().unwrap_or(0);
+    call.edit_collection(1, Kind::Stream, &mut |view, task| {
         let mut stream = Stream::of(view);
         if options.must_exist && !stream.exists() {
             return task.bulk_or_null(None);
@@ -160,8 +160,8 @@ pub(in crate::commands) fn xadd(call: &mut dyn CollectionCall<'_>) -> CommandRes
 }
 
 /// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count]`
-pub(in crate::commands) fn xtrim(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let (options, rest) = Options::parse(call.args().from(2))?;
+pub(in crate::commands) fn xtrim(call: &mut Call<'_, '_>) -> CommandResult {
+    let (options, rest) = Options::parse(call.args.from(2))?;
     if rest.len() > 0 || options.must_exist {
         return Err(Failure::SYNTAX);
     }
@@ -173,8 +173,8 @@ pub(in crate::commands) fn xtrim(call: &mut dyn CollectionCall<'_>) -> CommandRe
 }
 
 /// `XDEL key id [id …]`
-pub(in crate::commands) fn xdel(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let ids = call.args().from(2);
+pub(in crate::commands) fn xdel(call: &mut Call<'_, '_>) -> CommandResult {
+    let ids = call.args.from(2);
     remove(call, &|stream, task| {
         stream.delete(ids.values().map(StreamId::parse).collect::<Result<_, _>>()?, task)
     })
@@ -182,10 +182,10 @@ pub(in crate::commands) fn xdel(call: &mut dyn CollectionCall<'_>) -> CommandRes
 
 /// Applies `edit` to an existing stream, and replies with the number of removed entries.
 fn remove(
-    call: &mut dyn CollectionCall<'_>,
+    call: &mut Call<'_, '_>,
     edit: &dyn Fn(&mut Stream<'_>, &mut Task<'_>) -> CommandResult,
 ) -> CommandResult {
-    call.edit(1, Kind::Stream, &mut |view, task| {
+    call.edit_collection(1, Kind::Stream, &mut |view, task| {
         let mut stream = Stream::of(view);
         let before = stream.len;
         if stream.exists() {
@@ -199,25 +199,25 @@ fn remove(
 }
 
 /// `XLEN key`
-pub(in crate::commands) fn xlen(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    call.view(1, Kind::Stream, &mut |view, task| {
+pub(in crate::commands) fn xlen(call: &mut Call<'_, '_>) -> CommandResult {
+    call.view_collection(1, Kind::Stream, &mut |view, task| {
         task.reply().unsigned(Stream::of(view).len);
         Ok(())
     })
 }
 
 /// `XRANGE key start end [COUNT count]`
-pub(in crate::commands) fn xrange(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(in crate::commands) fn xrange(call: &mut Call<'_, '_>) -> CommandResult {
     range(call, End::Front)
 }
 
 /// `XREVRANGE key end start [COUNT count]`
-pub(in crate::commands) fn xrevrange(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(in crate::commands) fn xrevrange(call: &mut Call<'_, '_>) -> CommandResult {
     range(call, End::Back)
 }
 
-fn range(call: &mut dyn CollectionCall<'_>, from: End) -> CommandResult {
-    let (args, mut count) = (call.args(), usize::MAX);
+fn range(call: &mut Call<'_, '_>, from: End) -> CommandResult {
+    let (args, mut count) = (call.args, usize::MAX);
     let [start, end] = if from == End::Front { [2, 3] } else { [3, 2] };
     let ids = StreamId::parse_range(args.get(start), args.get(end))?;
     for idx in (4..args.len()).step_by(2) {
@@ -226,7 +226,7 @@ fn range(call: &mut dyn CollectionCall<'_>, from: End) -> CommandResult {
         }
         count = magnitude(args.integer(idx + 1)?.max(0));
     }
-    call.view(1, Kind::Stream, &mut |view, task| {
+    call.view_collection(1, Kind::Stream, &mut |view, task| {
         let stream = Stream::of(view);
         if count == 0 && stream.exists() {
             task.reply().null_array();
@@ -241,11 +241,11 @@ fn range(call: &mut dyn CollectionCall<'_>, from: End) -> CommandResult {
 }
 
 /// `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`
-pub(in crate::commands) fn xsetid(call: &mut dyn CollectionCall<'_>) -> CommandResult {
+pub(in crate::commands) fn xsetid(call: &mut Call<'_, '_>) -> CommandResult {
     let too_small = |what: &str, bound: &str| {
         Err(Failure::owned(format!("ERR The {what} specified in XSETID is smaller than {bound}")))
     };
-    let (args, mut added_count, mut deleted_id) = (call.args(), None, StreamId::ZERO);
+    let (args, mut added_count, mut deleted_id) = (call.args, None, StreamId::ZERO);
     let id = StreamId::parse(args.get(2))?;
     for idx in (3..args.len()).step_by(2) {
         if idx + 1 < args.len() && args.is(idx, "entriesadded") {
@@ -261,7 +261,7 @@ pub(in crate::commands) fn xsetid(call: &mut dyn CollectionCall<'_>) -> CommandR
             return Err(Failure::SYNTAX);
         }
     }
-    call.edit(1, Kind::Stream, &mut |view, task| {
+    call.edit_collection(1, Kind::Stream, &mut |view, task| {
         let mut stream = Some(Stream::of(view)).filter(Stream::exists).ok_or(NO_KEY)?;
         if id < stream.deleted_id_max {
             return too_small("ID", "current max_deleted_entry_id");

@@ -8,10 +8,9 @@ use super::id::StreamId;
 use super::stream::Stream;
 use super::{NO_KEY, bad_options, no_group};
 use crate::args::Args;
-use crate::commands::collection::{CollectionCall as _, Task};
+use crate::commands::collection::Task;
 use crate::commands::wall_time::WallTime;
 use crate::commands::{Call, CommandResult, command};
-use crate::shard::access::ShardLocks;
 
 /// The default length of the lists in `XINFO STREAM … FULL`.
 const COUNT_DEFAULT: usize = 10;
@@ -19,13 +18,13 @@ const COUNT_DEFAULT: usize = 10;
 const LOOKUPS: usize = 4;
 
 /// `XINFO STREAM | GROUPS | CONSUMERS key …`, `XINFO HELP`
-pub(in crate::commands) fn xinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(in crate::commands) fn xinfo(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, wall) = (call.args, call.wall_time());
     if args.is(1, "help") {
         command::help(call, CommandId::XInfo);
         return Ok(());
     }
-    call.view(2, Kind::Stream, &mut |view, task| describe(args, wall, view, task))
+    call.view_collection(2, Kind::Stream, &mut |view, task| describe(args, wall, view, task))
 }
 
 fn describe(args: Args<'_>, wall: WallTime, view: View<'_>, task: &mut Task<'_>) -> CommandResult {

@@ -8,10 +8,9 @@ use super::id::StreamId;
 use super::stream::Stream;
 use super::{bad_options, no_group};
 use crate::args::Args;
-use crate::commands::collection::{CollectionCall as _, Task};
+use crate::commands::collection::Task;
 use crate::commands::{Call, CommandResult, command};
 use crate::error::Failure;
-use crate::shard::access::ShardLocks;
 
 const NEEDS_KEY: Failure = Failure::text(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
@@ -47,13 +46,14 @@ impl Options {
 }
 
 /// `XGROUP CREATE | SETID | DESTROY | CREATECONSUMER | DELCONSUMER key group …`, `XGROUP HELP`
-pub(in crate::commands) fn xgroup<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(in crate::commands) fn xgroup(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, options) = (call.args, Options::parse(call.args)?);
     if args.is(1, "help") {
         command::help(call, CommandId::XGroup);
         return Ok(());
     }
-    call.edit(2, Kind::Stream, &mut |view, task| edit(args, options, view, task)).map(drop)
+    call.edit_collection(2, Kind::Stream, &mut |view, task| edit(args, options, view, task))
+        .map(drop)
 }
 
 fn edit(args: Args<'_>, options: Options, view: View<'_>, task: &mut Task<'_>) -> CommandResult {

@@ -9,15 +9,15 @@ use super::group::Group;
 use super::id::StreamId;
 use super::no_key_or_group;
 use crate::args::Args;
-use crate::commands::CommandResult;
+use crate::commands::collection::Task;
 use crate::commands::collection::arguments::magnitude;
-use crate::commands::collection::{CollectionCall, Task};
+use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
 
 /// `XACK key group id [id …]`
-pub(in crate::commands) fn xack(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let args = call.args();
-    call.edit(1, Kind::Stream, &mut |view, task| {
+pub(in crate::commands) fn xack(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
+    call.edit_collection(1, Kind::Stream, &mut |view, task| {
         let Some(group) = Group::find(view, args.get(2)) else { return task.count(0) };
         task.search(args.len())?;
         let ids: Result<BTreeSet<_>, _> = args.from(3).values().map(StreamId::parse).collect();
@@ -32,11 +32,11 @@ pub(in crate::commands) fn xack(call: &mut dyn CollectionCall<'_>) -> CommandRes
 }
 
 /// `XPENDING key group [[IDLE milliseconds] start end count [consumer]]`
-pub(in crate::commands) fn xpending(call: &mut dyn CollectionCall<'_>) -> CommandResult {
-    let args = call.args();
+pub(in crate::commands) fn xpending(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
     let (key, name) = (args.get(1), args.get(2));
     let query = (args.len() > 3).then(|| Query::parse(args.from(3))).transpose()?;
-    call.view(1, Kind::Stream, &mut |view, task| {
+    call.view_collection(1, Kind::Stream, &mut |view, task| {
         let group = Group::find(view, name).ok_or_else(|| no_key_or_group(key, name))?;
         match &query {
             Some(query) => query.reply(group, task),

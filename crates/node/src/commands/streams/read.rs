@@ -14,12 +14,11 @@ use super::no_key_or_group;
 use super::stream::Stream;
 use crate::args::Args;
 use crate::commands::atomic::LockScope;
+use crate::commands::collection::Task;
 use crate::commands::collection::arguments::magnitude;
-use crate::commands::collection::{CollectionCall as _, Task};
 use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
 use crate::routing::split::encode_args;
-use crate::shard::access::ShardLocks;
 
 /// Entries per delivery without `COUNT`, few enough that a consumer can drain full memory.
 const DELIVERED_COUNT_DEFAULT: usize = 10_000;
@@ -72,12 +71,12 @@ pub(crate) fn write_read_head(count: usize, protocol: Protocol, out: &mut Vec<u8
 }
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key … id …`, and `XREADGROUP GROUP group consumer …`
-pub(in crate::commands) fn xread<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> CommandResult {
+pub(in crate::commands) fn xread(call: &mut Call<'_, '_>) -> CommandResult {
     let request = ReadRequest::parse(call.args)?;
     call.atomically(LockScope::Command(CommandId::XRead), |call| {
         if request.group.is_some() && request.key_idxs.len() > 1 {
             for idx in request.key_idxs.clone() {
-                call.view(idx, Kind::Stream, &mut |view, _| {
+                call.view_collection(idx, Kind::Stream, &mut |view, _| {
                     request.find_group(idx, view).map(drop)
                 })?;
             }
@@ -89,9 +88,10 @@ pub(in crate::commands) fn xread<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> C
             let result = if let Err(failure) = call.limits().admit_reply(mark - start) {
                 Err(failure)
             } else if request.group.is_some() {
-                call.edit(idx, Kind::Stream, &mut |view, task| read.run(view, task)).map(drop)
+                call.edit_collection(idx, Kind::Stream, &mut |view, task| read.run(view, task))
+                    .map(drop)
             } else {
-                call.view(idx, Kind::Stream, &mut |view, task| read.run(view, task))
+                call.view_collection(idx, Kind::Stream, &mut |view, task| read.run(view, task))
             };
             // An error would hide the entries that earlier streams have already handed over.
             if result.is_err() && has_delivered {

@@ -19,19 +19,18 @@ use crate::session::reply_queue::{Dependency, ReplyQueue};
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 use crate::shard::Key;
-use crate::shard::access::ShardLocks;
 
 impl RequestBatch {
     /// Executes the leading requests of `run` that have a fast path. Returns the index of the first
     /// request that was not executed, and holds no lock if that is the first.
     #[inline(never)]
-    pub(in crate::dispatch) fn execute_plain_memcache<C: ShardLocks>(
+    pub(in crate::dispatch) fn execute_plain_memcache(
         &mut self,
         mut run: Run,
         connection: usize,
         session: &mut Session,
-        block: &mut Block<'_, C>,
-        batch: BatchContext<'_, C>,
+        block: &mut Block<'_>,
+        batch: BatchContext<'_>,
     ) -> usize {
         let (start, node) = (run.requests.start, batch.node);
         let is_clear = session.forwarded.is_none()
@@ -62,13 +61,13 @@ impl RequestBatch {
     }
 
     #[inline(never)] // Keeps the registers free for its loop.
-    fn execute_memcache_reads<C: ShardLocks>(
+    fn execute_memcache_reads(
         &mut self,
         Run { requests, out_len_max, .. }: &Run,
         has_pending_replies: bool,
         session: &mut RespSession,
-        block: &Block<'_, C>,
-        BatchContext { node, now, .. }: BatchContext<'_, C>,
+        block: &Block<'_>,
+        BatchContext { node, now, .. }: BatchContext<'_>,
     ) -> usize {
         let is_checked = session.login.needs_checks(self.users_generation);
         let (mut next, mut read_count, out) = (requests.start, 0, &mut self.output);
@@ -110,13 +109,13 @@ impl RequestBatch {
     }
 
     #[inline(never)]
-    fn execute_memcache_sets<C: ShardLocks>(
+    fn execute_memcache_sets(
         &mut self,
         Run { requests, out_len_max, .. }: &Run,
         connection: usize,
         session: &mut RespSession,
-        block: &Block<'_, C>,
-        BatchContext { shards, node, now }: BatchContext<'_, C>,
+        block: &Block<'_>,
+        BatchContext { shards, node, now }: BatchContext<'_>,
     ) -> usize {
         let is_checked = session.login.needs_checks(self.users_generation);
         for idx in requests.clone() {
@@ -146,7 +145,7 @@ impl RequestBatch {
             }
             memcache::count(operation, 1, session, &mut self.counts);
             let (request, out) = (KeyRequest { exchange, key, node, now }, &mut self.output);
-            let mut editor = Editor { request, shard, others: shards, out, copied_len: 0 };
+            let mut editor = Editor { request, shard, others: &shards, out, copied_len: 0 };
             let envelope = || exchange.request.format.envelope();
             if let Err(failure) = editor.set(store, &block.probe(idx)) {
                 errors::write(&failure, &mut self.counts, out);

@@ -11,13 +11,14 @@ use ringhold_types::slot::SLOTS;
 use super::*;
 use crate::client_policy::Freshness;
 use crate::shard::Key;
-use crate::tests::{TestShards, hash_seed, test_shards};
+use crate::shard::locks::{NoPeers, Shards};
+use crate::tests::{hash_seed, test_shards};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A standalone node, a client with a near cache, and a clock.
 struct World {
-    shards: TestShards,
+    shards: Shards<NoPeers>,
     polls: InvalidationPolls,
     freshness: Freshness,
     since: Option<Position>,

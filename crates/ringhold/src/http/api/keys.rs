@@ -11,7 +11,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringhold_node::commands::keyspace::{ScanPosition, walk};
 use ringhold_node::shard::Key;
-use ringhold_node::shard::access::{Access, ShardLocks as _};
+use ringhold_node::shard::access::Access;
 use ringhold_store::entry::Decision;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};

@@ -12,7 +12,7 @@ use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
-use ringhold_node::shard::access::{Access, ShardLocks as _};
+use ringhold_node::shard::access::Access;
 use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 use ringhold_node::telemetry::Series;

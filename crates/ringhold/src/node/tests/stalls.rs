@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use ringhold_cluster::map::AckMode;
 use ringhold_cluster::map::command::Command;
-use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
 

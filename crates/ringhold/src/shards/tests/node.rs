@@ -11,6 +11,7 @@ use ringhold_node::load::Load;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::Session;
 use ringhold_node::shard::ShardState;
+use ringhold_node::shard::locks::{NoPeers, Shards};
 use ringhold_node::state::{
     DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
 };
@@ -20,12 +21,11 @@ use ringhold_store::hash::HashSeed;
 
 use super::threads::{Body, check, run_concurrently};
 use super::{GEOMETRY, THREADS, now};
-use crate::shards::Shards;
 
 /// A node without sockets.
 struct World {
     node: NodeState,
-    shards: Shards,
+    shards: Shards<NoPeers>,
 }
 
 struct SingleSession(Session);
@@ -50,7 +50,7 @@ impl World {
         let seed = HashSeed::new(7);
         let workers = usize::try_from(THREADS).expect("the thread count fits in usize");
         let shard = |idx| ShardState::new(idx, &GEOMETRY, seed, &budget);
-        let shards = Shards::new((0..GEOMETRY.shards).map(shard).collect());
+        let shards = Shards::new((0..GEOMETRY.shards).map(shard), NoPeers);
         let node = NodeState {
             name: "test".to_owned(),
             http_fields: http_fields("test"),

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_store::entry::Lookup;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;

@@ -27,7 +27,7 @@ impl Shards {
     /// Makes the node follow the layouts in the map. Otherwise its gate is always open, and all its
     /// namespaces are sharded.
     pub(crate) fn drive_layouts(&mut self, node: Rc<NodeState>) {
-        if self.routes.borrow().is_some() {
+        if self.is_routed() {
             node.users.await_map();
         }
         let mut driver = LayoutDriver::default();
@@ -77,7 +77,7 @@ impl Layouts {
         self.node.users.follow(map, &self.node.namespaces);
         if !self.driver.is_current(map) {
             self.driver.apply(map, &self.node, shards, now);
-            shards.outbox.borrow_mut().is_ready = true;
+            shards.pending().is_ready = true;
         }
     }
 }
