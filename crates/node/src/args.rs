@@ -1,12 +1,17 @@
 //! The arguments of one command, stored as ranges into a read buffer.
 
+pub(crate) mod blocking;
+pub(crate) mod collection;
+pub(crate) mod sort;
+pub(crate) mod stream_id;
+pub(crate) mod stream_read;
+
 use std::ops::Range;
 
 use ringhold_store::entry::UpdateError;
 use ringhold_store::large::LargeWriter;
 use ringhold_wire::resp::table::{Command, CommandId};
 
-use crate::commands::gather::sort_store_idx;
 use crate::error::Failure;
 use crate::number::parse_i64;
 
@@ -56,7 +61,7 @@ impl<'a> Args<'a> {
     /// All key extraction in this crate goes through this method.
     pub(crate) fn key_idxs(self, command: &Command) -> impl Iterator<Item = usize> {
         let after_keyword = if command.id == CommandId::Sort {
-            sort_store_idx(self).map_or(0..0, |idx| idx..idx + 1)
+            sort::store_idx(self).map_or(0..0, |idx| idx..idx + 1)
         } else {
             command.stream_key_idxs(self.len(), |idx, keyword| self.is(idx, keyword))
         };
@@ -81,4 +86,13 @@ impl<'a> Args<'a> {
     pub(crate) fn is(&self, idx: usize, keyword: &str) -> bool {
         idx < self.len() && self.get(idx).eq_ignore_ascii_case(keyword.as_bytes())
     }
+}
+
+/// Returns the position of each argument in the concatenation of `argv`.
+pub(crate) fn ranges_of(argv: &[&[u8]]) -> impl Iterator<Item = Range<usize>> {
+    let mut end = 0;
+    argv.iter().map(move |arg| {
+        end += arg.len();
+        end - arg.len()..end
+    })
 }

@@ -21,18 +21,14 @@ pub(crate) mod rules;
 mod throttle;
 mod users;
 
-use ringhold_cluster::map::command::Command;
-
 pub(crate) use command_set::CATEGORIES;
 pub use command_set::Permission;
 pub use passwords::{Passwords, PasswordsError};
 pub use permissions::{Denial, KeyAccess, Target};
+use ringhold_cluster::map::command::Command;
 pub use rules::User;
 pub(crate) use users::LoginError;
 pub use users::{LocalUsers, Users};
-
-/// The user of a client that gives no name.
-pub(crate) const DEFAULT_USER: &str = "default";
 
 /// The services of the I/O layer that access control needs.
 pub trait AccessHost: std::fmt::Debug + Send + Sync {

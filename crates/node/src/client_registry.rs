@@ -15,10 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ringhold_types::time::{Now, UnixTime};
 use ringhold_wire::resp::table::COMMANDS;
 
-use crate::commands::redirect_id;
 use crate::forward_frame::ticket;
 use crate::messaging::inbox::Inbox;
-use crate::session::messaging::{Tracking, TrackingMode};
+use crate::messaging::tracking::{Tracking, TrackingMode, redirect_id};
 
 /// The state of a connection that is visible to other connections.
 #[derive(Debug)]
@@ -142,7 +141,7 @@ pub struct Names {
 
 impl Names {
     pub(crate) fn user(&self) -> &str {
-        self.user.as_deref().unwrap_or(crate::auth::DEFAULT_USER)
+        self.user.as_deref().unwrap_or(crate::limits::DEFAULT_USER)
     }
 }
 
@@ -252,16 +251,17 @@ impl ClientRecord {
         self.buffers.input.load(Ordering::Relaxed)
     }
 
-    /// Returns the total memory that the connection owns, in bytes.
+    /// Returns the total memory that the connection owns, in bytes, if its session takes
+    /// `session_len` bytes.
     #[must_use]
-    pub(crate) fn memory_len(&self) -> usize {
+    pub(crate) fn memory_len(&self, session_len: usize) -> usize {
         let held = &self.buffers;
         let parts = [&held.input, &held.input_free, &held.args, &held.queue, &held.output];
         let held: usize = parts.iter().map(|part| part.load(Ordering::Relaxed)).sum();
         let names = self.names();
         let texts = [&self.address, &self.local_address, &names.name, &names.library];
         let texts: usize = texts.iter().map(|text| text.len()).sum();
-        held + texts + size_of::<Self>() + size_of::<crate::session::Session>()
+        held + texts + size_of::<Self>() + session_len
     }
 
     /// Marks the client as blocked. `is_timed` is true if the blocked command has a timeout.
@@ -366,7 +366,7 @@ impl ClientRecord {
     }
 
     /// Appends the client's `CLIENT LIST` line in the Redis 7.2 format, without a line break.
-    pub(crate) fn describe(&self, now: Now, line: &mut String) {
+    pub(crate) fn describe(&self, now: Now, session_len: usize, line: &mut String) {
         let names = self.names();
         let seconds = |then: u64| now.unix().as_millis().saturating_sub(then) / 1000;
         let queued = self.queued.load(Ordering::Relaxed);
@@ -406,7 +406,7 @@ impl ClientRecord {
             output + held(&self.buffers.output_large),
             chunks,
             output + self.inbox.backlog().1,
-            self.memory_len(),
+            self.memory_len(session_len),
             if chunks > 0 { "rw" } else { "r" },
             command.map_or("NULL", |command| command.name),
             names.user(),

@@ -69,6 +69,17 @@ mod transactions;
 mod versions;
 mod wall_time;
 
+pub(crate) use config::shared_config_set;
+pub(crate) use connection::changes_protocol;
+pub(crate) use deferral::Deferred;
+pub(crate) use info::has_keyspace_section;
+pub(crate) use internal::{ANY_HEADER, header_for_import, header_for_result, kind_of_header};
+pub(crate) use key_counts::KeyCounts;
+pub(crate) use keys::copy_options;
+pub(crate) use lcs::LcsOptions;
+pub use load::{load_report, load_text};
+pub(crate) use pairs::{Pairs, SlotPairs};
+pub(crate) use request_limits::Limits;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
@@ -78,6 +89,9 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Traits};
+pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
+pub use transactions::unwatch_all;
+pub(crate) use transactions::{detach_watched, finish_forwarded};
 
 use crate::args::{Args, LargeArg};
 use crate::client_registry::Unblocked;
@@ -91,24 +105,6 @@ use crate::shard::access::Access;
 use crate::shard::locks::Shards;
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
-
-pub(crate) use config::shared_config_set;
-#[cfg(feature = "scripts")]
-pub(crate) use connection::REDIS_VERSION;
-pub(crate) use connection::changes_protocol;
-pub(crate) use deferral::Deferred;
-pub(crate) use info::has_keyspace_section;
-pub(crate) use internal::{ANY_HEADER, header_for_import, header_for_result, kind_of_header};
-pub(crate) use key_counts::KeyCounts;
-pub(crate) use keys::copy_options;
-pub(crate) use lcs::LcsOptions;
-pub use load::{load_report, load_text};
-pub(crate) use pairs::{Pairs, SlotPairs};
-pub(crate) use request_limits::Limits;
-pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
-pub(crate) use tracking::redirect_id;
-pub use transactions::unwatch_all;
-pub(crate) use transactions::{detach_watched, finish_forwarded};
 
 /// Maximum number of bytes of client input that an error message quotes, as in Redis.
 const ECHO_LEN_MAX: usize = 128;

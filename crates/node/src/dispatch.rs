@@ -35,7 +35,6 @@ mod multi_step;
 mod peer_backpressure;
 mod peer_batch;
 mod pending;
-pub mod prefetch;
 mod route;
 pub(crate) mod throttle;
 
@@ -43,6 +42,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use decode::{close_after_last_request, decode_http, decode_resp};
+use hot_key_cache::HotKeyCache;
+use latency::LatencySamples;
+use memcache::MemcacheRequest;
+use peer_backpressure::Undelivered;
+use peer_batch::PeerBatch;
+use pending::PendingOutput;
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::timing::HOT_KEY_LEASE_MAX;
 use ringhold_store::hash::KeyHash;
@@ -56,22 +62,15 @@ use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::auth::http::AccessError;
-use crate::dispatch::prefetch::{KeyLocation, ShardSet};
 use crate::forward_frame::Outcome;
 use crate::load::Sampler;
 use crate::output::{Insert, Output, OutputPosition};
 use crate::session::partial::still_missing_len;
 use crate::session::reply_queue::pool::QueuePool;
 use crate::session::{Disposition, ProtocolState, Session};
+use crate::shard::prefetch::{KeyLocation, ShardSet};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
-use decode::{close_after_last_request, decode_http, decode_resp};
-use hot_key_cache::HotKeyCache;
-use latency::LatencySamples;
-use memcache::MemcacheRequest;
-use peer_backpressure::Undelivered;
-use peer_batch::PeerBatch;
-use pending::PendingOutput;
 
 /// Maximum number of bytes read from a connection at once.
 pub const READ_LEN: usize = 64 * 1024;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use ringhold_store::entry::UpdateError;
 use ringhold_types::size::ByteSize;
+use ringhold_wire::rdb::RdbError;
 use ringhold_wire::resp::table::Command;
 
 use crate::glob::PatternTooLong;
@@ -139,13 +140,25 @@ impl From<UpdateError> for Failure {
     }
 }
 
+impl From<RdbError> for Failure {
+    fn from(error: RdbError) -> Self {
+        match error {
+            RdbError::BadChecksum => Self::text("ERR DUMP payload version or checksum are wrong"),
+            RdbError::Truncated | RdbError::Invalid(_) => Self::text("ERR Bad data format"),
+            RdbError::Unsupported(_) => Self::owned(format!("ERR Bad data format: {error}")),
+            RdbError::TooLarge => Self::limit_text(
+                "ERR the value is too large for one command: copy it with `ringhold import`",
+            ),
+        }
+    }
+}
+
 /// The reason why the cluster could not complete a valid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The request was executed, at least in part, but may not survive a failover.
     InDoubt,
-    /// Not executed: no node could serve the slot within
-    /// [`crate::session::reply_queue::HOLD_TIMEOUT`].
+    /// Not executed: no node could serve the slot while the request was on hold.
     NotServed,
     /// Not executed: a quorum of voters is unreachable, so no primary can be assigned.
     Down,
@@ -159,7 +172,7 @@ impl Fault {
         reply.starts_with(b"-TRYAGAIN ") || reply.starts_with(b"-INDOUBT ")
     }
 
-    /// Classifies a RESP reply by the error codes that [`crate::commands::write_fault`] writes.
+    /// Classifies a RESP reply by the error codes that nodes give to faults.
     /// Returns `None` for any other reply.
     pub(crate) fn from_reply(reply: &[u8]) -> Option<Self> {
         match reply.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {

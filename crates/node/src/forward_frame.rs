@@ -19,7 +19,6 @@ use ringhold_cluster::replication::Ticket;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 
 use crate::buffer_budget::FREE_LEN_MAX;
-use crate::messaging::is_link_frame;
 
 /// Bit offsets of the connection index and the worker index within a ticket.
 const CONNECTION_SHIFT: u32 = 32;
@@ -38,7 +37,15 @@ pub(crate) const SHORT_LEN_MAX: usize = 1024;
 const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 const REQUEST_WITH_LEASE: u8 = 3;
+/// The first byte of the frames between brokers, which share the request lane.
+pub const LINK_TAG: u8 = 4;
 const REQUEST_CHAINED: u8 = 5;
+
+/// Returns whether a frame on the request lane is for the broker, and so is not a [`Frame`].
+#[must_use]
+pub fn is_link_frame(frame: &[u8]) -> bool {
+    frame.first() == Some(&LINK_TAG)
+}
 
 /// Packs a worker index, a connection index and a sequence number into a ticket.
 #[must_use]

@@ -15,13 +15,13 @@ use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
 
-use crate::forward_frame::{self, Frame};
+use crate::forward_frame::{self, Frame, is_link_frame};
+use crate::invalidation::Invalidations;
 use crate::membership::controller::Destination;
 use crate::membership::peers::{Frames, PeerOutput, Peers};
-use crate::messaging::{check_link_frame, is_link_frame};
+use crate::messaging::check_link_frame;
 use crate::shard::content_types::{ContentTypes, OwnedContentType};
 use crate::shard::effect::{self, Effect, Writer};
-use crate::shard::invalidation::Invalidations;
 
 /// Decodes a [`crate::forward_frame`] frame and returns whether it is valid.
 ///

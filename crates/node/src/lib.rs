@@ -26,6 +26,7 @@ pub mod forward_frame;
 #[cfg(feature = "membership")]
 pub mod fuzzing;
 mod glob;
+pub mod invalidation;
 pub mod json;
 pub mod layout;
 pub mod limits;

@@ -16,3 +16,8 @@ pub(crate) const REPLIES_TOO_LONG: &str = "ERR executed, but the replies would e
 pub const HOT_KEY_MARKER: &str = "; detail=hot";
 /// The header that marks a response as a page of a collection, and names its type.
 pub const COLLECTION_HEADER: &str = "ringhold-type";
+
+/// The user of a client that gives no name.
+pub(crate) const DEFAULT_USER: &str = "default";
+/// The Redis version that the node reports and whose behavior clients can rely on.
+pub(crate) const REDIS_VERSION: &str = "7.4.0";

@@ -20,6 +20,7 @@ pub mod survey;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+pub use entry::{Rejoin, Seeds};
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::clock::ClockSync;
 use ringhold_cluster::failover::busy::Activity;
@@ -35,15 +36,14 @@ use ringhold_cluster::replication::{Additions, Proposals};
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Duration, Instant, Now};
+use shards::Postponed;
 
 use crate::membership::controller::{
     Controller, Destination, Identity, Input as CoreInput, Output as CoreOutput, Sender,
 };
 use crate::membership::peers::{Frames, Lane, PeerOutput, Peers, RECALL_ACCEPTED, Recall};
 use crate::membership::survey::{Finding, Survey};
-pub use entry::{Rejoin, Seeds};
-use shards::Postponed;
-pub use shards::{MemberShards, receive};
+use crate::shard::member::MemberShards;
 
 /// Maximum capacity of an output list that is kept for reuse. A map change can produce messages for
 /// thousands of slots.
@@ -121,7 +121,7 @@ pub enum Input<'a> {
     /// The load of this node's slots, to be reported every
     /// [`ringhold_cluster::balancer::REPORT_INTERVAL`].
     Load {
-        /// See [`crate::commands::load_report`].
+        /// The load on this member's slots.
         report: Box<LoadReport>,
     },
     /// Sends a [`crate::forward_frame`] frame to a member.

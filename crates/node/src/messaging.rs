@@ -17,20 +17,19 @@ mod record;
 #[cfg(test)]
 mod tests;
 mod topics;
+pub mod tracking;
 pub(crate) mod waiters;
 
 use std::sync::Arc;
-
-use ringhold_cluster::codec::{encoded_enum, encoded_struct};
-use ringhold_types::id::{Member, NamespaceId, NodeId};
-use ringhold_types::limits::KEY_LEN_MAX;
-use smallvec::SmallVec;
 
 pub use broker::{Broker, Census, Outputs};
 pub(crate) use broker::{KeyChange, Redirect, Sleeper};
 #[cfg(feature = "membership")]
 pub(crate) use link::check_link_frame;
-pub use link::is_link_frame;
+use ringhold_cluster::codec::{encoded_enum, encoded_struct};
+use ringhold_types::id::{Member, NamespaceId, NodeId};
+use ringhold_types::limits::KEY_LEN_MAX;
+use smallvec::SmallVec;
 pub(crate) use topics::{Reach, Subscriber};
 
 /// Maximum length of a channel, in bytes. It allows the keyspace channel of any key.

@@ -16,13 +16,16 @@ mod expiry_scan;
 pub(crate) mod fill_leases;
 pub mod invalidation;
 pub mod locks;
+pub mod member;
 pub(crate) mod observer;
 mod patches;
+pub mod prefetch;
 pub(crate) mod receipts;
 mod removals;
 mod replicated;
 pub(crate) mod slot_walk;
 mod snapshots;
+pub mod testing;
 pub(crate) mod transaction;
 pub(crate) mod watch;
 mod watches;
@@ -31,6 +34,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
+use removals::Removals;
+use replicated::Replication;
 use ringhold_cluster::replication::message::Stamp;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::budget::{Budget, Geometry};
@@ -45,6 +50,7 @@ use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Now, UnixTime};
+pub use snapshots::SavedSlot;
 
 use crate::diagnostics::Cause;
 use crate::messaging::KeyId;
@@ -53,10 +59,6 @@ use crate::shard::invalidation::ChangeMarks;
 use crate::shard::observer::Observer;
 use crate::shard::receipts::Receipts;
 use crate::shard::watch::Watches;
-use removals::Removals;
-use replicated::Replication;
-#[cfg(all(test, feature = "scripts"))]
-pub(crate) use replicated::tests as replicated_tests;
 
 /// A key with its slot and hash, which are computed once per request.
 #[derive(Clone, Copy, Debug)]

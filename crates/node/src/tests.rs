@@ -5,6 +5,7 @@ mod collection_limits;
 mod collections;
 mod commands;
 mod dump;
+mod error_classes;
 mod layouts;
 mod long_reads;
 mod memcache;
@@ -40,20 +41,6 @@ use crate::shard::ShardState;
 use crate::shard::locks::{NoPeers, Shards};
 use crate::state::{DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields};
 use crate::stats::{CallStats, Counter, Stats};
-
-/// Returns the seed for key hashes in tests.
-pub(crate) fn hash_seed() -> HashSeed {
-    HashSeed::new(7)
-}
-
-/// Creates the shards of a small standalone node.
-pub(crate) fn test_shards() -> Shards<NoPeers> {
-    let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
-    let geometry = Geometry::new(&config).expect("the config is valid");
-    let budget = Budget::new(&geometry);
-    let shard = |idx| ShardState::new(idx, &geometry, hash_seed(), &budget);
-    Shards::new((0..geometry.shards).map(shard), NoPeers).single_threaded()
-}
 
 /// Calls `act` with the locator of a new connection.
 pub(crate) fn with_locator<R>(act: impl FnOnce(Locator<'_>) -> R) -> R {

@@ -15,10 +15,11 @@ use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::table::CommandId;
 
+use super::LocalUsers;
 use super::rules::{RuleError, User, parse_name};
-use super::{DEFAULT_USER, LocalUsers};
 use crate::args::Args;
 use crate::error::Failure;
+use crate::limits::DEFAULT_USER;
 use crate::state::NodeState;
 
 /// A proposal is lost if the metadata leader fails.

@@ -10,8 +10,9 @@ use ringhold_wire::http::decode::{Method, Refusal, Request};
 use ringhold_wire::resp::table::CommandId;
 use subtle::ConstantTimeEq as _;
 
-use super::{DEFAULT_USER, Denial, KeyAccess, LoginError, Permission, Target, User};
+use super::{Denial, KeyAccess, LoginError, Permission, Target, User};
 use crate::commands::http::{namespace_of, too_large};
+use crate::limits::DEFAULT_USER;
 use crate::state::NodeState;
 
 /// The reason why a request is not served.

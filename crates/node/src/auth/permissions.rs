@@ -6,8 +6,7 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags, KeySpec};
 
 use super::command_set::Permission;
 use super::rules::{Selector, User};
-use crate::args::Args;
-use crate::commands::gather::{sort_has_patterns, sort_store_idx};
+use crate::args::{Args, sort};
 use crate::commands::{copy_options, parse_database};
 use crate::glob::Pattern;
 use crate::messaging::CHANNEL_LEN_MAX;
@@ -231,11 +230,11 @@ fn each_target<'a>(
             .keys(command)
             .try_for_each(|key| check(Target::Key(namespace, key, KeyAccess::Read))),
         CommandId::Sort | CommandId::SortRo => {
-            if sort_has_patterns(args) {
+            if sort::has_patterns(args) {
                 check(Target::AllKeys(namespace, KeyAccess::Read))?;
             }
             let stored = |idx| check(Target::Key(namespace, args.get(idx), KeyAccess::Write));
-            sort_store_idx(args).map_or(Ok(()), stored)
+            sort::store_idx(args).map_or(Ok(()), stored)
         }
         CommandId::Scan | CommandId::Keys | CommandId::RandomKey | CommandId::DbSize => {
             check(Target::Namespace(namespace))

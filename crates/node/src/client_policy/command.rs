@@ -4,9 +4,9 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, find};
 
 use super::Effect;
 use super::problem::{ErrorClass, classify};
-use crate::commands::blocking::Request;
+use crate::args::blocking::Request;
+use crate::args::{Args, ranges_of};
 use crate::number::parse_i64;
-use crate::session::queue::Queue;
 
 /// The problem code of a script that failed, and whose earlier writes may remain.
 pub const SCRIPT_ERROR: &str = "script-error";
@@ -61,12 +61,9 @@ impl CommandRules {
     /// Returns whether the command may wait for data. `args` start with its name.
     #[must_use]
     pub fn may_block(self, args: &[&[u8]]) -> bool {
-        self.row.is_some_and(|row| {
-            row.flags.has(Flags::BLOCKING)
-                && Queue::of(row.id, args)
-                    .iter()
-                    .any(|(id, args)| Request::parse(id, args).is_some())
-        })
+        let Some(row) = self.row.filter(|row| row.flags.has(Flags::BLOCKING)) else { return false };
+        let ranges = Vec::from_iter(ranges_of(args));
+        Request::parse(row.id, Args { input: &args.concat(), ranges: &ranges }).is_some()
     }
 
     /// Returns whether the command may change stored data.
@@ -113,22 +110,4 @@ pub fn classify_script(error: &[u8]) -> ErrorClass {
     let is_missing = error.starts_with(b"NOSCRIPT ");
     let (status, code) = if is_missing { (404, "no-such-script") } else { (409, SCRIPT_ERROR) };
     ErrorClass { status, code, closes_connection: false }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::commands::write_fault;
-    use crate::error::Fault;
-    use crate::output::Output;
-
-    #[test]
-    fn script_is_retried_only_for_faults_of_the_cluster() {
-        for fault in [Fault::InDoubt, Fault::NotServed, Fault::Down, Fault::TooFewReplicas] {
-            let mut out = Output::default();
-            write_fault(fault, &mut out);
-            assert_eq!(classify_script(&out.bytes[1..]), classify(&out.bytes[1..]));
-        }
-        assert_eq!(classify_script(b"TRYAGAIN there is no room").code, SCRIPT_ERROR);
-    }
 }

@@ -1,7 +1,7 @@
 //! Bounds the staleness of values in a client's near cache.
 //!
 //! A value was current at some point after the request that read it was sent. The client also polls
-//! the nodes for invalidations ([`crate::shard::invalidation`]). If the node that serves the
+//! the nodes for invalidations ([`crate::invalidation`]). If the node that serves the
 //! value's slot does not list the value's part of the slot, the value was still current when that
 //! poll was sent. The client may use the value for a limited time from then on, so the staleness
 //! bound holds even if no further message arrives.
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
 
-use crate::shard::invalidation::{Invalidations, PARTS, part_of};
+use crate::invalidation::{Invalidations, PARTS, part_of};
 
 /// Tracks changes made by this client and by others. Shared by all readers and writers.
 #[derive(Debug)]

@@ -9,9 +9,11 @@ use super::{Call, CommandResult, client, command};
 use crate::auth::denials::Entry;
 use crate::auth::login::Login;
 use crate::auth::passwords::hex;
-use crate::auth::{CATEGORIES, DEFAULT_USER, Permission, User};
+use crate::auth::{CATEGORIES, Permission, User};
 use crate::client_registry::ClientRecord;
 use crate::error::Failure;
+use crate::limits::DEFAULT_USER;
+use crate::session::Session;
 
 const IN_TRANSACTION: Failure = Failure::text("ERR users cannot be changed inside a transaction");
 
@@ -169,7 +171,7 @@ fn log(call: &mut Call<'_, '_>) -> CommandResult {
         let (record, mut info) =
             (ClientRecord::new(0, address.into(), "".into(), now.unix()), String::new());
         record.rename(|names| names.user = Some(refused.user.as_str().into()));
-        record.describe(now, &mut info);
+        record.describe(now, size_of::<Session>(), &mut info);
         reply.map(10);
         reply.bulk(b"count");
         reply.unsigned(count);

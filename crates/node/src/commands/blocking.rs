@@ -5,133 +5,23 @@
 //! series of [attempts](crate::session::blocked).
 
 use std::collections::BTreeSet;
-use std::ops::Range;
-use std::time::Duration;
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::Lookup;
-use ringhold_wire::resp::table::{CommandId, Group};
+use ringhold_wire::resp::table::CommandId;
 
-use super::collection::arguments::End;
-use super::streams::read::{ReadRequest, last_id};
+use super::streams::read::last_id;
 use super::{Call, CommandResult, elements, fault_text, lists};
-use crate::args::Args;
+use crate::args::blocking::{Request, timeout};
+use crate::args::collection::End;
+use crate::args::stream_read::ReadRequest;
 use crate::error::{Failure, Fault};
 use crate::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
 use crate::messaging::waiters::Line;
-use crate::score;
-use crate::session::blocked::Blocked;
 use crate::shard::Key;
 use crate::shard::receipts::ReceiptId;
-
-/// Maximum number of keys that one command can wait for.
-const KEYS_MAX: usize = 4096;
-/// A longer timeout, in seconds, never ends.
-const TIMEOUT_MAX_S: f64 = 1e9;
-
-/// The parts of a blocking command that its node needs.
-#[derive(Debug)]
-pub(crate) struct Request<'a> {
-    pub(crate) id: CommandId,
-    pub(crate) args: Args<'a>,
-    /// The indices of the keys that it waits for.
-    pub(crate) keys: Range<usize>,
-    /// `None` is no limit.
-    pub(crate) timeout: Option<Duration>,
-}
-
-impl<'a> Request<'a> {
-    /// Returns `None` if the command cannot block. Its first attempt reports any other mistake.
-    pub(crate) fn parse(id: CommandId, args: Args<'a>) -> Option<Self> {
-        if id.command().group == Group::Stream {
-            let read = ReadRequest::parse(args).ok()?;
-            let timeout =
-                Some(read.block?).filter(|it| !it.is_zero() && it.as_secs_f64() < TIMEOUT_MAX_S);
-            return Some(Self { id, args, keys: read.key_idxs, timeout });
-        }
-        let last = args.len() - 1;
-        let (keys, timeout_idx) =
-            if id == CommandId::Wait || !id.command().accepts_arity(args.len()) {
-                return None;
-            } else if matches!(id, CommandId::BLMPop | CommandId::BZMPop) {
-                (3..args.count(2, 1)?.checked_add(3).filter(|end| *end <= last)?, 1)
-            } else if is_move(id) {
-                (1..2, last)
-            } else {
-                (1..last, last)
-            };
-        Some(Self { id, args, keys, timeout: timeout(args.get(timeout_idx)).ok().flatten() })
-    }
-
-    pub(crate) fn is_move(&self) -> bool {
-        is_move(self.id)
-    }
-
-    /// Fails if the command waits for too many keys.
-    pub(crate) fn check_key_count(&self) -> CommandResult {
-        if self.keys.len() > KEYS_MAX {
-            return Err(Failure::owned(format!(
-                "ERR a command can wait for at most {KEYS_MAX} keys"
-            )));
-        }
-        Ok(())
-    }
-
-    /// Returns the arguments of the current attempt.
-    pub(crate) fn argv<'b>(&'b self, blocked: &'b Blocked) -> Vec<&'b [u8]> {
-        if self.is_stream_read() {
-            let positions = blocked.key.map_or_else(|| 0..self.keys.len(), |key| key..key + 1);
-            let id_at = |at| match (self.args.get(self.keys.end + at), blocked.last_ids.get(&at)) {
-                (b"$" | b"+", Some(last)) => last,
-                (given, _) => given,
-            };
-            let idxs = (0..self.keys.start).chain(positions.clone().map(|at| self.keys.start + at));
-            return idxs.map(|idx| self.args.get(idx)).chain(positions.map(id_at)).collect();
-        }
-        let Some(key) = blocked.key else { return self.args.values().collect() };
-        let idxs = (0..self.keys.start)
-            .chain([self.keys.start + key])
-            .chain(self.keys.end..self.args.len());
-        let mut argv = Vec::from_iter(idxs.map(|idx| self.args.get(idx)));
-        if matches!(self.id, CommandId::BLMPop | CommandId::BZMPop) {
-            argv[2] = b"1";
-        }
-        argv
-    }
-
-    pub(crate) fn is_stream_read(&self) -> bool {
-        self.id.command().group == Group::Stream
-    }
-
-    fn kind(&self) -> Kind {
-        if self.is_stream_read() {
-            Kind::Stream
-        } else if self.id.command().group == Group::List {
-            Kind::List
-        } else {
-            Kind::SortedSet
-        }
-    }
-}
-
-pub(super) fn is_move(id: CommandId) -> bool {
-    matches!(id, CommandId::BLMove | CommandId::BRPopLPush)
-}
-
-/// Parses a timeout in seconds.
-fn timeout(arg: &[u8]) -> Result<Option<Duration>, Failure> {
-    let seconds =
-        score::parse(arg).ok_or(Failure::text("ERR timeout is not a float or out of range"))?;
-    let millis = (seconds * 1000.0).ceil();
-    if millis < 0.0 {
-        return Err(Failure::NEGATIVE_TIMEOUT);
-    } else if millis >= i64::MAX as f64 {
-        return Err(Failure::text("ERR timeout is out of range"));
-    }
-    Ok((millis > 0.0 && seconds < TIMEOUT_MAX_S).then(|| Duration::from_secs_f64(millis / 1000.0)))
-}
 
 /// `BLPOP key [key …] timeout`
 pub(super) fn blpop(call: &mut Call<'_, '_>) -> CommandResult {

@@ -10,7 +10,9 @@ use super::connection::valid_name;
 use super::{Call, CommandResult, tracking};
 use crate::client_registry::ClientRecord;
 use crate::error::Failure;
+use crate::messaging::tracking::redirect_id;
 use crate::number;
+use crate::session::Session;
 use crate::session::resp::ReplyMode;
 
 /// Maximum duration of `CLIENT PAUSE`, in milliseconds (one day).
@@ -36,7 +38,7 @@ pub(super) fn client(call: &mut Call<'_, '_>) -> CommandResult {
         b"info" => {
             let mut line = String::new();
             call.publish_record();
-            call.session.record.describe(call.now, &mut line);
+            call.session.record.describe(call.now, size_of::<Session>(), &mut line);
             line.push('\n');
             call.reply().verbatim(line.as_bytes());
         }
@@ -63,7 +65,7 @@ pub(super) fn client(call: &mut Call<'_, '_>) -> CommandResult {
         b"caching" => tracking::caching(call)?,
         b"trackinginfo" => tracking::info(call),
         b"getredir" => {
-            let id = tracking::redirect_id(call.session.tracking());
+            let id = redirect_id(call.session.tracking());
             call.reply().integer(id);
         }
         _ => super::command::help(call, CommandId::Client),
@@ -167,7 +169,7 @@ fn list(call: &mut Call<'_, '_>) -> CommandResult {
     call.node.clients.each(|record| {
         if is_shown(record) && ids.as_ref().is_none_or(|ids| ids.binary_search(&record.id).is_ok())
         {
-            record.describe(call.now, &mut text);
+            record.describe(call.now, size_of::<Session>(), &mut text);
             text.push('\n');
         }
     });

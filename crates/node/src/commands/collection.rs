@@ -4,7 +4,6 @@
 //! this module does the rest: locking, expiry, `WRONGTYPE`, creation, the default TTL, eviction and
 //! deletion when empty. If the handler or the write fails, nothing has changed.
 
-pub(super) mod arguments;
 mod task;
 
 use std::sync::atomic::Ordering;
@@ -15,6 +14,7 @@ use ringhold_types::entry::Deadlines;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Now, UnixTime};
 use ringhold_wire::resp::table::CommandId;
+pub(crate) use task::{Shape, Task};
 
 use super::atomic::LockScope;
 use super::keys::Source;
@@ -26,7 +26,6 @@ use crate::shard::collections::NewCollection;
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 use crate::stats::Counter;
-pub(crate) use task::{Shape, Task};
 
 const TOO_MANY_ELEMENTS: Failure = Failure::limit_text(
     "ERR the collection would exceed 2147483647 elements: spread them over several keys",

@@ -7,13 +7,11 @@ use ringhold_wire::resp::table::CommandId;
 use super::transactions::unwatch_all;
 use super::{Call, CommandResult};
 use crate::args::Args;
-use crate::auth::{DEFAULT_USER, LoginError};
+use crate::auth::LoginError;
 use crate::error::Failure;
+use crate::limits::{DEFAULT_USER, REDIS_VERSION};
 use crate::number;
 use crate::state::NodeState;
-
-/// The Redis version that the node reports and whose behavior clients can rely on.
-pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// Maximum length of a connection name, in bytes.
 const NAME_LEN_MAX: usize = 256;

@@ -8,10 +8,10 @@ use ringhold_store::collection::{Element, Kind, View};
 use ringhold_types::prng::Prng;
 use ringhold_wire::resp::table::CommandId;
 
-use super::collection::arguments::{End, NO_KEYS, magnitude};
 use super::collection::{Shape, Task};
 use super::{Call, CommandResult};
 use crate::args::Args;
+use crate::args::collection::{End, NO_KEYS, magnitude};
 use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::{number, score};

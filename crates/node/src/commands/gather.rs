@@ -20,9 +20,9 @@ use super::keys::Source;
 use super::sorted_ranges::{Form, Query};
 use super::{Call, CommandResult, layout};
 use crate::args::Args;
+use crate::args::sort::{has_patterns as sort_has_patterns, store_idx as sort_store_idx};
 use crate::error::Failure;
 use crate::shard::Key;
-pub(crate) use sort::{has_patterns as sort_has_patterns, store_idx as sort_store_idx};
 
 /// The keys that a command reads.
 pub(crate) trait Sources {
@@ -83,7 +83,7 @@ pub(super) fn run(call: &mut Call<'_, '_>) -> CommandResult {
     let id = find(call.args.get(0)).expect("the command was found by this name");
     // Only a standalone node lets patterns reach other slots, and only it has no locks by now.
     let has_patterns =
-        matches!(id, CommandId::Sort | CommandId::SortRo) && sort::has_patterns(call.args);
+        matches!(id, CommandId::Sort | CommandId::SortRo) && sort_has_patterns(call.args);
     let scope = if has_patterns { LockScope::AllShards } else { LockScope::Command(id) };
     call.atomically(scope, |call| {
         for key in call.args.keys(id.command()) {

@@ -11,9 +11,10 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_wire::resp::table::CommandId;
 
-use super::connection::REDIS_VERSION;
 use super::{Call, CommandResult, KeyCounts};
 use crate::args::Args;
+use crate::limits::REDIS_VERSION;
+use crate::session::Session;
 use crate::shard::Removed;
 use crate::stats::{CallId, CallStats, Counter};
 use crate::telemetry::micros;
@@ -178,7 +179,7 @@ fn memory(call: &Call<'_, '_>, lines: &mut Lines) {
     lines.add("mem_fragmentation_bytes", i128::from(rss) - i128::from(used));
     lines.add("mem_allocator", "ringhold");
     let mut client_bytes = 0;
-    node.clients.each(|record| client_bytes += record.memory_len());
+    node.clients.each(|record| client_bytes += record.memory_len(size_of::<Session>()));
     lines.add("mem_clients_normal", client_bytes);
     let (script_count, scripts_len) = node.scripts.cache.usage();
     lines.add("used_memory_scripts", scripts_len);

@@ -6,6 +6,7 @@ use ringhold_wire::resp::table::{CommandId, Routing};
 
 use super::{Call, CommandResult};
 use crate::args::Args;
+use crate::args::blocking::is_move;
 use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::layout::{Gate, is_gated};
@@ -105,7 +106,7 @@ fn check(
         require_upgrade(id.command().name, call.node)?;
     }
     // A cluster runs a blocking pop on one key at a time.
-    let is_divisible = || call.session.blocked().is_some() && !super::blocking::is_move(id);
+    let is_divisible = || call.session.blocked().is_some() && !is_move(id);
     if needs_single(id, args, locator) && !is_divisible() {
         call.span_slots(locator.namespace)
     } else {

@@ -3,9 +3,9 @@
 use ringhold_store::collection::{Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
-use super::collection::arguments::{End, index_range, magnitude};
 use super::collection::{Shape, Task};
 use super::{Call, CommandResult, elements};
+use crate::args::collection::{End, index_range, magnitude};
 use crate::error::Failure;
 
 pub(super) const ENDS: [&str; 2] = ["left", "right"];

@@ -33,19 +33,6 @@ enum Contents {
     Collection(DeltaWriter),
 }
 
-impl From<RdbError> for Failure {
-    fn from(error: RdbError) -> Self {
-        match error {
-            RdbError::BadChecksum => Self::text("ERR DUMP payload version or checksum are wrong"),
-            RdbError::Truncated | RdbError::Invalid(_) => Self::text("ERR Bad data format"),
-            RdbError::Unsupported(_) => Self::owned(format!("ERR Bad data format: {error}")),
-            RdbError::TooLarge => Self::limit_text(
-                "ERR the value is too large for one command: copy it with `ringhold import`",
-            ),
-        }
-    }
-}
-
 impl Options {
     /// Only validates `IDLETIME` and `FREQ`, which describe Redis's own eviction state.
     fn parse(args: Args<'_>) -> Result<Self, Failure> {

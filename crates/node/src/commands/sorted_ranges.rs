@@ -5,9 +5,9 @@ use std::ops::Range;
 use ringhold_store::collection::{Element, Kind, View};
 
 use super::collection::Shape;
-use super::collection::arguments::{End, index_range};
 use super::{Call, CommandResult};
 use crate::args::Args;
+use crate::args::collection::{End, index_range};
 use crate::error::Failure;
 use crate::score;
 

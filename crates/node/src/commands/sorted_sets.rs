@@ -7,10 +7,10 @@ use ringhold_wire::resp::table::CommandId;
 use smallvec::SmallVec;
 
 use super::collection::Shape;
-use super::collection::arguments::End;
 use super::counters::NOT_FLOAT;
 use super::{Call, CommandResult, elements};
 use crate::args::Args;
+use crate::args::collection::End;
 use crate::error::Failure;
 use crate::score;
 

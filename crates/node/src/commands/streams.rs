@@ -7,7 +7,6 @@ mod block;
 mod claim;
 mod entries;
 mod group;
-mod id;
 mod info;
 mod manage;
 mod payload;
@@ -18,10 +17,8 @@ mod side_effect;
 mod stream;
 
 use std::borrow::Cow;
+use std::io::Write as _;
 
-use super::ECHO_LEN_MAX;
-use crate::args::Args;
-use crate::error::Failure;
 pub(super) use claim::{xautoclaim, xclaim};
 pub(super) use entries::{xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
 pub(super) use info::xinfo;
@@ -31,6 +28,13 @@ pub(super) use pending::{xack, xpending};
 pub(super) use read::xread;
 pub(super) use side_effect::SideEffect;
 pub(super) use stream::Stream;
+
+use super::ECHO_LEN_MAX;
+use crate::args::Args;
+use crate::args::stream_id::StreamId;
+use crate::commands::CommandResult;
+use crate::commands::collection::Task;
+use crate::error::Failure;
 
 const NO_KEY: Failure = Failure::text("ERR no such key");
 
@@ -58,4 +62,16 @@ fn bad_options(args: Args<'_>) -> Failure {
         echo(args.get(1)),
         echo(args.get(0)).to_uppercase()
     ))
+}
+
+impl Task<'_> {
+    /// Replies with the ID of an entry.
+    fn stream_id(&mut self, id: StreamId) -> CommandResult {
+        const LEN_MAX: usize = 41;
+        let mut text = [0; LEN_MAX];
+        let mut rest = &mut text[..];
+        write!(rest, "{id}").expect("an ID has at most 41 characters");
+        let len = LEN_MAX - rest.len();
+        self.bulk(&text[..len])
+    }
 }

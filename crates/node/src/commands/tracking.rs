@@ -7,8 +7,8 @@ use super::pubsub::{TOO_MANY_SUBSCRIPTIONS, check_name};
 use super::{Call, CommandResult, layout};
 use crate::args::Args;
 use crate::error::Failure;
+use crate::messaging::tracking::{Tracking, TrackingMode, redirect_id};
 use crate::messaging::{Redirect, TopicKind};
-use crate::session::messaging::{Tracking, TrackingMode};
 use crate::state::NodeState;
 
 #[derive(Default)]
@@ -154,12 +154,6 @@ pub(super) fn caching(call: &mut Call<'_, '_>) -> CommandResult {
     call.session.set_caller(None);
     call.reply().ok();
     Ok(())
-}
-
-/// Returns the ID that invalidations are redirected to, 0 if they are not, or -1 without tracking.
-pub(crate) fn redirect_id(tracking: Option<Tracking>) -> i64 {
-    tracking
-        .map_or(-1, |it| it.redirect.map_or(0, |to| to.target.id.try_into().unwrap_or(i64::MAX)))
 }
 
 /// `CLIENT TRACKINGINFO`

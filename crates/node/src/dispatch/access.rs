@@ -4,13 +4,13 @@ use std::ops::Range;
 
 use ringhold_wire::resp::table::{CommandId, Traits};
 
-use super::prefetch::prefetch_keys;
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::auth::{KeyAccess, Permission, Target, audit, change};
 use crate::commands::BatchContext;
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::shard::access::Access;
+use crate::shard::prefetch::prefetch_keys;
 use crate::state::NodeState;
 
 impl RequestBatch {

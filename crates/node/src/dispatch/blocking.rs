@@ -13,8 +13,8 @@ use ringhold_wire::resp::encode::Encoder;
 
 use super::RequestBatch;
 use super::route::{RouteContext, RouteOutcome};
+use crate::args::blocking::Request;
 use crate::client_registry::Unblocked;
-use crate::commands::blocking::Request;
 use crate::commands::{self, BatchContext, cluster};
 use crate::layout::Gate;
 use crate::layout::locator::Locator;
@@ -110,7 +110,7 @@ impl RequestBatch {
         let (locator, client) = (Locator::of(node, resp), resp.record.id);
         let blocked = blocked_of(resp);
         let slot = locator.key(args.get(request.keys.start + blocked.key.unwrap_or(0))).slot;
-        let (command, attempt) = (Queue::of(id, &request.argv(blocked)), Some(blocked.attempt));
+        let (command, attempt) = (Queue::of(id, &blocked.argv(&request)), Some(blocked.attempt));
         resp.messaging().caller =
             Some(Caller { client, attempt, ..resp.caller().unwrap_or_default() });
         (resp.command, resp.subcommand) = (id as u16, u8::MAX);

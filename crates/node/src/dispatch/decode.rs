@@ -11,12 +11,12 @@ use ringhold_wire::resp::decode::{DecodeError, Decoded, Limits};
 use ringhold_wire::resp::inline::split_args;
 use ringhold_wire::resp::table::{CommandId, find};
 
-use super::prefetch::KeyLocation;
 use super::{READ_LEN, Request, RequestBatch, RequestKind, SHARED_LEFTOVER_MAX};
 use crate::commands::http;
 use crate::limits::COMMAND_LEN_MAX;
 use crate::session::http::HttpSession;
 use crate::session::resp::RespSession;
+use crate::shard::prefetch::KeyLocation;
 use crate::state::NodeState;
 
 /// Decodes the RESP commands in the range `bytes` of the input. Returns the offset of the first

@@ -22,7 +22,6 @@ use crate::buffer_budget::FREE_LEN_MAX;
 use crate::client_registry::Pause;
 use crate::commands;
 use crate::commands::{BatchContext, Deferred, PlainSet, http};
-use crate::dispatch::prefetch::Block;
 use crate::limits::COMMAND_LEN_MAX;
 use crate::output::OutputPosition;
 use crate::routing::split;
@@ -36,6 +35,7 @@ use crate::session::{Disposition, HotKeyLease, ProtocolState, Session};
 use crate::shard::Key;
 use crate::shard::access::Access;
 use crate::shard::locks::Shards;
+use crate::shard::prefetch::Block;
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter};
 

@@ -15,7 +15,6 @@ use smallvec::SmallVec;
 
 use super::execute::Executed;
 use super::forwarded::{PeerSessions, Requester, Waiting};
-use super::prefetch::Block;
 use super::route::RouteContext;
 use super::{ConnectionInput, ConnectionOutput, RequestBatch};
 use crate::client_registry::ClientRecord;
@@ -28,6 +27,7 @@ use crate::output::OutputPosition;
 use crate::session::reply_queue::Dependency;
 use crate::session::{Disposition, ForwardedOrigin, ProtocolState, Session};
 use crate::shard::locks::Shards;
+use crate::shard::prefetch::Block;
 use crate::state::NodeState;
 
 /// The forwarded requests of the current batch, in the order of its reads.

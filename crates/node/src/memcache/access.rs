@@ -4,10 +4,11 @@ use ringhold_wire::memcache::encode::{Exchange, Status};
 use ringhold_wire::memcache::{Format, Get, Mode, Operation, Request, Store};
 use ringhold_wire::resp::table::CommandId;
 
-use crate::auth::{DEFAULT_USER, Denial, KeyAccess, LoginError, Permission, Target};
+use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target};
 use crate::commands::CommandResult;
 use crate::error::Failure;
 use crate::layout::Gate;
+use crate::limits::DEFAULT_USER;
 use crate::session::resp::RespSession;
 use crate::state::NodeState;
 

@@ -17,9 +17,8 @@ use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_types::time::Instant;
 
 use super::record::Record;
+use crate::forward_frame::LINK_TAG;
 
-/// The first byte of a link's frames, which share the lane of [`crate::forward_frame`].
-const TAG: u8 = 4;
 /// A chunk takes no more records once it has this many bytes.
 const CHUNK_LEN: usize = 64 * 1024;
 /// Memory of a chunk apart from its records, in bytes.
@@ -35,12 +34,6 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the peer's subscriptions count as known after a chunk that it has acknowledged. The
 /// peer confirms a new subscription without this member only after [`TIMEOUT`].
 const INTEREST_LEASE: Duration = Duration::from_millis(500);
-
-/// Returns whether a frame on the request lane belongs to [`super::Broker::receive`].
-#[must_use]
-pub fn is_link_frame(frame: &[u8]) -> bool {
-    frame.first() == Some(&TAG)
-}
 
 #[derive(Debug)]
 struct Header {
@@ -243,7 +236,7 @@ impl Link {
         }
         self.is_frame_due = false;
         let mut frame = Vec::with_capacity(size_of::<Header>() + records.len());
-        frame.push(TAG);
+        frame.push(LINK_TAG);
         header.encode(&mut frame);
         frame.extend_from_slice(records);
         Some(frame)

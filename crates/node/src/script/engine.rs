@@ -190,7 +190,7 @@ fn install(lua: &mut Frame<'_>) -> LuaResult<()> {
         lua.set_pair()?;
     }
     lua.push_null()?;
-    lua.push_bytes(crate::commands::REDIS_VERSION.as_bytes())?;
+    lua.push_bytes(crate::limits::REDIS_VERSION.as_bytes())?;
     lua.call(3, 3, None)?;
     for position in [INDEX_FUNCTION, ERROR_HANDLER, GLOBALS] {
         lua.register(position);

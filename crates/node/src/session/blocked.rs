@@ -16,7 +16,9 @@ use std::time::Duration;
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::time::Instant;
+use ringhold_wire::resp::table::CommandId;
 
+use crate::args::blocking::Request;
 use crate::error::Fault;
 use crate::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
 use crate::shard::receipts::RECEIPT_TTL;
@@ -155,5 +157,29 @@ impl Blocked {
             false if has_given_up || self.is_expired(now) => Next::Reply(reply),
             true | false => Next::Attempt,
         }
+    }
+
+    /// Returns the arguments of the current attempt.
+    pub(crate) fn argv<'b>(&'b self, request: &Request<'b>) -> Vec<&'b [u8]> {
+        if request.is_stream_read() {
+            let positions = self.key.map_or_else(|| 0..request.keys.len(), |key| key..key + 1);
+            let id_at = |at| match (request.args.get(request.keys.end + at), self.last_ids.get(&at))
+            {
+                (b"$" | b"+", Some(last)) => last,
+                (given, _) => given,
+            };
+            let idxs =
+                (0..request.keys.start).chain(positions.clone().map(|at| request.keys.start + at));
+            return idxs.map(|idx| request.args.get(idx)).chain(positions.map(id_at)).collect();
+        }
+        let Some(key) = self.key else { return request.args.values().collect() };
+        let idxs = (0..request.keys.start)
+            .chain([request.keys.start + key])
+            .chain(request.keys.end..request.args.len());
+        let mut argv = Vec::from_iter(idxs.map(|idx| request.args.get(idx)));
+        if matches!(request.id, CommandId::BLMPop | CommandId::BZMPop) {
+            argv[2] = b"1";
+        }
+        argv
     }
 }

@@ -14,9 +14,8 @@ use super::resp::RespSession;
 use crate::auth::{Permission, Target};
 use crate::client_registry::MessagingFlags;
 use crate::messaging::caller::Caller;
-use crate::messaging::{
-    Awaited, Broker, Message, Party, Reach, Redirect, Subscriber, Topic, TopicKind,
-};
+use crate::messaging::tracking::{Tracking, TrackingMode};
+use crate::messaging::{Awaited, Broker, Message, Party, Reach, Subscriber, Topic, TopicKind};
 
 /// Exists from a connection's first use of messaging until it has no such state left.
 #[derive(Debug, Default)]
@@ -36,23 +35,6 @@ pub(crate) struct Messaging {
     pub(super) feed: Feed,
     /// The generation of the users in which the subscriptions were last checked.
     checked_generation: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TrackingMode {
-    AllReads,
-    OptIn,
-    OptOut,
-    Broadcast,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Tracking {
-    pub(crate) mode: TrackingMode,
-    pub(crate) is_no_loop: bool,
-    pub(crate) redirect: Option<Redirect>,
-    /// Whether `CLIENT CACHING` applies to the next command.
-    pub(crate) is_caching_given: bool,
 }
 
 impl Messaging {

@@ -11,12 +11,12 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
-use super::messaging::TrackingMode;
 use super::resp::RespSession;
 use super::{Disposition, ProtocolState, Session};
 use crate::auth::{KeyAccess, Permission, Target};
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::messaging::inbox::{Invalidation, Push};
+use crate::messaging::tracking::TrackingMode;
 use crate::state::NodeState;
 
 /// Bytes that one call writes. If the socket refuses them, they fit the connection's own allowance.

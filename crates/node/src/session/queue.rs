@@ -5,7 +5,7 @@ use std::ops::Range;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
-use crate::args::Args;
+use crate::args::{Args, ranges_of};
 
 /// Maximum size of a transaction in bytes, including arguments and bookkeeping.
 pub(crate) const QUEUE_LEN_MAX: usize = 64 * 1024 * 1024;
@@ -33,14 +33,9 @@ pub(crate) struct Queue {
 impl Queue {
     /// Creates a queue with one command.
     pub(crate) fn of(id: CommandId, argv: &[&[u8]]) -> Self {
-        let mut end = 0;
-        let args = argv.iter().map(|arg| {
-            end += arg.len();
-            end - arg.len()..end
-        });
         Self {
             bytes: argv.concat(),
-            args: args.collect(),
+            args: ranges_of(argv).collect(),
             commands: vec![(id, 0..argv.len())],
             ..Self::default()
         }

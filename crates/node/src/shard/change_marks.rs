@@ -3,7 +3,8 @@
 use ringhold_types::time::Now;
 
 use super::{OrderingMode, ShardState};
-use crate::shard::invalidation::{ChangeMarks, Invalidations};
+use crate::invalidation::Invalidations;
+use crate::shard::invalidation::ChangeMarks;
 
 impl ShardState {
     /// Records poll `number` and adds to `invalidations` the changes since poll `since` and the

@@ -15,11 +15,13 @@ mod scan;
 mod slot_store;
 mod step;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 use std::mem;
 use std::sync::Arc;
 
+use clocks::Clocks;
+use memory::Shortfall;
 use ringhold_cluster::map::AckMode;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::message::{Message, Stamp};
@@ -35,11 +37,8 @@ use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::prefetch::prefetch;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now, UnixTime};
-use smallvec::SmallVec;
-
-use clocks::Clocks;
-use memory::Shortfall;
 use slot_store::ReplicaStore;
+use smallvec::SmallVec;
 use step::Step;
 
 use super::{OrderingMode, ShardState};
@@ -526,11 +525,10 @@ impl ShardState {
     }
 }
 
-#[cfg(test)]
 impl ShardState {
     /// Sets the clock of `slot` ahead of the node's, as if taken over from a primary with a fast
-    /// clock.
-    pub(crate) fn set_clock_ahead(&mut self, slot: Slot, now: Now, by_us: u64) {
+    /// clock. Only tests call this.
+    pub fn set_clock_ahead(&mut self, slot: Slot, now: Now, by_us: u64) {
         use ringhold_cluster::replication::{SlotStore as _, StoreRole};
 
         self.with_replication(now, |_, store, _| {

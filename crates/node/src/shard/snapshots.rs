@@ -1,4 +1,4 @@
-//! The slots that a shard loads from a [snapshot](crate::snapshot), and those that it saves to one.
+//! The slots that a shard loads from a snapshot, and those that it saves to one.
 //!
 //! A slot that is being loaded is idle to replication. The store holds it as a backup, so that no
 //! entry is evicted or refused by a quota.
@@ -6,6 +6,7 @@
 use std::mem;
 use std::sync::Arc;
 
+use ringhold_cluster::codec::encoded_struct;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::{Replicas, Role as ReplicaRole};
 use ringhold_store::entry::{Decision, Put, Role, UpdateError};
@@ -17,7 +18,17 @@ use ringhold_types::time::Now;
 use super::content_types::ContentTypes;
 use super::effect::VERSION_MAX;
 use super::{Key, OrderingMode, ShardLog, ShardState};
-use crate::snapshot::file::SavedSlot;
+
+/// A slot of which a snapshot has all entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SavedSlot {
+    pub slot: Slot,
+    pub generation: Generation,
+    /// The slot's highest version, which may be that of a deleted entry.
+    pub version: u64,
+}
+
+encoded_struct!(SavedSlot { slot, generation, version });
 
 /// A slot whose entries are from a snapshot, and which the map has not restored yet.
 #[derive(Clone, Copy, Debug)]

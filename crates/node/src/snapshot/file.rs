@@ -8,12 +8,12 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, encoded_struct};
-use ringhold_types::id::{Generation, Member, NamespaceId};
+use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::limits::VALUE_LEN_CEILING;
-use ringhold_types::slot::Slot;
 use twox_hash::XxHash3_64;
 
 use super::page::Page;
+use crate::shard::SavedSlot;
 
 /// The first bytes. A transfer in text mode changes the line breaks.
 const MAGIC: [u8; 12] = *b"RINGHOLD\r\n\x1a\n";
@@ -41,17 +41,6 @@ pub struct Origin {
 }
 
 encoded_struct!(Origin { cluster, cluster_incarnation, member, peers, slots, needs_single });
-
-/// A slot of which a snapshot has all entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SavedSlot {
-    pub slot: Slot,
-    pub generation: Generation,
-    /// The slot's highest version, which may be that of a deleted entry.
-    pub version: u64,
-}
-
-encoded_struct!(SavedSlot { slot, generation, version });
 
 /// A namespace, which precedes its pages.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,11 +11,11 @@ use ringhold_store::entry::{Decision, UpdateError};
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::Now;
 
-use super::file::{Block, FileReader, ReadError, SavedSlot};
+use super::file::{Block, FileReader, ReadError};
 use super::import::{Import, Tally};
 use super::page::{Contents, Page, Part, Record};
 use crate::shard::locks::Shards;
-use crate::shard::{Key, ShardState};
+use crate::shard::{Key, SavedSlot, ShardState};
 use crate::state::NodeState;
 
 /// Number of entries between two hints about the size of a table.

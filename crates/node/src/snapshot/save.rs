@@ -8,7 +8,8 @@ use ringhold_cluster::map::view::View;
 use ringhold_types::time::Now;
 
 use super::export::{Cursor, Export};
-use super::file::{FileWriter, Origin, SavedNamespace, SavedSlot};
+use super::file::{FileWriter, Origin, SavedNamespace};
+use crate::shard::SavedSlot;
 use crate::shard::locks::{Shards, WriteGuard};
 use crate::state::NodeState;
 

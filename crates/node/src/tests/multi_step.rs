@@ -14,6 +14,7 @@ use crate::routing::multi_step::{MultiStepCommand, Next, Placement};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;
 use crate::shard::Key;
+use crate::shard::testing::hash_seed;
 use crate::shard::watch::{DETACHED_MAX, DETACHED_MIN, DETACHED_TIMEOUT, Issuer};
 
 /// The event injected into one step.

@@ -15,7 +15,7 @@ use super::collection_limits::{kilobyte, small_node};
 use super::{World, send_all};
 use crate::routing::split::encode_args;
 use crate::shard::locks::{NoPeers, Shards};
-use crate::shard::replicated_tests::{SEED, exchange, later, pair};
+use crate::shard::testing::{SEED, exchange, later, pair};
 use crate::shard::{Key, ShardState};
 
 /// `@` is any key, `#` a number, `%` a value of any length, and `~` the prefix of all keys.

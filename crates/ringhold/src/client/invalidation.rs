@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ringhold_cluster::codec::Decode as _;
-use ringhold_node::shard::invalidation::{Invalidations, Position};
+use ringhold_node::invalidation::{Invalidations, Position};
 use ringhold_types::slot::Slot;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use quick_cache::sync::Cache;
 use quick_cache::{Equivalent, Weighter};
 use ringhold_node::client_policy::{Freshness, ReadStamp, WriteGuard};
-use ringhold_node::shard::invalidation::Invalidations;
+use ringhold_node::invalidation::Invalidations;
 use ringhold_types::time::Instant;
 use tokio::sync::Notify;
 

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use ringhold_cluster::replication::message::Message;
-use ringhold_node::membership::{self, peers::messages_in};
+use ringhold_node::membership::peers::messages_in;
+use ringhold_node::shard::member;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 
@@ -146,6 +147,6 @@ impl Task {
                 (from, messages)
             }
         };
-        membership::receive(now, from, &messages, shards, node.hash_seed);
+        member::receive(now, from, &messages, shards, node.hash_seed);
     }
 }

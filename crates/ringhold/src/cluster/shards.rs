@@ -15,9 +15,9 @@ use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_cluster::replication::Replicas;
 use ringhold_cluster::replication::message::Message;
 use ringhold_node::layout::driver::{LayoutDriver, Preset, Report};
-use ringhold_node::membership::{self, MemberShards as _};
-use ringhold_node::shard::ShardState;
 use ringhold_node::shard::locks::Pause;
+use ringhold_node::shard::member::MemberShards as _;
+use ringhold_node::shard::{ShardState, member};
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::{Duration, Now};
@@ -409,7 +409,7 @@ fn convert_shards(shared: &Shared, replicas: impl Fn(usize, usize) -> Replicas) 
     }
 }
 
-impl membership::MemberShards for MemberShards {
+impl member::MemberShards for MemberShards {
     fn count(&self) -> usize {
         if self.is_standalone() { 0 } else { self.shared.shards.count() }
     }

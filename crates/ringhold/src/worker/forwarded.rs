@@ -5,8 +5,9 @@ use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::dispatch::Sessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
-use ringhold_node::forward_frame::{Frame, PEER_SESSION_FIRST, connection_and_number_of};
-use ringhold_node::messaging::is_link_frame;
+use ringhold_node::forward_frame::{
+    Frame, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame,
+};
 use ringhold_node::session::{Progress, Session};
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;

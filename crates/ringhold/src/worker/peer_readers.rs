@@ -7,9 +7,9 @@ use std::sync::Arc;
 use mio::Token;
 use mio::event::Event;
 use ringhold_cluster::replication::message::Message;
-use ringhold_node::membership;
+use ringhold_node::forward_frame::is_link_frame;
 use ringhold_node::membership::peers::{Lane, messages_in};
-use ringhold_node::messaging::is_link_frame;
+use ringhold_node::shard::member;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 
@@ -111,7 +111,7 @@ impl Worker {
             Some(view) if Some(view.me) == to => {
                 let (now, seed) =
                     (self.shared.node.clock.at(boot_time()), self.shared.node.hash_seed);
-                membership::receive(now, from, messages, shards, seed);
+                member::receive(now, from, messages, shards, seed);
             }
             Some(_) => is_valid = false,
             // This node still considers itself standalone, so the messages are dropped.

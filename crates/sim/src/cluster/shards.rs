@@ -14,12 +14,11 @@ use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::replication::message::Message;
 use ringhold_cluster::replication::{Event, Phase, Release, Replicas, Role, Ticket};
 use ringhold_node::forward_frame::SizeClass;
-use ringhold_node::membership;
 use ringhold_node::membership::peers::Frames;
 use ringhold_node::namespaces::configure;
-use ringhold_node::shard::ShardState;
 use ringhold_node::shard::content_types::ContentTypes;
 use ringhold_node::shard::locks::{self, Delivery, ReadGuard, WriteGuard};
+use ringhold_node::shard::{ShardState, member};
 use ringhold_node::state::NodeState;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::Member;
@@ -153,7 +152,7 @@ impl Shards {
     /// Applies the messages that have waited for the end of a stall.
     pub(super) fn receive_unread(&mut self, now: Now) {
         for (from, messages) in std::mem::take(&mut self.unread) {
-            membership::MemberShards::receive(self, now, from, messages);
+            member::MemberShards::receive(self, now, from, messages);
         }
     }
 
@@ -254,7 +253,7 @@ impl Shards {
     }
 }
 
-impl membership::MemberShards for Shards {
+impl member::MemberShards for Shards {
     fn count(&self) -> usize {
         if self.standalone_view.is_some() { 0 } else { self.locks.count() }
     }
@@ -278,7 +277,7 @@ impl membership::MemberShards for Shards {
         if self.stall.get().is_some() {
             self.unread.push((from, messages));
         } else if self.standalone_view.is_none() {
-            membership::receive(now, from, &messages, self, self.hash_seed);
+            member::receive(now, from, &messages, self, self.hash_seed);
         }
     }
 }
@@ -294,9 +293,9 @@ pub(crate) struct Staggered<'a> {
     pub out: &'a mut Outputs,
 }
 
-impl membership::MemberShards for Staggered<'_> {
+impl member::MemberShards for Staggered<'_> {
     fn count(&self) -> usize {
-        membership::MemberShards::count(self.shards)
+        member::MemberShards::count(self.shards)
     }
 
     fn try_step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) -> bool {
@@ -352,7 +351,7 @@ impl Shards {
 
     fn set_view(&mut self, now: Now, view: &Arc<View>, mut between: impl FnMut(&Self)) {
         for idx in 0..self.locks.count() {
-            membership::MemberShards::try_step(self, now, idx, |shard| {
+            member::MemberShards::try_step(self, now, idx, |shard| {
                 shard.set_view(now, Arc::clone(view));
             });
             between(self);

@@ -15,10 +15,9 @@ use ringhold_node::commands::load_report;
 use ringhold_node::dispatch::forwarded::{PeerSessions, copy_output};
 use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::forward_frame::{
-    Frame, PEER_SESSION_FIRST, connection_and_number_of, ticket_of,
+    Frame, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame, ticket_of,
 };
 use ringhold_node::load::Load;
-use ringhold_node::messaging::is_link_frame;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::{Disposition, Progress, Session};
 use ringhold_node::shard::access::Access;

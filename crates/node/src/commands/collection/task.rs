@@ -7,7 +7,7 @@ use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 
-use super::arguments::End;
+use crate::args::collection::End;
 use crate::commands::request_limits::{TOO_MUCH_WORK, WORK_MAX};
 use crate::commands::{CommandResult, Limits};
 use crate::error::Failure;

@@ -5,8 +5,8 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::{Sources, result_kind};
 use crate::args::Args;
+use crate::args::collection::NO_KEYS;
 use crate::commands::CommandResult;
-use crate::commands::collection::arguments::NO_KEYS;
 use crate::commands::collection::{Shape, Task};
 use crate::error::Failure;
 use crate::{number, score};

@@ -3,16 +3,16 @@
 //! `ALPHA` compares bytes, as Redis does in the C locale.
 
 use std::borrow::Cow;
-use std::ops::Range;
 
 use ringhold_store::collection::{Element, Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::Sources;
 use crate::args::Args;
+use crate::args::collection::End;
+use crate::args::sort::Options;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
-use crate::commands::collection::arguments::{End, magnitude};
 use crate::error::Failure;
 use crate::score;
 
@@ -21,61 +21,6 @@ const KEY_BYTE_WORK: usize = 16;
 
 /// The number and the bytes by which an element is sorted, and its name.
 type Row<'v> = (f64, Option<Cow<'v, [u8]>>, &'v [u8]);
-
-struct Options<'a> {
-    by: Option<&'a [u8]>,
-    gets: Vec<&'a [u8]>,
-    window: Range<usize>,
-    from: End,
-    is_alpha: bool,
-    store_idx: Option<usize>,
-}
-
-impl<'a> Options<'a> {
-    fn parse(id: CommandId, args: Args<'a>) -> Result<Self, Failure> {
-        let (gets, window, from) = (Vec::new(), 0..usize::MAX, End::Front);
-        let mut options = Self { by: None, gets, window, from, is_alpha: false, store_idx: None };
-        let mut idx = 2;
-        while idx < args.len() {
-            let is = |option, count: usize| idx + count < args.len() && args.is(idx, option);
-            idx += if let Ok(from) = args.end(idx, ["asc", "desc"]) {
-                options.from = from;
-                1
-            } else if is("alpha", 0) {
-                options.is_alpha = true;
-                1
-            } else if is("limit", 2) {
-                let offset = magnitude(args.integer(idx + 1)?.max(0));
-                let count = usize::try_from(args.integer(idx + 2)?).unwrap_or(usize::MAX);
-                options.window = offset..offset.saturating_add(count);
-                3
-            } else if is("store", 1) && id == CommandId::Sort {
-                options.store_idx = Some(idx + 1);
-                2
-            } else if is("by", 1) {
-                options.by = Some(args.get(idx + 1));
-                2
-            } else if is("get", 1) {
-                options.gets.push(args.get(idx + 1));
-                2
-            } else {
-                return Err(Failure::SYNTAX);
-            };
-        }
-        Ok(options)
-    }
-}
-
-/// Returns the index of the key after `STORE`, if the options are valid.
-#[cold]
-pub(crate) fn store_idx(args: Args<'_>) -> Option<usize> {
-    Options::parse(CommandId::Sort, args).ok()?.store_idx
-}
-
-/// Returns whether the command may read keys that are not among its arguments.
-pub(crate) fn has_patterns(args: Args<'_>) -> bool {
-    args.from(2).values().any(|arg| arg.contains(&b'*'))
-}
 
 pub(super) fn compute(
     id: CommandId,

@@ -14,9 +14,9 @@ use std::ops::Range;
 use ringhold_cluster::codec::{Decode, Encode, Reader, encode_bytes};
 use ringhold_store::collection::{Element, Splice};
 
-use super::id::StreamId;
 use super::records::BLOCKS;
 use crate::args::Args;
+use crate::args::stream_id::StreamId;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
 
@@ -206,7 +206,7 @@ impl<'a> Entry<'a> {
         let count = self.fields().count();
         task.visit(count)?;
         task.reply().array(2);
-        self.id.reply(task)?;
+        task.stream_id(self.id)?;
         task.reply().array(2 * count);
         self.fields().flatten().try_for_each(|string| task.bulk(string))
     }

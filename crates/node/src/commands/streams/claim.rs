@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use ringhold_store::collection::{Kind, View};
 
 use super::block::Entry;
-use super::group::{Group, Pending, check_name};
-use super::id::StreamId;
+use super::group::{Group, Pending};
 use super::stream::Stream;
 use super::{echo, no_key_or_group};
 use crate::args::Args;
+use crate::args::stream_id::StreamId;
+use crate::args::stream_read::check_name;
 use crate::commands::collection::Task;
 use crate::commands::wall_time::WallTime;
 use crate::commands::{Call, CommandResult};
@@ -134,7 +135,7 @@ impl<'a> Claims<'a> {
         task.allow_headroom();
         self.group.note_attempt(self.consumer, self.claimed.len(), task)?;
         task.array_of(self.claimed.iter(), |entry, task| {
-            if options.is_just_id { entry.id.reply(task) } else { entry.reply(task) }
+            if options.is_just_id { task.stream_id(entry.id) } else { entry.reply(task) }
         })
     }
 }
@@ -187,9 +188,9 @@ pub(in crate::commands) fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult 
             }
         }
         task.reply().array(3);
-        all.next().map_or(StreamId::ZERO, |next| next.id).reply(task)?;
+        task.stream_id(all.next().map_or(StreamId::ZERO, |next| next.id))?;
         claims.finish(options, task)?;
-        task.array_of(claims.dropped.into_iter(), StreamId::reply)
+        task.array_of(claims.dropped.into_iter(), |id, task| task.stream_id(id))
     })?;
     Ok(())
 }

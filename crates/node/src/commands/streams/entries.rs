@@ -2,12 +2,12 @@
 
 use ringhold_store::collection::Kind;
 
-use super::id::StreamId;
 use super::stream::{Oldest, Stream};
 use super::{NO_KEY, block};
 use crate::args::Args;
+use crate::args::collection::{End, magnitude};
+use crate::args::stream_id::StreamId;
 use crate::commands::collection::Task;
-use crate::commands::collection::arguments::{End, magnitude};
 use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
 
@@ -154,7 +154,7 @@ pub(in crate::commands) fn xadd(call: &mut Call<'_, '_>) -> CommandResult {
         }
         (stream.last_id, stream.added_count) = (id, stream.added_count.saturating_add(1));
         stream.save(task)?;
-        id.reply(task)
+        task.stream_id(id)
     })?;
     Ok(())
 }

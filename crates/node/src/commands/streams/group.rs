@@ -8,18 +8,14 @@ use std::ops::{Range, RangeInclusive};
 
 use ringhold_store::collection::{Element, View};
 
-use super::id::StreamId;
 use super::records::{self, CONSUMERS, GROUPS, OWNED, PENDING, SCOPE_MIN};
 use super::stream::Stream;
+use crate::args::stream_id::StreamId;
+use crate::args::stream_read::check_name;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
 use crate::error::Failure;
 
-/// Maximum length of the name of a group or consumer, in bytes.
-const NAME_LEN_MAX: usize = 4096;
-const NAME_TOO_LONG: Failure = Failure::limit_text(
-    "ERR the name of a group or consumer exceeds 4096 bytes: use a shorter one",
-);
 /// A consumer that gets nothing is recorded as seen only this often, so that most empty polls
 /// replicate nothing.
 const SEEN_STEP_MS: u64 = 100;
@@ -71,11 +67,6 @@ impl<'a> Pending<'a> {
     pub(super) fn idle_ms(&self, task: &Task<'_>) -> u64 {
         task.clock.as_millis().saturating_sub(self.delivered_ms)
     }
-}
-
-/// Fails if a new group or consumer cannot have this name.
-pub(super) fn check_name(name: &[u8]) -> CommandResult {
-    if name.len() > NAME_LEN_MAX { Err(NAME_TOO_LONG) } else { Ok(()) }
 }
 
 fn known(number: u64) -> Option<u64> {

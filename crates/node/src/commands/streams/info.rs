@@ -4,10 +4,10 @@ use ringhold_store::collection::{Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::group::Group;
-use super::id::StreamId;
 use super::stream::Stream;
 use super::{NO_KEY, bad_options, no_group};
 use crate::args::Args;
+use crate::args::stream_id::StreamId;
 use crate::commands::collection::Task;
 use crate::commands::wall_time::WallTime;
 use crate::commands::{Call, CommandResult, command};
@@ -82,7 +82,7 @@ fn groups(stream: &Stream<'_>, task: &mut Task<'_>) -> CommandResult {
 
 /// Replies with the three fields that tell how far a group has read.
 fn position(group: Group<'_>, stream: &Stream<'_>, task: &mut Task<'_>) -> CommandResult {
-    group.last_id.reply(field("last-delivered-id", task))?;
+    field("last-delivered-id", task).stream_id(group.last_id)?;
     let read_count = group.read_count.map(u64::cast_signed);
     for (name, number) in [("entries-read", read_count), ("lag", group.lag(stream))] {
         match number {
@@ -100,10 +100,10 @@ fn header(stream: &Stream<'_>, more_count: usize, task: &mut Task<'_>) -> Comman
     // Clients require these two fields. Blocks and records are their closest equivalents.
     field("radix-tree-keys", task).count(stream.block_count())?;
     field("radix-tree-nodes", task).count(stream.view.stored_len())?;
-    stream.last_id.reply(field("last-generated-id", task))?;
-    stream.deleted_id_max.reply(field("max-deleted-entry-id", task))?;
+    field("last-generated-id", task).stream_id(stream.last_id)?;
+    field("max-deleted-entry-id", task).stream_id(stream.deleted_id_max)?;
     field("entries-added", task).reply().integer(stream.added_count.cast_signed());
-    stream.first_id().reply(field("recorded-first-entry-id", task))
+    field("recorded-first-entry-id", task).stream_id(stream.first_id())
 }
 
 fn summary(stream: &Stream<'_>, task: &mut Task<'_>) -> CommandResult {
@@ -157,7 +157,7 @@ impl Details {
         field("pending", task).array_of(all, |pending, task| {
             task.search(1)?;
             task.reply().array(3 + usize::from(consumer.is_none()));
-            pending.id.reply(task)?;
+            task.stream_id(pending.id)?;
             if consumer.is_none() {
                 task.bulk(pending.consumer)?;
             }

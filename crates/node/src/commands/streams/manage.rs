@@ -3,11 +3,12 @@
 use ringhold_store::collection::{Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
-use super::group::{Group, check_name};
-use super::id::StreamId;
+use super::group::Group;
 use super::stream::Stream;
 use super::{bad_options, no_group};
 use crate::args::Args;
+use crate::args::stream_id::StreamId;
+use crate::args::stream_read::check_name;
 use crate::commands::collection::Task;
 use crate::commands::{Call, CommandResult, command};
 use crate::error::Failure;

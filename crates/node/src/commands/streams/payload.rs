@@ -5,9 +5,10 @@ use ringhold_wire::rdb;
 use ringhold_wire::rdb::encode::Payload;
 
 use super::block::BlockWriter;
-use super::group::{Consumer, Group, Pending, check_name};
-use super::id::StreamId;
+use super::group::{Consumer, Group, Pending};
 use super::stream::Stream;
+use crate::args::stream_id::StreamId;
+use crate::args::stream_read::check_name;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
 use crate::commands::dump::check_len;

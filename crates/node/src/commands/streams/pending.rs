@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 use ringhold_store::collection::Kind;
 
 use super::group::Group;
-use super::id::StreamId;
 use super::no_key_or_group;
 use crate::args::Args;
+use crate::args::collection::magnitude;
+use crate::args::stream_id::StreamId;
 use crate::commands::collection::Task;
-use crate::commands::collection::arguments::magnitude;
 use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
 
@@ -77,7 +77,7 @@ impl<'a> Query<'a> {
         }
         task.array_of(found.iter(), |pending, task| {
             task.reply().array(4);
-            pending.id.reply(task)?;
+            task.stream_id(pending.id)?;
             task.bulk(pending.consumer)?;
             for number in [pending.idle_ms(task), pending.delivery_count] {
                 task.reply().unsigned(number);
@@ -97,8 +97,8 @@ fn summarize(group: Group<'_>, task: &mut Task<'_>) -> CommandResult {
         task.reply().null_array();
         return Ok(());
     };
-    first.id.reply(task)?;
-    all.next_back().unwrap_or(first).id.reply(task)?;
+    task.stream_id(first.id)?;
+    task.stream_id(all.next_back().unwrap_or(first).id)?;
     let (consumer_count, consumers) = group.consumers();
     task.search(consumer_count)?;
     let counts = consumers.map(|it| (it.name, group.pending_count(Some(it.name))));

@@ -1,59 +1,24 @@
 //! `XREAD` and `XREADGROUP`. The handler never waits: it replies null if there is nothing to read.
 
-use std::ops::Range;
-
 use ringhold_store::collection::{Kind, View};
-use ringhold_types::time::Duration;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
-use super::group::{Group, Pending, check_name};
-use super::id::StreamId;
+use super::group::{Group, Pending};
 use super::no_key_or_group;
 use super::stream::Stream;
-use crate::args::Args;
+use crate::args::stream_id::StreamId;
+use crate::args::stream_read::{ReadRequest, Start};
 use crate::commands::atomic::LockScope;
 use crate::commands::collection::Task;
-use crate::commands::collection::arguments::magnitude;
 use crate::commands::{Call, CommandResult};
 use crate::error::Failure;
-use crate::routing::split::encode_args;
 
 /// Entries per delivery without `COUNT`, few enough that a consumer can drain full memory.
 const DELIVERED_COUNT_DEFAULT: usize = 10_000;
 /// Upper bound on the bytes that a delivery writes per entry, besides the consumer's name.
 const PENDING_LEN_MAX: usize = 128;
-/// Maximum number of keys. A cluster repeats the names of the group and the consumer for each.
-const STREAMS_MAX: usize = 10_000;
-
-/// The validated arguments of `XREAD` or `XREADGROUP`.
-#[derive(Clone, Debug)]
-pub(crate) struct ReadRequest<'a> {
-    args: Args<'a>,
-    /// The `BLOCK` time. Zero means no limit.
-    pub(crate) block: Option<Duration>,
-    /// The indices of the keys. As many IDs follow.
-    pub(crate) key_idxs: Range<usize>,
-    /// The group of `XREADGROUP`.
-    pub(crate) group: Option<&'a [u8]>,
-    pub(super) consumer: &'a [u8],
-    count: usize,
-    is_no_ack: bool,
-}
-
-/// Where the read of one stream starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Start {
-    /// After this ID. With a group, among the consumer's pending entries.
-    After(StreamId),
-    /// `$`
-    End,
-    /// `+`
-    LastEntry,
-    /// `>`
-    Undelivered,
-}
 
 /// Returns the ID that `$` stands for, which is `0-0` for a missing key.
 pub(crate) fn last_id(view: View<'_>) -> StreamId {
@@ -77,7 +42,7 @@ pub(in crate::commands) fn xread(call: &mut Call<'_, '_>) -> CommandResult {
         if request.group.is_some() && request.key_idxs.len() > 1 {
             for idx in request.key_idxs.clone() {
                 call.view_collection(idx, Kind::Stream, &mut |view, _| {
-                    request.find_group(idx, view).map(drop)
+                    find_group(&request, idx, view).map(drop)
                 })?;
             }
         }
@@ -111,121 +76,19 @@ pub(in crate::commands) fn xread(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-impl<'a> ReadRequest<'a> {
-    /// Parses and validates the arguments of either command, including the IDs.
-    pub(crate) fn parse(args: Args<'a>) -> Result<Self, Failure> {
-        // Routing and permissions use the same indices.
-        let key_idxs =
-            CommandId::XRead.command().stream_key_idxs(args.len(), |idx, it| args.is(idx, it));
-        let mut request = Self {
-            args,
-            block: None,
-            key_idxs,
-            group: None,
-            consumer: &[],
-            count: usize::MAX,
-            is_no_ack: false,
-        };
-        let (mut rest, has_group) = (args.from(1), args.is(0, "xreadgroup"));
-        while !(rest.is(0, "streams") && rest.len() > 1) {
-            rest = rest.from(request.parse_option(rest)?);
-        }
-        if rest.len().is_multiple_of(2) {
-            let (name, id) = if has_group { ("xreadgroup", '>') } else { ("xread", '$') };
-            return Err(Failure::owned(format!(
-                "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must \
-                 be specified."
-            )));
-        }
-        if has_group && request.group.is_none() {
-            return Err(Failure::text("ERR Missing GROUP option for XREADGROUP"));
-        }
-        check_name(request.consumer)?;
-        check_name(request.group.unwrap_or_default())?;
-        if request.key_idxs.len() > STREAMS_MAX {
-            return Err(Failure::text(
-                "ERR one command can read 10000 streams: use several commands",
-            ));
-        }
-        request.key_idxs.clone().try_for_each(|idx| request.start_of(idx).map(drop))?;
-        Ok(request)
-    }
+fn find_group<'a>(
+    request: &ReadRequest<'a>,
+    key_idx: usize,
+    view: View<'a>,
+) -> Result<Group<'a>, Failure> {
+    request.group.and_then(|name| Group::find(view, name)).ok_or_else(|| no_group(request, key_idx))
+}
 
-    /// Parses the option at the start of `rest`, and returns its number of arguments.
-    fn parse_option(&mut self, rest: Args<'a>) -> Result<usize, Failure> {
-        if rest.is(0, "count") && rest.len() > 1 {
-            self.count = Some(rest.integer(1)?).filter(|it| *it > 0).map_or(usize::MAX, magnitude);
-            return Ok(2);
-        }
-        if rest.is(0, "block") && rest.len() > 1 {
-            let ms = rest.integer(1).map_err(|_| Failure::BAD_TIMEOUT)?;
-            let ms = ms.try_into().map_err(|_| Failure::NEGATIVE_TIMEOUT)?;
-            self.block = Some(Duration::from_millis(ms));
-            return Ok(2);
-        }
-        let (name, len) = if rest.is(0, "group") && rest.len() > 2 {
-            (self.group, self.consumer) = (Some(rest.get(1)), rest.get(2));
-            ("GROUP", 3)
-        } else if rest.is(0, "noack") {
-            self.is_no_ack = true;
-            ("NOACK", 1)
-        } else {
-            return Err(Failure::SYNTAX);
-        };
-        if self.args.is(0, "xreadgroup") {
-            return Ok(len);
-        }
-        Err(Failure::owned(format!(
-            "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
-        )))
-    }
-
-    /// Returns the index of the ID for the key at `key_idx`.
-    pub(crate) fn id_idx(&self, key_idx: usize) -> usize {
-        key_idx + self.key_idxs.len()
-    }
-
-    /// Encodes the command for some of its keys, without `BLOCK`.
-    pub(crate) fn encode_for(&self, key_idxs: &[usize]) -> Vec<u8> {
-        let count = i64::try_from(self.count).unwrap_or(0).to_string();
-        let mut argv = vec![self.args.get(0)];
-        argv.extend(self.group.into_iter().flat_map(|group| [b"GROUP", group, self.consumer]));
-        argv.extend(self.is_no_ack.then_some(&b"NOACK"[..]));
-        argv.extend([b"COUNT", count.as_bytes(), b"STREAMS"]);
-        argv.extend(key_idxs.iter().map(|&idx| self.args.get(idx)));
-        argv.extend(key_idxs.iter().map(|&idx| self.args.get(self.id_idx(idx))));
-        encode_args(&argv)
-    }
-
-    fn start_of(&self, key_idx: usize) -> Result<Start, Failure> {
-        match (self.args.get(self.id_idx(key_idx)), self.group) {
-            (b"$", None) => Ok(Start::End),
-            (b"+", None) => Ok(Start::LastEntry),
-            (b">", Some(_)) => Ok(Start::Undelivered),
-            (b">", None) => Err(Failure::text(
-                "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
-                 <group> <consumer> option.",
-            )),
-            (id @ (b"$" | b"+"), Some(_)) => Err(Failure::owned(format!(
-                "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the \
-                 history of this consumer by specifying a proper ID, or use the > ID to get new \
-                 messages. The {0} ID would just return an empty result set.",
-                id.escape_ascii()
-            ))),
-            (id, _) => StreamId::parse(id).map(Start::After),
-        }
-    }
-
-    fn find_group(&self, key_idx: usize, view: View<'a>) -> Result<Group<'a>, Failure> {
-        self.group.and_then(|name| Group::find(view, name)).ok_or_else(|| self.no_group(key_idx))
-    }
-
-    /// Returns the error for a key that lacks the group.
-    pub(crate) fn no_group(&self, key_idx: usize) -> Failure {
-        let Failure { text, .. } =
-            no_key_or_group(self.args.get(key_idx), self.group.unwrap_or_default());
-        Failure::owned(format!("{text} in XREADGROUP with GROUP option"))
-    }
+/// Returns the error for a key that lacks the group.
+pub(crate) fn no_group(request: &ReadRequest<'_>, key_idx: usize) -> Failure {
+    let Failure { text, .. } =
+        no_key_or_group(request.args.get(key_idx), request.group.unwrap_or_default());
+    Failure::owned(format!("{text} in XREADGROUP with GROUP option"))
 }
 
 /// The part of a request for the key at `idx`.
@@ -259,7 +122,7 @@ impl KeyRead<'_> {
     /// Hands the group's next entries to the consumer.
     fn deliver(&self, stream: &Stream<'_>, task: &mut Task<'_>) -> CommandResult {
         let ReadRequest { consumer, count, is_no_ack, .. } = *self.request;
-        let (mut group, mut len) = (self.request.find_group(self.idx, stream.view)?, 0);
+        let (mut group, mut len) = (find_group(self.request, self.idx, stream.view)?, 0);
         let mut entries = Vec::new();
         // A backlog that exceeds the limits of one command is delivered in portions.
         let count = if count == usize::MAX { DELIVERED_COUNT_DEFAULT } else { count };
@@ -291,14 +154,14 @@ impl KeyRead<'_> {
     /// Delivers the consumer's pending entries after `id` again.
     fn repeat(&self, id: StreamId, stream: &Stream<'_>, task: &mut Task<'_>) -> CommandResult {
         let ReadRequest { consumer, count, .. } = *self.request;
-        let group = self.request.find_group(self.idx, stream.view)?;
+        let group = find_group(self.request, self.idx, stream.view)?;
         group.note_attempt(consumer, 0, task)?;
         self.reply_key(task)?;
         task.array_of(group.pending_in(Some(consumer), &id.after()).take(count), |old, task| {
             task.search(2)?;
             let Some(entry) = stream.entry(old.id) else {
                 task.reply().array(2);
-                old.id.reply(task)?;
+                task.stream_id(old.id)?;
                 task.reply().null_array();
                 return Ok(());
             };

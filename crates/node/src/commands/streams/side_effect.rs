@@ -7,9 +7,9 @@ use ringhold_store::collection::View;
 use ringhold_wire::resp::table::CommandId;
 
 use super::group::Group;
-use super::read::ReadRequest;
 use super::stream::Stream;
 use crate::args::Args;
+use crate::args::stream_read::ReadRequest;
 use crate::messaging::events::Event;
 
 /// A change that a command may make in addition to its main one.

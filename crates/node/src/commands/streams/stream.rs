@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use ringhold_store::collection::View;
 
 use super::block::{self, Block, Entry};
-use super::id::StreamId;
 use super::records::{self, BLOCKS, HEADER};
+use crate::args::stream_id::StreamId;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
 use crate::error::Failure;

@@ -8,7 +8,6 @@ use ringhold_wire::resp::table::CommandId;
 use crate::client_registry::Pause;
 use crate::commands::BatchContext;
 use crate::dispatch::execute::Run;
-use crate::dispatch::prefetch::Block;
 use crate::dispatch::route::is_admitted;
 use crate::dispatch::{RequestBatch, RequestKind};
 use crate::forward_frame::ticket;
@@ -19,6 +18,7 @@ use crate::session::reply_queue::{Dependency, ReplyQueue};
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
 use crate::shard::Key;
+use crate::shard::prefetch::Block;
 
 impl RequestBatch {
     /// Executes the leading requests of `run` that have a fast path. Returns the index of the first

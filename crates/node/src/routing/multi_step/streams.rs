@@ -14,7 +14,8 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::{MultiStepCommand, Next, Request, StepError, error};
 use crate::args::Args;
-use crate::commands::streams::read::{ReadRequest, write_read_head};
+use crate::args::stream_read::ReadRequest;
+use crate::commands::streams::read::{no_group, write_read_head};
 use crate::error::Failure;
 use crate::routing::merge::{elements, head, write_in_doubt};
 use crate::session::queue::Queue;
@@ -75,7 +76,7 @@ impl Reading {
         let (_, request) = self.request();
         for (idx, reply) in request.key_idxs.clone().zip(replies) {
             if reply.starts_with(b"-NOGROUP") {
-                return Next::Reply(error(&request.no_group(idx).text));
+                return Next::Reply(error(&no_group(&request, idx).text));
             }
             // The read goes ahead unchecked if `XPENDING` is disabled.
             if reply.starts_with(b"-") && !reply.starts_with(b"-ERR unknown command") {

@@ -10,9 +10,10 @@ use ringhold_types::slot::SLOTS;
 
 use super::*;
 use crate::client_policy::Freshness;
+use crate::invalidation::InvalidPosition;
 use crate::shard::Key;
 use crate::shard::locks::{NoPeers, Shards};
-use crate::tests::{hash_seed, test_shards};
+use crate::shard::testing::{hash_seed, test_shards};
 
 const SECOND: Duration = Duration::from_secs(1);
 

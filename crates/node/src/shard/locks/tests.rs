@@ -1,6 +1,6 @@
 //! Tests that conflicting locks on one thread panic instead of hanging.
 
-use crate::tests::test_shards;
+use crate::shard::testing::test_shards;
 
 #[test]
 #[should_panic = "never waits for a lock that it holds"]

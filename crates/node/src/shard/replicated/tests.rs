@@ -4,21 +4,14 @@ mod collections;
 mod patches;
 mod removals;
 
-use ringhold_cluster::map::command::{Batch, Command};
-use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_cluster::map::slot_set::SlotSet;
-use ringhold_cluster::map::view::Leases;
-use ringhold_cluster::map::{
-    AckMode, BootstrapParams, ClusterId, FIRST_MEMBER, Map, NamespaceRecord, Settings,
-};
-use ringhold_cluster::replication::Admission;
-use ringhold_cluster::replication::{ApplyError, SlotStore as _, StoreRole};
+use ringhold_cluster::replication::{Admission, ApplyError, SlotStore as _, StoreRole};
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
-use ringhold_store::entry::{Decision, Eviction, Put, Role, Value};
-use ringhold_store::entry::{Lookup, Outcome, UpdateError, ValueRef};
-use ringhold_store::shard::{Probe, QuotaShortage};
+use ringhold_store::entry::{
+    Decision, Eviction, Lookup, Outcome, Put, Role, UpdateError, Value, ValueRef,
+};
 use ringhold_types::entry::{ContentType, Deadlines};
-use ringhold_types::id::Incarnation;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
@@ -26,41 +19,13 @@ use ringhold_types::time::Duration;
 use super::super::Key;
 use super::scan::{PART_LEN, SCAN_STEP_LEN};
 use super::*;
+use crate::invalidation::Invalidations;
 use crate::shard::content_types::OwnedContentType;
 use crate::shard::effect::{self, Effect};
-use crate::shard::invalidation::Invalidations;
 use crate::shard::receipts::{RECEIPT_TTL, ReceiptId};
-
-pub(crate) const SEED: u64 = 5;
-const START: Now = Now { instant: Instant(0), unix_micros: 1_800_000_000_000_000 };
-
-pub(crate) fn later(by: Duration) -> Now {
-    let micros = u64::try_from(by.as_micros()).expect("the duration fits in a u64");
-    Now { instant: START.instant.after(by), unix_micros: START.unix_micros + micros }
-}
-
-/// Returns the only shard of a standalone node with 8 MiB of memory.
-fn bare_shard() -> ShardState {
-    let config = EngineConfig { limit: 8 << 20, cores: 1, value_len_max: Some(1 << 20) };
-    let mut geometry = Geometry::new(&config).expect("the memory limit is valid");
-    geometry.shards = 1;
-    let budget = Budget::new(&geometry);
-    ShardState::new(0, &geometry, HashSeed::new(SEED), &budget)
-}
-
-/// Like [`bare_shard`], but with replication enabled.
-fn shard() -> (ShardState, Arc<ContentTypes>) {
-    let mut shard = bare_shard();
-    let leases = Arc::new(Leases::default());
-    let view = View { map: Arc::new(Map::unknown()), me: Member::default(), leases };
-    let types = Arc::new(ContentTypes::default());
-    shard.enable_replication(
-        Replicas::new(Arc::new(view), 0, 1),
-        Arc::clone(&types),
-        Arc::default(),
-    );
-    (shard, types)
-}
+use crate::shard::testing::{
+    SEED, START, bare_shard, exchange, later, pair, shard, view_of, with_newcomer,
+};
 
 fn key(namespace: u16, bytes: &[u8]) -> Key<'_> {
     Key { namespace: NamespaceId(namespace), bytes, at: HashSeed::new(SEED).key(bytes) }
@@ -405,97 +370,6 @@ fn replicated_write_invalidates_a_watch() {
     apply(&mut to, slot, &writer.finish()).expect("enough memory is free");
     to.with_replication(START, |_, store, _| store.set_role(slot, StoreRole::Primary));
     assert!(to.is_changed(watched.at, token));
-}
-
-/// Returns a single-node map, the same map with a second member as the transfer target of every
-/// slot, and that member.
-fn with_newcomer() -> (Map, Map, Member) {
-    let name = |text| NodeName::new(text).expect("the name is valid");
-    let settings = Settings::DEFAULT;
-    let bootstrap =
-        BootstrapParams { cluster: ClusterId(1), hash_seed: SEED, settings, slots: SLOTS };
-    let single_node_map = Map::bootstrap(bootstrap, name("a"), Announcement::of(1, 1, "a"));
-    let mut both = single_node_map.clone();
-    let register = Command::Register {
-        name: name("b"),
-        after: Incarnation(0),
-        announced: Box::new(Announcement::of(2, 2, "b")),
-    };
-    both.apply(MapIdx(2), 1, &[register]);
-    let newcomer = both.members().last().expect("the node is registered");
-    let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(2) };
-    both.apply(
-        MapIdx(3),
-        1,
-        &[Command::SetTransferTargets { batch, members: vec![newcomer], term: 1 }],
-    );
-    (single_node_map, both, newcomer)
-}
-
-fn view_of(map: &Map, me: Member) -> Arc<View> {
-    let leases = Leases::default().for_map(map);
-    leases.hold_meta(later(Duration::from_secs(60)).instant);
-    Arc::new(View { map: Arc::new(map.clone()), me, leases: Arc::new(leases) })
-}
-
-struct NoOthers;
-
-impl OtherShards for NoOthers {
-    fn evict_from(&self, _: usize, _: Option<QuotaShortage>, _: Now) -> Option<bool> {
-        unreachable!("the node has one shard")
-    }
-}
-
-/// Delivers the pending messages of the first node to the second, and then those of the second to
-/// the first.
-pub(crate) fn exchange(now: Now, first: &mut ShardState, second: &mut ShardState, other: Member) {
-    for (to, message) in mem::take(first.outbox().expect("replication is enabled")).messages {
-        assert_eq!(to, other);
-        second.receive(now, FIRST_MEMBER, [(&message, &Probe::NONE)].into_iter(), &NoOthers);
-    }
-    for (to, message) in mem::take(second.outbox().expect("replication is enabled")).messages {
-        assert_eq!(to, FIRST_MEMBER);
-        first.receive(now, other, [(&message, &Probe::NONE)].into_iter(), &NoOthers);
-    }
-}
-
-/// Returns a primary and a backup of every slot. Namespace 16 is relaxed, 17 is in confirm mode,
-/// and 18 has eviction disabled.
-pub(crate) fn pair() -> (ShardState, ShardState, Member) {
-    let (single_node_map, mut map, newcomer) = with_newcomer();
-    let (mut first, mut second) = (bare_shard(), shard().0);
-    first.enable_replication(
-        Replicas::standalone(view_of(&single_node_map, FIRST_MEMBER), 0, 1),
-        Arc::default(),
-        Arc::default(),
-    );
-    first.set_view(START, view_of(&map, FIRST_MEMBER));
-    second.set_view(START, view_of(&map, newcomer));
-    for tick in 1..200 {
-        let now = later(Duration::from_millis(10) * tick);
-        first.tick_replication(now);
-        first.transfer(now, &mut (1 << 20));
-        exchange(now, &mut first, &mut second, newcomer);
-    }
-    let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
-    let add =
-        Command::AddReplica { batch, by: FIRST_MEMBER, target: newcomer, transfer_id: MapIdx(3) };
-    let modes = [("r", AckMode::Relaxed), ("c", AckMode::Confirm), ("n", AckMode::Strict)];
-    let put = modes.map(|(name, ack)| {
-        let record = NamespaceRecord {
-            name: name.into(),
-            ack,
-            default_ttl_ms: None,
-            quota: None,
-            is_evictable: name != "n",
-        };
-        Command::PutNamespace { record }
-    });
-    map.apply(MapIdx(4), 1, &[vec![add], put.to_vec()].concat());
-    let now = later(Duration::from_secs(2));
-    first.set_view(now, view_of(&map, FIRST_MEMBER));
-    second.set_view(now, view_of(&map, newcomer));
-    (first, second, newcomer)
 }
 
 #[test]

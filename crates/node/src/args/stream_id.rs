@@ -1,11 +1,8 @@
 //! The IDs of stream entries.
 
 use std::fmt;
-use std::io::Write as _;
 use std::ops::RangeInclusive;
 
-use crate::commands::CommandResult;
-use crate::commands::collection::Task;
 use crate::error::Failure;
 
 const INVALID: Failure =
@@ -16,23 +13,23 @@ const TEXT_LEN_MAX: usize = 127;
 /// A time in Unix milliseconds and a sequence number. It prints as `ms-seq`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StreamId {
-    pub(super) ms: u64,
-    pub(super) seq: u64,
+    pub(crate) ms: u64,
+    pub(crate) seq: u64,
 }
 
 impl StreamId {
     /// The smallest ID, which no entry has.
-    pub(super) const ZERO: Self = Self { ms: 0, seq: 0 };
-    pub(super) const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
-    pub(super) const ALL: RangeInclusive<Self> = Self::ZERO..=Self::MAX;
+    pub(crate) const ZERO: Self = Self { ms: 0, seq: 0 };
+    pub(crate) const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
+    pub(crate) const ALL: RangeInclusive<Self> = Self::ZERO..=Self::MAX;
 
     /// Parses `ms-seq` or `ms`.
-    pub(super) fn parse(text: &[u8]) -> Result<Self, Failure> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, Failure> {
         Self::parse_or(text, 0).ok_or(INVALID)
     }
 
     /// Also accepts `-` and `+`. `seq` is the default sequence number.
-    pub(super) fn parse_bound(text: &[u8], seq: u64) -> Result<Self, Failure> {
+    pub(crate) fn parse_bound(text: &[u8], seq: u64) -> Result<Self, Failure> {
         match text {
             b"-" => Ok(Self::ZERO),
             b"+" => Ok(Self::MAX),
@@ -41,7 +38,7 @@ impl StreamId {
     }
 
     /// Parses the bounds of a range. A leading `(` excludes a bound.
-    pub(super) fn parse_range(start: &[u8], end: &[u8]) -> Result<RangeInclusive<Self>, Failure> {
+    pub(crate) fn parse_range(start: &[u8], end: &[u8]) -> Result<RangeInclusive<Self>, Failure> {
         let start = match start.strip_prefix(b"(") {
             Some(text) => Self::parse(text)?.next(),
             None => Some(Self::parse_bound(start, 0)?),
@@ -62,7 +59,7 @@ impl StreamId {
         })
     }
 
-    pub(super) fn next(self) -> Option<Self> {
+    pub(crate) fn next(self) -> Option<Self> {
         let (seq, carry) = self.seq.overflowing_add(1);
         Some(Self { ms: self.ms.checked_add(carry.into())?, seq })
     }
@@ -73,27 +70,19 @@ impl StreamId {
     }
 
     /// Returns the range of all greater IDs.
-    pub(super) fn after(self) -> RangeInclusive<Self> {
+    pub(crate) fn after(self) -> RangeInclusive<Self> {
         self.next().map_or(Self::MAX..=Self::ZERO, |next| next..=Self::MAX)
     }
 
     /// Returns an encoding with the same order.
-    pub(super) fn to_bytes(self) -> [u8; 16] {
+    pub(crate) fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
     /// Decodes the ID at the end of a record's name.
-    pub(super) fn at_end_of(name: &[u8]) -> Self {
+    pub(crate) fn at_end_of(name: &[u8]) -> Self {
         let [.., ms, seq] = name.as_rchunks().1 else { return Self::ZERO };
         Self { ms: u64::from_be_bytes(*ms), seq: u64::from_be_bytes(*seq) }
-    }
-
-    pub(super) fn reply(self, task: &mut Task<'_>) -> CommandResult {
-        let mut text = [0; TEXT_LEN_MAX];
-        let mut rest = &mut text[..];
-        write!(rest, "{self}").expect("an ID has at most 41 characters");
-        let len = TEXT_LEN_MAX - rest.len();
-        task.bulk(&text[..len])
     }
 }
 

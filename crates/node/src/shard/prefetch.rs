@@ -52,7 +52,7 @@ pub fn probe_messages(shards: &Shards, seed: HashSeed, messages: &[Message]) -> 
 
 /// Prefetches the entries of a multi-key read. The caller must hold no shard lock.
 #[inline(never)]
-pub(super) fn prefetch_keys(
+pub(crate) fn prefetch_keys(
     shards: &Shards,
     namespace: NamespaceId,
     keys: impl Iterator<Item = KeyHash>,
@@ -87,11 +87,11 @@ impl KeyLocation {
         Self { hash: at.hash, slot: at.slot, namespace, may_write }
     }
 
-    pub(super) fn slot(self) -> Slot {
+    pub(crate) fn slot(self) -> Slot {
         self.slot
     }
 
-    pub(super) fn in_slot(self, slot: Slot) -> Self {
+    pub(crate) fn in_slot(self, slot: Slot) -> Self {
         Self { slot, ..self }
     }
 }
