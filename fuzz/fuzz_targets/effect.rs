@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_node::fuzzing::effects;
+use ringhold_membership::fuzzing::effects;
 
 fuzz_target!(|data: &[u8]| {
     let _is_accepted = effects(data);

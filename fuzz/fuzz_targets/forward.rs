@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_node::fuzzing::forwarded;
+use ringhold_membership::fuzzing::forwarded;
 
 fuzz_target!(|data: &[u8]| {
     let _is_accepted = forwarded(data);

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_node::fuzzing::frames;
+use ringhold_membership::fuzzing::frames;
 
 fuzz_target!(|data: &[u8]| {
     let _taken = frames(data);

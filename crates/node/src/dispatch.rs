@@ -51,6 +51,9 @@ use peer_batch::PeerBatch;
 use pending::PendingOutput;
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::timing::HOT_KEY_LEASE_MAX;
+use ringhold_request::forward_frame::Outcome;
+use ringhold_request::output::{Insert, Output, OutputPosition};
+use ringhold_shard::prefetch::{KeyLocation, ShardSet};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
@@ -62,13 +65,10 @@ use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::auth::http::AccessError;
-use crate::forward_frame::Outcome;
 use crate::load::Sampler;
-use crate::output::{Insert, Output, OutputPosition};
 use crate::session::partial::still_missing_len;
 use crate::session::reply_queue::pool::QueuePool;
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::prefetch::{KeyLocation, ShardSet};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 

@@ -16,18 +16,18 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use entry::{Editor, KeyRequest};
+use ringhold_request::limits::COMMAND_LEN_MAX;
+use ringhold_request::output::Output;
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_wire::memcache::decode::Decoder;
 use ringhold_wire::memcache::encode::Exchange;
 use ringhold_wire::memcache::{Invalid, LINE_LEN_MAX, Operation};
 
-use crate::client_registry::ClientRecord;
 use crate::commands::{Call, CommandResult};
-use crate::limits::COMMAND_LEN_MAX;
-use crate::output::Output;
 use crate::session::resp::RespSession;
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::stats::{CallId, Counter, Counts};
-use entry::{Editor, KeyRequest};
 
 /// The memcached release whose protocol is served. Clients choose features by this number.
 const VERSION: &str = "1.6.18";

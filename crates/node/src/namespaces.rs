@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
+use ringhold_shard::access::with_eviction;
+use ringhold_shard::locks::Shards;
 use ringhold_store::entry::{Eviction, UpdateError};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
@@ -16,8 +18,6 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::database;
 
 use crate::layout::{Layouts, Rules};
-use crate::shard::access::with_eviction;
-use crate::shard::locks::Shards;
 
 /// Maximum length of a namespace name, in bytes.
 pub(crate) const NAME_LEN_MAX: usize = 64;

@@ -14,6 +14,11 @@ pub mod resp;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX, Waiting};
+use ringhold_request::output::Output;
+use ringhold_shard::access::Access;
+use ringhold_shard::client_registry::{ClientRecord, Input};
+use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Decoder as HttpDecoder;
@@ -21,18 +26,13 @@ use ringhold_wire::resp::count::CommandCounter;
 use ringhold_wire::resp::decode::Decoder as RespDecoder;
 
 use crate::auth::http::{HttpAccess, HttpLogin};
-use crate::buffer_budget::{BufferBudget, FREE_LEN_MAX, Waiting};
-use crate::client_registry::{ClientRecord, Input};
 use crate::commands::{http as execute_http, unwatch_all, write_overloaded, write_too_slow};
 use crate::dispatch::throttle::Throttled;
-use crate::output::Output;
 use crate::session::http::HttpSession;
 use crate::session::large_value::{Body, StreamedValue};
 pub use crate::session::reply_queue::Progress;
 use crate::session::reply_queue::ReplyQueue;
 use crate::session::resp::{ReplyMode, RespSession};
-use crate::shard::access::Access;
-use crate::shard::locks::Shards;
 use crate::state::NodeState;
 use crate::telemetry::OpenSample;
 

@@ -5,6 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use ringhold_cluster::map::view::View;
+use ringhold_request::buffer_budget::BufferBudget;
+use ringhold_script::Scripts;
+use ringhold_shard::client_registry::Clients;
+use ringhold_shard::content_types::ContentTypes;
+use ringhold_shard::messaging::Broker;
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::clock::NodeClock;
@@ -13,14 +18,9 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use crate::auth::Users;
-use crate::buffer_budget::BufferBudget;
-use crate::client_registry::Clients;
 use crate::layout::Layouts;
 use crate::load::Load;
-use crate::messaging::Broker;
 use crate::namespaces::Namespaces;
-use crate::script::Scripts;
-use crate::shard::content_types::ContentTypes;
 use crate::stats::Stats;
 use crate::telemetry::Telemetry;
 use crate::unknown_commands::UnknownCommands;

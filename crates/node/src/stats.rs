@@ -5,13 +5,12 @@
 //! batch ends. Readers sum the rows, so a total may lag by one batch but never decreases.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use ringhold_shard::Removed;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::{COMMANDS, Command, CommandId};
 
-use std::time::Duration;
-
-use crate::shard::Removed;
 use crate::telemetry::Timings;
 
 /// A counted event or quantity.

@@ -24,6 +24,10 @@ mod wall_time;
 
 use std::sync::Arc;
 
+use ringhold_request::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, BufferBudget, FREE_LEN_MAX};
+use ringhold_shard::ShardState;
+use ringhold_shard::client_registry::{ClientRecord, Clients};
+use ringhold_shard::locks::{NoPeers, Shards};
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_store::large::Arrival;
@@ -31,14 +35,10 @@ use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::{Instant, Now};
 
 use crate::auth::Users;
-use crate::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, BufferBudget, FREE_LEN_MAX};
-use crate::client_registry::{ClientRecord, Clients};
 use crate::dispatch::{RequestBatch, Sessions};
 use crate::layout::locator::Locator;
 use crate::load::Load;
 use crate::session::{ProtocolState, Session};
-use crate::shard::ShardState;
-use crate::shard::locks::{NoPeers, Shards};
 use crate::state::{DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields};
 use crate::stats::{CallStats, Counter, Stats};
 

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringhold_node::shard::access::{Access, with_eviction};
-use ringhold_node::shard::locks::{NoPeers, Shards};
-use ringhold_node::shard::{Key, ShardState};
+use ringhold_shard::access::{Access, with_eviction};
+use ringhold_shard::locks::{NoPeers, Shards};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
 use ringhold_store::entry::{
     Decision, KIND_BYTES, Lookup, Outcome, Put, UpdateError, Value, ValueRef,

@@ -4,7 +4,7 @@
 //! one, since every node can serve every key. It follows cluster changes as they happen.
 //!
 //! This module handles connections and I/O. The routing and retry policy is in
-//! `ringhold_node::client_policy`.
+//! `ringhold_request::client_policy`.
 
 mod builder;
 mod cluster;
@@ -44,45 +44,44 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+pub use builder::{ClientBuilder, Transport};
+pub use cluster::{ClusterStatus, NodeStatus, Operation, Progress, Removal};
+pub use codec::{Codec, Coded, Json};
+pub use command::Reply;
+use connection::TransportError;
+use endpoint::Endpoint;
+pub use error::{ClientError, FailedAttempt, Problem, Tried};
+pub use events::{ClusterEvent, Events};
+use get_or_load::PendingLoads;
+pub use get_or_load::{GetOrLoad, LoadError};
+pub use incr::Incr;
+pub use keys::{Entry, Keys};
+use limiter::Limiter;
+use local::LocalNode;
+use near::NearCache;
+pub use near::NearStats;
+use oneshot::Event;
 use parking_lot::RwLock;
-use ringhold_node::client_policy::{
+use pool::Sent;
+use request::{Op, Request};
+use response::Response;
+use ringhold_request::client_policy::{
     AttemptOutcome, Call, Effect, HotKeySet, RetryBudget, RetryDecision, RoutingTable, WriteGuard,
 };
 use ringhold_ring::owners::NodeIdx;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
-
-pub use builder::{ClientBuilder, Transport};
-pub use cluster::{ClusterStatus, NodeStatus, Operation, Progress, Removal};
-pub use codec::{Codec, Coded, Json};
-pub use command::Reply;
-pub use error::{ClientError, FailedAttempt, Problem, Tried};
-pub use events::{ClusterEvent, Events};
-pub use get_or_load::{GetOrLoad, LoadError};
-pub use incr::Incr;
-pub use keys::{Entry, Keys};
-pub use near::NearStats;
 pub use servers::{HashFunc, Servers};
 pub use set::{Always, Conditional, Set};
+pub use tls::TlsOptions;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 pub use typed_load::TypedLoader;
+#[doc(hidden)]
+pub use url::Url;
 
 use crate::clock::{CoarseInstant, boot_time};
 use crate::random::random_u64;
-use connection::TransportError;
-use endpoint::Endpoint;
-use get_or_load::PendingLoads;
-use limiter::Limiter;
-use local::LocalNode;
-use near::NearCache;
-use oneshot::Event;
-use pool::Sent;
-use request::{Op, Request};
-use response::Response;
-pub use tls::TlsOptions;
-#[doc(hidden)]
-pub use url::Url;
 
 /// Path prefix of the keys in the default namespace.
 const KEYS: &str = "/v1/keys/";

@@ -1,5 +1,5 @@
 //! Cluster membership of this process: the `cluster` thread, which owns the peer sockets and drives
-//! the state machine in [`ringhold_node::membership`].
+//! the state machine in [`ringhold_membership`].
 //!
 //! A process first finds its cluster ([`bootstrap`]), because its hash tables need the cluster's
 //! seed, and starts serving once the map lists it ([`startup`]).
@@ -32,10 +32,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use mio::Waker;
-
-pub(crate) use crate::peer::security::PeerSecurity;
-pub(crate) use crate::peer::writer::PeerWriter;
 pub use bootstrap::Unreachable;
 pub(crate) use bootstrap::WaitingRoom;
 pub(crate) use decisions::{
@@ -47,11 +43,15 @@ pub use disk::DataDirError;
 pub use error::ClusterError;
 pub(crate) use events::{EventChunk, map_event};
 pub(crate) use leave::{announce_departure, hand_over};
+use mio::Waker;
 pub use notice::Notice;
 pub(crate) use shards::MemberShards;
 pub(crate) use startup::{Entered, Patience, PeerListener, StartContext, Startup};
 pub(crate) use status::{MemberStatus, VoterStatus};
 pub use status::{Membership, MembershipEnd, OtherVersion};
+
+pub(crate) use crate::peer::security::PeerSecurity;
+pub(crate) use crate::peer::writer::PeerWriter;
 
 /// A handle to the cluster thread of a running node. Dropping it stops the thread.
 #[derive(Debug)]

@@ -105,9 +105,9 @@ pub use ringhold_cluster::map::health::SlotCounts;
 #[cfg(feature = "node")]
 pub use ringhold_cluster::meta::disk::{DiskError, DiskFault};
 #[cfg(feature = "node")]
-pub use ringhold_node::auth::PasswordsError;
+pub use ringhold_membership::handshake::TooShort;
 #[cfg(feature = "node")]
-pub use ringhold_node::membership::handshake::TooShort;
+pub use ringhold_node::auth::PasswordsError;
 pub use ringhold_store::budget::ConfigError;
 pub use ringhold_store::entry::UpdateError;
 pub use ringhold_types::entry::Version;

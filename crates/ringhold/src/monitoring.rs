@@ -12,18 +12,18 @@ pub(crate) mod usage;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use history::History;
+use interval::{Interval, Reading};
 use parking_lot::Mutex;
-use ringhold_node::shard::access::Access;
 use ringhold_node::telemetry::slow_log::SlowRequest;
 use ringhold_node::telemetry::{Reporter, micros};
+use ringhold_shard::access::Access;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use usage::NamespaceUsage;
 
 use crate::clock::Clock;
 use crate::shared::Shared;
-use history::History;
-use interval::{Interval, Reading};
-use usage::NamespaceUsage;
 
 /// The current figures of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -7,19 +7,21 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fmt, io};
 
 pub use builder::NodeBuilder;
+use instance::Instance;
+use ringhold_membership::leave;
 use ringhold_node::auth::PasswordsError;
-use ringhold_node::membership::leave;
 use ringhold_store::budget::ConfigError;
+pub(crate) use supervisor::LocalNode;
+use supervisor::Supervisor;
 
 use crate::access;
 use crate::client::Client;
@@ -28,9 +30,6 @@ use crate::persistence::SnapshotDir;
 use crate::settings::{ListenAddress, NodeConfig, Settings, SettingsError};
 use crate::tls::server::Acceptor;
 use crate::worker::listen::ListenError;
-use instance::Instance;
-pub(crate) use supervisor::LocalNode;
-use supervisor::Supervisor;
 
 /// The bound client addresses, with port 0 resolved to the actual port.
 #[derive(Clone, Debug, Default)]

@@ -11,19 +11,18 @@ mod config;
 mod file;
 mod machine;
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 pub use address::ListenAddress;
 pub use bytes::ByteCount;
 pub use config::NodeConfig;
 pub use file::{ConfigFile, FileError, SettingsFile};
 pub use machine::machine_memory;
-
-use std::path::PathBuf;
-use std::time::Duration;
-
 use ringhold_cluster::map::Settings as Cluster;
 use ringhold_cluster::map::node::{ADDRESS_LEN_MAX, NodeName};
-use ringhold_node::buffer_budget::BUFFER_LEN_MAX_DEFAULT;
 use ringhold_node::state::DisabledCommands;
+use ringhold_request::buffer_budget::BUFFER_LEN_MAX_DEFAULT;
 use ringhold_types::limits::{REPLICAS_MAX, VALUE_LEN_CEILING, VALUE_LEN_DEFAULT, ZONE_LEN_MAX};
 use ringhold_types::node::Weight;
 use ringhold_types::size::ByteSize;

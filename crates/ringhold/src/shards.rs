@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use ringhold_node::shard::locks::{self, RwLock, RwLockWriteGuard};
+use ringhold_shard::locks::{self, RwLock, RwLockWriteGuard};
 use ringhold_types::time::Duration;
 
 use crate::clock::Clock;

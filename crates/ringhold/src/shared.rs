@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ringhold_node::messaging::client_id;
 use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
+use ringhold_shard::messaging::client_id;
 
 use crate::cluster::MemberStatus;
 use crate::settings::{Drain, IoUring};

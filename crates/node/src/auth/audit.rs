@@ -1,8 +1,8 @@
 //! Selects the commands for the audit log, and describes them without their secrets.
 
+use ringhold_request::args::Args;
 use ringhold_wire::resp::table::{Command, CommandId};
 
-use crate::args::Args;
 use crate::session::resp::RespSession;
 use crate::state::NodeState;
 use crate::telemetry::redacted;

@@ -11,15 +11,15 @@ use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::users::{USERS_MAX, UserChange};
 use ringhold_cluster::map::view::View;
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::limits::DEFAULT_USER;
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::table::CommandId;
 
 use super::LocalUsers;
 use super::rules::{RuleError, User, parse_name};
-use crate::args::Args;
-use crate::error::Failure;
-use crate::limits::DEFAULT_USER;
 use crate::state::NodeState;
 
 /// A proposal is lost if the metadata leader fails.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringhold_request::limits::DEFAULT_USER;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::http::decode::{Method, Refusal, Request};
 use ringhold_wire::resp::table::CommandId;
@@ -12,7 +13,6 @@ use subtle::ConstantTimeEq as _;
 
 use super::{Denial, KeyAccess, LoginError, Permission, Target, User};
 use crate::commands::http::{namespace_of, too_large};
-use crate::limits::DEFAULT_USER;
 use crate::state::NodeState;
 
 /// The reason why a request is not served.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::resp::table::CommandId;
 
 use super::change::PendingChange;
 use super::{Denial, KeyAccess, Permission, Target, User, audit};
-use crate::args::Args;
-use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::split::encode_args;
 use crate::session::resp::RespSession;

@@ -1,15 +1,15 @@
 //! Decides whether a user may do something.
 
+use ringhold_request::args::{Args, sort};
+use ringhold_request::glob::Pattern;
+use ringhold_shard::messaging::CHANNEL_LEN_MAX;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
 use ringhold_wire::resp::table::{Command, CommandId, Flags, KeySpec};
 
 use super::command_set::Permission;
 use super::rules::{Selector, User};
-use crate::args::{Args, sort};
 use crate::commands::{copy_options, parse_database};
-use crate::glob::Pattern;
-use crate::messaging::CHANNEL_LEN_MAX;
 
 /// What a request does with a key, or what a key pattern allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::users::UserTable;
+use ringhold_request::limits::DEFAULT_USER;
 use ringhold_types::id::NamespaceId;
 
 use super::denials::Denials;
@@ -15,7 +16,6 @@ use super::passwords::{PasswordDigest, Passwords, digest_of};
 use super::rules::User;
 use super::throttle::Throttle;
 use super::{AccessHost, audit, denials};
-use crate::limits::DEFAULT_USER;
 use crate::namespaces::Namespaces;
 use crate::state::NodeState;
 use crate::telemetry::lock;

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use ringhold_request::error::Failure;
+use ringhold_request::limits::DEFAULT_USER;
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, find};
 
@@ -10,9 +13,6 @@ use crate::auth::denials::Entry;
 use crate::auth::login::Login;
 use crate::auth::passwords::hex;
 use crate::auth::{CATEGORIES, Permission, User};
-use crate::client_registry::ClientRecord;
-use crate::error::Failure;
-use crate::limits::DEFAULT_USER;
 use crate::session::Session;
 
 const IN_TRANSACTION: Failure = Failure::text("ERR users cannot be changed inside a transaction");

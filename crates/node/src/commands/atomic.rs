@@ -1,16 +1,16 @@
 //! Runs multi-key commands and transactions with all their shards locked, and rolls them back
 //! if they reach a limit of the node.
 
+use ringhold_request::error::Failure;
+use ringhold_shard::access::Access;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::event_names::moves_list_element;
 use super::{Call, CommandResult, timing};
-use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::split;
 use crate::session::queue::Queue;
-use crate::shard::access::Access;
 
 const DOES_NOT_FIT: Failure = Failure::limit_text(
     "OOM the request's writes do not fit together: split it, or raise --memory or the quota",

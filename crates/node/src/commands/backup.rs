@@ -2,13 +2,13 @@
 //! only selects the slot. The formats are in docs/protocol/snapshot.md.
 
 use ringhold_cluster::codec::{Decode, Encode, encode_bytes};
+use ringhold_request::error::Failure;
+use ringhold_request::limits::REPLY_LEN_MAX;
+use ringhold_shard::Key;
+use ringhold_shard::access::with_eviction;
 use ringhold_store::entry::{Decision, UpdateError};
 
 use super::{Call, CommandResult};
-use crate::error::Failure;
-use crate::limits::REPLY_LEN_MAX;
-use crate::shard::Key;
-use crate::shard::access::with_eviction;
 use crate::snapshot::export::{Cursor, Export, PAGE_LEN};
 use crate::snapshot::import::Import;
 use crate::snapshot::page::{Page, Part, Record};

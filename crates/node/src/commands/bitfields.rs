@@ -2,12 +2,13 @@
 
 use std::ops::Range;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::number::parse_i64;
+
 use super::entry::ValueType;
 use super::string_call::Draft;
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
-use crate::number::parse_i64;
 use crate::routing::merge::elements;
 
 /// Maximum number of operations in one `BITFIELD`, which holds its shard's lock throughout.

@@ -3,14 +3,14 @@
 
 use std::ops::Range;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_store::entry::ValueRef;
 
 use super::gather::Sources;
 use super::ranges::range;
 use super::string_call::{chunk_at, chunks};
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
 
 /// The optional arguments `start [end [BYTE | BIT]]`.
 #[derive(Clone, Copy)]

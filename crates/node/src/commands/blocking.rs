@@ -8,20 +8,20 @@ use std::collections::BTreeSet;
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::args::blocking::{Request, timeout};
+use ringhold_request::args::collection::End;
+use ringhold_request::args::stream_read::ReadRequest;
+use ringhold_request::error::{Failure, Fault};
+use ringhold_shard::Key;
+use ringhold_shard::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
+use ringhold_shard::messaging::waiters::Line;
+use ringhold_shard::receipts::ReceiptId;
 use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::Lookup;
 use ringhold_wire::resp::table::CommandId;
 
 use super::streams::read::last_id;
 use super::{Call, CommandResult, elements, fault_text, lists};
-use crate::args::blocking::{Request, timeout};
-use crate::args::collection::End;
-use crate::args::stream_read::ReadRequest;
-use crate::error::{Failure, Fault};
-use crate::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
-use crate::messaging::waiters::Line;
-use crate::shard::Key;
-use crate::shard::receipts::ReceiptId;
 
 /// `BLPOP key [key …] timeout`
 pub(super) fn blpop(call: &mut Call<'_, '_>) -> CommandResult {

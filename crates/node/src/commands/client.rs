@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ringhold_request::error::Failure;
+use ringhold_request::number;
+use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::messaging::tracking::redirect_id;
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::CommandId;
 
 use super::connection::valid_name;
 use super::{Call, CommandResult, tracking};
-use crate::client_registry::ClientRecord;
-use crate::error::Failure;
-use crate::messaging::tracking::redirect_id;
-use crate::number;
 use crate::session::Session;
 use crate::session::resp::ReplyMode;
 

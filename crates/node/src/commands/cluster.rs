@@ -12,6 +12,7 @@ use std::sync::Arc;
 use ringhold_cluster::map::node::{Addresses, NodeRecord};
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{Map, SlotConfig};
+use ringhold_request::error::Failure;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
@@ -20,7 +21,6 @@ use ringhold_wire::resp::table::CommandId;
 use sha2::{Digest, Sha256};
 
 use super::{Call, CommandResult, command, internal, load, reports};
-use crate::error::Failure;
 use crate::state::NodeState;
 
 const CLUSTER_DISABLED: Failure = Failure::text("ERR This instance has cluster support disabled");

@@ -8,6 +8,10 @@ mod task;
 
 use std::sync::atomic::Ordering;
 
+use ringhold_request::error::Failure;
+use ringhold_shard::access::{OtherShards, with_eviction};
+use ringhold_shard::collections::NewCollection;
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{Delta, DeltaWriter, ELEMENTS_MAX, Kind, View};
 use ringhold_store::entry::{Decision, EntryRef, Lookup};
 use ringhold_types::entry::Deadlines;
@@ -20,10 +24,6 @@ use super::atomic::LockScope;
 use super::keys::Source;
 use super::options::Expiry;
 use super::{Call, CommandResult, Limits};
-use crate::error::Failure;
-use crate::shard::access::{OtherShards, with_eviction};
-use crate::shard::collections::NewCollection;
-use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 use crate::stats::Counter;
 

@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::glob::Pattern;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::syntax::{self, Argument, Kind};
 use ringhold_wire::resp::table::{COMMANDS, Command, CommandId, KeySpec, find};
 
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
-use crate::glob::Pattern;
 
 /// `COMMAND [COUNT | INFO | DOCS | LIST | GETKEYS | GETKEYSANDFLAGS | HELP]`
 pub(super) fn command(call: &mut Call<'_, '_>) -> CommandResult {

@@ -2,6 +2,7 @@
 
 use std::hash::Hasher as _;
 
+use ringhold_request::error::Failure;
 use ringhold_store::entry::ValueRef;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
@@ -10,7 +11,6 @@ use twox_hash::XxHash3_64;
 use super::entry::ValueType;
 use super::strings::read_as;
 use super::{Call, CommandResult, ops};
-use crate::error::Failure;
 
 /// Returns whether a stored value equals `bytes`.
 pub(super) fn equals(value: ValueRef<'_>, bytes: &[u8]) -> bool {

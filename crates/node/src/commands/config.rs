@@ -3,22 +3,23 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
-use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
-use crate::glob::Pattern;
-use crate::namespaces::{EVICTION_POLICIES, NO_EVICTION, Namespace};
-use crate::number;
-use crate::shard::ShardState;
-use crate::shard::access::with_eviction;
-use crate::state::NodeState;
-use crate::telemetry::slow_log;
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::glob::Pattern;
+use ringhold_request::number;
+use ringhold_shard::ShardState;
+use ringhold_shard::access::with_eviction;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::CommandId;
+
+use super::{Call, CommandResult};
+use crate::namespaces::{EVICTION_POLICIES, NO_EVICTION, Namespace};
+use crate::state::NodeState;
+use crate::telemetry::slow_log;
 
 /// Applies a new value to a setting. The error describes the accepted values.
 type Setter = fn(&NodeState, &str) -> Result<(), String>;
@@ -123,7 +124,7 @@ const SETTINGS: &[Setting] = &[
         name: "script-timeout",
         get: |node| Duration::from_nanos(node.scripts.timeout_ns()).as_secs().to_string(),
         set: Some(|node, text| {
-            let seconds = parse_in_range(text, 1..=crate::script::TIMEOUT_MAX.as_secs())?;
+            let seconds = parse_in_range(text, 1..=ringhold_script::TIMEOUT_MAX.as_secs())?;
             node.scripts.set_timeout(Duration::from_secs(seconds));
             Ok(())
         }),

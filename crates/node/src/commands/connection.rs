@@ -1,16 +1,16 @@
 //! Connection commands: handshake, authentication, database selection and reset.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::limits::{DEFAULT_USER, REDIS_VERSION};
+use ringhold_request::number;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
 
 use super::transactions::unwatch_all;
 use super::{Call, CommandResult};
-use crate::args::Args;
 use crate::auth::LoginError;
-use crate::error::Failure;
-use crate::limits::{DEFAULT_USER, REDIS_VERSION};
-use crate::number;
 use crate::state::NodeState;
 
 /// Maximum length of a connection name, in bytes.

@@ -5,6 +5,12 @@
 
 use std::sync::Arc;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
+use ringhold_shard::access::Access;
+use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{EntryRef, Lookup};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
@@ -12,14 +18,8 @@ use ringhold_types::slot::Slot;
 
 use super::keyspace::ScanPosition;
 use super::{BatchContext, Call, CommandResult, keys};
-use crate::args::Args;
-use crate::client_registry::ClientRecord;
-use crate::error::Failure;
 use crate::namespaces::configure;
-use crate::output::Output;
 use crate::session::resp::RespSession;
-use crate::shard::access::Access;
-use crate::shard::{Key, ShardState};
 use crate::stats::Counts;
 
 /// Work after which a step ends, in bytes touched. It takes a few milliseconds.

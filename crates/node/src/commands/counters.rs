@@ -1,13 +1,13 @@
 //! String commands that increment or decrement a number.
 
+use ringhold_request::error::Failure;
+use ringhold_request::long_double::{LongDouble, TEXT_LEN_MAX};
 use ringhold_store::entry::{Decision, EntryRef, Value, ValueRef};
 
 use super::entry::{self, ValueType};
 use super::ops::{self, Increment, NotAdded, TtlOptions, ValueFormat};
 use super::options::Expiry;
 use super::{Call, CommandResult};
-use crate::error::Failure;
-use crate::long_double::{LongDouble, TEXT_LEN_MAX};
 
 pub(super) const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
 pub(super) const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");

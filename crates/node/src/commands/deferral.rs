@@ -1,11 +1,12 @@
 //! Deferral of commands that cannot complete now.
 //!
-//! A command is deferred if it would exceed the buffer budget ([`crate::buffer_budget`]). A
+//! A command is deferred if it would exceed the buffer budget ([`ringhold_request::buffer_budget`]). A
 //! long-running command defers itself after each step until it is done.
 
+use ringhold_request::buffer_budget::FREE_LEN_MAX;
+use ringhold_request::error::Failure;
+
 use super::{Call, CommandResult};
-use crate::buffer_budget::FREE_LEN_MAX;
-use crate::error::Failure;
 
 /// Signals that a command must be executed again later, because it would exceed the buffer budget
 /// or has more work to do.

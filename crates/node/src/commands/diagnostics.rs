@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::Encode;
+use ringhold_shard::diagnostics::{Explanation, SizingReport};
 use ringhold_store::sizing::SizingCounts;
 
 use super::Call;
-use crate::diagnostics::{Explanation, SizingReport};
 
 /// `CLUSTER KEY-EXPLAIN key`
 pub(super) fn explain(call: &mut Call<'_, '_>) {

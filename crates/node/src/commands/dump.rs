@@ -1,5 +1,7 @@
 //! `DUMP`: serializes a value in the format of Redis.
 
+use ringhold_request::error::Failure;
+use ringhold_request::limits::REPLY_LEN_MAX;
 use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_wire::rdb;
@@ -12,8 +14,6 @@ use super::entry::{Usage, ValueType};
 use super::expire::millis;
 use super::wall_time::WallTime;
 use super::{Call, CommandResult, streams};
-use crate::error::Failure;
-use crate::limits::REPLY_LEN_MAX;
 
 /// Maximum length of an encoded value. The rest of a reply is left for the framing.
 const VALUE_LEN_MAX: usize = REPLY_LEN_MAX - 64;

@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ringhold_request::args::Args;
+use ringhold_request::args::collection::{End, NO_KEYS, magnitude};
+use ringhold_request::error::Failure;
+use ringhold_request::glob::Pattern;
+use ringhold_request::{number, score};
 use ringhold_store::collection::{Element, Kind, View};
 use ringhold_types::prng::Prng;
 use ringhold_wire::resp::table::CommandId;
 
 use super::collection::{Shape, Task};
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::args::collection::{End, NO_KEYS, magnitude};
-use crate::error::Failure;
-use crate::glob::Pattern;
-use crate::{number, score};
 
 /// Number of elements that a scan examines by default, and at most.
 const SCAN_COUNT_DEFAULT: usize = 10;

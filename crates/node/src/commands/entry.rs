@@ -5,14 +5,14 @@
 
 use std::marker::PhantomData;
 
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
+use ringhold_shard::access::{Access, OtherShards, with_eviction};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Lookup, Outcome, UpdateError};
 use ringhold_types::time::{Now, UnixTime};
 
 use super::Call;
-use crate::error::Failure;
-use crate::output::Output;
-use crate::shard::access::{Access, OtherShards, with_eviction};
-use crate::shard::{Key, ShardState};
 use crate::stats::Counter;
 
 /// The type of value that an operation accepts.

@@ -1,14 +1,14 @@
 //! The keyspace notifications of each command. Most are named after their command.
 
+use ringhold_request::args::Args;
+use ringhold_shard::messaging::events::{DEL, Event, SET};
+use ringhold_shard::observer::KeyOutcome;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Group, Routing, Steps};
 use smallvec::{SmallVec, smallvec};
 
 use super::{bitfields, internal};
-use crate::args::Args;
-use crate::messaging::events::{DEL, Event, SET};
 use crate::routing::merge::{elements, head};
-use crate::shard::observer::KeyOutcome;
 
 /// A command that has changed the key in argument `idx`.
 #[derive(Clone, Copy)]

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_store::entry::{Decision, Outcome};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::UnixTime;
@@ -9,8 +11,6 @@ use ringhold_types::time::UnixTime;
 use super::entry::{self, Usage, ValueType};
 use super::options::{Base, DEADLINE_MAX_MILLIS, Unit};
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
 
 /// `TTL key`
 pub(super) fn ttl(call: &mut Call<'_, '_>) -> CommandResult {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Element, Kind};
 use ringhold_types::time::UnixTime;
 
@@ -10,8 +12,6 @@ use super::expire::{Condition, millis};
 use super::options::{Base, ExpiryOption, Unit};
 use super::wall_time::WallTime;
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
 
 const BAD_FIELD_COUNT: Failure =
     Failure::text("ERR numfields should be greater than 0 and match the provided number of fields");

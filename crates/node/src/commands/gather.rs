@@ -10,6 +10,12 @@ pub(crate) mod strings;
 
 use std::borrow::Cow;
 
+use ringhold_request::args::Args;
+use ringhold_request::args::sort::{
+    has_patterns as sort_has_patterns, store_idx as sort_store_idx,
+};
+use ringhold_request::error::Failure;
+use ringhold_shard::Key;
 use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
 use ringhold_wire::resp::table::{CommandId, Group, find};
@@ -19,10 +25,6 @@ use super::collection::Task;
 use super::keys::Source;
 use super::sorted_ranges::{Form, Query};
 use super::{Call, CommandResult, layout};
-use crate::args::Args;
-use crate::args::sort::{has_patterns as sort_has_patterns, store_idx as sort_store_idx};
-use crate::error::Failure;
-use crate::shard::Key;
 
 /// The keys that a command reads.
 pub(crate) trait Sources {

@@ -1,14 +1,14 @@
 //! Commands that read and write the fields of a hash. [`super::field_ttls`] has those with TTLs.
 
+use ringhold_request::error::Failure;
+use ringhold_request::long_double::LongDouble;
+use ringhold_request::number;
 use ringhold_store::collection::{Element, Kind};
 use ringhold_wire::resp::table::CommandId;
 
 use super::collection::Shape;
 use super::counters::{NOT_FINITE, NOT_FLOAT};
 use super::{Call, CommandResult, elements};
-use crate::error::Failure;
-use crate::long_double::LongDouble;
-use crate::number;
 
 /// `HSET key field value [field value …]`
 pub(super) fn hset(call: &mut Call<'_, '_>) -> CommandResult {
@@ -109,7 +109,7 @@ pub(super) fn hincrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
     call.edit_collection(1, Kind::Hash, &mut |hash, task| {
         let field = hash.get(zero.name).unwrap_or(zero);
         // Converting a number of thousands of digits is slow.
-        task.search(field.value.len().min(crate::long_double::TEXT_LEN_MAX))?;
+        task.search(field.value.len().min(ringhold_request::long_double::TEXT_LEN_MAX))?;
         let old =
             LongDouble::parse(field.value).ok_or(Failure::text("ERR hash value is not a float"))?;
         let sum = old.checked_add(by).ok_or(NOT_FINITE)?.to_string();

@@ -10,6 +10,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_request::error::Failure;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::encode::Encoder;
@@ -17,7 +18,6 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::load::to_integer;
 use super::{Call, CommandResult, command};
-use crate::error::Failure;
 use crate::load::{Amounts, HotKey, Measure, TrackingOptions, TrackingReport};
 
 /// Maximum number of keys reported, and maximum session duration in seconds.

@@ -5,7 +5,13 @@ mod page;
 mod response;
 mod verbs;
 
-use ringhold_store::entry::Lookup;
+use response::ResponseWriter;
+use ringhold_request::args::LargeArg;
+use ringhold_request::output::Output;
+use ringhold_shard::access::Access;
+use ringhold_shard::content_types::OwnedContentType;
+use ringhold_shard::{Key, ShardState};
+use ringhold_store::entry::{EntryRef, Lookup};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
@@ -14,22 +20,14 @@ use ringhold_wire::http::decode::{Decoder, Method, PlainRequest, Refusal, Reques
 use ringhold_wire::http::encode::{Comparison, matches_version};
 use ringhold_wire::http::routes::decode_name;
 
-use response::ResponseWriter;
-
 use super::entry::{Target, ValueType};
 use super::ops::{self, DeleteResult, NewValue, NotStored, Stored, TtlOptions};
 use super::options::Expiry;
-use crate::args::LargeArg;
 use crate::auth::http::AccessError;
-use crate::output::Output;
 use crate::session::Disposition;
-use crate::shard::access::Access;
-use crate::shard::content_types::OwnedContentType;
-use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 use crate::telemetry::http_args;
-use ringhold_store::entry::EntryRef;
 
 /// The node state and time for a request, and the destinations of its counters and response.
 pub(crate) struct RequestContext<'a> {

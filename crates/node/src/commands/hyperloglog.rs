@@ -5,17 +5,17 @@
 mod estimate;
 mod format;
 
+use estimate::{Histogram, estimate, register_of};
+pub(super) use format::DENSE_LEN;
+use format::{REGISTER_COUNT, Register, Sketch};
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_store::entry::ValueRef;
 
 use super::entry::ValueType;
 use super::gather::Sources;
 use super::string_call::{Draft, Write};
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
-use estimate::{Histogram, estimate, register_of};
-pub(super) use format::DENSE_LEN;
-use format::{REGISTER_COUNT, Register, Sketch};
 
 /// The work of reading one sketch, in bytes of copying that take as long.
 pub(super) const SKETCH_WORK: usize = 4 * REGISTER_COUNT;

@@ -6,16 +6,16 @@ use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
+use ringhold_request::args::Args;
+use ringhold_request::limits::REDIS_VERSION;
+use ringhold_shard::Removed;
 use ringhold_store::ttl_stats::TtlStats;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult, KeyCounts};
-use crate::args::Args;
-use crate::limits::REDIS_VERSION;
 use crate::session::Session;
-use crate::shard::Removed;
 use crate::stats::{CallId, CallStats, Counter};
 use crate::telemetry::micros;
 

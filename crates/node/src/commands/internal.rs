@@ -4,6 +4,10 @@
 //! The formats are in docs/protocol/peer.md.
 
 use ringhold_cluster::codec::{Decode, Encode, encoded_struct};
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_shard::content_types;
+use ringhold_shard::watch::Token;
 use ringhold_store::collection::{Delta, Kind};
 use ringhold_store::entry::{Decision, EntryRef, KIND_MAX, Lookup, Put, Value};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
@@ -17,11 +21,7 @@ use super::keys::Source;
 use super::options::DEADLINE_MAX_MILLIS;
 use super::strings::bulk_of;
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
 use crate::session::queue::Queue;
-use crate::shard::content_types;
-use crate::shard::watch::Token;
 use crate::state::NodeState;
 
 /// The metadata of an entry. Two headers are equal only if the value and the TTL are both

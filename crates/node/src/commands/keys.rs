@@ -3,6 +3,12 @@
 
 use std::sync::Arc;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_shard::access::with_eviction;
+use ringhold_shard::collections::TreesMove;
+use ringhold_shard::content_types::OwnedContentType;
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{Collection, Kind};
 use ringhold_store::entry::{Decision, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Arrival, Large, LargeWriter};
@@ -14,12 +20,6 @@ use ringhold_wire::resp::table::CommandId;
 use super::atomic::LockScope;
 use super::entry::{Usage, ValueType};
 use super::{Call, CommandResult, ops};
-use crate::args::Args;
-use crate::error::Failure;
-use crate::shard::access::with_eviction;
-use crate::shard::collections::TreesMove;
-use crate::shard::content_types::OwnedContentType;
-use crate::shard::{Key, ShardState};
 
 /// `DEL key [key …]` and `UNLINK key [key …]`
 pub(super) fn del(call: &mut Call<'_, '_>) -> CommandResult {

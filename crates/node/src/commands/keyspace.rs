@@ -6,6 +6,11 @@
 //! for the whole scan is returned regardless of concurrent writes.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
+use ringhold_request::error::Failure;
+use ringhold_request::glob::Pattern;
+use ringhold_request::number;
+use ringhold_shard::ShardState;
+use ringhold_shard::access::Access;
 use ringhold_store::entry::EntryRef;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
@@ -17,12 +22,7 @@ use ringhold_wire::resp::encode::Encoder;
 use super::keys::kind_name;
 use super::long_read::Progress;
 use super::{Call, CommandResult};
-use crate::error::Failure;
-use crate::glob::Pattern;
 use crate::layout::locator::Locator;
-use crate::number;
-use crate::shard::ShardState;
-use crate::shard::access::Access;
 
 /// Number of cursor bits that hold the hash fragment.
 const FRAGMENT_BITS: u32 = 26;

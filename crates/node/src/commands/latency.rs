@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringhold_request::error::Failure;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult, command};
-use crate::error::Failure;
 use crate::telemetry::spikes::{EventSpikes, Spike, Spikes};
 use crate::telemetry::{Distribution, micros};
 

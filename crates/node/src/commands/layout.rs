@@ -1,17 +1,17 @@
 //! The rules that a database's layout imposes on commands and transactions.
 
+use ringhold_request::args::Args;
+use ringhold_request::args::blocking::is_move;
+use ringhold_request::error::Failure;
+use ringhold_shard::Key;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Routing};
 
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::args::blocking::is_move;
-use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::layout::{Gate, is_gated};
 use crate::session::queue::Queue;
-use crate::shard::Key;
 use crate::state::NodeState;
 
 impl<'a> Call<'a, '_> {

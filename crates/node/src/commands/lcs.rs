@@ -4,6 +4,9 @@
 //! and others, "A fast and practical bit-vector algorithm for the longest common subsequence
 //! problem", 2001). The largest allowed input takes a few milliseconds.
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::number;
 use ringhold_store::entry::ValueRef;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
@@ -11,9 +14,6 @@ use ringhold_wire::resp::table::CommandId;
 use super::atomic::LockScope;
 use super::entry::{Usage, ValueType};
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
-use crate::number;
 
 /// Maximum size of the table in 64-bit words (20 MiB). It admits the longest strings of equal
 /// length that Redis does by default.

@@ -1,12 +1,12 @@
 //! Commands on lists.
 
+use ringhold_request::args::collection::{End, index_range, magnitude};
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::collection::{Shape, Task};
 use super::{Call, CommandResult, elements};
-use crate::args::collection::{End, index_range, magnitude};
-use crate::error::Failure;
 
 pub(super) const ENDS: [&str; 2] = ["left", "right"];
 

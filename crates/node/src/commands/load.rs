@@ -10,15 +10,15 @@ use std::sync::atomic::Ordering;
 use ringhold_cluster::balancer::report::{Cost, LoadReport, SlotCost};
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_request::error::Failure;
+use ringhold_shard::ShardState;
+use ringhold_shard::access::Access;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Now};
 
 use super::{Call, CommandResult};
-use crate::error::Failure;
 use crate::load::{Amounts, MEASURES, Measure, SlotLoad, WINDOWS, add};
-use crate::shard::ShardState;
-use crate::shard::access::Access;
 use crate::state::NodeState;
 
 /// Number of slot costs added to a report between two pauses (some tens of microseconds of work).

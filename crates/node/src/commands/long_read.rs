@@ -4,11 +4,11 @@
 //! and [defers](super::deferral) itself, which releases its locks until the next batch. Admission
 //! is checked for every step, and the reply waits for the commits that the last step finds.
 
+use ringhold_request::error::Failure;
 use ringhold_types::entry::Version;
 use ringhold_types::time::{Duration, Instant};
 
 use super::Call;
-use crate::error::Failure;
 
 /// Number of keys or elements that a read examines before it yields (at most about 2 ms).
 pub(crate) const STEP_COUNT: usize = 10_000;

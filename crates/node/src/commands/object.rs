@@ -1,13 +1,13 @@
 //! `OBJECT` and `MEMORY`: report how an entry is stored.
 
+use ringhold_request::error::Failure;
+use ringhold_request::number;
 use ringhold_store::collection::{Kind, View};
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult};
-use crate::error::Failure;
-use crate::number;
 
 /// Maximum length of a string that Redis stores with the `embstr` encoding, in bytes.
 const EMBEDDED_LEN_MAX: usize = 44;

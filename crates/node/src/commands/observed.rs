@@ -6,6 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_cluster::codec::Decode;
+use ringhold_request::error::Failure;
+use ringhold_shard::messaging::KeyId;
+use ringhold_shard::messaging::caller::Caller;
+use ringhold_shard::messaging::events::EventClasses;
+use ringhold_shard::observer::{Capture, KeyOutcome};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::Kind;
 use ringhold_store::entry::Lookup;
 use ringhold_wire::resp::table::{CommandId, Flags, Group};
@@ -14,12 +20,6 @@ use super::atomic::LockScope;
 use super::event_names::Facts;
 use super::streams::SideEffect;
 use super::{Call, CommandResult, blocking, event_names};
-use crate::error::Failure;
-use crate::messaging::KeyId;
-use crate::messaging::caller::Caller;
-use crate::messaging::events::EventClasses;
-use crate::shard::observer::{Capture, KeyOutcome};
-use crate::shard::{Key, ShardState};
 
 /// `CLUSTER AS-CLIENT caller`, which has no reply.
 pub(super) fn as_client(call: &mut Call<'_, '_>) -> CommandResult {

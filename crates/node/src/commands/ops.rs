@@ -1,15 +1,15 @@
 //! Conditional writes of a single entry, shared by the HTTP handlers and the RESP commands.
 
+use ringhold_request::args::LargeArg;
+use ringhold_request::number;
+use ringhold_shard::access::Access;
+use ringhold_shard::content_types::OwnedContentType;
 use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Outcome, Put, Value, ValueRef};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::entry::{self, EntryError, Target};
 use super::options::{DEADLINE_MAX_MILLIS, Expiry};
-use crate::args::LargeArg;
-use crate::number;
-use crate::shard::access::Access;
-use crate::shard::content_types::OwnedContentType;
 
 /// The TTL options of a write.
 #[derive(Clone, Copy, Debug)]

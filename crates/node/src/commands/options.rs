@@ -1,13 +1,13 @@
 //! Parsing of the TTL options that several commands share.
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::Call;
 use super::wall_time::WallTime;
-use crate::args::Args;
-use crate::error::Failure;
 
 /// The latest possible deadline, in Unix milliseconds (November 2059). The store keeps deadlines in
 /// 40 bits, counted from 2025. Later deadlines are clamped to this one.

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::number;
 use ringhold_store::entry::Lookup;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
@@ -13,10 +16,7 @@ use super::ops::{self, TtlOptions};
 use super::options::{Expiry, ExpiryOption};
 use super::strings::{check_streamed, new_value};
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::error::Failure;
 use crate::layout::locator::Locator;
-use crate::number;
 use crate::routing::split::encode_args;
 
 /// The parsed arguments of such a command.

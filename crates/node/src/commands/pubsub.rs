@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
+use ringhold_request::error::Failure;
+use ringhold_request::glob::Pattern;
+use ringhold_request::limits::REPLY_LEN_MAX;
+use ringhold_shard::messaging::events::KEYSPACE_PREFIX;
+use ringhold_shard::messaging::{
+    CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, TopicKind,
+};
+use ringhold_shard::transaction::Notice;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult};
 use crate::auth::http::UNKNOWN_NAMESPACE;
 use crate::auth::{Permission, Target};
-use crate::error::Failure;
-use crate::glob::Pattern;
-use crate::limits::REPLY_LEN_MAX;
-use crate::messaging::events::KEYSPACE_PREFIX;
-use crate::messaging::{CHANNEL_LEN_MAX, MESSAGE_LEN_MAX, Message, MessageKind, TopicKind};
-use crate::shard::transaction::Notice;
 
 /// Maximum bytes of a pattern from its first `*` on. They are matched at each offset of a channel.
 const PATTERN_TAIL_LEN_MAX: usize = 128;

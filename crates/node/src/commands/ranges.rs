@@ -8,6 +8,11 @@
 
 use std::sync::Arc;
 
+use ringhold_request::args::LargeArg;
+use ringhold_request::error::Failure;
+use ringhold_request::number;
+use ringhold_shard::access::{Access, with_eviction};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{Lookup, Outcome, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Arrival, Large, LargeWriter, Patch};
 use ringhold_types::entry::{Deadlines, Version};
@@ -19,12 +24,7 @@ use super::entry::{EntryError, Usage, ValueType};
 use super::ops::ValueFormat;
 use super::options::Expiry;
 use super::{Call, CommandResult};
-use crate::args::LargeArg;
-use crate::error::Failure;
 use crate::layout::Gate;
-use crate::number;
-use crate::shard::access::{Access, with_eviction};
-use crate::shard::{Key, ShardState};
 
 /// Maximum length of a new value that is assembled in a buffer, in bytes.
 const BUFFERED_LEN_MAX: usize = 16 * 1024;

@@ -1,9 +1,9 @@
 //! The internal commands with which the HTTP API collects reports from all nodes.
 
+use ringhold_request::error::Failure;
 use ringhold_wire::resp::table::find;
 
 use super::{Call, CommandResult, admit, run};
-use crate::error::Failure;
 use crate::routing::merge::elements;
 
 /// `CLUSTER EACH-NODE command …`: returns the name and reply of each node that responded to the

@@ -3,11 +3,11 @@
 //! Those on memory grow with `--memory`, so a node can process what it can store. A request that
 //! exceeds a limit gets a [`Failure::limit`] and has no effect.
 
+use ringhold_request::error::Failure;
+use ringhold_request::limits::MESSAGE_LEN_CEILING;
 use ringhold_types::size::ByteSize;
 
 use super::CommandResult;
-use crate::error::Failure;
-use crate::limits::MESSAGE_LEN_CEILING;
 use crate::state::NodeState;
 
 /// Maximum work of one command, in bytes touched. It allows for 100 million lookups, and refuses

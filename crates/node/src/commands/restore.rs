@@ -2,6 +2,9 @@
 //!
 //! The whole payload is decoded before the key changes.
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_shard::access::VISIT_WORK;
 use ringhold_store::collection::{DeltaWriter, Element, Kind};
 use ringhold_store::entry::{UpdateError, Value};
 use ringhold_types::entry::ContentType;
@@ -16,9 +19,6 @@ use super::keys::{Source, is_present};
 use super::options::{Base, Expiry};
 use super::streams::StreamBuilder;
 use super::{Call, CommandResult, ops};
-use crate::args::Args;
-use crate::error::Failure;
-use crate::shard::access::VISIT_WORK;
 
 /// Maximum number of strings and numbers in a payload. A stream entry has five or more.
 const ITEMS_MAX: usize = 100_000_000;

@@ -4,14 +4,14 @@ mod host;
 
 use std::sync::Arc;
 
+use ringhold_request::error::Failure;
+use ringhold_script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use self::host::{Rules, ScriptHost};
 use super::atomic::LockScope;
 use super::{Call, CommandResult};
-use crate::error::Failure;
-use crate::script::{Digest, Engine, Invocation, Limits, NO_SCRIPT, Script};
 
 /// Lower bound of the limit on a script's heap, in bytes. Above it, that is half the node's memory.
 const HEAP_LEN_MIN: usize = 32 << 20;

@@ -3,11 +3,11 @@
 
 use std::sync::atomic::Ordering;
 
+use ringhold_request::error::Failure;
+use ringhold_request::number;
 use ringhold_types::time::Duration;
 
 use super::{Call, CommandResult};
-use crate::error::Failure;
-use crate::number;
 use crate::session::resp::Wait;
 
 /// `TIME`: returns the Unix time as seconds and microseconds.

@@ -1,12 +1,12 @@
 //! Commands on the members of a set. [`super::gather`] has those that combine sets.
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Element, Kind};
 use ringhold_wire::resp::table::CommandId;
 
 use super::collection::Shape;
 use super::{Call, CommandResult, elements};
-use crate::args::Args;
-use crate::error::Failure;
 
 /// `SADD key member [member …]`
 pub(super) fn sadd(call: &mut Call<'_, '_>) -> CommandResult {

@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 
+use ringhold_request::args::Args;
+use ringhold_request::args::collection::{End, index_range};
+use ringhold_request::error::Failure;
+use ringhold_request::score;
 use ringhold_store::collection::{Element, Kind, View};
 
 use super::collection::Shape;
 use super::{Call, CommandResult};
-use crate::args::Args;
-use crate::args::collection::{End, index_range};
-use crate::error::Failure;
-use crate::score;
 
 /// What the bounds of a range refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

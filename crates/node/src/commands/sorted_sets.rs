@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use ringhold_request::args::Args;
+use ringhold_request::args::collection::End;
+use ringhold_request::error::Failure;
+use ringhold_request::score;
 use ringhold_store::collection::{Element, Kind};
 use ringhold_wire::resp::table::CommandId;
 use smallvec::SmallVec;
@@ -9,10 +13,6 @@ use smallvec::SmallVec;
 use super::collection::Shape;
 use super::counters::NOT_FLOAT;
 use super::{Call, CommandResult, elements};
-use crate::args::Args;
-use crate::args::collection::End;
-use crate::error::Failure;
-use crate::score;
 
 /// The options of `ZADD`.
 #[derive(Clone, Copy, Debug, Default)]

@@ -26,15 +26,15 @@ pub(super) use manage::xgroup;
 pub(super) use payload::{StreamBuilder, dump};
 pub(super) use pending::{xack, xpending};
 pub(super) use read::xread;
+use ringhold_request::args::Args;
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::error::Failure;
 pub(super) use side_effect::SideEffect;
 pub(super) use stream::Stream;
 
 use super::ECHO_LEN_MAX;
-use crate::args::Args;
-use crate::args::stream_id::StreamId;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
-use crate::error::Failure;
 
 const NO_KEY: Failure = Failure::text("ERR no such key");
 

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ringhold_request::error::Failure;
+use ringhold_shard::access::{OtherShards, with_eviction};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{Decision, Lookup, Value, ValueRef};
 use ringhold_store::large::Patch;
 use ringhold_types::entry::Deadlines;
@@ -13,9 +16,6 @@ use super::ops::ValueFormat;
 use super::options::Expiry;
 use super::ranges::{TOO_LONG, failure_of};
 use super::{Call, CommandResult, Limits};
-use crate::error::Failure;
-use crate::shard::access::{OtherShards, with_eviction};
-use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
 /// The change that a command makes to a string.

@@ -1,5 +1,10 @@
 //! String commands that read and write whole values.
 
+use ringhold_request::args::{Args, LargeArg};
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
+use ringhold_shard::access::with_eviction;
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Value, ValueRef};
 use ringhold_store::shard::Probe;
 use ringhold_types::entry::{ContentType, Deadlines};
@@ -13,11 +18,6 @@ use super::entry::{self, ValueType};
 use super::ops::{self, NewValue, TtlOptions, put_as};
 use super::options::{Base, Expiry, ExpiryOption, Unit};
 use super::{BatchContext, Call, CommandResult};
-use crate::args::{Args, LargeArg};
-use crate::error::Failure;
-use crate::output::Output;
-use crate::shard::access::with_eviction;
-use crate::shard::{Key, ShardState};
 use crate::stats::{CallId, Counter, Counts};
 
 /// A `SET key value` command without options.

@@ -1,10 +1,10 @@
 //! Measures the execution time of commands. See [`crate::telemetry`].
 
+use ringhold_request::error::Failure;
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::{CommandId, Flags, ReturnsValue, Traits};
 
 use super::{Call, CommandResult, observed, run};
-use crate::error::Failure;
 use crate::stats::CallId;
 use crate::telemetry::{Series, redacted};
 

@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
+use ringhold_request::error::Failure;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, CommandResult, client, command};
-use crate::error::Failure;
 use crate::routing::merge::{elements, head};
 use crate::telemetry::micros;
 use crate::telemetry::slow_log::SlowRequest;

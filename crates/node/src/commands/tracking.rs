@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_shard::messaging::tracking::{Tracking, TrackingMode, redirect_id};
+use ringhold_shard::messaging::{Redirect, TopicKind};
+
 use super::pubsub::{TOO_MANY_SUBSCRIPTIONS, check_name};
 use super::{Call, CommandResult, layout};
-use crate::args::Args;
-use crate::error::Failure;
-use crate::messaging::tracking::{Tracking, TrackingMode, redirect_id};
-use crate::messaging::{Redirect, TopicKind};
 use crate::state::NodeState;
 
 #[derive(Default)]

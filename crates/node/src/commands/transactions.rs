@@ -2,21 +2,21 @@
 //! watched key has changed. If one of them reaches a limit of the node, none has any effect.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_script::TIMED_OUT;
+use ringhold_shard::Key;
+use ringhold_shard::access::Access;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::atomic::LockScope;
 use super::{Call, CommandResult, connection, internal, layout, parse_database};
-use crate::args::Args;
-use crate::error::Failure;
 use crate::routing::local_commands::{LocalCommands, Place};
 use crate::routing::merge::{elements, head};
-use crate::script::TIMED_OUT;
 use crate::session::queue::Queue;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
-use crate::shard::Key;
-use crate::shard::access::Access;
 use crate::stats::CallId;
 
 /// `MULTI`

@@ -5,6 +5,8 @@
 //! write, but not necessarily by one, and clients cannot set them (`ABS`, `EXSETVER`). `WITHTTL`,
 //! `STALEFOR`, and `KEEPTTL` combined with a TTL in `EXINCRBY` are Ringhold extensions.
 
+use ringhold_request::error::Failure;
+use ringhold_shard::content_types::ABSENT;
 use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::{ContentType, Version};
 use ringhold_types::time::Duration;
@@ -15,8 +17,6 @@ use super::ops::{self, Increment, NewValue, NotAdded, NotStored, TtlOptions};
 use super::options::{Expiry, ExpiryOption};
 use super::strings::{bulk_of, read_as};
 use super::{Call, CommandResult};
-use crate::error::Failure;
-use crate::shard::content_types::ABSENT;
 
 /// The version in a write does not match the entry's version.
 const STALE_VERSION: Failure = Failure::text("ERR update version is stale");

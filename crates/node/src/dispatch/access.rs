@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use ringhold_shard::access::Access;
+use ringhold_shard::prefetch::prefetch_keys;
 use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::route::{RouteContext, RouteOutcome};
@@ -9,8 +11,6 @@ use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::auth::{KeyAccess, Permission, Target, audit, change};
 use crate::commands::BatchContext;
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::access::Access;
-use crate::shard::prefetch::prefetch_keys;
 use crate::state::NodeState;
 
 impl RequestBatch {

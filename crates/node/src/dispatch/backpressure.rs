@@ -1,10 +1,10 @@
-//! Charges connections to the [buffer budget](crate::buffer_budget) after a batch, and defers
+//! Charges connections to the [buffer budget](ringhold_request::buffer_budget) after a batch, and defers
 //! requests while the budget is full.
 
+use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_types::time::Now;
 
 use super::RequestBatch;
-use crate::buffer_budget::FREE_LEN_MAX;
 use crate::session::reply_queue::ReplyQueue;
 use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;

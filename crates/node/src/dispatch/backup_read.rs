@@ -3,6 +3,8 @@
 
 use ringhold_cluster::map::SlotConfig;
 use ringhold_cluster::replication::Role;
+use ringhold_shard::Key;
+use ringhold_shard::access::Access;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::route::RouteContext;
@@ -10,8 +12,6 @@ use super::{RequestBatch, RequestKind};
 use crate::commands::http::{self, RequestContext};
 use crate::routing::split::Scope;
 use crate::session::{ProtocolState, Session};
-use crate::shard::Key;
-use crate::shard::access::Access;
 use crate::stats::Counter;
 
 impl RequestBatch {

@@ -8,18 +8,19 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringhold_request::args::blocking::Request;
+use ringhold_shard::access::Access;
+use ringhold_shard::client_registry::Unblocked;
+use ringhold_shard::messaging::Sleeper;
+use ringhold_shard::messaging::caller::{Attempt, AttemptId, Caller};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::encode::Encoder;
 
 use super::RequestBatch;
 use super::route::{RouteContext, RouteOutcome};
-use crate::args::blocking::Request;
-use crate::client_registry::Unblocked;
 use crate::commands::{self, BatchContext, cluster};
 use crate::layout::Gate;
 use crate::layout::locator::Locator;
-use crate::messaging::Sleeper;
-use crate::messaging::caller::{Attempt, AttemptId, Caller};
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
 use crate::routing::multi_step::error;
@@ -29,7 +30,6 @@ use crate::session::queue::Queue;
 use crate::session::reply_queue::{Part, RETRY_INTERVAL, Route, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::access::Access;
 use crate::state::NodeState;
 
 impl RequestBatch {

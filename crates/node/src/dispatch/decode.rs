@@ -4,6 +4,8 @@
 
 use std::ops::Range;
 
+use ringhold_request::limits::COMMAND_LEN_MAX;
+use ringhold_shard::prefetch::KeyLocation;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_wire::http::decode::{Decoder, Method, PlainRequest, Refusal};
@@ -13,10 +15,8 @@ use ringhold_wire::resp::table::{CommandId, find};
 
 use super::{READ_LEN, Request, RequestBatch, RequestKind, SHARED_LEFTOVER_MAX};
 use crate::commands::http;
-use crate::limits::COMMAND_LEN_MAX;
 use crate::session::http::HttpSession;
 use crate::session::resp::RespSession;
-use crate::shard::prefetch::KeyLocation;
 use crate::state::NodeState;
 
 /// Decodes the RESP commands in the range `bytes` of the input. Returns the offset of the first

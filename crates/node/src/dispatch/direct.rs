@@ -2,6 +2,7 @@
 //! request](crate::session::reply_queue::direct), and takes no shard lock.
 
 use ringhold_cluster::map::view::View;
+use ringhold_request::forward_frame::{ForwardedRequest, RequestMode, ticket};
 use ringhold_types::id::MapIdx;
 use ringhold_wire::http::decode::Method;
 use ringhold_wire::resp::table::{CommandId, Routing, Traits};
@@ -9,7 +10,6 @@ use ringhold_wire::resp::table::{CommandId, Routing, Traits};
 use super::forward::CacheHit;
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::forward_frame::{ForwardedRequest, RequestMode, ticket};
 use crate::layout::{Gate, is_gated};
 use crate::routing::client_context::ClientContext;
 use crate::routing::split::{self, Kind};

@@ -3,6 +3,15 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+use ringhold_request::args::Args;
+use ringhold_request::buffer_budget::FREE_LEN_MAX;
+use ringhold_request::limits::COMMAND_LEN_MAX;
+use ringhold_request::output::OutputPosition;
+use ringhold_shard::Key;
+use ringhold_shard::access::Access;
+use ringhold_shard::client_registry::Pause;
+use ringhold_shard::locks::Shards;
+use ringhold_shard::prefetch::Block;
 use ringhold_store::shard::Probe;
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::Now;
@@ -17,13 +26,8 @@ use super::{
     CONNECTION_OUTPUT_LEN_MAX, ConnectionInput, ORDINARY_WORK, OutputRange, RequestBatch,
     RequestKind, SHARED_LEFTOVER_MAX, Sessions, WORK_MAX,
 };
-use crate::args::Args;
-use crate::buffer_budget::FREE_LEN_MAX;
-use crate::client_registry::Pause;
 use crate::commands;
 use crate::commands::{BatchContext, Deferred, PlainSet, http};
-use crate::limits::COMMAND_LEN_MAX;
-use crate::output::OutputPosition;
 use crate::routing::split;
 use crate::session::large_value::{
     STREAMED_LEN_MIN, StreamedValue, has_many_values, is_streamed_locally, value_awaited,
@@ -32,10 +36,6 @@ use crate::session::partial::missing_len;
 use crate::session::reply_queue::ReplyQueue;
 use crate::session::resp::RespSession;
 use crate::session::{Disposition, HotKeyLease, ProtocolState, Session};
-use crate::shard::Key;
-use crate::shard::access::Access;
-use crate::shard::locks::Shards;
-use crate::shard::prefetch::Block;
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter};
 

@@ -2,6 +2,9 @@
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::forward_frame::{ClientProtocol, ticket};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
@@ -11,10 +14,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::hot_key_cache::CacheDecision;
 use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::args::Args;
 use crate::commands::{self, cluster};
-use crate::error::Failure;
-use crate::forward_frame::{ClientProtocol, ticket};
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;

@@ -6,20 +6,20 @@
 //! [`PEER_SESSION_FIRST`], so they never collide with connection indexes.
 
 use ringhold_cluster::replication::{Release, Ticket};
+use ringhold_request::error::Fault;
+use ringhold_request::forward_frame::{
+    ClientProtocol, Frame, Outcome, PEER_SESSION_FIRST, SHORT_LEN_MAX, connection_and_number_of,
+};
+use ringhold_request::output::{Insert, Output};
+use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member};
 use smallvec::SmallVec;
 
 use super::Sessions;
 use crate::dispatch::{ConnectionOutput, RequestBatch};
-use crate::error::Fault;
-use crate::forward_frame::{
-    ClientProtocol, Frame, Outcome, PEER_SESSION_FIRST, SHORT_LEN_MAX, connection_and_number_of,
-};
-use crate::output::{Insert, Output};
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::ReplyFormatter as _;
-use crate::shard::locks::Shards;
 use crate::state::NodeState;
 
 /// The recipient of the reply to a forwarded request.

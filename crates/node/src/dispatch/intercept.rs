@@ -6,14 +6,15 @@
 //! which is taken from the output instead of being sent. The request is then executed again and
 //! finishes.
 
+use ringhold_request::args::Args;
+use ringhold_request::output::OutputPosition;
+use ringhold_shard::access::Access;
 use ringhold_wire::resp::table::CommandId;
 
 use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::args::Args;
 use crate::commands;
 use crate::layout::locator::Locator;
-use crate::output::OutputPosition;
 use crate::routing::broadcast::{self, BroadcastResult};
 use crate::routing::client_context::ClientContext;
 use crate::routing::local_commands::{LocalCommands, is_local};
@@ -22,7 +23,6 @@ use crate::routing::scripts;
 use crate::session::reply_queue::{Part, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::Access;
 
 /// The state of a request whose forwarded part is in flight or has just been answered.
 #[derive(Debug)]

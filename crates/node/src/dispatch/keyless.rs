@@ -2,16 +2,16 @@
 //! the primary.
 
 use ringhold_cluster::replication::Admission;
+use ringhold_request::error::Fault;
+use ringhold_shard::access::Access;
+use ringhold_shard::slot_walk::SlotWalk;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
 use super::pending::{Gated, Gates};
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::error::Fault;
 use crate::session::Session;
-use crate::shard::access::Access;
-use crate::shard::slot_walk::SlotWalk;
 
 impl RequestBatch {
     /// Executes a keyless command on all slots for which this member is the primary.

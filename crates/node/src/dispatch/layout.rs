@@ -3,6 +3,9 @@
 //! Layouts may change between decoding and execution, so the decoder ignores them. That also keeps
 //! their cost off nodes whose namespaces are all sharded.
 
+use ringhold_request::args::Args;
+use ringhold_request::error::{Failure, Fault};
+use ringhold_shard::access::Access;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::http::decode::Decoder;
@@ -10,16 +13,13 @@ use ringhold_wire::resp::table::{CommandId, Routing};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, Request, RequestBatch, RequestKind};
-use crate::args::Args;
 use crate::commands::layout::cross_slot;
 use crate::commands::{BatchContext, http};
-use crate::error::{Failure, Fault};
 use crate::layout::locator::Locator;
 use crate::layout::{Gate, is_gated};
 use crate::routing::split::{self, Scope};
 use crate::session::reply_queue::ACK_TIMEOUT;
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::Access;
 use crate::state::NodeState;
 use crate::stats::Counter;
 

@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use ringhold_cluster::map::view::View;
+use ringhold_request::args::Args;
 use ringhold_types::time::Now;
 use ringhold_wire::http::decode::Decoder;
 
 use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::args::Args;
 use crate::commands::{BatchContext, http};
 use crate::load::{KEY_LEN_MAX, MEASURES, Measure, SampledKeys};
 use crate::memcache;

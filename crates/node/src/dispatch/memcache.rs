@@ -5,6 +5,8 @@ mod fast;
 
 use std::ops::Range;
 
+use ringhold_request::args::Args;
+use ringhold_shard::access::Access;
 use ringhold_types::time::Now;
 use ringhold_wire::memcache::decode::{Decoded, Decoder};
 use ringhold_wire::memcache::encode::{Envelope, Exchange};
@@ -13,14 +15,12 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, Request, RequestBatch, RequestKind};
-use crate::args::Args;
 use crate::commands::{BatchContext, Call};
 use crate::layout::Gate;
 use crate::memcache::{self, access, errors};
 use crate::routing::split::Scope;
 use crate::session::resp::RespSession;
 use crate::session::{Disposition, ProtocolState, Session};
-use crate::shard::access::Access;
 use crate::state::NodeState;
 
 /// Maximum number of requests decoded for a connection per batch. A request may take only two

@@ -1,23 +1,23 @@
-//! The steps around a request that uses [messaging](crate::messaging), and the output of pushes.
+//! The steps around a request that uses [messaging](ringhold_shard::messaging), and the output of pushes.
 
 use std::sync::Arc;
 
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::args::Args;
+use ringhold_request::forward_frame::ticket;
+use ringhold_request::output::OutputPosition;
+use ringhold_script::Script;
+use ringhold_shard::access::Access;
+use ringhold_shard::observer::HeldMessages;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch};
-use crate::args::Args;
 use crate::commands::BatchContext;
-use crate::forward_frame::ticket;
 use crate::layout::locator::Locator;
-use crate::output::OutputPosition;
-use crate::script::Script;
 use crate::session::reply_queue::Dependency;
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::Access;
-use crate::shard::observer::HeldMessages;
 use crate::state::NodeState;
 
 /// Output bytes of a batch above which pushes are left to [`Session::continue_pushes`].

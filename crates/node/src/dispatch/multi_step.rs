@@ -4,6 +4,12 @@
 //! tickets and timeouts and stores the command's state. The connection executes nothing else in the
 //! meantime. When the step completes, the next step or the final reply replaces the entry.
 
+use ringhold_request::args::Args;
+use ringhold_request::buffer_budget::FREE_LEN_MAX;
+use ringhold_request::error::Failure;
+use ringhold_request::forward_frame::ticket;
+use ringhold_shard::access::Access;
+use ringhold_shard::locks::Shards;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
@@ -11,11 +17,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::backpressure::charge;
 use super::route::RouteContext;
 use super::{RequestBatch, RequestKind};
-use crate::args::Args;
-use crate::buffer_budget::FREE_LEN_MAX;
 use crate::commands::detach_watched;
-use crate::error::Failure;
-use crate::forward_frame::ticket;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::multi_step::{MultiStepCommand, Next, Placement, Request};
@@ -23,8 +25,6 @@ use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{Dependency, Part, Resume, Route, RunningCommand, Scatter};
 use crate::session::resp::ReplyMode;
 use crate::session::{ProtocolState, Session};
-use crate::shard::access::Access;
-use crate::shard::locks::Shards;
 use crate::state::NodeState;
 
 impl RequestBatch {

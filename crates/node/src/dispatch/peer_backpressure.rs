@@ -3,13 +3,15 @@
 //! The reply to a forwarded request is a copy that stays in memory until the peer connection
 //! accepts it, and its length is known only after execution. Over the limit, the reply to a read is
 //! discarded, and a write that may return a value is not started. Both get
-//! [`Outcome::RetryLater`](crate::forward_frame::Outcome::RetryLater). No request waits on this
+//! [`Outcome::RetryLater`](ringhold_request::forward_frame::Outcome::RetryLater). No request waits on this
 //! node, so short replies are not delayed. See docs/design/forwarding.md.
 //!
 //! Bound per member: three times [`undelivered_len_max`] plus one reply, and the same again for
 //! each additional worker that produces replies at the same moment.
 
 use ringhold_cluster::testing::coverage::mark;
+use ringhold_request::args::Args;
+use ringhold_request::forward_frame::{SHORT_LEN_MAX, SizeClass};
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 use ringhold_wire::memcache::Operation;
@@ -18,8 +20,6 @@ use ringhold_wire::resp::table::CommandId;
 use super::forwarded::PeerSessions;
 use super::route::{Footprint, RouteContext};
 use super::{RequestBatch, RequestKind, Sessions};
-use crate::args::Args;
-use crate::forward_frame::{SHORT_LEN_MAX, SizeClass};
 use crate::routing::split::{self, Kind};
 use crate::session::{PeerReplyState, ProtocolState, Session};
 use crate::state::NodeState;

@@ -9,6 +9,14 @@ use std::sync::Arc;
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::forward_frame::{
+    ClientProtocol, ForwardedRequest, Outcome, PEER_SESSION_FIRST, RequestMode, SHORT_LEN_MAX,
+    ticket_after, worker_of,
+};
+use ringhold_request::output::OutputPosition;
+use ringhold_shard::client_registry::ClientRecord;
+use ringhold_shard::locks::Shards;
+use ringhold_shard::prefetch::Block;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Now, UnixTime};
 use smallvec::SmallVec;
@@ -17,17 +25,9 @@ use super::execute::Executed;
 use super::forwarded::{PeerSessions, Requester, Waiting};
 use super::route::RouteContext;
 use super::{ConnectionInput, ConnectionOutput, RequestBatch};
-use crate::client_registry::ClientRecord;
 use crate::commands::BatchContext;
-use crate::forward_frame::{
-    ClientProtocol, ForwardedRequest, Outcome, PEER_SESSION_FIRST, RequestMode, SHORT_LEN_MAX,
-    ticket_after, worker_of,
-};
-use crate::output::OutputPosition;
 use crate::session::reply_queue::Dependency;
 use crate::session::{Disposition, ForwardedOrigin, ProtocolState, Session};
-use crate::shard::locks::Shards;
-use crate::shard::prefetch::Block;
 use crate::state::NodeState;
 
 /// The forwarded requests of the current batch, in the order of its reads.

@@ -2,20 +2,20 @@
 
 use std::ops::Range;
 
+use ringhold_request::forward_frame::ticket;
+use ringhold_request::output::OutputPosition;
+use ringhold_shard::ShardState;
+use ringhold_shard::access::Access;
+use ringhold_shard::locks::Shards;
 use ringhold_types::id::Seq;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 
 use super::RequestBatch;
 use super::route::RouteContext;
-use crate::forward_frame::ticket;
-use crate::output::OutputPosition;
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{self, Dependency, ReplyQueue, Resume, Scatter};
-use crate::shard::ShardState;
-use crate::shard::access::Access;
-use crate::shard::locks::Shards;
 use crate::stats::Counter;
 
 /// A reply of the current connection that cannot be sent with this batch.

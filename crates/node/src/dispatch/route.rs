@@ -8,6 +8,12 @@
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Admission;
+use ringhold_request::args::Args;
+use ringhold_request::error::Fault;
+use ringhold_request::output::OutputPosition;
+use ringhold_shard::access::Access;
+use ringhold_shard::locks::Shards;
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::Lookup;
 use ringhold_types::entry::Deadlines;
 use ringhold_types::id::{MapIdx, NamespaceId};
@@ -20,21 +26,15 @@ use super::hot_key_cache::LEASED_REPLY_LEN_MAX;
 use super::pending::{Gated, Gates};
 use super::throttle::is_throttled;
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::args::Args;
 use crate::commands::layout::is_refused_in_cluster;
 use crate::commands::{BatchContext, http, unwatch_all};
-use crate::error::Fault;
 use crate::layout::locator::Locator;
-use crate::output::OutputPosition;
 use crate::routing::client_context::ClientContext;
 use crate::routing::split::{self, Scope};
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{HotKeyLease, ProtocolState, Session};
-use crate::shard::access::Access;
-use crate::shard::locks::Shards;
-use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
 /// Minimum remaining time to live of an entry for a hot-key lease to be granted.

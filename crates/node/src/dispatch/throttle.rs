@@ -6,16 +6,16 @@
 //! would otherwise report it as in doubt.
 
 use ringhold_cluster::replication::Admission;
+use ringhold_request::error::Fault;
+use ringhold_shard::locks::Shards;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::RequestBatch;
 use super::route::{RouteContext, RouteOutcome};
-use crate::error::Fault;
 use crate::session::reply_queue::HOLD_TIMEOUT;
 use crate::session::reply_queue::reservation::DEFERRAL_TIMEOUT;
 use crate::session::{PeerReplyState, Session};
-use crate::shard::locks::Shards;
 
 /// A write that is waiting for replication to catch up.
 #[derive(Clone, Copy, Debug)]

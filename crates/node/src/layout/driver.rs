@@ -11,6 +11,8 @@ use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::layout::LayoutChange;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{Map, NamespaceRecord};
+use ringhold_shard::access::Access;
+use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::Slot;
@@ -20,8 +22,6 @@ use super::{Gate, NamespaceRules, Rules};
 use crate::commands::keyspace::{ScanPosition, entries};
 use crate::commands::{BatchContext, conversion};
 use crate::namespaces::configure;
-use crate::shard::access::Access;
-use crate::shard::locks::Shards;
 use crate::state::NodeState;
 
 /// Time after which a member aborts a vote, so that the namespace is served again.

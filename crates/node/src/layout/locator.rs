@@ -1,16 +1,16 @@
 //! Finds the slots of a connection's commands, which depend on the selected database.
 
 use ringhold_cluster::codec::Decode;
+use ringhold_request::args::Args;
+use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
-use crate::args::Args;
 use crate::commands::{copy_options, parse_database};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;
-use crate::shard::watch::Token;
 use crate::state::NodeState;
 
 /// Maps the keys of one database to slots.

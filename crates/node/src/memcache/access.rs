@@ -1,14 +1,14 @@
 //! Logs memcached clients in, and checks each request as its equivalent RESP command.
 
+use ringhold_request::error::Failure;
+use ringhold_request::limits::DEFAULT_USER;
 use ringhold_wire::memcache::encode::{Exchange, Status};
 use ringhold_wire::memcache::{Format, Get, Mode, Operation, Request, Store};
 use ringhold_wire::resp::table::CommandId;
 
 use crate::auth::{Denial, KeyAccess, LoginError, Permission, Target};
 use crate::commands::CommandResult;
-use crate::error::Failure;
 use crate::layout::Gate;
-use crate::limits::DEFAULT_USER;
 use crate::session::resp::RespSession;
 use crate::state::NodeState;
 

@@ -1,5 +1,10 @@
 //! Access to the entry of a memcached request.
 
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
+use ringhold_shard::access::{OtherShards, with_eviction};
+use ringhold_shard::content_types::OwnedContentType;
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Lookup, Outcome, Put, Value};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::{Duration, Now, UnixTime};
@@ -8,11 +13,6 @@ use ringhold_wire::memcache::encode::{Exchange, Status};
 
 use super::errors;
 use crate::commands::TTL_MAX_MILLIS;
-use crate::error::Failure;
-use crate::output::Output;
-use crate::shard::access::{OtherShards, with_eviction};
-use crate::shard::content_types::OwnedContentType;
-use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
 /// Marks a CAS value as the number of a fill lease. Lease numbers and versions both follow the

@@ -4,13 +4,13 @@
 //! from another node. A message keeps its RESP code, such as `TRYAGAIN` or `INDOUBT`, as its first
 //! word.
 
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
 use ringhold_store::entry::UpdateError;
 use ringhold_wire::memcache::Invalid;
 use ringhold_wire::memcache::encode::{Envelope, ErrorKind};
 
 use crate::commands::write_error;
-use crate::error::Failure;
-use crate::output::Output;
 use crate::stats::Counts;
 
 /// Clients compare the text after the code with that of memcached.

@@ -1,9 +1,13 @@
 //! Reads, touches, and the recache flags of `mg`.
 //!
-//! The client that gets `W` holds the key's [fill lease](crate::shard::fill_leases), and the others
+//! The client that gets `W` holds the key's [fill lease](ringhold_shard::fill_leases), and the others
 //! get `Z`. On a miss memcached stores an empty item for this purpose. Here only the reply looks
 //! like one, so that other clients never read an empty value.
 
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
+use ringhold_shard::ShardState;
+use ringhold_shard::fill_leases::Claim;
 use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Lookup, ValueRef};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::{Duration, UnixTime};
@@ -12,10 +16,6 @@ use ringhold_wire::memcache::{Expiration, Format, Get, Operation};
 
 use super::entry::{Editor, KeyRequest, found, string};
 use crate::commands::CommandResult;
-use crate::error::Failure;
-use crate::output::Output;
-use crate::shard::ShardState;
-use crate::shard::fill_leases::Claim;
 use crate::stats::{Counter, Counts};
 
 /// Duration of the lease to refresh an existing entry. If the winner fails, another client wins.

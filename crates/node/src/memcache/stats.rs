@@ -3,11 +3,11 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringhold_request::error::Failure;
+use ringhold_shard::Removed;
 use ringhold_wire::memcache::encode::Exchange;
 
 use crate::commands::{Call, CommandResult};
-use crate::error::Failure;
-use crate::shard::Removed;
 use crate::stats::Counter;
 
 type Stats = Vec<(&'static str, String)>;

@@ -1,5 +1,6 @@
 //! Stores, deletes and counters. The CAS value of an entry is its version.
 
+use ringhold_request::error::Failure;
 use ringhold_store::entry::{Decision, ValueRef};
 use ringhold_store::shard::Probe;
 use ringhold_types::entry::Deadlines;
@@ -10,7 +11,6 @@ use super::entry::{Editor, KeyRequest, LEASE_MARK, Metadata, string};
 use super::errors;
 use super::read::ttl_secs;
 use crate::commands::CommandResult;
-use crate::error::Failure;
 
 impl Editor<'_> {
     /// Executes a write without a condition. `probe` is the result of prefetching the key.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::map::view::View;
+use ringhold_request::args::Args;
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
@@ -15,7 +16,6 @@ use super::merge::{elements, head};
 use super::scatter::{Route, Subject};
 use super::scripts;
 use super::split::{RoutedCommand, encode_args, encode_command};
-use crate::args::Args;
 use crate::commands::{self, KeyCounts};
 use crate::session::resp::RespSession;
 use crate::state::NodeState;

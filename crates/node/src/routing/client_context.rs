@@ -1,13 +1,15 @@
 //! The state of a client's connection that travels with each forwarded request.
 
 use ringhold_cluster::codec::Encode;
+use ringhold_request::args::Args;
+use ringhold_request::forward_frame::{
+    ClientProtocol, ForwardedRequest, Frame, RequestMode, ticket,
+};
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
 
-use crate::args::Args;
 use crate::commands::parse_database;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, Frame, RequestMode, ticket};
 use crate::routing::split::encode_args;
 use crate::session::{ProtocolState, Session};
 

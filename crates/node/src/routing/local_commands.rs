@@ -5,10 +5,10 @@
 //! and their replies are put in place. `SELECT` and `HELLO` also affect the commands after them, so
 //! the peer gets a stand-in for each, whose reply is discarded.
 
+use ringhold_request::args::Args;
 use ringhold_wire::resp::table::CommandId;
 
 use super::split::{self, Scope};
-use crate::args::Args;
 use crate::commands::{self, parse_database};
 use crate::layout::locator::Locator;
 use crate::session::queue::Queue;

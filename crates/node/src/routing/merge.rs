@@ -3,6 +3,8 @@
 //! A command with keys on several members is split into one command per part
 //! ([`crate::routing::split`]). The merged reply is the one that a single node would have returned.
 
+use ringhold_request::error::{Failure, Fault};
+use ringhold_request::number;
 use ringhold_store::hash::HashSeed;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
@@ -10,8 +12,6 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
 use crate::commands::LcsOptions;
 use crate::commands::keyspace::ScanPosition;
-use crate::error::{Failure, Fault};
-use crate::number;
 
 /// The rule for combining the replies to a request's parts.
 #[derive(Clone, Debug)]

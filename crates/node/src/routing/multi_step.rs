@@ -16,14 +16,14 @@ mod gather;
 mod streams;
 mod watch;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::{Failure, Fault};
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, Routing, Steps};
 
-use crate::args::Args;
-use crate::error::{Failure, Fault};
 use crate::layout::locator::Locator;
 use crate::routing::merge::WriteProgress;
 use crate::routing::split::{self, encode_args};

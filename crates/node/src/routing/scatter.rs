@@ -24,24 +24,24 @@ mod key_groups;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use key_groups::KeyGroups;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
+use ringhold_request::error::Fault;
+use ringhold_request::forward_frame::{Outcome, set_map, set_ticket, ticket_after, ticket_of};
+use ringhold_request::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
+use ringhold_request::output::Output;
+use ringhold_script::Script;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::error::Fault;
-use crate::forward_frame::{Outcome, set_map, set_ticket, ticket_after, ticket_of};
-use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
-use crate::output::Output;
 use crate::routing::merge::{Merge, merge, write_in_doubt};
 use crate::routing::multi_step::MultiStepCommand;
 use crate::routing::split::Kind;
 use crate::routing::{broadcast, scripts};
-use crate::script::Script;
 use crate::session::reply_queue::reservation::{Claim, DEFERRAL_TIMEOUT};
 use crate::session::reply_queue::{ACK_TIMEOUT, HOLD_TIMEOUT, RETRY_INTERVAL, ReplyFormatter};
-use key_groups::KeyGroups;
 
 /// Time after which a request to a member whose slot has failed over is considered lost. A failure
 /// to send the request would have been reported by then.

@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ringhold_request::args::Args;
+use ringhold_request::forward_frame::{ForwardedRequest, Frame};
+use ringhold_script::{Digest, NO_SCRIPT, Script};
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::merge::{elements, head};
 use super::split::{self, encode_args, encode_command};
-use crate::args::Args;
-use crate::forward_frame::{ForwardedRequest, Frame};
 use crate::layout::locator::Locator;
-use crate::script::{Digest, NO_SCRIPT, Script};
 use crate::session::queue::Queue;
 use crate::state::NodeState;
 

@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_script::Script;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::table::{Combine, Command, CommandId, KeySpec, ReturnsValue, Routing};
 
-use crate::args::Args;
 use crate::commands::{LcsOptions, Pairs};
-use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
-use crate::script::Script;
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{Route, Subject};
 

@@ -15,13 +15,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringhold_cluster::testing::coverage::mark;
+use ringhold_request::args::blocking::Request;
+use ringhold_request::error::Fault;
+use ringhold_shard::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
+use ringhold_shard::receipts::RECEIPT_TTL;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::table::CommandId;
-
-use crate::args::blocking::Request;
-use crate::error::Fault;
-use crate::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
-use crate::shard::receipts::RECEIPT_TTL;
 
 /// A round reads no further stream once it has this many bytes.
 const RESULTS_LEN_MAX: usize = 8 << 20;

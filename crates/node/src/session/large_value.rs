@@ -1,7 +1,7 @@
 //! Streams large values from a client into the store's pages.
 //!
 //! If a value of at least [`STREAMED_LEN_MIN`] bytes is incomplete at the end of a batch, its pages
-//! are allocated immediately ([`ShardState::begin_large`](crate::shard::ShardState::begin_large))
+//! are allocated immediately ([`ShardState::begin_large`](ringhold_shard::ShardState::begin_large))
 //! and the connection is read directly into them. The value never passes through a buffer and is
 //! charged to the store while it arrives. The connection keeps the part of the request before the
 //! value, with an empty value as a placeholder, so that the request can be decoded normally once
@@ -10,13 +10,17 @@
 //! If there is no memory for the value, its bytes are discarded as they arrive and the request
 //! fails with the reason. A command with several values receives them one after another. If other
 //! uploads have taken the memory for incoming values, the value is buffered like a short one
-//! instead, so the [buffer budget](crate::buffer_budget) applies backpressure.
+//! instead, so the [buffer budget](ringhold_request::buffer_budget) applies backpressure.
 //!
 //! [`Body`] receives the body of a request that a worker does not read itself, whether or not its
 //! length is known.
 
 use std::ops::Range;
 
+use ringhold_request::args::LargeArg;
+use ringhold_shard::Key;
+use ringhold_shard::access::with_eviction;
+use ringhold_shard::locks::Shards;
 use ringhold_store::entry::UpdateError;
 use ringhold_store::hash::KeyHash;
 use ringhold_store::large::{Arrival, LargeWriter};
@@ -25,11 +29,6 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::decode::PendingArg;
 use ringhold_wire::resp::table::{CommandId, Streamed, find};
-
-use crate::args::LargeArg;
-use crate::shard::Key;
-use crate::shard::access::with_eviction;
-use crate::shard::locks::Shards;
 
 /// Minimum length of a value that is streamed into pages, in bytes.
 pub const STREAMED_LEN_MIN: usize = 64 * 1024;

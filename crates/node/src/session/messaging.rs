@@ -3,6 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ringhold_shard::client_registry::MessagingFlags;
+use ringhold_shard::messaging::caller::Caller;
+use ringhold_shard::messaging::tracking::{Tracking, TrackingMode};
+use ringhold_shard::messaging::{
+    Awaited, Broker, Message, Party, Reach, Subscriber, Topic, TopicKind,
+};
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::Protocol;
@@ -12,10 +18,6 @@ use super::blocked::Blocked;
 use super::pushes::Feed;
 use super::resp::RespSession;
 use crate::auth::{Permission, Target};
-use crate::client_registry::MessagingFlags;
-use crate::messaging::caller::Caller;
-use crate::messaging::tracking::{Tracking, TrackingMode};
-use crate::messaging::{Awaited, Broker, Message, Party, Reach, Subscriber, Topic, TopicKind};
 
 /// Exists from a connection's first use of messaging until it has no such state left.
 #[derive(Debug, Default)]

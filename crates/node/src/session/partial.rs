@@ -3,7 +3,8 @@
 //! While bytes are known to be missing, new input is appended without being decoded. Each byte of a
 //! request is therefore copied a constant number of times, however slowly the request arrives.
 
-use crate::limits::COMMAND_LEN_MAX;
+use ringhold_request::limits::COMMAND_LEN_MAX;
+
 use crate::session::large_value::value_awaited;
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};

@@ -4,6 +4,13 @@
 use std::sync::Arc;
 
 use ringhold_cluster::replication::Release;
+use ringhold_request::buffer_budget::BufferBudget;
+use ringhold_request::error::Fault;
+use ringhold_request::forward_frame::{
+    ClientProtocol, ForwardedRequest, Outcome, RequestMode, SHORT_LEN_MAX,
+};
+use ringhold_request::output::Output;
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Refusal;
@@ -13,12 +20,7 @@ use super::resp::RespSession;
 use super::{ForwardedOrigin, HotKeyLease, PeerReplyState, ProtocolState, Session};
 use crate::auth::http::{HttpAccess, Principal};
 use crate::auth::login::Login;
-use crate::buffer_budget::BufferBudget;
-use crate::client_registry::ClientRecord;
 use crate::commands::{self, http};
-use crate::error::Fault;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, Outcome, RequestMode, SHORT_LEN_MAX};
-use crate::output::Output;
 use crate::session::reply_queue::{Claim, Progress, RETRY_INTERVAL, ReplyFormatter, ReplyQueue};
 use crate::state::NodeState;
 

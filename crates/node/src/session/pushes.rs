@@ -6,6 +6,9 @@
 //!
 //! A push also goes behind all pending replies, so that an invalidation never overtakes the value.
 
+use ringhold_request::buffer_budget::FREE_LEN_MAX;
+use ringhold_shard::messaging::inbox::{Invalidation, Push};
+use ringhold_shard::messaging::tracking::TrackingMode;
 use ringhold_types::time::Instant;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
@@ -14,9 +17,6 @@ use ringhold_wire::resp::table::CommandId;
 use super::resp::RespSession;
 use super::{Disposition, ProtocolState, Session};
 use crate::auth::{KeyAccess, Permission, Target};
-use crate::buffer_budget::FREE_LEN_MAX;
-use crate::messaging::inbox::{Invalidation, Push};
-use crate::messaging::tracking::TrackingMode;
 use crate::state::NodeState;
 
 /// Bytes that one call writes. If the socket refuses them, they fit the connection's own allowance.

@@ -2,10 +2,9 @@
 
 use std::ops::Range;
 
+use ringhold_request::args::{Args, ranges_of};
 use ringhold_types::id::NamespaceId;
 use ringhold_wire::resp::table::{CommandId, Traits};
-
-use crate::args::{Args, ranges_of};
 
 /// Maximum size of a transaction in bytes, including arguments and bookkeeping.
 pub(crate) const QUEUE_LEN_MAX: usize = 64 * 1024 * 1024;

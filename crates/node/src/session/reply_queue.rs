@@ -21,23 +21,23 @@ mod tests;
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use direct::{Direct, Directs};
+use reservation::PEER_REPLIES_LEN_MAX;
+pub(crate) use reservation::{Claim, Resume};
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Release;
+use ringhold_request::error::Fault;
+use ringhold_request::forward_frame::Outcome;
+use ringhold_request::output::{Insert, Output};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::memcache::encode::Envelope;
 use ringhold_wire::resp::Protocol;
 
-use crate::error::Fault;
-use crate::forward_frame::Outcome;
 use crate::memcache;
-use crate::output::{Insert, Output};
 use crate::routing::scatter::FAILOVER_GRACE;
 pub(crate) use crate::routing::scatter::{Part, Route, RunningCommand, Scatter, Subject};
-use direct::{Direct, Directs};
-use reservation::PEER_REPLIES_LEN_MAX;
-pub(crate) use reservation::{Claim, Resume};
 
 /// Maximum number of queued replies per connection.
 const REPLIES_MAX: usize = 4096;

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringhold_request::limits::COMMAND_LEN_MAX;
+use ringhold_shard::client_registry::{ClientRecord, ClientState};
+use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
@@ -13,16 +16,13 @@ use ringhold_wire::resp::prefix_cache::PrefixCache;
 use ringhold_wire::resp::table::find;
 
 use crate::auth::login::Login;
-use crate::client_registry::{ClientRecord, ClientState};
 use crate::commands::long_read::Progress;
 use crate::dispatch::intercept::Interception;
-use crate::limits::COMMAND_LEN_MAX;
 use crate::memcache::MemcacheSession;
 use crate::routing::broadcast::BroadcastResult;
 use crate::session::large_value::value_awaited;
 use crate::session::messaging::Messaging;
 use crate::session::queue::Queue;
-use crate::shard::watch::Token;
 use crate::telemetry::monitor::Subscription;
 
 /// Maximum number of keys that one connection can watch.

@@ -5,6 +5,7 @@
 //! spans them is then read as by `HSCAN`, and any other value starts over.
 
 use ringhold_cluster::codec::{Encode, encoded_struct};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{DeltaWriter, Element, Kind, View};
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
 use ringhold_store::hash::{FRAGMENT_BITS, KeyHash};
@@ -14,7 +15,6 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Now, UnixTime};
 
 use super::page::{Contents, PageHeader, Part, Record};
-use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
 /// The bytes of entries after which a page ends, and the size of a part of a large value.

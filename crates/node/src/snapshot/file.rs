@@ -8,12 +8,12 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, encoded_struct};
+use ringhold_shard::SavedSlot;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use twox_hash::XxHash3_64;
 
 use super::page::Page;
-use crate::shard::SavedSlot;
 
 /// The first bytes. A transfer in text mode changes the line breaks.
 const MAGIC: [u8; 12] = *b"RINGHOLD\r\n\x1a\n";

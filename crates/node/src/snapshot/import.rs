@@ -6,6 +6,8 @@
 use std::ops::AddAssign;
 
 use ringhold_cluster::codec::encoded_struct;
+use ringhold_shard::collections::NewCollection;
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{Built, Collection, Delta, DeltaWriter, Element, Kind};
 use ringhold_store::entry::{Decision, Lookup, Put, UpdateError, Value};
 use ringhold_store::large::Patch;
@@ -15,8 +17,6 @@ use ringhold_types::time::{Now, UnixTime};
 use super::export::is_unordered;
 use super::page::{Contents, PageHeader, Part, Record};
 use crate::commands::options::DEADLINE_MAX_MILLIS;
-use crate::shard::collections::NewCollection;
-use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
 /// The numbers of entries by their outcome.

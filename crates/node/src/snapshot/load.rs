@@ -7,6 +7,8 @@ use std::io::Read;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_shard::locks::Shards;
+use ringhold_shard::{Key, SavedSlot, ShardState};
 use ringhold_store::entry::{Decision, UpdateError};
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::Now;
@@ -14,8 +16,6 @@ use ringhold_types::time::Now;
 use super::file::{Block, FileReader, ReadError};
 use super::import::{Import, Tally};
 use super::page::{Contents, Page, Part, Record};
-use crate::shard::locks::Shards;
-use crate::shard::{Key, SavedSlot, ShardState};
 use crate::state::NodeState;
 
 /// Number of entries between two hints about the size of a table.

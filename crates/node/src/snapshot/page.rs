@@ -6,6 +6,8 @@
 use std::iter;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes, encoded_struct};
+use ringhold_shard::content_types;
+use ringhold_shard::effect::VERSION_MAX;
 use ringhold_store::collection::{Delta, Kind, is_valid_packed};
 use ringhold_store::entry::KIND_BYTES;
 use ringhold_types::entry::{ContentType, Deadlines, Version};
@@ -13,9 +15,6 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
-
-use crate::shard::content_types;
-use crate::shard::effect::VERSION_MAX;
 
 const KIND_MASK: u8 = 0b111;
 const HAS_METADATA: u8 = 1 << 3;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use ringhold_cluster::map::node::NodeState as MemberState;
 use ringhold_cluster::map::view::View;
+use ringhold_shard::SavedSlot;
+use ringhold_shard::locks::{Shards, WriteGuard};
 use ringhold_types::time::Now;
 
 use super::export::{Cursor, Export};
 use super::file::{FileWriter, Origin, SavedNamespace};
-use crate::shard::SavedSlot;
-use crate::shard::locks::{Shards, WriteGuard};
 use crate::state::NodeState;
 
 /// Maximum number of peer addresses in a snapshot.

@@ -1,8 +1,7 @@
 //! The arguments of a request as traces may show them: without credentials.
 
+use ringhold_request::args::Args;
 use ringhold_wire::resp::table::CommandId;
-
-use crate::args::Args;
 
 /// Returns a command's arguments, with all that may be secret replaced.
 ///

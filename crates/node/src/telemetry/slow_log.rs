@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_types::time::{Duration, Now};
 
 use super::{lock, micros};
-use crate::client_registry::ClientRecord;
 
 /// An entry keeps this many arguments, and this many bytes of each. Redis has the same limits.
 const ARGS_MAX: usize = 32;

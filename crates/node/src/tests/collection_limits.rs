@@ -1,5 +1,7 @@
 //! Tests that collections stay within memory, quotas and the limits of a request.
 
+use ringhold_shard::ShardState;
+use ringhold_shard::access::with_eviction;
 use ringhold_store::entry::Eviction;
 use ringhold_store::large::Arrival;
 use ringhold_types::id::NamespaceId;
@@ -7,8 +9,6 @@ use ringhold_types::slot::Slot;
 
 use super::World;
 use super::commands::{OK, check_in};
-use crate::shard::ShardState;
-use crate::shard::access::with_eviction;
 
 const LIMIT: u64 = 16 << 20;
 

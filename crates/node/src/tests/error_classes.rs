@@ -1,12 +1,12 @@
 //! Tests that clients classify the errors that the handlers write.
 
+use ringhold_request::client_policy::command::{SCRIPT_ERROR, classify_script};
+use ringhold_request::client_policy::problem::{ErrorClass, classify};
+use ringhold_request::error::{Failure, Fault};
+use ringhold_request::output::Output;
 use ringhold_store::entry::UpdateError;
 
-use crate::client_policy::command::{SCRIPT_ERROR, classify_script};
-use crate::client_policy::problem::{ErrorClass, classify};
 use crate::commands::{self, http};
-use crate::error::{Failure, Fault};
-use crate::output::Output;
 
 /// Returns the error that `write` produces, without the leading `-` and the line break.
 fn written(write: impl FnOnce(&mut Output)) -> Vec<u8> {

@@ -2,13 +2,13 @@
 
 mod changes;
 
+use ringhold_shard::access::Access;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
 use super::World;
 use crate::layout::{NamespaceRules, Rules};
 use crate::routing::split::encode_args;
-use crate::shard::access::Access;
 
 const DB1: NamespaceId = NamespaceId(1);
 

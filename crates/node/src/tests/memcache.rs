@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
+use ringhold_request::error::Fault;
+use ringhold_request::output::Output;
+use ringhold_shard::client_registry::ClientRecord;
+
 use super::access::users_of;
 use super::{World, send_all};
-use crate::client_registry::ClientRecord;
 use crate::commands::write_fault;
 use crate::dispatch::forwarded::copy_output;
-use crate::error::Fault;
 use crate::layout::{Gate, Rules};
-use crate::output::Output;
 use crate::session::{Disposition, Session};
 use crate::state::DisabledCommands;
 

@@ -3,19 +3,19 @@
 //! Each slot is treated as having its own primary, and one node executes the requests for all of
 //! them. In ascending slot order, the keys are `b`, `c`, `d`, `a`.
 
+use ringhold_request::args::Args;
+use ringhold_shard::Key;
+use ringhold_shard::testing::hash_seed;
+use ringhold_shard::watch::{DETACHED_MAX, DETACHED_MIN, DETACHED_TIMEOUT, Issuer};
 use ringhold_types::id::NodeId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::find;
 
 use super::*;
-use crate::args::Args;
 use crate::layout::locator::Locator;
 use crate::routing::multi_step::{MultiStepCommand, Next, Placement};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;
-use crate::shard::Key;
-use crate::shard::testing::hash_seed;
-use crate::shard::watch::{DETACHED_MAX, DETACHED_MIN, DETACHED_TIMEOUT, Issuer};
 
 /// The event injected into one step.
 #[derive(Clone, Copy)]

@@ -4,6 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use ringhold_shard::locks::{NoPeers, Shards};
+use ringhold_shard::testing::{SEED, exchange, later, pair};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::{Eviction, ValueRef};
 use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::id::NamespaceId;
@@ -14,9 +17,6 @@ use ringhold_types::time::{Duration, UnixTime};
 use super::collection_limits::{kilobyte, small_node};
 use super::{World, send_all};
 use crate::routing::split::encode_args;
-use crate::shard::locks::{NoPeers, Shards};
-use crate::shard::testing::{SEED, exchange, later, pair};
-use crate::shard::{Key, ShardState};
 
 /// `@` is any key, `#` a number, `%` a value of any length, and `~` the prefix of all keys.
 const COMMANDS: &str = "SET @ %; SET ~s % EX 1#; APPEND ~s %; APPEND ~big %; SETRANGE ~big #00 %; \

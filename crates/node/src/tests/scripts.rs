@@ -3,17 +3,17 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
+use ringhold_script::{Digest, Hooks, Host, Invocation, Limits, Script, Scripts};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::COMMANDS;
 
 use super::World;
-use crate::args::Args;
-use crate::error::Failure;
-use crate::output::Output;
 use crate::routing::split::encode_args;
-use crate::script::{Digest, Hooks, Host, Invocation, Limits, Script, Scripts};
 
 /// Limits that are reached quickly.
 const SMALL: Limits = Limits { work_max: 2_000_000, heap_len_max: 32 << 20 };
@@ -409,7 +409,7 @@ fn full_memory_refuses_a_script_whole() {
 #[test]
 fn error_of_a_script_never_repeats_it() {
     let mut world = World::resp();
-    for (text, code) in [(crate::script::NO_SCRIPT, "ERR "), (&Failure::UNFINISHED.text, "")] {
+    for (text, code) in [(ringhold_script::NO_SCRIPT, "ERR "), (&Failure::UNFINISHED.text, "")] {
         assert_eq!(world.eval(&format!("return {{err = '{text}'}}")), format!("-{code}{text}"));
     }
 }

@@ -7,13 +7,13 @@ use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
+use ringhold_shard::access::Access;
+use ringhold_shard::{Key, ShardState};
 use ringhold_types::id::{MapIdx, NamespaceId};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 
 use super::World;
-use crate::shard::access::Access;
-use crate::shard::{Key, ShardState};
 use crate::snapshot::export::{Cursor, Export};
 use crate::snapshot::file::{FileReader, FileWriter, ReadError, SavedNamespace};
 use crate::snapshot::import::Import;

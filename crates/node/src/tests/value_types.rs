@@ -1,11 +1,11 @@
 //! String operations reject a value of another type; operations on keys accept it.
 
+use ringhold_shard::Key;
 use ringhold_store::entry::{Decision, Put, Value};
 use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::id::NamespaceId;
 
 use super::World;
-use crate::shard::Key;
 
 const KIND_HASH: u8 = 1;
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use ringhold_node::client_policy::{HotKeySet, RetryBudget, RoutingTable};
+use ringhold_request::client_policy::{HotKeySet, RetryBudget, RoutingTable};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use ringhold_node::client_policy::command::{
+use ringhold_request::client_policy::command::{
     CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL, SCRIPT_ERROR,
 };
 use ringhold_wire::resp::reply::{Decoder, Item};

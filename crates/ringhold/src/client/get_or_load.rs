@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use ringhold_node::client_policy::Effect;
-use ringhold_node::shard::content_types::ABSENT;
+use ringhold_request::client_policy::Effect;
+use ringhold_shard::content_types::ABSENT;
 use tokio::sync::watch;
 use tokio::task::JoinError;
 use tokio::time::{sleep, timeout};

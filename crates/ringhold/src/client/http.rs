@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use ringhold_node::json::write_bytes;
-use ringhold_node::limits::{COLLECTION_HEADER, HOT_KEY_MARKER};
-use ringhold_node::shard::content_types::ABSENT;
+use ringhold_request::json::write_bytes;
+use ringhold_request::limits::{COLLECTION_HEADER, HOT_KEY_MARKER};
+use ringhold_shard::content_types::ABSENT;
 use ringhold_types::entry::Version;
 use ringhold_wire::http::encode::Head as Fields;
 use ringhold_wire::http::prefix_cache::ResponseCache;

@@ -1,7 +1,7 @@
 //! Polls each node for near cache invalidations.
 //!
 //! A response identifies the keys that changed and confirms that the other cached values from that
-//! node are still fresh ([`Freshness`](ringhold_node::client_policy::Freshness)). Without a
+//! node are still fresh ([`Freshness`](ringhold_request::client_policy::Freshness)). Without a
 //! response, no value's lifetime is extended.
 
 use std::pin::pin;
@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ringhold_cluster::codec::Decode as _;
-use ringhold_node::invalidation::{Invalidations, Position};
+use ringhold_request::invalidation::{Invalidations, Position};
 use ringhold_types::slot::Slot;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringhold_node::session::Session;
-use ringhold_node::shard::Key;
 use ringhold_node::stats::Counter;
+use ringhold_shard::Key;
 use ringhold_store::entry::{KIND_BYTES, Lookup, ValueRef};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::ContentType;

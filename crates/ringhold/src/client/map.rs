@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringhold_node::client_policy::RoutingTable;
+use ringhold_request::client_policy::RoutingTable;
 use ringhold_ring::owners::{NodeIdx, Owners};
 use ringhold_types::slot::Slot;
 use serde_json::Value;

@@ -18,8 +18,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quick_cache::sync::Cache;
 use quick_cache::{Equivalent, Weighter};
-use ringhold_node::client_policy::{Freshness, ReadStamp, WriteGuard};
-use ringhold_node::invalidation::Invalidations;
+use ringhold_request::client_policy::{Freshness, ReadStamp, WriteGuard};
+use ringhold_request::invalidation::Invalidations;
 use ringhold_types::time::Instant;
 use tokio::sync::Notify;
 

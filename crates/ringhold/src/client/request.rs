@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ringhold_node::client_policy::Effect;
+use ringhold_request::client_policy::Effect;
 use ringhold_types::entry::Version;
 use ringhold_types::slot::Slot;
 

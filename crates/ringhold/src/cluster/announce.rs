@@ -14,14 +14,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
+use host::{Host, System};
 use ringhold_cluster::map::node::{ADDRESSES_MAX, Addresses};
-use ringhold_node::membership::discovery::FoundCluster;
+use ringhold_membership::discovery::FoundCluster;
 
 use super::ClusterError;
 use crate::loopback::loopback_of;
 use crate::node::ListenAddresses;
 use crate::settings::{ListenAddress, NodeConfig};
-use host::{Host, System};
 
 /// Addresses from the documentation ranges, used only to look up the default routes.
 const ROUTE_PROBES: [IpAddr; 2] = [

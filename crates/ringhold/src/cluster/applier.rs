@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use ringhold_cluster::replication::message::Message;
-use ringhold_node::membership::peers::messages_in;
-use ringhold_node::shard::member;
+use ringhold_membership::peers::messages_in;
+use ringhold_shard::member;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 

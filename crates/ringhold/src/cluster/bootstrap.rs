@@ -6,24 +6,21 @@
 mod listener;
 mod waiting_room;
 
-use std::fmt;
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
-use ringhold_node::membership::discovery::{
-    Discovery, DiscoveryParams, Obstacle, Outcome, Policy, Step,
-};
-use ringhold_node::membership::survey::Finding;
+use listener::BootstrapListener;
+use ringhold_membership::discovery::{Discovery, DiscoveryParams, Obstacle, Outcome, Policy, Step};
+use ringhold_membership::survey::Finding;
+pub(crate) use waiting_room::WaitingRoom;
 
 use super::status::OtherVersion;
 use super::surveyor::{Report, Surveyor};
 use super::{ClusterError, Patience, StartContext};
 use crate::clock::boot_time;
 use crate::peer::rejection::Rejection;
-use listener::BootstrapListener;
-pub(crate) use waiting_room::WaitingRoom;
 
 /// Interval between polls. The wait for a recall is only a few times as long.
 const POLL_PERIOD: Duration = Duration::from_millis(5);

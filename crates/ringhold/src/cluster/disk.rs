@@ -16,7 +16,7 @@ use std::thread::JoinHandle;
 use mio::Waker;
 use parking_lot::Mutex;
 use ringhold_cluster::meta::disk::{self, DiskError, Expected, Recovered};
-use ringhold_node::membership::Write;
+use ringhold_membership::Write;
 
 const LOG: &str = "meta";
 /// The name to which a discarded log is renamed.

@@ -1,13 +1,12 @@
 //! The reasons why a node cannot enter a cluster.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
-use ringhold_node::membership::handshake::TooShort;
+use ringhold_membership::handshake::TooShort;
 
 use super::{DataDirError, MembershipEnd, Unreachable};
 

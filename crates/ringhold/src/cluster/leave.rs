@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringhold_cluster::readiness::Vote;
-use ringhold_node::membership::leave::{
+use ringhold_membership::leave::{
     DEPARTURE_TIMEOUT, GracefulLeave, HandOver, LeaveStep, departure,
 };
 

@@ -14,7 +14,7 @@ use mio::Waker;
 use parking_lot::Mutex;
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_node::commands::load_report;
-use ringhold_node::shard::access::Access;
+use ringhold_shard::access::Access;
 use ringhold_types::time::Now;
 
 use crate::clock::boot_time;

@@ -17,12 +17,11 @@ use mio::{Events, Poll, Waker};
 use ringhold_cluster::balancer::REPORT_INTERVAL;
 use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
 use ringhold_cluster::map::takeover::Replicas;
-use ringhold_node::membership::controller::Sender;
-use ringhold_node::membership::handshake::HandshakeError;
-use ringhold_node::membership::leave::is_released;
-use ringhold_node::membership::peers::Channel;
-use ringhold_node::membership::peers::{Lane, RECALL_ACCEPTED, Recall};
-use ringhold_node::membership::{Input, MemberMachine, Output, Rejoin};
+use ringhold_membership::controller::Sender;
+use ringhold_membership::handshake::HandshakeError;
+use ringhold_membership::leave::is_released;
+use ringhold_membership::peers::{Channel, Lane, RECALL_ACCEPTED, Recall};
+use ringhold_membership::{Input, MemberMachine, Output, Rejoin};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 

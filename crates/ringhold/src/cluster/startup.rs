@@ -10,12 +10,12 @@ use ringhold_cluster::map::node::{Announcement, NodeName, NodeRecord};
 use ringhold_cluster::map::{BootstrapParams, ClusterId, Map, Settings as ClusterSettings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::Recovered;
-use ringhold_node::membership::controller::Identity;
-use ringhold_node::membership::discovery::{
+use ringhold_membership::controller::Identity;
+use ringhold_membership::discovery::{
     DiscoveryParams, FoundCluster, LoggedCluster, Outcome, Policy, RECALL_WAIT,
     RECALL_WAIT_EXTENDED,
 };
-use ringhold_node::membership::{MemberMachine, Origin, Rejoin, Seeds};
+use ringhold_membership::{MemberMachine, Origin, Rejoin, Seeds};
 use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;

@@ -1,12 +1,11 @@
 //! The state that the cluster thread publishes to the rest of the node: the applied map, notices
 //! and the end of the membership.
 
-use std::fmt;
-use std::io;
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
 use parking_lot::{Condvar, Mutex};
 use ringhold_cluster::map::Map;
@@ -14,8 +13,8 @@ use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::readiness::Vote;
-use ringhold_node::membership::Rejoin;
-use ringhold_node::membership::peers::PEER_VERSION;
+use ringhold_membership::Rejoin;
+use ringhold_membership::peers::PEER_VERSION;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;

@@ -1,4 +1,4 @@
-//! Runs surveys ([`ringhold_node::membership::survey`]) on short-lived threads.
+//! Runs surveys ([`ringhold_membership::survey`]) on short-lived threads.
 //!
 //! Name lookups block, and surveys are rare, so each query gets a thread with blocking sockets.
 
@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use mio::Waker;
-use ringhold_node::membership::survey::{Finding, REPLY_TIMEOUT, Reply, Survey};
+use ringhold_membership::survey::{Finding, REPLY_TIMEOUT, Reply, Survey};
 use ringhold_types::limits::NODES_MAX;
 
 use super::status::OtherVersion;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use ringhold_node::auth::http::Principal;
 use ringhold_node::dispatch::READ_LEN;
-use ringhold_node::output::Insert;
 use ringhold_node::session::Session;
+use ringhold_request::output::Insert;
 use ringhold_wire::http::response::{Decoder, Framing, Head, RequestMethod};
 
 use super::local_dispatch::{LocalDispatcher, RequestHandle, RequestOutput};

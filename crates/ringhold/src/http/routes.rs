@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use ringhold_cluster::readiness::Readiness;
 use ringhold_node::auth::http::AccessError;
 use ringhold_node::commands::http::too_many_connections;
-use ringhold_node::shard::invalidation::InvalidationPolls;
+use ringhold_shard::invalidation::InvalidationPolls;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::time::Now;
 use ringhold_wire::http::encode::{ProblemDetails, problem};

@@ -1,7 +1,7 @@
 //! Sums the storage figures of a node's shards.
 
-use ringhold_node::shard::Removed;
-use ringhold_node::shard::access::Access;
+use ringhold_shard::Removed;
+use ringhold_shard::access::Access;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::DATABASES;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::panic::resume_unwind;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ringhold_node::membership::handshake::Secret;
+use ringhold_membership::handshake::Secret;
 use tokio::task::spawn_blocking;
 
 use super::{Node, StartError};

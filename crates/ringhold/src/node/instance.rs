@@ -8,18 +8,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mio::Poll;
+use ringhold_membership::Rejoin;
 use ringhold_node::auth::{LocalUsers, Users};
-use ringhold_node::buffer_budget::BufferBudget;
-use ringhold_node::client_registry::Clients;
 use ringhold_node::load::Load;
-use ringhold_node::membership::Rejoin;
-use ringhold_node::script::Scripts;
-use ringhold_node::shard::ShardState;
 use ringhold_node::state::{
     DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
 };
 use ringhold_node::stats::Stats;
 use ringhold_node::telemetry::Telemetry;
+use ringhold_request::buffer_budget::BufferBudget;
+use ringhold_script::Scripts;
+use ringhold_shard::ShardState;
+use ringhold_shard::client_registry::Clients;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::clock::NodeClock;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ringhold_node::script::Hooks;
+use ringhold_script::Hooks;
 
 use crate::clock::{CoarseInstant, thread_cpu_nanos};
 

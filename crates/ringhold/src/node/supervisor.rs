@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
+use ringhold_membership::Rejoin;
 use ringhold_node::auth::LocalUsers;
-use ringhold_node::membership::Rejoin;
 
 use super::StartError;
 use super::instance::Instance;

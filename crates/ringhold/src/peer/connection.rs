@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use mio::net::TcpStream;
 use parking_lot::{Mutex, MutexGuard};
-use ringhold_node::membership::handshake::Agreement;
+use ringhold_membership::handshake::Agreement;
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use socket2::{SockRef, TcpKeepalive};
 

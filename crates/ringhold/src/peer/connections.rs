@@ -1,5 +1,5 @@
 //! The node's peer sockets: the listener, and one [`Connection`] for each connection id that the
-//! [`MemberMachine`](ringhold_node::membership::MemberMachine) uses.
+//! [`MemberMachine`](ringhold_membership::MemberMachine) uses.
 
 #[cfg(test)]
 mod tests;
@@ -16,10 +16,11 @@ use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token, Waker};
 use parking_lot::Mutex;
-use ringhold_node::membership::handshake::{HandshakeError, Protection};
+use ringhold_membership::handshake::{HandshakeError, Protection};
 use ringhold_types::id::Member;
 use ringhold_types::limits::NODES_MAX;
 use ringhold_types::time::Instant;
+use trust::{Authenticated, Unauthenticated};
 
 use super::connection::{Connection, ReadBuffer, ReadStatus, Stage};
 use super::dial::{Dial, Outcome};
@@ -28,7 +29,6 @@ use super::reader::{Detached, Link, PeerReader};
 use super::rejection::{Rejection, RejectionLog};
 use super::security::PeerSecurity;
 use super::writer::{Flush, PeerWriter};
-use trust::{Authenticated, Unauthenticated};
 
 /// The waker's token. The listener's token comes next, followed by connection ids.
 pub(crate) const WAKER: Token = Token(0);

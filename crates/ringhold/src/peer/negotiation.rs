@@ -10,9 +10,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use ringhold_node::membership::handshake::{
-    Agreement, Handshake, HandshakeError, Protection, Step,
-};
+use ringhold_membership::handshake::{Agreement, Handshake, HandshakeError, Protection, Step};
 use rustls::{ClientConnection, ServerConnection, Side};
 
 use super::rejection::Rejection;

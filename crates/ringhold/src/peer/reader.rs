@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token, Waker};
 use parking_lot::Mutex;
-use ringhold_node::membership::peers::Lane;
+use ringhold_membership::peers::Lane;
 use ringhold_types::id::Member;
 use ringhold_types::time::Instant;
 

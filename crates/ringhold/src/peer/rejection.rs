@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use std::{fmt, mem};
 
-use ringhold_node::membership::handshake::HandshakeError;
+use ringhold_membership::handshake::HandshakeError;
 use ringhold_types::time::Instant;
 use rustls::{AlertDescription, CertificateError, Error};
 

@@ -1,6 +1,6 @@
 //! The outgoing frames of the request lane, in order for each member.
 
-use ringhold_node::forward_frame::long_reply_len;
+use ringhold_request::forward_frame::long_reply_len;
 use ringhold_types::id::Member;
 
 use super::connection::frames_in;

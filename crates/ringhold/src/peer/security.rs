@@ -14,12 +14,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use ringhold_node::membership::handshake::{Protection, Secret, Terms};
+pub(super) use configs::{Configs, derive};
+use ringhold_membership::handshake::{Protection, Secret, Terms};
 
 use crate::cluster::ClusterError;
 use crate::node::StartError;
 use crate::settings::{NodeConfig, SettingsError};
-pub(super) use configs::{Configs, derive};
 
 /// Interval between two reads of the files. A change applies once two reads agree, so that a file
 /// that is being written is not used.

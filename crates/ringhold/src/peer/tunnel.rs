@@ -16,7 +16,7 @@ use std::io::{self, BufRead as _, IoSlice, Write};
 use std::{fmt, iter};
 
 use arrayvec::ArrayVec;
-use ringhold_node::membership::handshake::{Secret, is_equal};
+use ringhold_membership::handshake::{Secret, is_equal};
 use rustls::{AlertDescription, Connection, Error};
 
 use super::security::{Secrets, derive};

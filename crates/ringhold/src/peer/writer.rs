@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 use std::net::Shutdown;
 
-use ringhold_node::forward_frame::{SizeClass, long_reply_len, ticket_of};
+use ringhold_request::forward_frame::{SizeClass, long_reply_len, ticket_of};
 use ringhold_types::time::{Duration, Instant};
 use socket2::Socket;
 
@@ -286,7 +286,7 @@ mod tests {
     use std::io::Read;
     use std::os::unix::net::UnixStream;
 
-    use ringhold_node::forward_frame::{Frame, Outcome, ticket};
+    use ringhold_request::forward_frame::{Frame, Outcome, ticket};
     use ringhold_types::id::MapIdx;
 
     use super::*;

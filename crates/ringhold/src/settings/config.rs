@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringhold_membership::handshake::{Secret, TooShort};
 use ringhold_node::layout::driver::Preset;
-use ringhold_node::membership::handshake::{Secret, TooShort};
-use ringhold_node::messaging::events::EventClasses;
 use ringhold_node::namespaces::EVICTION_POLICIES;
-use ringhold_node::script;
+use ringhold_script as script;
+use ringhold_shard::messaging::events::EventClasses;
 use ringhold_wire::http::decode::database;
 
 use super::announced::{check_announced, name_of};

@@ -9,10 +9,11 @@ mod threads;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use ringhold_node::number;
-use ringhold_node::shard::access::{Access, with_eviction};
-use ringhold_node::shard::locks::{NoPeers, Shards};
-use ringhold_node::shard::{Key, ShardState};
+use history::{Event, Operation, is_linearizable};
+use ringhold_request::number;
+use ringhold_shard::access::{Access, with_eviction};
+use ringhold_shard::locks::{NoPeers, Shards};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Put, UpdateError, Value, ValueRef};
 use ringhold_store::hash::HashSeed;
@@ -20,8 +21,6 @@ use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::id::NamespaceId;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
-
-use history::{Event, Operation, is_linearizable};
 use threads::{Body, check, run_concurrently};
 
 /// Sixteen shards with small segments, which are quick to create.

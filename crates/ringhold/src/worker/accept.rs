@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use ringhold_node::client_registry::ClientRecord;
 use ringhold_node::commands::http;
-use ringhold_node::output::Output;
 use ringhold_node::session::Session;
+use ringhold_request::output::Output;
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_types::time::Now;
 
 use super::connection::{Connection, Stream};

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ringhold_node::output::Output;
+use ringhold_request::output::Output;
 use ringhold_types::time::{Duration, Now};
 
 use super::connection::{Connection, Flushed, Linger, is_transient};

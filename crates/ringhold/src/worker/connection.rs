@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use mio::net::{TcpStream, UnixStream};
 use mio::{Interest, Registry, Token};
-use ringhold_node::buffer_budget::{BufferBudget, FREE_LEN_MAX};
-use ringhold_node::client_registry::{Clients, Unsent as UnsentLens};
-use ringhold_node::output::{Insert, Output};
 use ringhold_node::session::Session;
+use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
+use ringhold_request::output::{Insert, Output};
+use ringhold_shard::client_registry::{Clients, Unsent as UnsentLens};
 use ringhold_store::large::Large;
 use ringhold_types::time::{Duration, Instant};
 

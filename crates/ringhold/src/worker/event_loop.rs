@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
-use ringhold_node::client_registry::Pause;
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{RequestBatch, Sessions as _};
-use ringhold_node::forward_frame::PEER_SESSION_FIRST;
 use ringhold_node::session::{Disposition, Session};
+use ringhold_request::forward_frame::PEER_SESSION_FIRST;
+use ringhold_shard::client_registry::Pause;
 use ringhold_types::time::{Instant, Now};
 
 use super::accept::AnyListener;

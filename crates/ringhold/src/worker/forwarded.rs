@@ -2,13 +2,13 @@
 //! replies to requests that it forwarded.
 
 use ringhold_cluster::replication::{Release, Ticket};
-use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::dispatch::Sessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
-use ringhold_node::forward_frame::{
+use ringhold_node::session::{Progress, Session};
+use ringhold_request::buffer_budget::BufferBudget;
+use ringhold_request::forward_frame::{
     Frame, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame,
 };
-use ringhold_node::session::{Progress, Session};
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 

@@ -5,7 +5,7 @@ use std::io;
 use mio::{Poll, Waker};
 use parking_lot::Mutex;
 use ringhold_cluster::replication::{Release, Ticket};
-use ringhold_node::forward_frame::SizeClass;
+use ringhold_request::forward_frame::SizeClass;
 use ringhold_types::id::Member;
 use tokio::sync::Notify;
 

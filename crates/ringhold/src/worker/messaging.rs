@@ -4,8 +4,8 @@
 //! A subscriber or a sleeping client is in none of the lists that the worker polls.
 
 use ringhold_cluster::replication::{Release, Ticket};
-use ringhold_node::forward_frame::connection_and_number_of;
 use ringhold_node::stats::Counter;
+use ringhold_request::forward_frame::connection_and_number_of;
 use ringhold_types::time::Now;
 
 use super::connection::Flushed;

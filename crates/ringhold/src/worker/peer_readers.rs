@@ -7,9 +7,9 @@ use std::sync::Arc;
 use mio::Token;
 use mio::event::Event;
 use ringhold_cluster::replication::message::Message;
-use ringhold_node::forward_frame::is_link_frame;
-use ringhold_node::membership::peers::{Lane, messages_in};
-use ringhold_node::shard::member;
+use ringhold_membership::peers::{Lane, messages_in};
+use ringhold_request::forward_frame::is_link_frame;
+use ringhold_shard::member;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 

@@ -12,7 +12,7 @@
 
 use std::io;
 
-use ringhold_node::output::Output;
+use ringhold_request::output::Output;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::count::CommandCounter;

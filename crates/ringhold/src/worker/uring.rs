@@ -15,14 +15,14 @@ use std::io;
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
-use ringhold_node::buffer_budget::FREE_LEN_MAX;
+use ring::Ring;
 use ringhold_node::dispatch::{READ_LEN, RequestBatch};
+use ringhold_request::buffer_budget::FREE_LEN_MAX;
 
 use super::connection::{Queueing, Stream};
 use super::connections::Connections;
 use crate::tls::SEALED_LEN_MAX;
 use crate::tls::server::log_failure;
-use ring::Ring;
 
 /// Maximum number of connections per system call.
 const BATCH_COUNT_MAX: usize = 32;

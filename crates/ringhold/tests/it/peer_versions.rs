@@ -8,8 +8,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use ringhold::{Node, Notice};
-use ringhold_node::membership::handshake::{Handshake, Secret, Step};
-use ringhold_node::membership::peers::{PEER_VERSION, parse_version_mismatch};
+use ringhold_membership::handshake::{Handshake, Secret, Step};
+use ringhold_membership::peers::{PEER_VERSION, parse_version_mismatch};
 use ringhold_types::slot::SLOTS;
 
 use crate::cluster::{await_all, named, start};

@@ -4,7 +4,7 @@
 //! By default the client never retries. An operation is in doubt if it gets no reply or the cluster
 //! reports it as such. After an in-doubt or rejected operation, the client moves on to the next
 //! one. A client made by [`Client::with_library_policy`] instead follows
-//! [`ringhold_node::client_policy`], as the client library does.
+//! [`ringhold_request::client_policy`], as the client library does.
 
 mod collections;
 mod http;
@@ -13,7 +13,7 @@ pub(super) mod resp;
 
 use std::rc::Rc;
 
-use ringhold_node::client_policy::{
+use ringhold_request::client_policy::{
     AttemptOutcome, Call, Effect, ReadStamp, RetryBudget, RetryDecision, RoutingTable,
 };
 use ringhold_ring::owners::{NodeIdx, Owners};

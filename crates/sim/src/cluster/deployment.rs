@@ -7,8 +7,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ringhold_node::membership::Rejoin;
-use ringhold_node::membership::discovery::Policy;
+use ringhold_membership::Rejoin;
+use ringhold_membership::discovery::Policy;
 
 use crate::machine::HostId;
 

@@ -20,12 +20,12 @@ use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::{self, Expected, Recovered};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::Role;
-use ringhold_node::membership::controller::{Controller, Identity};
-use ringhold_node::membership::{
+use ringhold_membership::controller::{Controller, Identity};
+use ringhold_membership::{
     Input as MemberInput, MemberMachine, Origin, Output as MemberOutput, Rejoin, Seeds, Write,
 };
-use ringhold_node::shard::content_types::ContentTypes;
-use ringhold_node::shard::invalidation::InvalidationPolls;
+use ringhold_shard::content_types::ContentTypes;
+use ringhold_shard::invalidation::InvalidationPolls;
 use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;

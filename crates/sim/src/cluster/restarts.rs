@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use ringhold_cluster::map::{AckMode, ClusterId};
-use ringhold_node::membership::leave::HandOver;
+use ringhold_membership::leave::HandOver;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 

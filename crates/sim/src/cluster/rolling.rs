@@ -9,9 +9,10 @@ mod ballast;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use ballast::Ballast;
 use ringhold_cluster::map::{AckMode, Settings};
 use ringhold_cluster::readiness::{Observation, Readiness};
-use ringhold_node::membership::leave::HandOver;
+use ringhold_membership::leave::HandOver;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
@@ -27,7 +28,6 @@ use crate::swarm::{Mix, Mode, Profile, Values};
 use crate::system::{System, SystemEntry};
 use crate::time::{Moment, nanos};
 use crate::world::World;
-use ballast::Ballast;
 
 pub(super) const ENTRY: SystemEntry = SystemEntry {
     name: "cluster-rolling",

@@ -9,23 +9,23 @@ use std::sync::Arc;
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::auth::Users;
-use ringhold_node::buffer_budget::BufferBudget;
-use ringhold_node::client_registry::{ClientRecord, Clients};
 use ringhold_node::commands::load_report;
 use ringhold_node::dispatch::forwarded::{PeerSessions, copy_output};
 use ringhold_node::dispatch::{RequestBatch, Sessions};
-use ringhold_node::forward_frame::{
-    Frame, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame, ticket_of,
-};
 use ringhold_node::load::Load;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::{Disposition, Progress, Session};
-use ringhold_node::shard::access::Access;
-use ringhold_node::shard::content_types::ContentTypes;
 use ringhold_node::state::{
     DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
 };
 use ringhold_node::stats::Stats;
+use ringhold_request::buffer_budget::BufferBudget;
+use ringhold_request::forward_frame::{
+    Frame, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame, ticket_of,
+};
+use ringhold_shard::access::Access;
+use ringhold_shard::client_registry::{ClientRecord, Clients};
+use ringhold_shard::content_types::ContentTypes;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Instant, Now};

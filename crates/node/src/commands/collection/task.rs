@@ -2,17 +2,17 @@
 
 use std::ops::Range;
 
+use ringhold_request::args::collection::End;
+use ringhold_request::error::Failure;
+use ringhold_request::score;
+use ringhold_shard::access::VISIT_WORK;
 use ringhold_store::collection::{Delta, DeltaWriter, Element, Kind, Splice, View};
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 
-use crate::args::collection::End;
 use crate::commands::request_limits::{TOO_MUCH_WORK, WORK_MAX};
 use crate::commands::{CommandResult, Limits};
-use crate::error::Failure;
-use crate::score;
-use crate::shard::access::VISIT_WORK;
 
 /// The work of changing an element, and of looking one up or sorting it.
 const CHANGE_WORK: u64 = 20 * VISIT_WORK;
@@ -88,7 +88,7 @@ impl<'o> Task<'o> {
         self.is_cleared
     }
 
-    /// Returns the work so far, in the unit of [`crate::shard::access::Access::add_work`].
+    /// Returns the work so far, in the unit of [`ringhold_shard::access::Access::add_work`].
     pub(crate) fn work(&self) -> u64 {
         self.work
     }

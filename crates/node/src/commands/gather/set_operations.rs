@@ -1,15 +1,15 @@
 //! Union, intersection and difference of sets and sorted sets.
 
+use ringhold_request::args::Args;
+use ringhold_request::args::collection::NO_KEYS;
+use ringhold_request::error::Failure;
+use ringhold_request::{number, score};
 use ringhold_store::collection::{Element, Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Sources, result_kind};
-use crate::args::Args;
-use crate::args::collection::NO_KEYS;
 use crate::commands::CommandResult;
 use crate::commands::collection::{Shape, Task};
-use crate::error::Failure;
-use crate::{number, score};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {

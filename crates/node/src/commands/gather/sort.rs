@@ -4,17 +4,17 @@
 
 use std::borrow::Cow;
 
+use ringhold_request::args::Args;
+use ringhold_request::args::collection::End;
+use ringhold_request::args::sort::Options;
+use ringhold_request::error::Failure;
+use ringhold_request::score;
 use ringhold_store::collection::{Element, Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::Sources;
-use crate::args::Args;
-use crate::args::collection::End;
-use crate::args::sort::Options;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
-use crate::error::Failure;
-use crate::score;
 
 /// Work charged per byte of a sort key, which is compared many times and may be a copy.
 const KEY_BYTE_WORK: usize = 16;

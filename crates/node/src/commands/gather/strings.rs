@@ -1,16 +1,16 @@
 //! `BITOP`, `PFCOUNT` and `PFMERGE`, which read several strings and write at most one.
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{CommandId, Group};
 
 use super::{Sources, destination_idx};
-use crate::args::Args;
 use crate::commands::entry::ValueType;
 use crate::commands::request_limits::admit_string_work;
 use crate::commands::string_call::Write;
 use crate::commands::{Call, CommandResult, bitmaps, hyperloglog};
-use crate::error::Failure;
 
 /// The result of a command.
 pub(crate) struct Computed {

@@ -4,15 +4,15 @@
 //! choose that time at random, a refresh becomes more likely as the deadline approaches. Clients
 //! then never wait for a value, and the entry needs no stale period.
 
+use ringhold_shard::access::Access;
+use ringhold_shard::fill_leases::{Claim, Grant};
+use ringhold_shard::{Key, ShardState};
 use ringhold_store::entry::Lookup;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::Request;
 
 use super::response::ResponseWriter;
 use crate::commands::entry::{EntryError, ValueType};
-use crate::shard::access::Access;
-use crate::shard::fill_leases::{Claim, Grant};
-use crate::shard::{Key, ShardState};
 
 /// Handles a fill lease request. The response status is:
 ///

@@ -5,6 +5,14 @@
 
 use std::sync::Arc;
 
+use ringhold_request::args::Args;
+use ringhold_request::json::write_bytes;
+use ringhold_request::limits::COLLECTION_HEADER;
+use ringhold_request::number::parse_u64;
+use ringhold_request::output::Output;
+use ringhold_shard::Key;
+use ringhold_shard::access::Access;
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_store::collection::Kind;
 use ringhold_store::entry::Lookup;
 use ringhold_types::time::Now;
@@ -13,18 +21,10 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use ringhold_wire::resp::table::CommandId;
 
 use super::response::{ResponseWriter, to_u64};
-use crate::args::Args;
-use crate::client_registry::ClientRecord;
 use crate::commands::keys::kind_name;
 use crate::commands::streams::Stream;
 use crate::commands::{Call, run};
-use crate::json::write_bytes;
-use crate::limits::COLLECTION_HEADER;
-use crate::number::parse_u64;
-use crate::output::Output;
 use crate::session::resp::RespSession;
-use crate::shard::Key;
-use crate::shard::access::Access;
 use crate::state::NodeState;
 use crate::stats::Counts;
 

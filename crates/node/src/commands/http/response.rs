@@ -1,5 +1,7 @@
 //! Writes HTTP responses for key requests: values, caching header fields and problem documents.
 
+use ringhold_request::limits::HOT_KEY_MARKER;
+use ringhold_request::output::Output;
 use ringhold_store::entry::{EntryRef, UpdateError, ValueRef};
 use ringhold_store::hash::KeyHash;
 use ringhold_types::entry::{Deadlines, Version};
@@ -9,8 +11,6 @@ use ringhold_wire::http::encode::{Head, ProblemDetails, problem};
 
 use super::too_large;
 use crate::commands::entry::EntryError;
-use crate::limits::HOT_KEY_MARKER;
-use crate::output::Output;
 use crate::session::Disposition;
 use crate::state::NodeState;
 

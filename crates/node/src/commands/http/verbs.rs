@@ -1,5 +1,7 @@
 //! `POST` operations on a key: increment, touch, append and prepend.
 
+use ringhold_shard::Key;
+use ringhold_shard::access::Access;
 use ringhold_store::entry::{Decision, EntryRef, Outcome, UpdateError};
 use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::time::Now;
@@ -10,8 +12,6 @@ use super::super::ops::{self, Increment, NotAdded};
 use super::super::ranges::{Segment, rewrite};
 use super::response::{ResponseWriter, to_u64};
 use super::{Body, preconditions_hold, ttl_options_of};
-use crate::shard::Key;
-use crate::shard::access::Access;
 
 /// `:incr`: a missing counter starts at `initial=` and gets `ttl=`. An existing counter keeps its
 /// TTL.

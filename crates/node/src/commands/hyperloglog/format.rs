@@ -10,10 +10,10 @@
 //!
 //! The cached count is little-endian, and is stale if its highest bit is set.
 
+use ringhold_request::error::Failure;
 use ringhold_store::entry::ValueRef;
 
 use crate::commands::string_call::{Draft, chunk_at};
-use crate::error::Failure;
 
 pub(super) const INDEX_BITS: u32 = 14;
 pub(super) const REGISTER_COUNT: usize = 1 << INDEX_BITS;

@@ -1,17 +1,17 @@
 //! Checks and executes the commands of a running script.
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
+use ringhold_script::{Host, Shebang};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find};
 
-use crate::args::Args;
 use crate::auth::audit;
 use crate::commands::{Call, CommandResult, Limits, admit};
 use crate::dispatch::forwarded::copy_inserts;
-use crate::error::Failure;
-use crate::output::Output;
 use crate::routing::split::{self, Scope};
-use crate::script::{Host, Shebang};
 use crate::stats::{CallId, Counter};
 use crate::telemetry::redacted;
 

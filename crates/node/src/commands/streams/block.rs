@@ -12,11 +12,11 @@ use std::iter;
 use std::ops::Range;
 
 use ringhold_cluster::codec::{Decode, Encode, Reader, encode_bytes};
+use ringhold_request::args::Args;
+use ringhold_request::args::stream_id::StreamId;
 use ringhold_store::collection::{Element, Splice};
 
 use super::records::BLOCKS;
-use crate::args::Args;
-use crate::args::stream_id::StreamId;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
 

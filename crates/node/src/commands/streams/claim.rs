@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use ringhold_request::args::Args;
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::args::stream_read::check_name;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Kind, View};
 
 use super::block::Entry;
 use super::group::{Group, Pending};
 use super::stream::Stream;
 use super::{echo, no_key_or_group};
-use crate::args::Args;
-use crate::args::stream_id::StreamId;
-use crate::args::stream_read::check_name;
 use crate::commands::collection::Task;
 use crate::commands::wall_time::WallTime;
 use crate::commands::{Call, CommandResult};
-use crate::error::Failure;
 
 /// The default and the maximum `COUNT` of `XAUTOCLAIM`, as in Redis.
 const COUNT_DEFAULT: usize = 100;

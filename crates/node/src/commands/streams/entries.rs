@@ -1,15 +1,15 @@
 //! The commands that add, list and remove the entries of a stream.
 
+use ringhold_request::args::Args;
+use ringhold_request::args::collection::{End, magnitude};
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::Kind;
 
 use super::stream::{Oldest, Stream};
 use super::{NO_KEY, block};
-use crate::args::Args;
-use crate::args::collection::{End, magnitude};
-use crate::args::stream_id::StreamId;
 use crate::commands::collection::Task;
 use crate::commands::{Call, CommandResult};
-use crate::error::Failure;
 
 /// The default `LIMIT` of a trim with `~`, as in Redis.
 const TRIMMED_MAX_DEFAULT: u64 = 10_000;

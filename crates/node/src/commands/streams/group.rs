@@ -6,15 +6,15 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::args::stream_read::check_name;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Element, View};
 
 use super::records::{self, CONSUMERS, GROUPS, OWNED, PENDING, SCOPE_MIN};
 use super::stream::Stream;
-use crate::args::stream_id::StreamId;
-use crate::args::stream_read::check_name;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
-use crate::error::Failure;
 
 /// A consumer that gets nothing is recorded as seen only this often, so that most empty polls
 /// replicate nothing.

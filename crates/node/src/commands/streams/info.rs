@@ -1,13 +1,13 @@
 //! `XINFO`: describes a stream, its groups and their consumers.
 
+use ringhold_request::args::Args;
+use ringhold_request::args::stream_id::StreamId;
 use ringhold_store::collection::{Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::group::Group;
 use super::stream::Stream;
 use super::{NO_KEY, bad_options, no_group};
-use crate::args::Args;
-use crate::args::stream_id::StreamId;
 use crate::commands::collection::Task;
 use crate::commands::wall_time::WallTime;
 use crate::commands::{Call, CommandResult, command};

@@ -1,17 +1,17 @@
 //! `XGROUP`: creates, moves and removes consumer groups and their consumers.
 
+use ringhold_request::args::Args;
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::args::stream_read::check_name;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Kind, View};
 use ringhold_wire::resp::table::CommandId;
 
 use super::group::Group;
 use super::stream::Stream;
 use super::{bad_options, no_group};
-use crate::args::Args;
-use crate::args::stream_id::StreamId;
-use crate::args::stream_read::check_name;
 use crate::commands::collection::Task;
 use crate::commands::{Call, CommandResult, command};
-use crate::error::Failure;
 
 const NEEDS_KEY: Failure = Failure::text(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \

@@ -1,5 +1,8 @@
 //! Converts a stream to and from the parts of a `DUMP` payload.
 
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::args::stream_read::check_name;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Kind, View};
 use ringhold_wire::rdb;
 use ringhold_wire::rdb::encode::Payload;
@@ -7,28 +10,13 @@ use ringhold_wire::rdb::encode::Payload;
 use super::block::BlockWriter;
 use super::group::{Consumer, Group, Pending};
 use super::stream::Stream;
-use crate::args::stream_id::StreamId;
-use crate::args::stream_read::check_name;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
 use crate::commands::dump::check_len;
 use crate::commands::wall_time::WallTime;
-use crate::error::Failure;
 
 /// The number of entries in a node of a payload, as in Redis by default.
 const NODE_ENTRIES: usize = 100;
-
-impl From<rdb::StreamId> for StreamId {
-    fn from(rdb::StreamId { ms, seq }: rdb::StreamId) -> Self {
-        Self { ms, seq }
-    }
-}
-
-impl From<StreamId> for rdb::StreamId {
-    fn from(StreamId { ms, seq }: StreamId) -> Self {
-        Self { ms, seq }
-    }
-}
 
 /// Encodes a stream with its groups.
 pub(in crate::commands) fn dump(

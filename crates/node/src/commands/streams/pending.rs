@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use ringhold_request::args::Args;
+use ringhold_request::args::collection::magnitude;
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::Kind;
 
 use super::group::Group;
 use super::no_key_or_group;
-use crate::args::Args;
-use crate::args::collection::magnitude;
-use crate::args::stream_id::StreamId;
 use crate::commands::collection::Task;
 use crate::commands::{Call, CommandResult};
-use crate::error::Failure;
 
 /// `XACK key group id [id …]`
 pub(in crate::commands) fn xack(call: &mut Call<'_, '_>) -> CommandResult {

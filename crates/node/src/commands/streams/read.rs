@@ -1,5 +1,8 @@
 //! `XREAD` and `XREADGROUP`. The handler never waits: it replies null if there is nothing to read.
 
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::args::stream_read::{ReadRequest, Start};
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Kind, View};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
@@ -8,12 +11,9 @@ use ringhold_wire::resp::table::CommandId;
 use super::group::{Group, Pending};
 use super::no_key_or_group;
 use super::stream::Stream;
-use crate::args::stream_id::StreamId;
-use crate::args::stream_read::{ReadRequest, Start};
 use crate::commands::atomic::LockScope;
 use crate::commands::collection::Task;
 use crate::commands::{Call, CommandResult};
-use crate::error::Failure;
 
 /// Entries per delivery without `COUNT`, few enough that a consumer can drain full memory.
 const DELIVERED_COUNT_DEFAULT: usize = 10_000;

@@ -3,14 +3,14 @@
 //! They are detected by comparing the stream before and after the command, so the handlers do no
 //! extra work while notifications are off.
 
+use ringhold_request::args::Args;
+use ringhold_request::args::stream_read::ReadRequest;
+use ringhold_shard::messaging::events::Event;
 use ringhold_store::collection::View;
 use ringhold_wire::resp::table::CommandId;
 
 use super::group::Group;
 use super::stream::Stream;
-use crate::args::Args;
-use crate::args::stream_read::ReadRequest;
-use crate::messaging::events::Event;
 
 /// A change that a command may make in addition to its main one.
 #[derive(Clone, Copy)]

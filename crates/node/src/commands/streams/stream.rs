@@ -2,14 +2,14 @@
 
 use std::ops::RangeInclusive;
 
+use ringhold_request::args::stream_id::StreamId;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::View;
 
 use super::block::{self, Block, Entry};
 use super::records::{self, BLOCKS, HEADER};
-use crate::args::stream_id::StreamId;
 use crate::commands::CommandResult;
 use crate::commands::collection::Task;
-use crate::error::Failure;
 
 /// A stream during one command. The fields follow the command's edits, and the view does not.
 #[derive(Clone, Copy, Debug)]

@@ -1,24 +1,24 @@
 //! The fast paths for memcached: plain reads under the locks of their block, and unconditional
 //! writes to prefetched entries.
 
+use ringhold_request::forward_frame::ticket;
+use ringhold_shard::Key;
+use ringhold_shard::client_registry::Pause;
+use ringhold_shard::prefetch::Block;
 use ringhold_wire::memcache::encode::Exchange;
 use ringhold_wire::memcache::{Format, Get, Mode, Operation, Store};
 use ringhold_wire::resp::table::CommandId;
 
-use crate::client_registry::Pause;
 use crate::commands::BatchContext;
 use crate::dispatch::execute::Run;
 use crate::dispatch::route::is_admitted;
 use crate::dispatch::{RequestBatch, RequestKind};
-use crate::forward_frame::ticket;
 use crate::layout::Gate;
 use crate::memcache::entry::{Editor, KeyRequest};
 use crate::memcache::{self, access, errors, read};
 use crate::session::reply_queue::{Dependency, ReplyQueue};
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};
-use crate::shard::Key;
-use crate::shard::prefetch::Block;
 
 impl RequestBatch {
     /// Executes the leading requests of `run` that have a fast path. Returns the index of the first

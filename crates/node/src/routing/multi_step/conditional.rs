@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::Item;
@@ -14,9 +16,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::exec::ReplyPlan;
 use super::{MultiStepCommand, Next, Request, StepError};
-use crate::args::Args;
 use crate::commands::{Pairs, SlotPairs};
-use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::merge::{WriteProgress, head, split_replies};
 use crate::session::resp::RespSession;

@@ -12,15 +12,15 @@
 //! source could overwrite a newer one that another client has moved to the target. The source is
 //! deleted only if it has not changed since it was read.
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{MultiStepCommand, Next, Request, StepError, error};
-use crate::args::Args;
 use crate::commands::{copy_options, header_for_import, parse_database};
-use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::merge::{WriteProgress, elements, head};
 

@@ -8,6 +8,9 @@
 use std::collections::BTreeSet;
 
 use ringhold_cluster::codec::Encode;
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_shard::watch::DETACHED_MIN;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
@@ -16,15 +19,12 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::conditional::{Conditional, Kind, Phase};
 use super::{MultiStepCommand, Next, Placement, Request};
-use crate::args::Args;
-use crate::error::Failure;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::{Merge, elements, merge};
 use crate::routing::split::{self, RoutedCommand, Scope, encode_args};
 use crate::session::queue::Queue;
 use crate::session::reply_queue::Route;
 use crate::session::resp::{RespSession, Watched};
-use crate::shard::watch::DETACHED_MIN;
 
 /// Describes how to merge the replies to the members' transactions into the client's reply.
 #[derive(Debug)]

@@ -8,6 +8,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
 use ringhold_store::collection::{Built, Delta, Kind, View};
 use ringhold_store::entry::{KIND_BYTES, ValueRef};
 use ringhold_store::hash::HashSeed;
@@ -19,13 +21,11 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::copy::{ATTEMPTS_MAX, KEEPS_CHANGING};
 use super::{MultiStepCommand, Next, Request, StepError, error};
-use crate::args::Args;
 use crate::commands::collection::Task;
 use crate::commands::gather::{self, Sources};
 use crate::commands::{
     ANY_HEADER, Limits, header_for_import, header_for_result, kind_of_header, layout,
 };
-use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::merge::{elements, head};
 use crate::session::queue::Queue;

@@ -5,6 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use ringhold_request::args::Args;
+use ringhold_request::args::stream_read::ReadRequest;
+use ringhold_request::error::Failure;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
@@ -13,10 +16,7 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{MultiStepCommand, Next, Request, StepError, error};
-use crate::args::Args;
-use crate::args::stream_read::ReadRequest;
 use crate::commands::streams::read::{no_group, write_read_head};
-use crate::error::Failure;
 use crate::routing::merge::{elements, head, write_in_doubt};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;

@@ -1,19 +1,19 @@
 //! `WATCH` for keys on other members. Each primary starts a detached watch
-//! ([`crate::shard::watch`]), and the session keeps its token.
+//! ([`ringhold_shard::watch`]), and the session keeps its token.
 
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::Decode;
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_shard::watch::Token;
 use ringhold_store::hash::KeyHash;
 use ringhold_wire::resp::reply::Item;
 
 use super::{MultiStepCommand, Next, Request, StepError};
-use crate::args::Args;
-use crate::error::Failure;
 use crate::layout::locator::Locator;
 use crate::routing::merge::head;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
-use crate::shard::watch::Token;
 
 /// The keys whose watch tokens have been requested.
 #[derive(Debug)]

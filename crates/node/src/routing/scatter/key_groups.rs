@@ -8,12 +8,12 @@ use std::ops::Range;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::testing::coverage::mark;
+use ringhold_request::args::Args;
+use ringhold_request::forward_frame::ticket_of;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
 use super::{Part, Route, Scatter, State};
-use crate::args::Args;
-use crate::forward_frame::ticket_of;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;

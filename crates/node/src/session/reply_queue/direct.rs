@@ -12,12 +12,12 @@
 
 use std::ops::Range;
 
+use ringhold_request::forward_frame::{ForwardedRequest, Frame, connection_and_number_of, unchain};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::{Dependency, Part, PendingReply, Reply, ReplyQueue, Route, Scatter};
-use crate::forward_frame::{ForwardedRequest, Frame, connection_and_number_of, unchain};
 use crate::routing::merge::Merge;
 use crate::routing::split::Kind;
 

@@ -7,18 +7,18 @@
 //! for its slot wait as they do for any forwarded request. See docs/design/forwarding.md.
 
 use ringhold_cluster::map::view::View;
+use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 
 use super::ReplyQueue;
-use crate::buffer_budget::FREE_LEN_MAX;
 
 /// Maximum bytes of read replies that a connection buffers behind the next reply to be sent.
 pub(crate) const PEER_REPLIES_LEN_MAX: usize = 8 * 1024 * 1024;
 /// How long a request that is next in line waits for reply memory before it fails.
 pub(crate) const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The share of the [buffer budget](crate::buffer_budget) that a long reply needs in order to be
+/// The share of the [buffer budget](ringhold_request::buffer_budget) that a long reply needs in order to be
 /// kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {

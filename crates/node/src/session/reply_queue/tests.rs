@@ -2,18 +2,19 @@
 
 mod direct;
 
+use std::sync::Arc;
+
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::view::Leases;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
+use ringhold_request::buffer_budget::{BufferBudget, FREE_LEN_MAX};
+use ringhold_request::forward_frame::{connection_and_number_of, ticket_of};
 use ringhold_types::id::{Incarnation, NodeId};
 use ringhold_types::slot::SLOTS;
-use std::sync::Arc;
 
 use super::*;
-use crate::buffer_budget::{BufferBudget, FREE_LEN_MAX};
-use crate::forward_frame::{connection_and_number_of, ticket_of};
 use crate::routing::merge::Merge;
 use crate::routing::split::Kind;
 use crate::session::Session;
@@ -382,7 +383,7 @@ fn long_part_replies_over_the_reply_limit_are_dropped() {
     let mut fixture = Fixture::new();
     let each = Merge::PerCommand(vec![(Merge::AllOk, 1), (Merge::One, 1), (Merge::One, 1)]);
     fixture.push(0, parts(&[Route::Slot(Slot::MIN); 3], each), "");
-    let long = vec![b'+'; crate::limits::REPLY_LEN_MAX + 1];
+    let long = vec![b'+'; ringhold_request::limits::REPLY_LEN_MAX + 1];
     for (number, reply) in (0..).zip([&long[..], &long[..1000], b":1\r\n"]) {
         fixture.look();
         assert!(fixture.queue.on_reply(number, MapIdx(0), Outcome::Done(reply)));

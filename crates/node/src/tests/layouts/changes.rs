@@ -7,6 +7,8 @@ use ringhold_cluster::map::layout::LayoutChange;
 use ringhold_cluster::map::node::{Announcement, NodeName, Versions};
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::map::{BootstrapParams, ClusterId, FIRST_MEMBER, Map, Settings};
+use ringhold_shard::ShardState;
+use ringhold_shard::access::Access;
 use ringhold_types::id::{Incarnation, MapIdx};
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
@@ -15,8 +17,6 @@ use super::DB1;
 use crate::commands::keyspace::entries;
 use crate::layout::driver::{LayoutDriver, Preset, Report};
 use crate::namespaces::configure;
-use crate::shard::ShardState;
-use crate::shard::access::Access;
 use crate::tests::World;
 
 struct Member {

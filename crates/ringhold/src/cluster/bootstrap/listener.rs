@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Poll, Waker};
-use ringhold_node::membership::discovery::FrameAction;
+use ringhold_membership::discovery::FrameAction;
 
 use crate::clock::Clock;
 use crate::peer::connections::{Connections, WAKER};
@@ -84,7 +84,7 @@ mod tests {
     use std::net::TcpStream;
     use std::sync::mpsc::sync_channel;
 
-    use ringhold_node::membership::handshake::{Handshake, Secret, Step};
+    use ringhold_membership::handshake::{Handshake, Secret, Step};
 
     use super::*;
 

@@ -10,11 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::http::request::Parts;
 use ringhold_node::auth::http::AccessError;
 use ringhold_node::auth::{Permission, Target};
-use ringhold_node::client_policy::command::{
+use ringhold_request::client_policy::command::{
     CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL, SCRIPT_ERROR, classify_command,
     classify_script,
 };
-use ringhold_node::json::write_reply;
+use ringhold_request::json::write_reply;
 use ringhold_types::size::ByteSize;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;

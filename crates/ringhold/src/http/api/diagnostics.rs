@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringhold_cluster::codec::Decode;
-use ringhold_node::diagnostics::{Cause, Explanation, Finding, Removal, SizingReport};
+use ringhold_shard::diagnostics::{Cause, Explanation, Finding, Removal, SizingReport};
 use ringhold_store::sizing::{SIZE_PERCENTS, SizingCounts};
 use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ringhold_node::commands::load_text;
 use ringhold_node::load::{Amounts, HotKey, MEASURES, Measure, WINDOWS};
-use ringhold_node::shard::access::Access;
+use ringhold_shard::access::Access;
 use ringhold_types::slot::{SLOTS, Slot};
 use serde_json::{Value, json};
 

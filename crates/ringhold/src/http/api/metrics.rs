@@ -6,23 +6,23 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use families::Families;
 use hyper::HeaderMap;
 use hyper::header::ACCEPT;
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
-use ringhold_node::shard::access::Access;
 use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 use ringhold_node::telemetry::Series;
+use ringhold_shard::access::Access;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Now;
 
 use crate::http::routes::{Reply, text_reply};
 use crate::monitoring::usage;
 use crate::shared::Shared;
-use families::Families;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use ringhold_cluster::leader::target::Progress;
 use ringhold_cluster::map::Map;
-use ringhold_node::shard::access::Access;
+use ringhold_shard::access::Access;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
 

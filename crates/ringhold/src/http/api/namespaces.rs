@@ -9,7 +9,7 @@ use ringhold_cluster::map::{AckMode, Map, NamespaceRecord};
 use ringhold_node::namespaces::{
     Namespace, NamespaceError, NamespacePolicy, Namespaces, configure, drop_from,
 };
-use ringhold_node::shard::access::Access;
+use ringhold_shard::access::Access;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::size::ByteSize;

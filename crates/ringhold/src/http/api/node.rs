@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::view::View;
-use ringhold_node::shard::access::Access;
+use ringhold_shard::access::Access;
 use ringhold_types::id::{Member, NodeId};
 use serde_json::{Value, json};
 

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use ringhold_node::commands::http;
-use ringhold_node::output::Output;
+use ringhold_request::output::Output;
 use ringhold_wire::http::decode::Refusal;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

@@ -16,7 +16,7 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use ringhold_node::commands::http::{namespace_of, overloaded};
 use ringhold_node::session::large_value::{Body, STREAMED_LEN_MIN, is_streamed_locally};
-use ringhold_node::shard::Key;
+use ringhold_shard::Key;
 use ringhold_wire::http::decode::{Decoder, Refusal};
 use tokio::time::Instant;
 

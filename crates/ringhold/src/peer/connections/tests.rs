@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 
 use mio::{Events, Poll};
-use ringhold_node::membership::peers::Lane;
+use ringhold_membership::peers::Lane;
 use ringhold_types::id::{Incarnation, NodeId};
 
 use super::*;

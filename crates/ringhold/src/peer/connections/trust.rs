@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ringhold_node::membership::handshake::{Agreement, HandshakeError, Terms};
+use ringhold_membership::handshake::{Agreement, HandshakeError, Terms};
 use ringhold_types::time::Instant;
 
 use crate::peer::connection::Connection;

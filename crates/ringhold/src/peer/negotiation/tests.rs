@@ -3,7 +3,7 @@
 use std::io::{IoSlice, Read as _};
 use std::os::unix::net::UnixStream;
 
-use ringhold_node::membership::handshake::Secret;
+use ringhold_membership::handshake::Secret;
 
 use super::*;
 use crate::peer::writer::PeerWriter;

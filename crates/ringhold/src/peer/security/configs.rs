@@ -7,7 +7,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use ringhold_node::membership::handshake::Secret;
+use ringhold_membership::handshake::Secret;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, ResolvesClientCert, Resumption};
 use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms, ring};

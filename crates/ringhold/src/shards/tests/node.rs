@@ -4,18 +4,18 @@
 use std::sync::Arc;
 
 use ringhold_node::auth::Users;
-use ringhold_node::buffer_budget::BufferBudget;
-use ringhold_node::client_registry::{ClientRecord, Clients};
 use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::load::Load;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::Session;
-use ringhold_node::shard::ShardState;
-use ringhold_node::shard::locks::{NoPeers, Shards};
 use ringhold_node::state::{
     DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
 };
 use ringhold_node::stats::Stats;
+use ringhold_request::buffer_budget::BufferBudget;
+use ringhold_shard::ShardState;
+use ringhold_shard::client_registry::{ClientRecord, Clients};
+use ringhold_shard::locks::{NoPeers, Shards};
 use ringhold_store::budget::Budget;
 use ringhold_store::hash::HashSeed;
 
@@ -159,7 +159,7 @@ fn multi_shard_writes_are_atomic_and_reads_are_monotonic() {
             }
         });
         run_concurrently(vec![write, read, count]);
-        let access = ringhold_node::shard::access::Access::each(&world.shards);
+        let access = ringhold_shard::access::Access::each(&world.shards);
         access.read_each(ShardState::check_invariants);
     });
 }

@@ -1,8 +1,9 @@
 //! Tests of one connection over a socket pair.
 
-use ringhold_node::client_registry::Clients;
 use std::io::Read as _;
 use std::os::unix::net::UnixStream as Client;
+
+use ringhold_shard::client_registry::Clients;
 
 use super::*;
 

@@ -6,8 +6,8 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 
 use mio::net::UnixStream as Ours;
-use ringhold_node::forward_frame::PEER_SESSION_FIRST;
 use ringhold_node::session::Session;
+use ringhold_request::forward_frame::PEER_SESSION_FIRST;
 use ringhold_types::time::Instant;
 
 use super::*;

@@ -15,8 +15,8 @@ use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::FIRST_MEMBER;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{Announcement, NodeName};
-use ringhold_node::membership::handshake::{Handshake, Protection, Secret, Step, Terms};
-use ringhold_node::membership::peers::map_request;
+use ringhold_membership::handshake::{Handshake, Protection, Secret, Step, Terms};
+use ringhold_membership::peers::map_request;
 use ringhold_types::id::Incarnation;
 
 use super::Peer;

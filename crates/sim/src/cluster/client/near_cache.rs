@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::Decode as _;
-use ringhold_node::client_policy::{Freshness, ReadStamp};
-use ringhold_node::invalidation::{Invalidations, Position};
+use ringhold_request::client_policy::{Freshness, ReadStamp};
+use ringhold_request::invalidation::{Invalidations, Position};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::cluster::name_of;

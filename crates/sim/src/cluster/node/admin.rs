@@ -6,8 +6,8 @@ use ringhold_cluster::map::balancing::{LoadWeights, Tuning};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{NodeName, NodeState};
 use ringhold_cluster::map::{AckMode, NamespaceRecord, Settings};
-use ringhold_node::membership::Input as MemberInput;
-use ringhold_node::membership::leave::{
+use ringhold_membership::Input as MemberInput;
+use ringhold_membership::leave::{
     DEPARTURE_TIMEOUT, GracefulLeave, HandOver, LeaveStep, departure,
 };
 use ringhold_types::id::Member;

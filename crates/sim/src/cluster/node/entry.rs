@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use ringhold_cluster::map::{BootstrapParams, ClusterId};
 use ringhold_cluster::meta::disk::Recovered;
-use ringhold_node::membership::controller::Identity;
-use ringhold_node::membership::discovery::{
+use ringhold_membership::controller::Identity;
+use ringhold_membership::discovery::{
     Discovery, DiscoveryParams, FrameAction, LoggedCluster, Outcome, Policy, RECALL_WAIT, Step,
 };
-use ringhold_node::membership::peers::{RECALL_ACCEPTED, Recall};
-use ringhold_node::membership::{Input as MemberInput, MemberMachine, Origin, Rejoin, Seeds};
+use ringhold_membership::peers::{RECALL_ACCEPTED, Recall};
+use ringhold_membership::{Input as MemberInput, MemberMachine, Origin, Rejoin, Seeds};
 use ringhold_types::time::Now;
 
 use super::{LOG, Node, PORT_PEER, conn};

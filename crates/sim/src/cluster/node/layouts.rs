@@ -3,7 +3,7 @@
 
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::layout::LayoutChange;
-use ringhold_node::membership::Input as MemberInput;
+use ringhold_membership::Input as MemberInput;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 

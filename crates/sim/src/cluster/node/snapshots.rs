@@ -5,7 +5,7 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
-use ringhold_node::membership::Input as MemberInput;
+use ringhold_membership::Input as MemberInput;
 use ringhold_node::snapshot::file::SavedNamespace;
 use ringhold_node::snapshot::load::Load;
 use ringhold_node::snapshot::restart::{RestartStep, WarmRestart};

@@ -4,7 +4,7 @@
 //! that old time. It handles no message in between.
 
 use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
-use ringhold_node::membership::Input as MemberInput;
+use ringhold_membership::Input as MemberInput;
 use ringhold_types::time::{Duration, Now};
 
 use super::Node;

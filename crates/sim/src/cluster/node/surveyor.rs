@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringhold_node::membership::survey::{Finding, REPLY_TIMEOUT, Reply, Survey};
+use ringhold_membership::survey::{Finding, REPLY_TIMEOUT, Reply, Survey};
 use ringhold_types::time::Instant;
 
 use super::peer_address;

@@ -1,10 +1,10 @@
 //! Tests of direct requests, and of grouped keys.
 
+use ringhold_request::args::Args;
+use ringhold_request::forward_frame::{ClientProtocol, ForwardedRequest, RequestMode, ticket};
 use ringhold_types::id::NamespaceId;
 
 use super::*;
-use crate::args::Args;
-use crate::forward_frame::{ClientProtocol, ForwardedRequest, RequestMode, ticket};
 use crate::routing::client_context::ClientContext;
 use crate::session::reply_queue::direct::{GATHER_TIME_MAX, Target};
 

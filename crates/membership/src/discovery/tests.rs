@@ -1,0 +1,157 @@
+//! Tests of discovery, one round at a time. The process under test is node 1.
+
+use super::*;
+use crate::recovery::tests::{finding, map_of, member_status, name};
+
+const START: Instant = Instant(1_000_000_000);
+
+fn params(seeds: &[&str], policy: Policy) -> DiscoveryParams {
+    DiscoveryParams {
+        name: name(1),
+        nonce: 50,
+        seeds: seeds.iter().map(|seed| Arc::from(*seed)).collect(),
+        policy,
+        log: None,
+        recall_wait: RECALL_WAIT,
+        abandoned: None,
+    }
+}
+
+fn starting_status(node: u32) -> NodeStatus {
+    let stage = Stage::Starting { rank: 100 + u128::from(node), is_candidate: false };
+    NodeStatus { name: name(node), nonce: 100 + u128::from(node), raft_id: RaftId(0), stage }
+}
+
+fn starting(address: u32, node: u32) -> Finding {
+    finding(address, Reply::Status { status: starting_status(node), map: None })
+}
+
+fn offer(address: u32, map: Map) -> Finding {
+    let status = member_status(&map, address);
+    finding(address, Reply::Status { status, map: Some(Arc::new(map)) })
+}
+
+/// Answers every survey with `findings` for a minute. Returns the outcome and the time it took.
+fn run(discovery: &mut Discovery, findings: &[Finding]) -> Option<(Outcome, Duration)> {
+    (0..12_000).map(|step| Duration::from_millis(5 * step)).find_map(|elapsed| {
+        let now = START.after(elapsed);
+        match discovery.poll(now) {
+            Step::Done(outcome) => return Some((outcome, elapsed)),
+            Step::Survey(_) => discovery.on_findings(now, findings),
+            Step::Wait => {}
+        }
+        None
+    })
+}
+
+/// Returns how long it takes until the process starts alone, or `None` if it keeps waiting.
+fn alone_after(params: DiscoveryParams, findings: &[Finding]) -> Option<Duration> {
+    let (outcome, elapsed) = run(&mut Discovery::new(START, params), findings)?;
+    assert!(matches!(outcome, Outcome::Alone), "{outcome:?}");
+    Some(elapsed)
+}
+
+fn is_prompt(elapsed: Option<Duration>) -> bool {
+    elapsed.is_some_and(|elapsed| elapsed < RETRY_DELAY)
+}
+
+#[test]
+fn first_node_starts_after_the_recall_wait() {
+    assert_eq!(alone_after(params(&[], Policy::Join), &[]), Some(RECALL_WAIT));
+}
+
+#[test]
+fn name_that_does_not_resolve_delays_a_bootstrap_but_a_refusal_does_not() {
+    let after = |reply| {
+        alone_after(params(&["2"], Policy::Bootstrap { expected: 1 }), &[finding(2, reply)])
+    };
+    assert!(is_prompt(after(Reply::Refused)));
+    assert!(after(Reply::Unresolved) >= Some(PATIENCE));
+    assert!(after(Reply::Unresponsive) >= Some(PATIENCE));
+}
+
+#[test]
+fn expected_size_counts_nodes_and_not_addresses() {
+    let params = params(&["2", "3"], Policy::Bootstrap { expected: 3 });
+    let mut discovery = Discovery::new(START, params.clone());
+    assert!(run(&mut discovery, &[starting(2, 2), starting(3, 2), starting(4, 1)]).is_none());
+    assert_eq!(discovery.obstacle(), &Obstacle::TooFewNodes { present: 2, expected: 3 });
+    assert!(is_prompt(alone_after(params, &[starting(2, 2), starting(3, 3)])));
+}
+
+#[test]
+fn nodes_that_only_call_count_toward_the_expected_size() {
+    let mut discovery = Discovery::new(START, params(&["1"], Policy::Bootstrap { expected: 3 }));
+    for node in [2, 3] {
+        let action = discovery.on_frame(START, &starting_status(node).request()[0]);
+        assert!(matches!(action, FrameAction::Reply(_)));
+    }
+    assert!(matches!(run(&mut discovery, &[]), Some((Outcome::Alone, _))));
+}
+
+#[test]
+fn node_that_knew_a_cluster_bootstraps_only_if_every_peer_is_gone() {
+    let policy = Policy::BootstrapIfGone { expected: 1 };
+    let after =
+        |reply| alone_after(params(&["2", "3"], policy), &[starting(2, 2), finding(3, reply)]);
+    assert!(is_prompt(after(Reply::Refused)));
+    for reply in [Reply::Unreachable, Reply::Unresponsive, Reply::Unresolved] {
+        assert_eq!(after(reply), None);
+    }
+}
+
+#[test]
+fn sole_voter_waits_until_its_peer_is_seen_at_a_new_address() {
+    let log = LoggedCluster { map: Arc::new(map_of(2)), raft_id: RaftId(11), is_sole_voter: true };
+    let with_log = |policy| DiscoveryParams { log: Some(log.clone()), ..params(&["22"], policy) };
+    let silent = || finding(2, Reply::Unresponsive);
+    assert_eq!(alone_after(with_log(Policy::Join), &[silent()]), None);
+    assert!(is_prompt(alone_after(with_log(Policy::Join), &[silent(), starting(22, 2)])));
+    assert!(is_prompt(alone_after(with_log(Policy::ForceStart), &[silent()])));
+}
+
+#[test]
+fn sole_voter_continues_if_its_moved_peer_has_bootstrapped_from_the_same_seeds() {
+    let log = LoggedCluster { map: Arc::new(map_of(2)), raft_id: RaftId(11), is_sole_voter: true };
+    let params = params(&["22"], Policy::Bootstrap { expected: 1 });
+    let after = |seeds_hash| {
+        let mut other = map_of(2);
+        other.cluster = ClusterId(99);
+        let mut status = member_status(&other, 2);
+        if let Stage::Running { state } = &mut status.stage {
+            state.seeds_hash = seeds_hash;
+        }
+        let moved = finding(22, Reply::Status { status, map: Some(Arc::new(other)) });
+        let params = DiscoveryParams { log: Some(log.clone()), ..params.clone() };
+        alone_after(params, &[finding(2, Reply::Unresponsive), moved])
+    };
+    assert!(is_prompt(after(hash_seeds(&params.seeds))));
+    assert_eq!(after(Some(1)), None, "a namesake with other seeds proves nothing");
+}
+
+#[test]
+fn node_with_a_log_ignores_the_cluster_that_a_former_peer_bootstrapped() {
+    let log = LoggedCluster { map: Arc::new(map_of(3)), raft_id: RaftId(11), is_sole_voter: false };
+    let params = DiscoveryParams { log: Some(log), ..params(&["2", "7"], Policy::Join) };
+    let mut other = map_of(7);
+    other.cluster = ClusterId(99);
+    assert!(is_prompt(alone_after(params.clone(), &[offer(2, other.clone())])));
+    let outcome = run(&mut Discovery::new(START, params), &[offer(7, other)]);
+    assert!(matches!(outcome, Some((Outcome::Found(_), _))), "the caller reports the conflict");
+}
+
+#[test]
+fn abandoned_cluster_is_joined_only_as_a_last_resort() {
+    let (abandoned, mut winner) = (map_of(5), map_of(3));
+    winner.cluster = ClusterId(99);
+    let found = |findings: &[Finding]| {
+        let params = params(&["2", "3"], Policy::BootstrapIfGone { expected: 1 });
+        let params = DiscoveryParams { abandoned: Some(abandoned.cluster), ..params };
+        match run(&mut Discovery::new(START, params), findings) {
+            Some((Outcome::Found(found), elapsed)) => (found.map.cluster, elapsed >= PATIENCE),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(found(&[offer(2, abandoned.clone()), offer(3, winner)]), (ClusterId(99), false));
+    assert_eq!(found(&[offer(2, abandoned.clone())]), (abandoned.cluster, true));
+}

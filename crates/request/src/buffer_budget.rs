@@ -1,0 +1,217 @@
+//! Node-wide limit on the memory that connections use to buffer requests and replies.
+//!
+//! A connection buffers input that it cannot execute yet (a partial command, a body that is not
+//! streamed, the commands of an open transaction, watched keys) and output that its client has not
+//! read. Each connection may always buffer [`FREE_LEN_MAX`] bytes, so other connections cannot
+//! starve it. A connection that needs more while the budget is full has to wait: its socket is not
+//! read and its large replies are not built. One waiting connection at a time gets priority and may
+//! proceed regardless, because two partially received large requests would otherwise deadlock.
+//!
+//! Replies that cannot be deferred may exceed the limit by 128 MiB. These are the replies of a
+//! transaction, which cannot be executed twice, and of writes that another member has already
+//! executed.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use ringhold_types::time::{Duration, Instant};
+
+use crate::limits::{MESSAGE_LEN_CEILING, REPLY_LEN_MAX};
+
+/// Default limit on the bytes that all connections together buffer beyond their free allowances.
+pub const BUFFER_LEN_MAX_DEFAULT: usize = 64 * 1024 * 1024;
+/// Free allowance of each connection, in bytes. It applies separately to requests and to replies.
+pub const FREE_LEN_MAX: usize = 64 * 1024;
+/// How long a connection waits for the budget while no connection makes progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The buffer budget shared by all connections of a node.
+#[derive(Debug)]
+pub struct BufferBudget {
+    bytes: AtomicUsize,
+    len_max: usize,
+    reply_len_max: usize,
+    /// Whether a waiting connection currently has priority.
+    is_priority_taken: AtomicBool,
+    /// Wrapping progress counter, incremented when a buffer changes size or a client reads part of
+    /// a reply.
+    progress_count: AtomicU64,
+}
+
+/// The progress count that a waiting connection last saw, and the time at which it first saw it.
+#[derive(Clone, Copy, Debug)]
+pub struct Waiting {
+    progress_count: u64,
+    since: Instant,
+}
+
+impl Default for BufferBudget {
+    fn default() -> Self {
+        Self::new(BUFFER_LEN_MAX_DEFAULT)
+    }
+}
+
+impl BufferBudget {
+    /// Creates a budget of `len_max` bytes, not counting each connection's free allowance.
+    #[must_use]
+    pub const fn new(len_max: usize) -> Self {
+        Self {
+            bytes: AtomicUsize::new(0),
+            len_max,
+            reply_len_max: REPLY_LEN_MAX,
+            is_priority_taken: AtomicBool::new(false),
+            progress_count: AtomicU64::new(0),
+        }
+    }
+
+    /// Allows longer replies on a node with a memory limit of `memory_bytes`.
+    #[must_use]
+    pub fn for_memory(self, memory_bytes: u64) -> Self {
+        let half = usize::try_from(memory_bytes / 2).unwrap_or(usize::MAX);
+        Self { reply_len_max: half.clamp(REPLY_LEN_MAX, MESSAGE_LEN_CEILING), ..self }
+    }
+
+    /// Returns the maximum bytes of a reply that is built in memory.
+    #[inline]
+    pub fn reply_len_max(&self) -> usize {
+        self.reply_len_max
+    }
+
+    /// Records that one connection's buffered data changed from `before` to `after` bytes.
+    pub fn change(&self, before: usize, after: usize) {
+        let beyond = |len: usize| len.saturating_sub(FREE_LEN_MAX);
+        let (before, after) = (beyond(before), beyond(after));
+        if before == after {
+            return;
+        }
+        if after > before {
+            self.bytes.fetch_add(after - before, Ordering::Relaxed);
+        } else {
+            self.bytes.fetch_sub(before - after, Ordering::Relaxed);
+        }
+        self.record_progress();
+    }
+
+    /// Records progress, such as a client reading part of a reply.
+    pub fn record_progress(&self) {
+        self.progress_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes buffered beyond the free allowances.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the limit, in bytes.
+    #[must_use]
+    pub fn len_max(&self) -> usize {
+        self.len_max
+    }
+
+    /// Returns whether connections that need more than their free allowance must wait.
+    #[inline]
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.bytes() >= self.len_max
+    }
+
+    /// Returns whether no more requests of other members may wait on this node. They get half of
+    /// the limit in addition, so that the node's own clients cannot shut them out.
+    #[must_use]
+    pub fn is_full_for_peers(&self) -> bool {
+        self.bytes() >= self.len_max.saturating_add(self.len_max / 2)
+    }
+
+    /// Returns whether a reply of `len` bytes fits, given `before` bytes of earlier replies in the
+    /// same batch.
+    #[inline]
+    #[must_use]
+    pub fn has_capacity(&self, len: usize, before: usize) -> bool {
+        let others = self.bytes().saturating_add(before);
+        len <= FREE_LEN_MAX || others == 0 || others.saturating_add(len) <= self.len_max
+    }
+
+    /// Returns whether the reserve for replies that cannot be deferred is also used up. It holds
+    /// one reply of the maximum length, and other replies in addition.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.bytes() >= self.len_max.saturating_add(self.reply_len_max + REPLY_LEN_MAX)
+    }
+
+    /// Gives the caller priority unless another connection has it. On success, the caller must
+    /// later call [`BufferBudget::release_priority`].
+    #[must_use]
+    pub fn try_take_priority(&self) -> bool {
+        !self.is_priority_taken.swap(true, Ordering::Relaxed)
+    }
+
+    /// Releases the priority.
+    pub fn release_priority(&self) {
+        self.is_priority_taken.store(false, Ordering::Relaxed);
+    }
+
+    /// Updates `waiting` and returns whether the wait has timed out, that is, no connection has
+    /// made progress for a minute.
+    pub fn has_timed_out(&self, waiting: &mut Option<Waiting>, now: Instant) -> bool {
+        let progress_count = self.progress_count.load(Ordering::Relaxed);
+        match waiting {
+            Some(waiting) if waiting.progress_count == progress_count => {
+                now.since(waiting.since) >= STALL_TIMEOUT
+            }
+            _ => {
+                *waiting = Some(Waiting { progress_count, since: now });
+                false
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_buffers_always_fit_and_large_ones_need_capacity() {
+        let budget = BufferBudget::default();
+        budget.change(0, FREE_LEN_MAX);
+        assert_eq!(budget.bytes(), 0);
+        assert!(
+            budget.has_capacity(2 * BUFFER_LEN_MAX_DEFAULT, 0),
+            "a single reply always fits into an unused budget"
+        );
+        assert!(!budget.has_capacity(2 * BUFFER_LEN_MAX_DEFAULT, 1));
+        budget.change(0, FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT - 100_000);
+        assert!(
+            !budget.is_full()
+                && budget.has_capacity(100_000, 0)
+                && !budget.has_capacity(100_000, 1)
+        );
+        budget.change(FREE_LEN_MAX, FREE_LEN_MAX + 100_000);
+        assert!(budget.is_full() && budget.has_capacity(FREE_LEN_MAX, 9));
+        assert!(!budget.has_capacity(FREE_LEN_MAX + 1, 0));
+        budget.change(FREE_LEN_MAX + 100_000, FREE_LEN_MAX + 2 * REPLY_LEN_MAX);
+        assert!(!budget.is_exhausted());
+        budget.change(0, FREE_LEN_MAX + 100_000);
+        assert!(budget.is_exhausted());
+        budget.change(FREE_LEN_MAX + 2 * REPLY_LEN_MAX, 0);
+        budget.change(FREE_LEN_MAX + 100_000, 0);
+        budget.change(FREE_LEN_MAX + BUFFER_LEN_MAX_DEFAULT - 100_000, 1);
+        assert_eq!(budget.bytes(), 0);
+    }
+
+    #[test]
+    fn priority_is_exclusive_and_waits_time_out_without_progress() {
+        let budget = BufferBudget::default();
+        assert!(budget.try_take_priority() && !budget.try_take_priority());
+        budget.release_priority();
+        assert!(budget.try_take_priority());
+        let at = |secs: u64| Instant(0).after(Duration::from_secs(secs));
+        let mut waiting = None;
+        assert!(!budget.has_timed_out(&mut waiting, at(10)));
+        assert!(!budget.has_timed_out(&mut waiting, at(69)));
+        budget.change(0, 2 * FREE_LEN_MAX);
+        assert!(!budget.has_timed_out(&mut waiting, at(70)), "progress restarts the timeout");
+        assert!(!budget.has_timed_out(&mut waiting, at(129)));
+        assert!(budget.has_timed_out(&mut waiting, at(130)));
+    }
+}

@@ -1,0 +1,428 @@
+//! Wire format of the forwarded requests and replies that workers of different nodes exchange.
+//!
+//! Requests and replies travel in the client's own encoding, so a command behaves the same on every
+//! node. A request is forwarded at most one hop: a member that is not the slot's primary replies
+//! with [`Outcome::NotPrimary`].
+//!
+//! ```text
+//! frame   = 1 ticket map namespace protocol bytes   request
+//!         | 3 ticket map namespace protocol bytes   read that also requests a hot-key lease
+//!         | 5 ticket map namespace protocol bytes   request that is chained to the previous ticket
+//!         | 2 ticket map outcome                    reply
+//! ticket  = 8 bytes, little-endian: identifies the reply's position in the client's reply order
+//! map     = 8 bytes, little-endian: for a request on all slots of a member, the index of the
+//!           map that defines those slots, otherwise 0; the reply echoes it
+//! ```
+
+use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes, encoded_enum};
+use ringhold_cluster::replication::Ticket;
+use ringhold_types::id::{MapIdx, Member, NamespaceId};
+
+use crate::buffer_budget::FREE_LEN_MAX;
+
+/// Bit offsets of the connection index and the worker index within a ticket.
+const CONNECTION_SHIFT: u32 = 32;
+const WORKER_SHIFT: u32 = 54;
+/// First connection index reserved for the requests of other members that have to wait.
+pub const PEER_SESSION_FIRST: usize = 1 << (WORKER_SHIFT - CONNECTION_SHIFT - 1);
+
+/// Maximum frame header size in bytes: tag, ticket, map index, outcome, lease duration and payload
+/// length.
+const HEADER_LEN_MAX: usize = 1 + 8 + 8 + 1 + 5 + 10;
+
+/// Maximum size in bytes of a short reply. Neither node reserves memory for a short reply, since it
+/// is about as large as the pending request.
+pub const SHORT_LEN_MAX: usize = 1024;
+
+const REQUEST: u8 = 1;
+const REPLY: u8 = 2;
+const REQUEST_WITH_LEASE: u8 = 3;
+/// The first byte of the frames between brokers, which share the request lane.
+pub const LINK_TAG: u8 = 4;
+const REQUEST_CHAINED: u8 = 5;
+
+/// Returns whether a frame on the request lane is for the broker, and so is not a [`Frame`].
+#[must_use]
+pub fn is_link_frame(frame: &[u8]) -> bool {
+    frame.first() == Some(&LINK_TAG)
+}
+
+/// Packs a worker index, a connection index and a sequence number into a ticket.
+#[must_use]
+pub fn ticket(worker: usize, connection: usize, number: u32) -> Ticket {
+    let connection = connection as u64 & ((1 << (WORKER_SHIFT - CONNECTION_SHIFT)) - 1);
+    Ticket((worker as u64) << WORKER_SHIFT | connection << CONNECTION_SHIFT | u64::from(number))
+}
+
+/// Returns the ticket issued `by` tickets after `ticket` on the same connection.
+pub fn ticket_after(ticket: Ticket, by: u32) -> Ticket {
+    let (_, number) = connection_and_number_of(ticket);
+    let place = ticket.0 & !u64::from(u32::MAX);
+    Ticket(place | u64::from(number.wrapping_add(by)))
+}
+
+/// Returns the connection index and the sequence number of a ticket.
+#[must_use]
+pub fn connection_and_number_of(ticket: Ticket) -> (usize, u32) {
+    let connection = ticket.0 >> CONNECTION_SHIFT & ((1 << (WORKER_SHIFT - CONNECTION_SHIFT)) - 1);
+    let number = u32::try_from(ticket.0 & u64::from(u32::MAX)).unwrap_or(0);
+    (usize::try_from(connection).unwrap_or(usize::MAX), number)
+}
+
+/// Returns the index of the worker that is waiting for the reply to `ticket`.
+#[must_use]
+pub fn worker_of(ticket: Ticket) -> usize {
+    usize::try_from(ticket.0 >> WORKER_SHIFT).unwrap_or(usize::MAX)
+}
+
+/// The client protocol in which a request and its reply are encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientProtocol {
+    /// RESP2.
+    Resp2,
+    /// RESP3.
+    Resp3,
+    /// HTTP/1.1.
+    Http,
+    /// Any of the memcached protocols. It needs feature version 2.
+    Memcache,
+}
+
+encoded_enum!(ClientProtocol, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http, 5 => Memcache });
+
+/// The variants of a request frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum RequestMode {
+    /// An ordinary request.
+    Plain = REQUEST,
+    /// The sender requests a hot-key lease, to serve the reply to other clients too.
+    WantsLease = REQUEST_WITH_LEASE,
+    /// The request may run only if the one with the previous ticket has. It needs feature version
+    /// 2.
+    Chained = REQUEST_CHAINED,
+}
+
+/// A client request forwarded to another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForwardedRequest<'a> {
+    /// Request id assigned by the sender.
+    pub ticket: Ticket,
+    /// If nonzero, the request applies to all slots that this map assigns to the receiver.
+    /// Otherwise it applies to the slots of its keys.
+    pub map: MapIdx,
+    /// The client's selected database. An HTTP request carries its namespace in `bytes` instead.
+    pub namespace: NamespaceId,
+    /// Encoding of the request and its reply.
+    pub protocol: ClientProtocol,
+    /// The variant of the frame.
+    pub mode: RequestMode,
+    /// The request as the client sent it.
+    pub bytes: &'a [u8],
+}
+
+/// The result of a forwarded request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome<'a> {
+    /// The reply for the client.
+    Done(&'a [u8]),
+    /// A hot-key lease duration in microseconds, and the reply. The sender may reuse the reply for
+    /// identical requests for that long, counted from when it sent the request.
+    Leased(u32, &'a [u8]),
+    /// Not executed, because another member is the primary in the map with this index.
+    NotPrimary(MapIdx),
+    /// Nothing was modified and there is currently no memory for the reply. The sender should
+    /// retry.
+    RetryLater,
+}
+
+/// A frame on the request lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Frame<'a> {
+    /// A request to execute.
+    ForwardedRequest(ForwardedRequest<'a>),
+    /// The reply to a request.
+    Reply {
+        /// Ticket of the request.
+        ticket: Ticket,
+        /// Map index of the request.
+        map: MapIdx,
+        /// Result of the request.
+        outcome: Outcome<'a>,
+    },
+}
+
+const DONE: u8 = 0;
+const NOT_PRIMARY: u8 = 1;
+const LEASED: u8 = 2;
+const RETRY_LATER: u8 = 3;
+
+impl<'a> Frame<'a> {
+    /// Encodes the frame.
+    #[must_use]
+    pub fn to_bytes(self) -> Vec<u8> {
+        let (Self::ForwardedRequest(ForwardedRequest { bytes, .. })
+        | Self::Reply { outcome: Outcome::Done(bytes) | Outcome::Leased(_, bytes), .. }) = self
+        else {
+            return self.encode_with_capacity(HEADER_LEN_MAX);
+        };
+        self.encode_with_capacity(HEADER_LEN_MAX + bytes.len())
+    }
+
+    /// Encodes the frame into a buffer preallocated with `capacity` bytes.
+    fn encode_with_capacity(self, capacity: usize) -> Vec<u8> {
+        let mut out = Vec::with_capacity(capacity);
+        self.encode(&mut out);
+        out
+    }
+
+    /// Appends the frame to `out`.
+    #[inline]
+    pub fn encode(self, out: &mut Vec<u8>) {
+        match self {
+            Self::ForwardedRequest(request) => {
+                out.push(request.mode as u8);
+                out.extend_from_slice(&request.ticket.0.to_le_bytes());
+                out.extend_from_slice(&request.map.0.to_le_bytes());
+                request.namespace.encode(out);
+                request.protocol.encode(out);
+                encode_bytes(request.bytes, out);
+            }
+            Self::Reply { ticket, map, outcome } => {
+                out.push(REPLY);
+                out.extend_from_slice(&ticket.0.to_le_bytes());
+                out.extend_from_slice(&map.0.to_le_bytes());
+                match outcome {
+                    Outcome::Done(bytes) => {
+                        out.push(DONE);
+                        encode_bytes(bytes, out);
+                    }
+                    Outcome::Leased(micros, bytes) => {
+                        out.push(LEASED);
+                        micros.encode(out);
+                        encode_bytes(bytes, out);
+                    }
+                    Outcome::NotPrimary(idx) => {
+                        out.push(NOT_PRIMARY);
+                        idx.encode(out);
+                    }
+                    Outcome::RetryLater => out.push(RETRY_LATER),
+                }
+            }
+        }
+    }
+
+    /// Decodes a frame.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if `bytes` is not exactly one valid frame.
+    #[inline]
+    pub fn from_bytes(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        let mut reader = Reader::new(bytes);
+        let tag = u8::decode(&mut reader)?;
+        let ticket = Ticket(u64::from_le_bytes(reader.array()?));
+        let map = MapIdx(u64::from_le_bytes(reader.array()?));
+        let frame = match tag {
+            REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED => {
+                let namespace = NamespaceId::decode(&mut reader)?;
+                let protocol = ClientProtocol::decode(&mut reader)?;
+                let mode = match tag {
+                    REQUEST_WITH_LEASE => RequestMode::WantsLease,
+                    REQUEST_CHAINED => RequestMode::Chained,
+                    _ => RequestMode::Plain,
+                };
+                let bytes = reader.bytes()?;
+                Self::ForwardedRequest(ForwardedRequest {
+                    ticket,
+                    map,
+                    namespace,
+                    protocol,
+                    mode,
+                    bytes,
+                })
+            }
+            REPLY => {
+                let outcome = match u8::decode(&mut reader)? {
+                    DONE => Outcome::Done(reader.bytes()?),
+                    LEASED => Outcome::Leased(u32::decode(&mut reader)?, reader.bytes()?),
+                    NOT_PRIMARY => Outcome::NotPrimary(MapIdx::decode(&mut reader)?),
+                    RETRY_LATER => Outcome::RetryLater,
+                    tag => return Err(Malformed::Unknown { field: "outcome", tag }),
+                };
+                Self::Reply { ticket, map, outcome }
+            }
+            tag => return Err(Malformed::Unknown { field: "request", tag }),
+        };
+        match reader.len() {
+            0 => Ok(frame),
+            len => Err(Malformed::Trailing { len }),
+        }
+    }
+}
+
+/// Overwrites the ticket of an encoded request.
+pub fn set_ticket(frame: &mut [u8], ticket: Ticket) {
+    if let Some(place) = frame.get_mut(1..9) {
+        place.copy_from_slice(&ticket.0.to_le_bytes());
+    }
+}
+
+/// Makes an encoded request plain if it is chained, and returns whether it was.
+pub fn unchain(frame: &mut [u8]) -> bool {
+    frame.first_mut().filter(|tag| **tag == REQUEST_CHAINED).map(|tag| *tag = REQUEST).is_some()
+}
+
+/// Overwrites the map index of an encoded request.
+pub fn set_map(frame: &mut [u8], map: MapIdx) {
+    if let Some(place) = frame.get_mut(9..17) {
+        place.copy_from_slice(&map.0.to_le_bytes());
+    }
+}
+
+/// Returns the ticket of an encoded request, or `None` if the frame is a reply or malformed.
+#[must_use]
+pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
+    let (&tag, rest) = frame.split_first()?;
+    let ticket = Ticket(u64::from_le_bytes(*rest.first_chunk()?));
+    matches!(tag, REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED).then_some(ticket)
+}
+
+/// Size class of a reply longer than [`SHORT_LEN_MAX`]. Each class has its own memory budget, so
+/// neither can block the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SizeClass {
+    /// Up to [`FREE_LEN_MAX`] bytes.
+    Medium,
+    /// More than [`FREE_LEN_MAX`] bytes.
+    Large,
+}
+
+impl SizeClass {
+    /// Returns the class of a reply of `len` bytes.
+    #[must_use]
+    pub fn of(len: usize) -> Self {
+        if len > FREE_LEN_MAX { Self::Large } else { Self::Medium }
+    }
+
+    /// Sums the lengths in `lens` that belong to this class.
+    pub fn sum(self, lens: impl Iterator<Item = usize>) -> usize {
+        lens.filter(|&len| Self::of(len) == self).sum()
+    }
+}
+
+/// Returns the payload length of a reply frame, or 0 if the frame is a short reply or not a reply.
+/// The sender used the same length to choose the [`SizeClass`].
+#[must_use]
+pub fn long_reply_len(frame: &[u8]) -> usize {
+    match (frame.len() > SHORT_LEN_MAX).then(|| Frame::from_bytes(frame)) {
+        Some(Ok(Frame::Reply {
+            outcome: Outcome::Done(bytes) | Outcome::Leased(_, bytes),
+            ..
+        })) if bytes.len() > SHORT_LEN_MAX => bytes.len(),
+        _ => 0,
+    }
+}
+
+/// Returns the index of the local worker that handles a frame from `from`, or `None` if the frame
+/// is invalid.
+///
+/// A reply goes to the worker that sent the request, where index `workers` stands for the control
+/// plane. All requests from one remote worker go to the same local worker, which preserves each
+/// client's request order.
+#[must_use]
+pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
+    if is_link_frame(frame) {
+        return (from.node.0 as usize).checked_rem(workers);
+    }
+    let (&tag, rest) = frame.split_first()?;
+    let requester = worker_of(Ticket(u64::from_le_bytes(*rest.first_chunk()?)));
+    match tag {
+        REQUEST | REQUEST_WITH_LEASE | REQUEST_CHAINED => {
+            (requester + from.node.0 as usize).checked_rem(workers)
+        }
+        REPLY => (requester <= workers).then_some(requester),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_round_trip() {
+        let request = ForwardedRequest {
+            ticket: ticket(3, 9, 77),
+            map: MapIdx(4),
+            namespace: NamespaceId(2),
+            protocol: ClientProtocol::Resp3,
+            mode: RequestMode::Plain,
+            bytes: b"*1\r\n$4\r\nPING\r\n",
+        };
+        for frame in [
+            Frame::ForwardedRequest(request),
+            Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::WantsLease, ..request }),
+            Frame::ForwardedRequest(ForwardedRequest { mode: RequestMode::Chained, ..request }),
+            Frame::Reply {
+                ticket: request.ticket,
+                map: MapIdx(0),
+                outcome: Outcome::Leased(5000, b"+"),
+            },
+            Frame::Reply {
+                ticket: request.ticket,
+                map: MapIdx(4),
+                outcome: Outcome::Done(b"+PONG\r\n"),
+            },
+            Frame::Reply {
+                ticket: request.ticket,
+                map: MapIdx(0),
+                outcome: Outcome::NotPrimary(MapIdx(9)),
+            },
+            Frame::Reply { ticket: request.ticket, map: MapIdx(0), outcome: Outcome::RetryLater },
+        ] {
+            let bytes = frame.to_bytes();
+            assert_eq!(Frame::from_bytes(&bytes), Ok(frame));
+            for len in 0..bytes.len() {
+                assert!(
+                    Frame::from_bytes(&bytes[..len]).is_err(),
+                    "a frame truncated to {len} bytes must be rejected"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn long_reply_len_excludes_the_header() {
+        for len in [SHORT_LEN_MAX, SHORT_LEN_MAX + 1, FREE_LEN_MAX, FREE_LEN_MAX + 1] {
+            let (bytes, long) = (vec![0; len], if len > SHORT_LEN_MAX { len } else { 0 });
+            for outcome in [Outcome::Done(&bytes), Outcome::Leased(5000, &bytes)] {
+                let frame = Frame::Reply { ticket: ticket(0, 0, 0), map: MapIdx(0), outcome };
+                assert_eq!(long_reply_len(&frame.to_bytes()), long);
+            }
+        }
+    }
+
+    #[test]
+    fn reply_is_routed_to_the_requesting_worker() {
+        let from = Member::default();
+        let reply =
+            Frame::Reply { ticket: ticket(1, 2, 5), map: MapIdx(0), outcome: Outcome::Done(b"") };
+        assert_eq!(worker_for(from, &reply.to_bytes(), 2), Some(1));
+        assert_eq!(
+            worker_for(from, &reply.to_bytes(), 1),
+            Some(1),
+            "the reply is for the control plane"
+        );
+        assert_eq!(worker_for(from, &reply.to_bytes(), 0), None, "no such worker exists");
+        for (worker, connection, number) in
+            [(0, 0, 0), (1023, PEER_SESSION_FIRST * 2 - 1, u32::MAX), (7, 5, 3)]
+        {
+            let ticket = ticket(worker, connection, number);
+            assert_eq!(
+                (worker_of(ticket), connection_and_number_of(ticket)),
+                (worker, (connection, number))
+            );
+        }
+    }
+}

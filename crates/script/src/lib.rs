@@ -1,0 +1,177 @@
+//! Lua scripts: the node's script cache and the engines that run them (docs/design/scripts.md).
+//!
+//! This crate knows nothing about shards or slots. A script reaches data only through a [`Host`],
+//! which the command handler implements.
+#![cfg_attr(not(feature = "lua"), allow(dead_code, reason = "the default build checks this"))]
+
+mod cache;
+#[cfg_attr(not(feature = "lua"), path = "no_engine.rs")]
+mod engine;
+mod key_analysis;
+mod kill;
+mod source;
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+pub use cache::Cache;
+pub use engine::Engine;
+pub use kill::KillSwitch;
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::output::Output;
+use ringhold_types::time::Duration;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::table::CommandId;
+pub use source::{Digest, Script, Shebang};
+
+/// The default time limit of a script or a transaction.
+pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// The highest time limit. A longer request would look like a stuck worker.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+pub const TIMED_OUT: Failure = Failure::limit_text(
+    "ERR the request exceeded its time limit and had no effect: process less data per call, or \
+     raise --script-timeout.",
+);
+/// The reply to a digest that is not in the cache. Some clients compare the whole text.
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+/// Number of engines that a node keeps. Further concurrent scripts get a temporary one.
+const ENGINES_MAX: usize = 256;
+
+thread_local! {
+    /// The engine that this thread used last, and whose memory is therefore in its CPU cache.
+    static ENGINE_IDX: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The functions that the I/O layer provides to scripts. The defaults are deterministic.
+#[derive(Clone, Copy, Debug)]
+pub struct Hooks {
+    /// Returns the CPU time of the calling thread, within a few milliseconds. It must be cheap.
+    /// Without it, counted work stands for time.
+    pub cpu_time: Option<fn() -> Duration>,
+    /// Logs a message of `redis.log`. Levels range from 0 (debug) to 3 (warning).
+    pub log: fn(level: i64, message: &str),
+}
+
+impl Default for Hooks {
+    fn default() -> Self {
+        Self { cpu_time: None, log: |_, _| {} }
+    }
+}
+
+/// Executes the commands of a running script.
+pub trait Host {
+    /// Returns whether the script's user may run a command.
+    fn is_permitted(&self, id: CommandId, args: Args<'_>) -> bool;
+
+    /// Executes a command, writes its whole reply or error to the bytes of the empty `reply`, and
+    /// returns the work done. A failure ends the script, which cannot catch it.
+    fn call(
+        &mut self,
+        args: Args<'_>,
+        protocol: Protocol,
+        reply: &mut Output,
+    ) -> Result<u64, Failure>;
+}
+
+/// The resources that one compilation or run may use.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The time limit in units of work, each of which is about a nanosecond.
+    pub work_max: u64,
+    pub heap_len_max: usize,
+}
+
+/// The inputs of one run.
+pub struct Invocation<'a> {
+    /// The keys, followed by the other arguments.
+    pub args: Args<'a>,
+    pub key_count: usize,
+    /// The protocol of the client, in which the result is encoded.
+    pub protocol: Protocol,
+    pub reply_len_max: usize,
+    /// The seed of `math.random`.
+    pub seed: u64,
+    pub limits: Limits,
+}
+
+impl std::fmt::Debug for Invocation<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Invocation").finish_non_exhaustive()
+    }
+}
+
+/// The scripts and engines of a node.
+pub struct Scripts {
+    pub cache: Cache,
+    engines: Box<[PooledEngine]>,
+    hooks: Hooks,
+    /// The time limit of a script or a transaction, in nanoseconds.
+    timeout_ns: AtomicU64,
+    /// Stops long scripts.
+    pub kill_switch: Arc<KillSwitch>,
+}
+
+/// An engine that is created on first use, aligned so that threads share no cache line.
+#[derive(Default)]
+#[repr(align(64))]
+struct PooledEngine(Mutex<Option<Box<Engine>>>);
+
+impl Scripts {
+    /// Creates an empty cache, and no engine yet.
+    #[must_use]
+    pub fn new(hooks: Hooks, timeout: Duration) -> Self {
+        let engines = (0..ENGINES_MAX).map(|_| PooledEngine::default()).collect();
+        let (cache, timeout_ns) = (Cache::default(), AtomicU64::new(nanos(timeout)));
+        Self { cache, engines, hooks, timeout_ns, kill_switch: Arc::default() }
+    }
+
+    pub fn timeout_ns(&self) -> u64 {
+        self.timeout_ns.load(Ordering::Relaxed)
+    }
+
+    pub fn set_timeout(&self, timeout: Duration) {
+        self.timeout_ns.store(nanos(timeout), Ordering::Relaxed);
+    }
+
+    /// Reads the clock of the time limit: the thread's CPU time, or else the request's `work`.
+    pub fn clock_ns(&self, work: u64) -> u64 {
+        self.hooks.cpu_time.map_or(work, |cpu_time| nanos(cpu_time()))
+    }
+
+    /// Calls `body` with an idle engine. Never blocks, so the caller may hold shard locks.
+    pub fn with_engine<R>(
+        &self,
+        body: impl FnOnce(&mut Engine) -> Result<R, Failure>,
+    ) -> Result<R, Failure> {
+        let mut idxs = std::iter::once(ENGINE_IDX.get()).chain(0..ENGINES_MAX);
+        let mut guard = idxs
+            .find_map(|idx| self.engines[idx].0.try_lock().ok().inspect(|_| ENGINE_IDX.set(idx)));
+        let mut engine = match guard.as_mut().and_then(|pooled| pooled.take()) {
+            Some(engine) => engine,
+            None => Box::new(Engine::new(self.hooks, &self.kill_switch)?),
+        };
+        let result = body(&mut engine);
+        if let Some(pooled) = guard.as_deref_mut().filter(|_| engine.trim()) {
+            *pooled = Some(engine);
+        }
+        result
+    }
+}
+
+impl Default for Scripts {
+    fn default() -> Self {
+        Self::new(Hooks::default(), TIMEOUT_DEFAULT)
+    }
+}
+
+impl std::fmt::Debug for Scripts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scripts").finish_non_exhaustive()
+    }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}

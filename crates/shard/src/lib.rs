@@ -1,0 +1,20 @@
+//! A node's data: the store's shards with their replication state, and what observes them.
+//!
+//! - [`ShardState`] is one shard of the store together with the ordering state of its slots.
+//! - [`locks::Shards`] holds all shards behind their locks, and [`access::Access`] locks those of
+//!   one request.
+//! - [`messaging`] tells subscribed, tracking and blocked clients about changes.
+//!
+//! This crate knows no session or command handler.
+#![forbid(unsafe_code)]
+
+pub mod client_registry;
+pub mod diagnostics;
+pub mod messaging;
+mod shard;
+
+pub use shard::{
+    Key, Removed, SavedSlot, ShardState, access, collections, content_types, effect, fill_leases,
+    invalidation, locks, member, observer, prefetch, receipts, slot_walk, testing, transaction,
+    watch,
+};

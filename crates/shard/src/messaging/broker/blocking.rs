@@ -1,0 +1,116 @@
+//! Both ends of a wake-up: the *sleeper* on the client's node, and the *waiter* on a primary.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Instant;
+
+use super::{Broker, State};
+use crate::client_registry::ClientRecord;
+use crate::messaging::record::Record;
+use crate::messaging::waiters::Line;
+use crate::messaging::{KeyId, Party};
+
+/// A blocked command of a local client.
+#[derive(Debug)]
+pub struct Sleeper {
+    pub record: Arc<ClientRecord>,
+    pub namespace: NamespaceId,
+    /// The slots that the keys have if the namespace is sharded.
+    pub slots: Vec<Slot>,
+}
+
+impl Broker {
+    /// Registers a blocking command before its first attempt, and returns its waiter ID.
+    pub fn add_sleeper(&self, sleeper: Sleeper) -> u64 {
+        let state = &mut *self.lock();
+        state.last_waiter += 1;
+        state.sleepers.insert(state.last_waiter, sleeper);
+        state.last_waiter
+    }
+
+    /// Ends a blocking command, here and on the primaries of its keys.
+    pub fn remove_sleeper(&self, waiter: u64, may_be_registered: bool) {
+        let state = &mut *self.lock();
+        let Some(sleeper) = state.sleepers.remove(&waiter).filter(|_| may_be_registered) else {
+            return;
+        };
+        state.remove_waiter(Party { member: None, id: waiter }, &BTreeSet::new());
+        let Some(view) = &state.view else { return };
+        let home = view.map.home(sleeper.namespace);
+        let primary = |slot: &Slot| view.map.slot(home.unwrap_or(*slot)).primary;
+        for member in BTreeSet::from_iter(sleeper.slots.iter().filter_map(primary)) {
+            state.send(member, &Record::Cancel { waiter });
+        }
+    }
+
+    /// Makes a client that `CLIENT UNBLOCK` has unblocked notice it.
+    pub fn wake_client(&self, record: &ClientRecord) {
+        self.lock().delivery.wake(record);
+    }
+
+    /// Registers a waiter for `keys`, whose shards the caller holds. Returns false if the waiter's
+    /// node is not in this node's map, so that it could not be woken.
+    pub fn add_waiter(
+        &self,
+        party: Party,
+        since_us: u64,
+        line: Line,
+        keys: impl Iterator<Item = KeyId>,
+    ) -> bool {
+        let mut state = self.lock();
+        let party = state.resolve(party);
+        let is_known = party.member.is_none_or(|member| state.links.contains_key(&member));
+        if is_known {
+            keys.for_each(|key| state.waiters.register(party, since_us, line, key));
+        }
+        is_known
+    }
+
+    /// Removes a waiter whose attempt has ended its command and has left `empty_keys` empty.
+    pub fn remove_waiter(&self, party: Party, empty_keys: &BTreeSet<KeyId>, now: Instant) {
+        let mut state = self.lock_at(now);
+        let party = state.resolve(party);
+        state.remove_waiter(party, empty_keys);
+    }
+}
+
+impl State {
+    pub(super) fn remove_waiter(&mut self, party: Party, empty_keys: &BTreeSet<KeyId>) {
+        self.waiters.remove(party, empty_keys, self.now);
+        self.send_wake_ups();
+    }
+
+    /// Makes the matching waiters register again.
+    pub(super) fn release_waiters(&mut self, is_match: impl Fn(Party, Line) -> bool) {
+        self.waiters.release(is_match, self.now);
+        self.send_wake_ups();
+    }
+
+    pub(super) fn send_wake_ups(&mut self) {
+        while !self.waiters.due.is_empty() {
+            for party in std::mem::take(&mut self.waiters.due) {
+                match (party.member, self.sleepers.get(&party.id)) {
+                    (Some(member), _) => self.send(member, &Record::Wake { waiter: party.id }),
+                    (None, Some(sleeper)) => self.delivery.wake(&sleeper.record),
+                    (None, None) => self.waiters.remove(party, &BTreeSet::new(), self.now),
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_wake(&mut self, from: Member, waiter: u64) {
+        match self.sleepers.get(&waiter) {
+            Some(sleeper) => self.delivery.wake(&sleeper.record),
+            None => self.send(from, &Record::Cancel { waiter }),
+        }
+    }
+
+    pub(super) fn wake_sleepers(&mut self, is_match: impl Fn(&Sleeper) -> bool) {
+        for sleeper in self.sleepers.values().filter(|it| is_match(it)) {
+            self.delivery.wake(&sleeper.record);
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! The broker's links to other members, and its reactions to failures.
+//!
+//! | Event | Subscribers | Tracking clients | Blocked commands |
+//! |---|---|---|---|
+//! | A slot gets another primary | | drop everything | of that slot try again |
+//! | A link goes down or recovers | | drop everything | |
+//! | A peer has dropped records | are disconnected | drop everything | try again |
+//! | No quorum is reachable | | drop everything each second | try again |
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::time::Duration;
+
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::replication::Ticket;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_types::id::{Member, NamespaceId};
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::Instant;
+
+use super::{Broker, State};
+use crate::client_registry::Clients;
+use crate::messaging::events::EventClasses;
+use crate::messaging::inbox::{Disconnect, Push};
+use crate::messaging::link::{self, Link};
+use crate::messaging::record::Record;
+use crate::messaging::{Awaited, Party, Reach, TopicKind};
+
+/// Interval at which waiters register again. This drops those whose cancellation went to another
+/// primary or overtook their last attempt.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    renewed_at: Option<Instant>,
+    /// When the tracking clients last dropped everything because this node is cut off.
+    invalidated_at: Instant,
+    had_quorum: bool,
+    users_generation: u64,
+}
+
+impl Broker {
+    /// Adopts the view by which requests are routed. The caller must hold the routes, so that no
+    /// later request uses an older view.
+    #[inline]
+    pub fn follow(&self, view: &Arc<View>, now: Instant) {
+        if self.summary.view.load(Acquire) != Arc::as_ptr(view).addr() {
+            self.set_view(view, now);
+        }
+    }
+
+    #[cold]
+    fn set_view(&self, view: &Arc<View>, now: Instant) {
+        let mut state = self.lock_at(now);
+        let old = state.view.replace(Arc::clone(view));
+        self.summary.view.store(Arc::as_ptr(view).addr(), Release);
+        let identity = |view: &View| (view.me, view.map.cluster);
+        let is_new_member = old.as_deref().is_some_and(|old| identity(old) != identity(view));
+        let gone = state.links.keys().filter(|it| is_new_member || !view.map.is_alive(**it));
+        Vec::from_iter(gone.copied()).into_iter().for_each(|member| state.remove_link(member));
+        for member in view.map.members().filter(|it| *it != view.me) {
+            if !state.links.contains_key(&member) {
+                state.restart_link(member);
+            }
+        }
+        match old {
+            Some(_) if is_new_member => state.on_records_lost(),
+            Some(old) => state.on_new_map(&old.map, &view.map),
+            None => {
+                state.invalidate_all();
+                state.wake_sleepers(|_| true);
+            }
+        }
+    }
+
+    /// Handles a [link frame](crate::messaging::is_link_frame). One that is invalid, or whose
+    /// sender is not in the map yet, counts as lost.
+    pub fn receive(&self, from: Member, frame: &[u8], clients: &Clients, now: Instant) {
+        let state = &mut *self.lock_at(now);
+        let Some(link) = state.links.get_mut(&from) else { return };
+        let Ok(received) = link.receive(frame, state.now) else { return };
+        state.has_frames |= link.has_frame();
+        if link.is_caught_up() && std::mem::take(&mut link.may_miss_invalidations) {
+            state.invalidate_all();
+        }
+        state.release_barriers(from);
+        if received.has_gap {
+            state.topics.forget(from);
+        }
+        if received.has_gap || received.is_late_start {
+            state.on_records_lost();
+        }
+        received.records.into_iter().for_each(|record| state.apply(from, record, clients));
+    }
+
+    /// Runs the timers. Call it every 100 ms, with the current generation of the users.
+    pub fn tick(&self, users_generation: u64, now: Instant) {
+        let state = &mut *self.lock_at(now);
+        state.tick_links();
+        state.check_isolation();
+        state.delivery.tick();
+        state.waiters.tick(now);
+        state.send_wake_ups();
+        if now.since(*state.timers.renewed_at.get_or_insert(now)) >= RENEWAL_INTERVAL {
+            state.timers.renewed_at = Some(now);
+            state.release_waiters(|_, _| true);
+        }
+        if std::mem::replace(&mut state.timers.users_generation, users_generation)
+            != users_generation
+        {
+            // Sessions check their permissions when they are served.
+            let subscribers = state.topics.local(&TopicKind::ALL).flat_map(|(_, it)| it);
+            let sleepers = state.sleepers.values().map(|it| &it.record);
+            subscribers
+                .map(|it| &it.record)
+                .chain(sleepers)
+                .for_each(|it| state.delivery.signal(it));
+        }
+    }
+
+    /// Returns all other members.
+    pub fn peers(&self) -> Awaited {
+        self.lock().links.keys().copied().collect()
+    }
+
+    /// Returns whether publishers must wait for a member to catch up.
+    pub fn is_congested(&self) -> bool {
+        self.lock().links.values().any(Link::is_congested)
+    }
+
+    /// Releases `ticket` once each of `members` has received all records so far or has timed out.
+    pub fn release_after(&self, members: &[Member], ticket: Ticket) {
+        let state = &mut *self.lock();
+        let is_waiting =
+            |it: &&Member| state.links.get_mut(it).is_some_and(|it| it.add_barrier(ticket.0));
+        match members.iter().filter(is_waiting).count() {
+            0 => state.released.push(ticket),
+            count => {
+                *state.barriers.entry(ticket.0).or_default() += count;
+                state.has_frames = true;
+            }
+        }
+    }
+}
+
+impl State {
+    /// Returns `party` as a local one if its request was forwarded by this member.
+    pub(super) fn resolve(&self, party: Party) -> Party {
+        let me = self.view.as_ref().map(|view| view.me);
+        Party { member: party.member.filter(|_| party.member != me), ..party }
+    }
+
+    pub(super) fn send(&mut self, to: Member, record: &Record) {
+        let Some(link) = self.links.get_mut(&to) else { return };
+        link.push(record, self.now);
+        self.has_frames = true;
+        if link.has_overflowed() {
+            self.restart_link(to);
+            // The peer must learn of the gap even if nothing else follows.
+            self.send(to, &Record::Ping);
+        }
+    }
+
+    pub(super) fn send_to_all(&mut self, record: &Record) {
+        Awaited::from_iter(self.links.keys().copied())
+            .into_iter()
+            .for_each(|it| self.send(it, record));
+    }
+
+    /// Creates a link or drops its queue, and sends all that the member must know of this node.
+    fn restart_link(&mut self, member: Member) {
+        let has_trackers = !self.local_trackers().is_empty();
+        let (version, EventClasses(classes)) = self.events;
+        let interest = self.topics.local(&TopicKind::ALL);
+        let interest =
+            interest.map(|(topic, it)| Record::Interest { topic, count: it.len() as u64 });
+        let events = (version > 0).then_some(Record::Events { version, classes });
+        let link = self.links.entry(member).or_default();
+        link.restart(events.into_iter().chain(interest), self.now);
+        link.may_miss_invalidations = has_trackers;
+        self.has_frames |= link.has_frame();
+        self.release_barriers(member);
+    }
+
+    fn remove_link(&mut self, member: Member) {
+        self.links.entry(member).and_modify(Link::mark_down);
+        self.on_link_down(member);
+        self.links.remove(&member);
+        self.topics.forget(member);
+    }
+
+    fn release_barriers(&mut self, member: Member) {
+        while let Some(ticket) = self.links.get_mut(&member).and_then(Link::pop_barrier) {
+            let count = self.barriers.get_mut(&ticket).expect("a barrier counts its links");
+            *count -= 1;
+            if *count == 0 {
+                self.barriers.remove(&ticket);
+                self.released.push(Ticket(ticket));
+            }
+        }
+    }
+
+    fn apply(&mut self, from: Member, record: Record, clients: &Clients) {
+        match record {
+            Record::Ping => {}
+            Record::Interest { topic, count } => self.topics.set_remote(&topic, from, count),
+            Record::Publish { message } => {
+                self.deliver(&message, Reach::Cluster, &mut Awaited::new());
+            }
+            Record::Events { version, classes } => {
+                self.events = self.events.max((version, EventClasses(classes)));
+            }
+            Record::Wake { waiter } => self.on_wake(from, waiter),
+            Record::Cancel { waiter } => {
+                self.remove_waiter(Party { member: Some(from), id: waiter }, &BTreeSet::new());
+            }
+            Record::Invalidate { client, namespace, key } => {
+                self.push_to_tracker(client, Push::Invalidation(Some((namespace, key))));
+            }
+            Record::Broadcast { writer, namespace, key } => self.broadcast(namespace, &key, writer),
+            Record::InvalidateAll => self.invalidate_all(),
+            Record::Redirect { source, target, key } => {
+                let key = key.map(|key| (NamespaceId::DEFAULT, key));
+                if !self.deliver_redirected(target, key, clients) {
+                    self.send(from, &Record::RedirectBroken { source, target });
+                }
+            }
+            Record::RedirectBroken { source, target } => {
+                self.push_to_tracker(source, Push::RedirectBroken(target));
+            }
+        }
+    }
+
+    fn tick_links(&mut self) {
+        let has_trackers = !self.local_trackers().is_empty();
+        let mut failed = Vec::new();
+        for (member, link) in &mut self.links {
+            if has_trackers {
+                link.keep_alive(self.now);
+            }
+            failed.extend(link.tick(self.now).then_some(*member));
+            self.has_frames |= link.has_frame();
+        }
+        failed.into_iter().for_each(|member| self.on_link_down(member));
+    }
+
+    /// Reacts if this node may be missing a failover or the invalidations of a primary.
+    fn check_isolation(&mut self) {
+        let Some(view) = &self.view else { return };
+        let has_quorum = view.has_quorum(self.now);
+        let is_down = |primary: Member| self.links.get(&primary).is_some_and(Link::is_down);
+        let is_stale = !self.local_trackers().is_empty()
+            && self.now.since(self.timers.invalidated_at) >= link::TIMEOUT
+            && (!has_quorum || view.map.configs().any(|(it, _)| it.primary.is_some_and(is_down)));
+        if is_stale {
+            self.timers.invalidated_at = self.now;
+            self.invalidate_all();
+        }
+        if std::mem::replace(&mut self.timers.had_quorum, has_quorum) && !has_quorum {
+            self.wake_sleepers(|_| true);
+        }
+    }
+
+    fn on_link_down(&mut self, member: Member) {
+        self.release_barriers(member);
+        self.release_waiters(|party, _| party.member == Some(member));
+        self.invalidate_all();
+    }
+
+    fn on_records_lost(&mut self) {
+        for subscriber in self.topics.local(&TopicKind::PUBSUB).flat_map(|(_, it)| it) {
+            self.delivery.disconnect(&subscriber.record, Disconnect::MessagesLost);
+        }
+        self.invalidate_all();
+        self.wake_sleepers(|_| true);
+    }
+
+    /// A new primary knows neither the readers nor the waiters of its slot.
+    fn on_new_map(&mut self, old: &Map, new: &Map) {
+        let has_moved = |slot| {
+            let [old, new] = [old, new].map(|map| map.slot(slot));
+            (old.epoch, old.generation) != (new.epoch, new.generation)
+        };
+        if !self.local_trackers().is_empty()
+            && !without(Rule::InvalidateOnMove)
+            && (!old.has_layouts_of(new) || (0..SLOTS).filter_map(Slot::new).any(has_moved))
+        {
+            self.invalidate_all();
+        }
+        if without(Rule::WakeOnMove) {
+            return;
+        }
+        self.wake_sleepers(|sleeper| {
+            let home = new.home(sleeper.namespace);
+            home != old.home(sleeper.namespace)
+                || sleeper.slots.iter().any(|slot| has_moved(home.unwrap_or(*slot)))
+        });
+    }
+}

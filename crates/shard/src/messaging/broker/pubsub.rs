@@ -1,0 +1,149 @@
+//! Subscriptions and published messages.
+
+use std::sync::Arc;
+
+use ringhold_types::time::Instant;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::encode::Encoder;
+
+use super::{Broker, State};
+use crate::messaging::events::EventClasses;
+use crate::messaging::inbox::{Disconnect, Push};
+use crate::messaging::record::Record;
+use crate::messaging::topics::Match;
+use crate::messaging::{Awaited, Message, MessageKind, Reach, Subscriber, Topic, TopicKind};
+
+impl Broker {
+    /// Returns whether this node's clients may add subscriptions with these names.
+    pub fn can_subscribe<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> bool {
+        self.lock().topics.has_capacity(names)
+    }
+
+    pub fn subscribe(&self, topic: Topic, subscriber: Subscriber, now: Instant) {
+        let mut state = self.lock_at(now);
+        let count = state.topics.subscribe(&topic, subscriber);
+        state.send_to_all(&Record::Interest { topic, count });
+    }
+
+    pub fn unsubscribe(&self, topic: Topic, client: u64) {
+        let mut state = self.lock();
+        let count = state.topics.unsubscribe(&topic, client);
+        state.send_to_all(&Record::Interest { topic, count });
+    }
+
+    /// Sends a message to its subscribers and returns their number. Adds their members to
+    /// `awaited`.
+    pub fn publish(&self, message: Message, awaited: &mut Awaited, now: Instant) -> u64 {
+        let state = &mut *self.lock_at(now);
+        let mut targets = Awaited::new();
+        let count = state.deliver(&message, Reach::Node, &mut targets);
+        for (member, link) in &state.links {
+            let is_interested = targets.contains(member);
+            if !is_interested && !link.knows_interest(state.now) {
+                targets.push(*member);
+            }
+            if (is_interested || !link.has_synced()) && !awaited.contains(member) {
+                awaited.push(*member);
+            }
+        }
+        let record = Record::Publish { message };
+        targets.into_iter().for_each(|member| state.send(member, &record));
+        state.published += 1;
+        count
+    }
+
+    /// Returns the number of subscribers that `message` would reach now.
+    pub fn receiver_count(&self, message: &Message) -> u64 {
+        let state = self.lock();
+        let matches = state.topics.matching(message).filter(|it| it.is_certain);
+        let counts = matches.map(|it| it.audience.count(Reach::Cluster));
+        counts.fold(0, u64::saturating_add)
+    }
+
+    pub fn subscriber_count(&self, kind: TopicKind, name: &[u8], reach: Reach) -> u64 {
+        self.lock().topics.of(kind).get(name).map_or(0, |audience| audience.count(reach))
+    }
+
+    /// Returns the names of the topics of `kind` that have subscribers.
+    pub fn topic_names(&self, kind: TopicKind, reach: Reach) -> Vec<Arc<[u8]>> {
+        let state = self.lock();
+        let topics = state.topics.of(kind).iter().filter(|(_, it)| it.count(reach) > 0);
+        topics.map(|(name, _)| Arc::clone(name)).collect()
+    }
+
+    /// Returns the value of `notify-keyspace-events`.
+    pub fn events(&self) -> EventClasses {
+        self.lock().events.1
+    }
+
+    /// Sets the value of `notify-keyspace-events` that applies until any member changes it.
+    pub fn preset_events(&self, classes: EventClasses) {
+        self.lock().events = (0, classes);
+    }
+
+    /// Changes `notify-keyspace-events` on all members, including those that join later.
+    pub fn set_events(&self, classes: EventClasses) {
+        let mut state = self.lock();
+        let version = state.events.0.saturating_add(1);
+        state.events = (version, classes);
+        state.send_to_all(&Record::Events { version, classes: classes.0 });
+    }
+}
+
+impl State {
+    /// Delivers a message that originates within `origin` to the local subscribers. Returns the
+    /// number of subscribers in the cluster, and adds the members that have some to `members`.
+    pub(super) fn deliver(
+        &mut self,
+        message: &Message,
+        origin: Reach,
+        members: &mut Awaited,
+    ) -> u64 {
+        let is_for_all = origin == Reach::Node || message.kind != MessageKind::Event;
+        let mut count = 0u64;
+        let namespace = message.event_namespace().map(|(id, _)| id);
+        // A bound user gets an event once per topic: as one of database 0 if that matches.
+        let (alias, mut aliased) = (message.in_database_zero(), Vec::new());
+        let names = alias.iter().map(|it| (it, true)).chain([(message, false)]);
+        let matches = names.flat_map(|name| self.topics.matching(name.0).map(move |it| (name, it)));
+        for ((message, is_alias), Match { topic, audience, is_certain }) in matches {
+            for (member, _) in &audience.remote {
+                if !members.contains(member) {
+                    members.push(*member);
+                }
+            }
+            if !is_certain {
+                for subscriber in &audience.local {
+                    self.delivery.disconnect(&subscriber.record, Disconnect::CostlyPattern);
+                }
+                continue;
+            }
+            count = count.saturating_add(audience.count(Reach::Cluster));
+            let is_repeated = !is_alias && aliased.binary_search(&topic).is_ok();
+            aliased.extend(is_alias.then(|| topic.clone()));
+            let to = audience.local.iter().filter(|it| is_for_all || it.reach == Reach::Cluster);
+            let to = to.filter(|it| match namespace.and_then(|_| it.record.inbox.bound()) {
+                None => !is_alias,
+                bound => bound == namespace && !is_repeated,
+            });
+            if to.clone().any(|it| !it.record.is_killed()) {
+                let push = Push::Message { encoded: encode(&topic, message), topic, namespace };
+                self.delivery.push(push, to.map(|it| &it.record));
+            }
+        }
+        count
+    }
+}
+
+fn encode(topic: &Topic, Message { channel, payload, kind }: &Message) -> Vec<u8> {
+    let items: &[&[u8]] = match (topic.kind, kind) {
+        (TopicKind::Pattern, _) => &[b"pmessage", &topic.name, channel, payload],
+        (_, MessageKind::Shard) => &[b"smessage", channel, payload],
+        _ => &[b"message", channel, payload],
+    };
+    let mut bytes = Vec::with_capacity(items.iter().map(|item| item.len() + 16).sum());
+    let mut encoder = Encoder::new(&mut bytes, Protocol::Two);
+    encoder.array(items.len());
+    items.iter().for_each(|item| encoder.bulk(item));
+    bytes
+}

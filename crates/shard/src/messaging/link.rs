@@ -1,0 +1,307 @@
+//! An ordered stream of records to and from one other member, over connections that may break.
+//!
+//! Records are packed into numbered chunks, which are kept until they are acknowledged. A receiver
+//! that sees a gap asks for all chunks from there on (go-back-N). Nothing is resent on a timer, so
+//! a stalled connection does not fill up with duplicates: the timer only sends a probe, which
+//! reveals a lost tail.
+//!
+//! A sender whose queue overflows drops it. The receiver sees that from the number of the oldest
+//! retained chunk. An idle link sends nothing.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encoded_struct};
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::forward_frame::LINK_TAG;
+use ringhold_types::time::Instant;
+
+use super::record::Record;
+
+/// A chunk takes no more records once it has this many bytes.
+const CHUNK_LEN: usize = 64 * 1024;
+/// Memory of a chunk apart from its records, in bytes.
+const CHUNK_OVERHEAD_LEN: usize = 128;
+/// Bytes that may be in flight. Forwarded requests can wait behind this much.
+const WINDOW_LEN: usize = 2 << 20;
+/// Queued bytes at which publishers wait.
+const CONGESTED_LEN: usize = 8 << 20;
+/// Queued bytes, apart from a snapshot, at which the queue is dropped.
+const QUEUE_LEN_MAX: usize = 64 << 20;
+/// Time without an acknowledgment after which the link is down, so that no reply waits for it.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the peer's subscriptions count as known after a chunk that it has acknowledged. The
+/// peer confirms a new subscription without this member only after [`TIMEOUT`].
+const INTEREST_LEASE: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+struct Header {
+    /// The sender retains the chunks `first..end`.
+    first: u64,
+    end: u64,
+    /// The number of this frame's chunk, or of the next chunk to be sent if the frame has none.
+    number: u64,
+    /// The number of chunks that the sender has received.
+    ack: u64,
+    wants_ack: bool,
+    wants_resend: bool,
+}
+
+encoded_struct!(Header { first, end, number, ack, wants_ack, wants_resend });
+
+#[derive(Debug)]
+struct Chunk {
+    records: Vec<u8>,
+    created_at: Instant,
+    /// Whether the chunk has ever been sent, so that it must not grow.
+    is_sealed: bool,
+}
+
+impl Chunk {
+    fn len(&self) -> usize {
+        self.records.len() + CHUNK_OVERHEAD_LEN
+    }
+}
+
+/// The new contents of a frame.
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    /// Whether the peer has dropped records before these.
+    pub(super) has_gap: bool,
+    /// Whether the peer has responded for the first time, and too late. It may have published
+    /// messages before it knew of this member.
+    pub(super) is_late_start: bool,
+    pub(super) records: Vec<Record>,
+}
+
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent protocol flags")]
+pub(super) struct Link {
+    /// The unacknowledged chunks, of which the oldest has the number `first`.
+    chunks: VecDeque<Chunk>,
+    first: u64,
+    queued_len: usize,
+    /// The part of `queued_len` that is exempt from the limit.
+    snapshot_len: usize,
+    /// The number and bytes of the leading chunks that are in flight.
+    sent_count: usize,
+    sent_len: usize,
+    /// The number of the next chunk from the peer.
+    expected: u64,
+    /// The creation time of the newest acknowledged chunk.
+    acked_at: Option<Instant>,
+    interest_known_until: Option<Instant>,
+    /// The barriers that wait for this link, each with the `first` at which it is passed.
+    barriers: VecDeque<(u64, u64)>,
+    is_down: bool,
+    /// Whether a frame must be sent even if there is no chunk to send.
+    is_frame_due: bool,
+    wants_ack: bool,
+    wants_resend: bool,
+    /// Whether the chunks have been resent since the last tick.
+    has_resent: bool,
+    /// Whether the peer may have changed keys without knowing of this node's tracking clients.
+    pub(super) may_miss_invalidations: bool,
+}
+
+impl Link {
+    fn end(&self) -> u64 {
+        self.first + self.chunks.len() as u64
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        self.is_down
+    }
+
+    pub(super) fn is_congested(&self) -> bool {
+        !self.is_down && self.queued_len > CONGESTED_LEN
+    }
+
+    pub(super) fn has_overflowed(&self) -> bool {
+        self.queued_len > QUEUE_LEN_MAX + self.snapshot_len
+    }
+
+    /// Returns whether the peer acknowledges chunks in time, and has all of the last snapshot.
+    pub(super) fn is_caught_up(&self) -> bool {
+        !self.is_down && self.snapshot_len == 0
+    }
+
+    /// Returns whether the peer's subscriptions have ever been known.
+    pub(super) fn has_synced(&self) -> bool {
+        self.interest_known_until.is_some()
+    }
+
+    /// Returns whether this member knows every subscription that the peer has confirmed.
+    pub(super) fn knows_interest(&self, now: Instant) -> bool {
+        self.interest_known_until.is_some_and(|until| now < until) || without(Rule::InterestLease)
+    }
+
+    pub(super) fn push(&mut self, record: &Record, now: Instant) {
+        if self.chunks.back().is_none_or(|it| it.is_sealed || it.records.len() >= CHUNK_LEN) {
+            let records = Vec::with_capacity(CHUNK_OVERHEAD_LEN / 2);
+            self.chunks.push_back(Chunk { records, created_at: now, is_sealed: false });
+            self.queued_len += CHUNK_OVERHEAD_LEN;
+        }
+        let records = &mut self.chunks.back_mut().expect("a chunk is open").records;
+        let before = records.len();
+        record.encode(records);
+        self.queued_len += records.len() - before;
+        self.wants_ack |= !self.knows_interest(now);
+    }
+
+    /// Sends a ping if the link has been idle for a while.
+    pub(super) fn keep_alive(&mut self, now: Instant) {
+        if self.chunks.is_empty() && self.acked_at.is_none_or(|at| now.since(at) >= TIMEOUT / 2) {
+            self.push(&Record::Ping, now);
+        }
+    }
+
+    /// Drops the queue, and queues the `snapshot` from which the peer rebuilds its state.
+    pub(super) fn restart(&mut self, snapshot: impl Iterator<Item = Record>, now: Instant) {
+        self.first = self.end();
+        self.chunks = VecDeque::new();
+        (self.queued_len, self.sent_count, self.sent_len) = (0, 0, 0);
+        snapshot.for_each(|record| self.push(&record, now));
+        self.snapshot_len = self.queued_len;
+    }
+
+    /// Makes `barrier` wait for the queued chunks. Returns false if there is nothing to wait for.
+    pub(super) fn add_barrier(&mut self, barrier: u64) -> bool {
+        if self.is_down || self.chunks.is_empty() {
+            return false;
+        }
+        self.barriers.push_back((barrier, self.end()));
+        (self.wants_ack, self.is_frame_due) = (true, true);
+        true
+    }
+
+    /// Removes and returns a barrier that no longer waits for this link.
+    pub(super) fn pop_barrier(&mut self) -> Option<u64> {
+        let is_passed = |(_, end): &mut (u64, u64)| self.is_down || *end <= self.first;
+        self.barriers.pop_front_if(is_passed).map(|(barrier, _)| barrier)
+    }
+
+    pub(super) fn mark_down(&mut self) {
+        (self.is_down, self.may_miss_invalidations) = (true, true);
+    }
+
+    fn is_overdue(&self, now: Instant) -> bool {
+        self.chunks.front().is_some_and(|oldest| now.since(oldest.created_at) >= TIMEOUT)
+    }
+
+    /// Probes the peer if chunks are unacknowledged. Returns whether the link has just gone down.
+    pub(super) fn tick(&mut self, now: Instant) -> bool {
+        self.has_resent = false;
+        if !self.chunks.is_empty() {
+            (self.wants_ack, self.is_frame_due) = (true, true);
+        }
+        let goes_down = !self.is_down && self.is_overdue(now);
+        if goes_down {
+            mark("link.down");
+            self.mark_down();
+        }
+        goes_down
+    }
+
+    fn may_send_chunk(&self) -> bool {
+        self.sent_count < self.chunks.len() && self.sent_len < WINDOW_LEN
+    }
+
+    pub(super) fn has_frame(&self) -> bool {
+        self.is_frame_due || self.may_send_chunk()
+    }
+
+    pub(super) fn next_frame(&mut self) -> Option<Vec<u8>> {
+        if !self.has_frame() {
+            return None;
+        }
+        let header = Header {
+            first: self.first,
+            end: self.end(),
+            number: self.first + self.sent_count as u64,
+            ack: self.expected,
+            wants_ack: std::mem::take(&mut self.wants_ack)
+                || self.may_send_chunk()
+                    && (self.queued_len > CHUNK_LEN || !self.barriers.is_empty()),
+            wants_resend: std::mem::take(&mut self.wants_resend),
+        };
+        let mut records = &[][..];
+        if self.may_send_chunk() {
+            let chunk = &mut self.chunks[self.sent_count];
+            chunk.is_sealed = true;
+            self.sent_count += 1;
+            self.sent_len += chunk.len();
+            records = &chunk.records;
+        }
+        self.is_frame_due = false;
+        let mut frame = Vec::with_capacity(size_of::<Header>() + records.len());
+        frame.push(LINK_TAG);
+        header.encode(&mut frame);
+        frame.extend_from_slice(records);
+        Some(frame)
+    }
+
+    /// Handles a frame from the peer. Frames may be lost, repeated or reordered.
+    pub(super) fn receive(&mut self, frame: &[u8], now: Instant) -> Result<Received, Malformed> {
+        let mut reader = Reader::new(frame.get(1..).unwrap_or_default());
+        let header = Header::decode(&mut reader)?;
+        if header.ack > self.end() || !(header.first..=header.end).contains(&header.number) {
+            return Err(Malformed::OutOfRange { field: "chunk number" });
+        }
+        let mut received = Received {
+            has_gap: self.expected < header.first,
+            is_late_start: self.is_down && self.acked_at.is_none() && header.ack > self.first,
+            records: Vec::new(),
+        };
+        let oldest = if without(Rule::LinkResend) { header.number } else { header.first };
+        let expected = self.expected.max(oldest);
+        while header.number == expected && !reader.is_empty() {
+            received.records.push(Record::decode(&mut reader)?);
+        }
+        self.expected = expected.saturating_add((!received.records.is_empty()).into());
+        self.wants_resend |= header.number > expected && (header.wants_ack || !reader.is_empty());
+        self.is_frame_due |= header.wants_ack || self.wants_resend;
+        self.acknowledge(header.ack, now);
+        if header.wants_resend && !std::mem::replace(&mut self.has_resent, true) {
+            mark("link.resent");
+            (self.sent_count, self.sent_len) = (0, 0);
+        }
+        if received.has_gap {
+            self.interest_known_until = None;
+        }
+        if header.ack == self.first && header.end == self.expected {
+            self.interest_known_until = self.acked_at.map(|at| at.after(INTEREST_LEASE));
+        }
+        Ok(received)
+    }
+
+    fn acknowledge(&mut self, ack: u64, now: Instant) {
+        while self.first < ack
+            && let Some(chunk) = self.chunks.pop_front()
+        {
+            self.first += 1;
+            self.queued_len -= chunk.len();
+            self.snapshot_len = self.snapshot_len.saturating_sub(chunk.len());
+            if self.sent_count > 0 {
+                self.sent_count -= 1;
+                self.sent_len -= chunk.len();
+            }
+            self.acked_at = Some(chunk.created_at);
+            self.is_down &= self.is_overdue(now);
+        }
+    }
+}
+
+/// Feeds any bytes to a link, for fuzzing. Returns whether they are a valid frame.
+pub fn check_link_frame(frame: &[u8]) -> bool {
+    let mut link = Link::default();
+    link.push(&Record::Ping, Instant(0));
+    link.next_frame();
+    let Ok(received) = link.receive(frame, Instant(0)) else { return false };
+    for record in received.records {
+        assert_eq!(Record::from_bytes(&record.to_bytes()), Ok(record));
+    }
+    assert!(std::iter::from_fn(|| link.next_frame()).count() <= 1, "a frame causes at most one");
+    true
+}

@@ -1,0 +1,61 @@
+//! The changes that create or edit a collection that is not packed.
+
+use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes};
+use ringhold_store::collection::{Delta, Kind};
+use ringhold_types::entry::{Deadlines, Version};
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::KEY_LEN_MAX;
+
+use super::{CREATE, EDIT, Writer, bytes, deadlines, version};
+
+/// A delta and the entry that it produces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CollectionEffect<'a> {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) key: &'a [u8],
+    pub(crate) version: Version,
+    pub(crate) base: Base,
+    pub(crate) delta: Delta<'a>,
+}
+
+/// The state that a delta applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Base {
+    /// An empty collection with these deadlines, which replaces any entry.
+    Empty(Deadlines),
+    /// The stored collection, which must have this version.
+    Version(Version),
+}
+
+impl Writer {
+    /// Appends the creation or edit of a collection.
+    pub fn collection(&mut self, effect: &CollectionEffect<'_>) {
+        self.begin(if let Base::Empty(_) = effect.base { CREATE } else { EDIT }, effect.namespace);
+        encode_bytes(effect.key, &mut self.buffer.bytes);
+        effect.version.encode(&mut self.buffer.bytes);
+        match effect.base {
+            Base::Empty(deadlines) => self.deadlines(deadlines),
+            Base::Version(previous) => previous.encode(&mut self.buffer.bytes),
+        }
+        (effect.delta.kind() as u8).encode(&mut self.buffer.bytes);
+        encode_bytes(effect.delta.bytes(), &mut self.buffer.bytes);
+    }
+}
+
+/// Decodes a change after its tag and namespace.
+pub(super) fn decode<'a>(
+    tag: u8,
+    namespace: NamespaceId,
+    reader: &mut Reader<'a>,
+) -> Result<CollectionEffect<'a>, Malformed> {
+    let (key, new) = (bytes(reader, "key", KEY_LEN_MAX)?, version(reader)?);
+    let base = if tag == CREATE {
+        Base::Empty(deadlines(reader)?)
+    } else {
+        Base::Version(version(reader)?)
+    };
+    let kind = Kind::of(u8::decode(reader)?).ok_or(Malformed::OutOfRange { field: "kind" })?;
+    let delta =
+        Delta::parse(kind, reader.bytes()?).ok_or(Malformed::OutOfRange { field: "delta" })?;
+    Ok(CollectionEffect { namespace, key, version: new, base, delta })
+}

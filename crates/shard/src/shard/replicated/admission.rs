@@ -1,0 +1,183 @@
+//! Decides when a request on a replicated slot may execute and when its reply may be sent
+//! (docs/design/replication.md, sections 6.1, 6.4 and 12).
+//!
+//! | Mode | A write is acknowledged | A read is answered |
+//! |---|---|---|
+//! | strict | when all in-sync replicas have it | under read leases, once its data is committed |
+//! | relaxed | immediately, unless replication lags | immediately |
+//! | confirm | as in strict mode | when all in-sync replicas have confirmed the primary |
+//!
+//! A read is confirmed with a no-op operation. A replica that acknowledges the no-op still followed
+//! this primary after the read arrived.
+
+use ringhold_cluster::map::{AckMode, Map};
+use ringhold_cluster::replication::message::Stamp;
+use ringhold_cluster::replication::{Admission, GatedReply, Ticket};
+use ringhold_store::shard::Probe;
+use ringhold_types::id::{NamespaceId, Seq};
+use ringhold_types::slot::Slot;
+use ringhold_types::time::{Duration, Now, UnixTime};
+
+use super::super::{Key, ShardState};
+use super::{Replication, Touched, hash_of};
+use crate::shard::effect::Writer;
+
+/// Key hash of a no-op operation. It matches no key and differs from the value that stands for all
+/// keys.
+const TOUCHES_NOTHING: u64 = 2;
+
+/// Returns the acknowledgment modes of all non-strict namespaces.
+pub(super) fn modes_of(map: &Map) -> Vec<(NamespaceId, AckMode)> {
+    map.acks().filter(|(_, ack)| *ack != AckMode::Strict).collect()
+}
+
+impl Replication {
+    /// Returns the acknowledgment mode of a namespace. `None`, which stands for several namespaces
+    /// or an unknown one, counts as strict.
+    #[inline]
+    pub(super) fn ack_of(&self, namespace: Option<NamespaceId>) -> AckMode {
+        if self.modes.is_empty() {
+            return AckMode::Strict;
+        }
+        let mode = self.modes.iter().find(|(id, _)| Some(*id) == namespace);
+        mode.map_or(AckMode::Strict, |(_, ack)| *ack)
+    }
+
+    /// Returns whether a read in `namespace` may need confirmation.
+    #[inline]
+    pub(in crate::shard) fn confirms(&self, namespace: Option<NamespaceId>) -> bool {
+        // The id is unknown if the namespace has no entries here, so `None` matches any namespace.
+        self.modes.iter().any(|(id, ack)| {
+            *ack == AckMode::Confirm && namespace.is_none_or(|namespace| namespace == *id)
+        })
+    }
+}
+
+impl ShardState {
+    /// Checks whether a request that may write to `slot` can execute at `now`.
+    ///
+    /// # Errors
+    ///
+    /// [`Admission`], which gives the reason and how to proceed.
+    #[inline]
+    pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
+        self.replication()
+            .map_or(Ok(()), |replication| replication.replicas.may_write(slot, now.instant))
+    }
+
+    /// Checks whether a read-only request on `slot` can execute at `now`. `namespace` is the
+    /// namespace of all its keys, if there is just one.
+    ///
+    /// # Errors
+    ///
+    /// [`Admission`], which gives the reason and how to proceed.
+    #[inline]
+    pub fn may_read(
+        &self,
+        slot: Slot,
+        namespace: Option<NamespaceId>,
+        now: Now,
+    ) -> Result<(), Admission> {
+        let Some(replication) = self.replication() else { return Ok(()) };
+        match replication.ack_of(namespace) {
+            AckMode::Strict => replication.replicas.may_read(slot, now.instant),
+            AckMode::Relaxed | AckMode::Confirm => {
+                replication.replicas.may_serve(slot, now.instant)
+            }
+        }
+    }
+
+    /// Returns the operation that must commit before a reply about `keys` is sent, or `None` if it
+    /// can be sent now.
+    ///
+    /// Empty `keys` stand for the whole slot. `namespace` is the namespace of all the keys, if
+    /// there is just one.
+    #[inline]
+    #[must_use]
+    pub fn gate(
+        &self,
+        slot: Slot,
+        namespace: Option<NamespaceId>,
+        keys: &[Key<'_>],
+    ) -> Option<Seq> {
+        let replication = self.replication()?;
+        let gate = match keys {
+            [key] => replication.replicas.gate(slot, &[hash_of(key.at.hash)]),
+            [] => replication.replicas.gate(slot, &[0]),
+            keys => {
+                let hashes: Vec<u64> = keys.iter().map(|key| hash_of(key.at.hash)).collect();
+                replication.replicas.gate(slot, &hashes)
+            }
+        };
+        let waits = |_: &Seq| {
+            replication.ack_of(namespace) != AckMode::Relaxed
+                || replication.replicas.is_lagging(slot, replication.now)
+        };
+        gate.filter(waits)
+    }
+
+    /// In confirm mode, makes the other replicas of `slot` confirm that this member is still the
+    /// primary after a read. Returns the operation that they must acknowledge.
+    pub fn confirm(&mut self, slot: Slot, namespace: Option<NamespaceId>, now: Now) -> Option<Seq> {
+        self.log.begin(now);
+        let clock_us = self.log.now_of(slot, now).unix_micros;
+        let version = self.log.versions[slot.index() >> self.log.shards_log2].0;
+        let replication = self.replication_mut()?;
+        if replication.ack_of(namespace) != AckMode::Confirm
+            || !replication.replicas.has_followers(slot)
+        {
+            return None;
+        }
+        if replication.replicas.last_unsent(slot).is_none() {
+            let writer = Writer::new(UnixTime(clock_us / 1000));
+            let stamp = Stamp { clock_us, version };
+            replication.append_operation(slot, writer, Touched::One(TOUCHES_NOTHING), stamp);
+        }
+        let last = replication.replicas.last(slot);
+        (last > replication.replicas.commit(slot)).then_some(last)
+    }
+
+    /// Returns whether the result of `probe` must be confirmed before it is returned to the client.
+    #[inline]
+    pub(in crate::shard) fn must_confirm(&self, replication: &Replication, probe: &Probe) -> bool {
+        !replication.is_all_strict() && replication.confirms(self.store.namespace_of(probe))
+    }
+
+    /// Grants a hot-key lease on a read of `slot`. See
+    /// [`ringhold_cluster::replication::Replicas::grant_hot_key_lease`].
+    pub fn grant_hot_key_lease(&mut self, slot: Slot, now: Now) -> Option<Duration> {
+        self.replication_mut()?.replicas.grant_hot_key_lease(slot, now.instant)
+    }
+
+    /// Records that a write is waiting for hot-key leases to end. See
+    /// [`ringhold_cluster::replication::Replicas::recall_hot_key_leases`].
+    pub fn recall(&mut self, slot: Slot, now: Now, is_new: bool) {
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.recall_hot_key_leases(slot, now.instant, is_new);
+        }
+    }
+
+    /// Stops granting hot-key leases while a command walks all slots.
+    pub fn suspend_hot_key_leases(&mut self, now: Now) {
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.suspend_hot_key_leases(now.instant);
+        }
+    }
+
+    /// Queues a reply until `gate` commits. See [`ringhold_cluster::replication::Replicas::wait`].
+    pub fn wait(&mut self, slot: Slot, gate: Seq, ticket: Ticket, is_write: bool) {
+        if let Some(replication) = self.replication_mut() {
+            replication.replicas.wait(
+                slot,
+                GatedReply { gate, ticket, is_write },
+                &mut replication.out,
+            );
+        }
+    }
+
+    /// Removes a waiting reply from the queue and returns whether it was queued.
+    pub fn cancel_wait(&mut self, slot: Slot, ticket: Ticket) -> bool {
+        self.replication_mut()
+            .is_some_and(|replication| replication.replicas.cancel_wait(slot, ticket))
+    }
+}

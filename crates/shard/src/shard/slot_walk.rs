@@ -1,0 +1,62 @@
+//! Admission for keyless commands that visit slot after slot on a cluster member (`SCAN`, `KEYS`,
+//! `DBSIZE`, `FLUSHALL` and others).
+//!
+//! For each slot, under its shard's lock, the command checks whether this member may serve the slot
+//! and what the reply must wait for. No shard waits for another, so other clients see the command
+//! take effect one slot at a time. Once a slot is rejected, the remaining slots are skipped. The
+//! command must then be retried, or is in doubt if it modifies data.
+
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::replication::Admission;
+use ringhold_types::id::Seq;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
+
+use crate::shard::ShardState;
+
+/// The state of one command as it visits the slots.
+#[derive(Debug)]
+pub struct SlotWalk<'a> {
+    view: &'a View,
+    now: Now,
+    is_write: bool,
+    /// The reason why a slot was rejected, if one was.
+    pub refused: Option<Admission>,
+    /// The operations that must commit before the reply is sent.
+    pub gates: Vec<(Slot, Seq)>,
+}
+
+impl<'a> SlotWalk<'a> {
+    /// Starts a walk over the slots whose primary in `view` is this member.
+    pub fn new(view: &'a View, now: Now, is_write: bool) -> Self {
+        Self { view, now, is_write, refused: None, gates: Vec::new() }
+    }
+
+    /// Returns whether the walk should visit `slot`.
+    pub fn includes(&self, slot: Slot) -> bool {
+        self.refused.is_none() && self.view.map.slot(slot).primary == Some(self.view.me)
+    }
+
+    /// Returns whether the command may access `slot`. The result holds until the lock on `shard` is
+    /// released.
+    pub(crate) fn enter(&mut self, shard: &ShardState, slot: Slot) -> bool {
+        if !self.includes(slot) {
+            return false;
+        }
+        let may_write = if self.is_write { shard.may_write(slot, self.now) } else { Ok(()) };
+        self.refused = may_write.and_then(|()| shard.may_read(slot, None, self.now)).err();
+        self.refused.is_none()
+    }
+
+    /// Checks admission for all slots of a shard.
+    pub fn check_shard(&mut self, shard: &ShardState) {
+        for slot in shard.slots() {
+            self.enter(shard, slot);
+        }
+    }
+
+    /// Records that the reply depends on the current state of `slot`.
+    pub(crate) fn leave(&mut self, shard: &ShardState, slot: Slot) {
+        self.gates.extend(shard.gate(slot, None, &[]).map(|gate| (slot, gate)));
+    }
+}

@@ -1,0 +1,193 @@
+//! Makes the changes of a request revocable until it ends (docs/design/transactions.md).
+//!
+//! The store of each shard keeps an undo journal, and replication collects the changes in its open
+//! steps. Everything else that a change causes is held back here as a [`Notice`], in one order for
+//! all shards. Evictions and expiries are not part of a transaction: they concern keys that it has
+//! not written, so they count as having happened before it.
+
+use ringhold_store::collection::Kind;
+use ringhold_store::hash::KeyHash;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
+
+use super::access::Access;
+use super::collections::exchange_trees;
+use super::observer::KeyUpdate;
+use super::{Key, ShardState};
+use crate::messaging::events::Event;
+use crate::messaging::{Message, Party};
+
+/// An owned [`Key`].
+#[derive(Debug)]
+pub struct OwnedKey {
+    namespace: NamespaceId,
+    bytes: Box<[u8]>,
+    at: KeyHash,
+}
+
+impl OwnedKey {
+    pub(super) fn of(key: Key<'_>) -> Self {
+        Self { namespace: key.namespace, bytes: key.bytes.into(), at: key.at }
+    }
+
+    fn borrow(&self) -> Key<'_> {
+        Key { namespace: self.namespace, bytes: &self.bytes, at: self.at }
+    }
+}
+
+/// Something that other clients can observe, and that therefore waits for the commit.
+#[derive(Debug)]
+pub enum Notice {
+    /// A change for watches, fill leases, blocked clients and tracking clients.
+    Updated(OwnedKey, KeyUpdate),
+    Cleared(NamespaceId, Slot),
+    /// A keyspace notification.
+    Announced(OwnedKey, Event),
+    /// A read by a tracking client, which only later updates invalidate.
+    Tracked(OwnedKey, Party),
+    Published(Message),
+}
+
+impl Notice {
+    /// Returns the memory that the notice takes, in bytes.
+    fn len(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Updated(key, _) | Self::Announced(key, _) | Self::Tracked(key, _) => {
+                    key.bytes.len()
+                }
+                Self::Cleared(..) => 0,
+                Self::Published(message) => message.channel.len() + message.payload.len(),
+            }
+    }
+}
+
+/// One shard's part in a transaction.
+#[derive(Debug, Default)]
+pub(super) struct Participation {
+    /// The notices that the transaction has not collected yet.
+    pub(super) notices: Vec<Notice>,
+    pub(super) has_effects: bool,
+    /// Whether the transaction has a [`Notice::Tracked`], of which the broker knows nothing yet.
+    pub(super) has_reader: bool,
+    /// The part of the journal's length that the transaction has counted.
+    counted_len: usize,
+}
+
+/// An open transaction on the shards of an [`Access`]. A shard joins with its first write access.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    notices: Vec<Notice>,
+    /// The pairs of keys whose collections were exchanged, each at a savepoint.
+    exchanges: Vec<([OwnedKey; 2], Kind)>,
+    /// Whether anything has been written or published.
+    pub has_effects: bool,
+    /// Whether writes may use the memory that is kept free. The first write command decides.
+    pub may_use_headroom: Option<bool>,
+    /// Bytes of the undo records and the notices.
+    pub undo_len: usize,
+    /// Bytes of the longest operation that would be replicated.
+    pub operation_len: usize,
+    /// Bytes of the arguments of the commands that add data.
+    pub written_len: usize,
+    /// The time that the earlier commands of a `MULTI` have taken, in nanoseconds.
+    pub spent_ns: u64,
+}
+
+impl Transaction {
+    /// Holds back `notice` until the commit.
+    pub fn defer(&mut self, notice: Notice) {
+        self.undo_len += notice.len();
+        self.notices.push(notice);
+    }
+
+    /// Prepares `shard` for a write access.
+    pub(super) fn enter(&self, shard: &mut ShardState) {
+        shard.log.participation.get_or_insert_default();
+        shard.store.begin();
+        if self.may_use_headroom == Some(true) {
+            shard.store.allow_headroom();
+        }
+    }
+
+    /// Collects the results of a write access to `slot`, or to any slots of `shard`.
+    pub(super) fn leave(&mut self, shard: &mut ShardState, slot: Option<Slot>) {
+        self.operation_len = self.operation_len.max(slot.map_or(0, |slot| shard.step_len(slot)));
+        let part = shard.log.participation.as_mut().expect("the shard has entered");
+        self.has_effects |= part.has_effects;
+        self.undo_len += shard.store.journal_len() - part.counted_len;
+        part.counted_len = shard.store.journal_len();
+        part.notices.drain(..).for_each(|notice| self.defer(notice));
+    }
+}
+
+impl Access<'_> {
+    /// Starts a transaction on the held shards. It must end before the access is dropped.
+    pub fn begin(&mut self) {
+        let earlier = self.transaction.replace(Transaction::default());
+        assert!(earlier.is_none(), "transactions are not nested");
+    }
+
+    /// Ends the transaction and delivers its notices. `publish` gets its messages.
+    pub fn commit(&mut self, now: Now, publish: &mut dyn FnMut(Message)) {
+        let transaction = self.transaction.take().expect("a transaction is open");
+        for shard in self.held_mut() {
+            if shard.log.participation.take().is_some() {
+                shard.store.commit();
+            }
+        }
+        for notice in transaction.notices {
+            match notice {
+                Notice::Updated(key, update) => {
+                    self.write(key.at.slot, |it, _| it.log.report_update(key.borrow(), update));
+                }
+                Notice::Cleared(namespace, slot) => {
+                    self.write(slot, |it, _| it.log.report_clear(namespace, slot));
+                }
+                Notice::Announced(key, event) => {
+                    self.write(key.at.slot, |it, _| it.announce(event, key.borrow()));
+                }
+                Notice::Tracked(key, reader) => {
+                    self.write(key.at.slot, |it, _| it.track(reader, key.borrow(), now));
+                }
+                Notice::Published(message) => publish(message),
+            }
+        }
+    }
+
+    /// Ends the transaction without any effect.
+    #[cold]
+    pub fn roll_back(&mut self, now: Now) {
+        let transaction = self.transaction.take().expect("a transaction is open");
+        for (keys, kind) in transaction.exchanges.iter().rev() {
+            let keys = keys.each_ref().map(OwnedKey::borrow);
+            self.write_shards_of(keys, |shard| shard.store.roll_back_to_savepoint(now.unix()));
+            assert!(exchange_trees(self, keys, *kind, now), "both collections are restored");
+        }
+        for shard in self.held_mut() {
+            if shard.log.participation.take().is_some() {
+                shard.store.roll_back(now.unix());
+                shard.roll_back_steps();
+                shard.log.observer.capture.iter_mut().for_each(|it| it.outcomes.clear());
+            }
+        }
+    }
+
+    /// Records in an open transaction that the collections of `keys` have been exchanged.
+    pub(super) fn record_exchange(&mut self, keys: [Key<'_>; 2], kind: Kind) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.exchanges.push((keys.map(OwnedKey::of), kind));
+            self.write_shards_of(keys, |shard| shard.store.savepoint());
+        }
+    }
+
+    /// Calls `write` once for each shard that holds one of `keys`.
+    fn write_shards_of(&mut self, keys: [Key<'_>; 2], write: impl Fn(&mut ShardState)) {
+        let [one, other] = keys.map(|key| key.at.slot);
+        self.write(one, |shard, _| write(shard));
+        if self.shards().shard_of(one) != self.shards().shard_of(other) {
+            self.write(other, |shard, _| write(shard));
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The shard's interface to watched keys ([`crate::shard::watch`]). A token is valid only as long
+//! as its slot keeps the same primary.
+
+use ringhold_store::entry::Lookup;
+use ringhold_store::hash::KeyHash;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
+
+use super::{Key, ShardState};
+use crate::shard::watch::{DETACHED_MAX, DETACHED_MIN, Issuer, Token};
+
+impl ShardState {
+    /// Starts watching `key` and returns the token for [`ShardState::is_changed`].
+    pub fn watch(&mut self, key: Key<'_>, now: Now) -> Token {
+        let is_present = matches!(self.peek(key, now), Lookup::Hit(_));
+        let stamp = self.log.watches.add(key.namespace, key.at, is_present);
+        Token { namespace: key.namespace, issuer: self.issuer(key.at.slot), stamp }
+    }
+
+    /// Ends a watch that is not detached.
+    pub fn unwatch(&mut self, namespace: NamespaceId, at: KeyHash) {
+        self.log.watches.remove(namespace, at);
+    }
+
+    /// Lets a watch continue without a session, for a limited time.
+    pub fn detach_watch(&mut self, at: KeyHash, token: Token, now: Now) {
+        let count_max = DETACHED_MIN.max(DETACHED_MAX / self.limit_divisor);
+        self.log.watches.detach(at, token, now.instant, count_max);
+    }
+
+    /// Ends a detached watch, if this shard has it.
+    pub fn end_detached_watch(&mut self, at: KeyHash, token: Token) {
+        if token.issuer == self.issuer(at.slot) {
+            self.log.watches.end_detached(token.stamp);
+        }
+    }
+
+    /// Returns whether a watched key may have changed since `token` was issued. Expiry counts as a
+    /// change once the entry has been removed.
+    #[must_use]
+    pub fn is_changed(&self, at: KeyHash, token: Token) -> bool {
+        token.issuer != self.issuer(at.slot)
+            || self.log.watches.is_changed(token.namespace, at, token.stamp)
+    }
+
+    /// Returns the number of watched keys in this shard.
+    #[must_use]
+    pub fn watched(&self) -> usize {
+        self.log.watches.len()
+    }
+
+    fn issuer(&self, slot: Slot) -> Option<Issuer> {
+        let view = self.replicas()?.view();
+        Some(Issuer { member: view.me, epoch: view.map.slot(slot).epoch })
+    }
+}
