@@ -23,7 +23,7 @@ mod execute;
 mod forward;
 pub mod forwarded;
 mod hot_key_cache;
-pub(crate) mod intercept;
+mod intercept;
 mod keyless;
 mod latency;
 mod layout;
@@ -36,7 +36,7 @@ mod peer_backpressure;
 mod peer_batch;
 mod pending;
 mod route;
-pub(crate) mod throttle;
+mod throttle;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 pub(crate) mod blocked;
 pub(crate) mod http;
+pub(crate) mod interception;
 pub mod large_value;
 pub(crate) mod messaging;
 pub(crate) mod partial;
@@ -20,6 +21,7 @@ use ringhold_shard::access::Access;
 use ringhold_shard::client_registry::{ClientRecord, Input};
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::slot::Slot;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Decoder as HttpDecoder;
 use ringhold_wire::resp::count::CommandCounter;
@@ -27,7 +29,6 @@ use ringhold_wire::resp::decode::Decoder as RespDecoder;
 
 use crate::auth::http::{HttpAccess, HttpLogin};
 use crate::commands::{http as execute_http, unwatch_all, write_overloaded, write_too_slow};
-use crate::dispatch::throttle::Throttled;
 use crate::session::http::HttpSession;
 use crate::session::large_value::{Body, StreamedValue};
 pub use crate::session::reply_queue::Progress;
@@ -45,6 +46,14 @@ pub enum Disposition {
     HandOver,
     /// The connection is closed, for example on the client's request or after a protocol error.
     Close,
+}
+
+/// A write that is waiting for replication to catch up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Throttled {
+    pub(crate) since: Instant,
+    /// A slot of the write whose log is full, or `None` for a keyless command.
+    pub(crate) slot: Option<Slot>,
 }
 
 /// The state of one connection.

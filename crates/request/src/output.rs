@@ -112,6 +112,22 @@ impl Output {
     }
 }
 
+/// Appends `bytes` from offset `at` to `out`, with the large values copied in place.
+pub fn copy_inserts(bytes: &[u8], mut at: usize, inserts: &[Insert], out: &mut Vec<u8>) {
+    for insert in inserts {
+        out.extend_from_slice(&bytes[at..insert.at]);
+        let (mut from, end) = (insert.start, insert.start + insert.len);
+        while from < end {
+            let chunk = insert.value.chunk_at(from);
+            let chunk = &chunk[..chunk.len().min(end - from)];
+            out.extend_from_slice(chunk);
+            from += chunk.len();
+        }
+        at = insert.at;
+    }
+    out.extend_from_slice(&bytes[at..]);
+}
+
 #[cfg(test)]
 mod tests {
     use ringhold_types::time::Instant;

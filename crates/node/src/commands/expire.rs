@@ -4,12 +4,13 @@ use std::ops::Range;
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
+use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_store::entry::{Decision, Outcome};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::UnixTime;
 
 use super::entry::{self, Usage, ValueType};
-use super::options::{Base, DEADLINE_MAX_MILLIS, Unit};
+use super::options::{Base, Unit};
 use super::{Call, CommandResult};
 
 /// `TTL key`

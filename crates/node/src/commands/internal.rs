@@ -6,6 +6,7 @@
 use ringhold_cluster::codec::{Decode, Encode, encoded_struct};
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
+use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_shard::content_types;
 use ringhold_shard::watch::Token;
 use ringhold_store::collection::{Delta, Kind};
@@ -18,7 +19,6 @@ use ringhold_wire::resp::table::CommandId;
 use super::atomic::LockScope;
 use super::entry::{self, ValueType};
 use super::keys::Source;
-use super::options::DEADLINE_MAX_MILLIS;
 use super::strings::bulk_of;
 use super::{Call, CommandResult};
 use crate::session::queue::Queue;

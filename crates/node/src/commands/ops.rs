@@ -1,6 +1,7 @@
 //! Conditional writes of a single entry, shared by the HTTP handlers and the RESP commands.
 
 use ringhold_request::args::LargeArg;
+use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_request::number;
 use ringhold_shard::access::Access;
 use ringhold_shard::content_types::OwnedContentType;
@@ -9,7 +10,7 @@ use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::entry::{self, EntryError, Target};
-use super::options::{DEADLINE_MAX_MILLIS, Expiry};
+use super::options::Expiry;
 
 /// The TTL options of a write.
 #[derive(Clone, Copy, Debug)]

@@ -2,16 +2,13 @@
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
+use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::{Duration, UnixTime};
 
 use super::Call;
 use super::wall_time::WallTime;
-
-/// The latest possible deadline, in Unix milliseconds (November 2059). The store keeps deadlines in
-/// 40 bits, counted from 2025. Later deadlines are clamped to this one.
-pub(crate) const DEADLINE_MAX_MILLIS: u64 = 1_735_689_600_000 + (1 << 40) - 2;
 
 /// How a write sets a key's TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

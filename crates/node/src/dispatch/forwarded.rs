@@ -10,7 +10,7 @@ use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
     ClientProtocol, Frame, Outcome, PEER_SESSION_FIRST, SHORT_LEN_MAX, connection_and_number_of,
 };
-use ringhold_request::output::{Insert, Output};
+use ringhold_request::output::{Insert, Output, copy_inserts};
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member};
 use smallvec::SmallVec;
@@ -154,20 +154,4 @@ impl PeerSessions {
 /// Appends one connection's output to `out`, copying its large values in place.
 pub fn copy_output(output: &Output, reply: ConnectionOutput<'_>, out: &mut Vec<u8>) {
     copy_inserts(&output.bytes[..reply.to], reply.from, reply.inserts, out);
-}
-
-/// Appends `bytes` from offset `at` to `out`, with the large values copied in place.
-pub(crate) fn copy_inserts(bytes: &[u8], mut at: usize, inserts: &[Insert], out: &mut Vec<u8>) {
-    for insert in inserts {
-        out.extend_from_slice(&bytes[at..insert.at]);
-        let (mut from, end) = (insert.start, insert.start + insert.len);
-        while from < end {
-            let chunk = insert.value.chunk_at(from);
-            let chunk = &chunk[..chunk.len().min(end - from)];
-            out.extend_from_slice(chunk);
-            from += chunk.len();
-        }
-        at = insert.at;
-    }
-    out.extend_from_slice(&bytes[at..]);
 }

@@ -20,33 +20,10 @@ use crate::routing::client_context::ClientContext;
 use crate::routing::local_commands::{LocalCommands, is_local};
 use crate::routing::merge::Merge;
 use crate::routing::scripts;
+use crate::session::interception::Interception;
 use crate::session::reply_queue::{Part, Scatter};
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::session::{ProtocolState, Session};
-
-/// The state of a request whose forwarded part is in flight or has just been answered.
-#[derive(Debug)]
-pub(crate) struct Interception {
-    /// For a transaction, its local commands and the client's reply mode. `None` for a broadcast.
-    transaction: Option<(LocalCommands, ReplyMode)>,
-    reply: Option<Vec<u8>>,
-}
-
-impl Interception {
-    pub(super) fn into_reply(self) -> Option<Vec<u8>> {
-        self.reply
-    }
-
-    /// Returns whether the reply is an error, which no invalidation has to wait for.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.reply.as_ref().is_some_and(|reply| reply.starts_with(b"-"))
-    }
-
-    /// Returns whether the request may have changed data.
-    pub(crate) fn is_transaction(&self) -> bool {
-        self.transaction.is_some()
-    }
-}
 
 /// Returns the state of an authenticated RESP client of this node.
 fn resp_client(session: &mut Session) -> Option<&mut RespSession> {

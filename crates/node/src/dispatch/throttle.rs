@@ -15,15 +15,7 @@ use super::RequestBatch;
 use super::route::{RouteContext, RouteOutcome};
 use crate::session::reply_queue::HOLD_TIMEOUT;
 use crate::session::reply_queue::reservation::DEFERRAL_TIMEOUT;
-use crate::session::{PeerReplyState, Session};
-
-/// A write that is waiting for replication to catch up.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Throttled {
-    since: Instant,
-    /// A slot of the write whose log is full, or `None` for a keyless command.
-    slot: Option<Slot>,
-}
+use crate::session::{PeerReplyState, Session, Throttled};
 
 /// Returns whether writes to `slot` must wait for replication, and for nothing else.
 pub(super) fn is_throttled(slot: Slot, shards: &Shards, now: Now) -> bool {

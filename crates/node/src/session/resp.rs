@@ -17,9 +17,9 @@ use ringhold_wire::resp::table::find;
 
 use crate::auth::login::Login;
 use crate::commands::long_read::Progress;
-use crate::dispatch::intercept::Interception;
 use crate::memcache::MemcacheSession;
 use crate::routing::broadcast::BroadcastResult;
+use crate::session::interception::Interception;
 use crate::session::large_value::value_awaited;
 use crate::session::messaging::Messaging;
 use crate::session::queue::Queue;

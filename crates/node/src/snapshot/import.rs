@@ -6,6 +6,7 @@
 use std::ops::AddAssign;
 
 use ringhold_cluster::codec::encoded_struct;
+use ringhold_request::limits::DEADLINE_MAX_MILLIS;
 use ringhold_shard::collections::NewCollection;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{Built, Collection, Delta, DeltaWriter, Element, Kind};
@@ -16,7 +17,6 @@ use ringhold_types::time::{Now, UnixTime};
 
 use super::export::is_unordered;
 use super::page::{Contents, PageHeader, Part, Record};
-use crate::commands::options::DEADLINE_MAX_MILLIS;
 use crate::state::NodeState;
 
 /// The numbers of entries by their outcome.

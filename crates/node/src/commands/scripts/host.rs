@@ -2,7 +2,7 @@
 
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
-use ringhold_request::output::Output;
+use ringhold_request::output::{Output, copy_inserts};
 use ringhold_script::{Host, Shebang};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
@@ -10,7 +10,6 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find}
 
 use crate::auth::audit;
 use crate::commands::{Call, CommandResult, Limits, admit};
-use crate::dispatch::forwarded::copy_inserts;
 use crate::routing::split::{self, Scope};
 use crate::stats::{CallId, Counter};
 use crate::telemetry::redacted;
