@@ -18,7 +18,6 @@
 pub mod command;
 mod freshness;
 mod hot_keys;
-pub mod problem;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -34,6 +33,8 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Duration;
 use smallvec::SmallVec;
 pub use table::{RoutingTable, TableError};
+
+use crate::error::class::ErrorClass;
 
 /// Base delay of the exponential backoff, which doubles with each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(4);
@@ -62,6 +63,12 @@ pub enum AttemptOutcome {
     NotSent,
     /// The request was sent, but no response arrived.
     NoResponse,
+}
+
+impl From<ErrorClass> for AttemptOutcome {
+    fn from(class: ErrorClass) -> Self {
+        Self::Status(class.status)
+    }
 }
 
 /// The action to take after an attempt.

@@ -1,5 +1,7 @@
 //! Errors that clients see: command failures and cluster faults.
 
+pub mod class;
+
 use std::borrow::Cow;
 
 use ringhold_store::entry::UpdateError;
@@ -162,22 +164,4 @@ pub enum Fault {
     Down,
     /// Not executed: the slot had too few in-sync replicas for a write until the request timed out.
     TooFewReplicas,
-}
-
-impl Fault {
-    /// Returns whether a RESP reply is an error that a handover or failover in progress can cause.
-    pub fn is_transient(reply: &[u8]) -> bool {
-        reply.starts_with(b"-TRYAGAIN ") || reply.starts_with(b"-INDOUBT ")
-    }
-
-    /// Classifies a RESP reply by the error codes that nodes give to faults.
-    /// Returns `None` for any other reply.
-    pub fn from_reply(reply: &[u8]) -> Option<Self> {
-        match reply.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
-            b"TRYAGAIN" | b"NOREPLICAS" => Some(Self::NotServed),
-            b"CLUSTERDOWN" => Some(Self::Down),
-            b"INDOUBT" => Some(Self::InDoubt),
-            _ => None,
-        }
-    }
 }

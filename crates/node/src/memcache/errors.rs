@@ -5,6 +5,7 @@
 //! word.
 
 use ringhold_request::error::Failure;
+use ringhold_request::error::class::for_memcached;
 use ringhold_request::output::Output;
 use ringhold_store::entry::UpdateError;
 use ringhold_wire::memcache::Invalid;
@@ -49,17 +50,8 @@ pub(crate) fn translate(
         list_error.get_or_insert(reply);
         return;
     }
-    let mut words = text.splitn(2, |&byte| byte == b' ');
-    let (code, rest) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let (kind, message) = match code {
-        b"TOOLARGE" => return envelope.refuse(Invalid::TooLarge, out),
-        b"NOTNUMERIC" => (ErrorKind::NotNumeric, rest),
-        b"NOAUTH" | b"NOPERM" | b"WRONGPASS" => (ErrorKind::Denied, text),
-        b"WRONGTYPE" => (ErrorKind::Invalid, text),
-        b"OOM" => (ErrorKind::OutOfMemory, &b"out of memory storing object"[..]),
-        b"TRYAGAIN" | b"CLUSTERDOWN" | b"NOREPLICAS" => (ErrorKind::Temporary, text),
-        b"ERR" => (ErrorKind::Internal, rest),
-        _ => (ErrorKind::Internal, text),
-    };
-    envelope.error(kind, message, out);
+    match for_memcached(text) {
+        Some((kind, message)) => envelope.error(kind, message, out),
+        None => envelope.refuse(Invalid::TooLarge, out),
+    }
 }

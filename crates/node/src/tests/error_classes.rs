@@ -1,7 +1,6 @@
 //! Tests that clients classify the errors that the handlers write.
 
-use ringhold_request::client_policy::command::{SCRIPT_ERROR, classify_script};
-use ringhold_request::client_policy::problem::{ErrorClass, classify};
+use ringhold_request::error::class::{ErrorClass, SCRIPT_ERROR, classify, classify_script};
 use ringhold_request::error::{Failure, Fault};
 use ringhold_request::output::Output;
 use ringhold_store::entry::UpdateError;

@@ -3,33 +3,16 @@
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, find};
 
 use super::Effect;
-use super::problem::{ErrorClass, classify};
 use crate::args::blocking::Request;
 use crate::args::{Args, ranges_of};
 use crate::number::parse_i64;
 
-/// The problem code of a script that failed, and whose earlier writes may remain.
-pub const SCRIPT_ERROR: &str = "script-error";
 /// The problem code of a command that [needs a connection](CommandRules::needs_connection).
 pub const NEEDS_CONNECTION: &str = "needs-connection";
 /// The explanation of [`NEEDS_CONNECTION`].
 pub const NEEDS_CONNECTION_DETAIL: &str = "this command changes the state of a RESP connection: \
      name a namespace instead of SELECT, send a script or a whole transaction instead of MULTI \
      and WATCH, and use /v1/channels instead of SUBSCRIBE";
-
-/// The starts of the errors that come from routing a script, and not from running it.
-const ROUTING_ERRORS: [&str; 10] = [
-    "TRYAGAIN the key's slot is",
-    "TRYAGAIN too many bytes",
-    "CLUSTERDOWN The cluster",
-    "NOREPLICAS Not enough",
-    "INDOUBT ",
-    "NOAUTH ",
-    "NOPERM ",
-    "ERR max number of clients",
-    "ERR the command comes too slowly",
-    "ERR Protocol error: ",
-];
 
 /// What the command table says about a command. An unknown one counts as a write without keys.
 #[derive(Clone, Copy, Debug)]
@@ -88,26 +71,4 @@ impl CommandRules {
         });
         idxs.filter_map(|idx| args.get(idx).copied())
     }
-}
-
-/// Classifies the error reply to a command other than a script.
-#[must_use]
-pub fn classify_command(error: &[u8]) -> ErrorClass {
-    match classify(error) {
-        class if error.starts_with(b"CROSSSLOT ") => ErrorClass { code: "cross-slot", ..class },
-        // The caller chose the command, so this is not a defect of the server.
-        class @ ErrorClass { status: 501, .. } => ErrorClass { status: 400, ..class },
-        class => class,
-    }
-}
-
-/// Classifies the error reply to a script. An error of a command inside it must not cause a retry.
-#[must_use]
-pub fn classify_script(error: &[u8]) -> ErrorClass {
-    if ROUTING_ERRORS.iter().any(|start| error.starts_with(start.as_bytes())) {
-        return classify(error);
-    }
-    let is_missing = error.starts_with(b"NOSCRIPT ");
-    let (status, code) = if is_missing { (404, "no-such-script") } else { (409, SCRIPT_ERROR) };
-    ErrorClass { status, code, closes_connection: false }
 }

@@ -4,8 +4,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ringhold_request::client_policy::command::{
-    CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL, SCRIPT_ERROR,
+    CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL,
 };
+use ringhold_request::error::class::SCRIPT_ERROR;
 use ringhold_wire::resp::reply::{Decoder, Item};
 use serde_json::Value;
 

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
-use ringhold_request::client_policy::command::{classify_command, classify_script};
-use ringhold_request::client_policy::problem::{classify, detail};
+use ringhold_request::error::class::{classify, classify_command, classify_script, detail};
 use ringhold_types::entry::Version;
 use ringhold_wire::http::decode::TTL_MAX;
 use ringhold_wire::resp::command::{Arg, command, command_with_numbers};

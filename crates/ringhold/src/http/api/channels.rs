@@ -9,7 +9,7 @@ use hyper::Method;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
-use ringhold_request::client_policy::command::classify_command;
+use ringhold_request::error::class::classify_command;
 use ringhold_request::json::write_bytes;
 use ringhold_shard::messaging::MESSAGE_LEN_MAX;
 use ringhold_types::id::NamespaceId;

@@ -11,9 +11,9 @@ use hyper::http::request::Parts;
 use ringhold_node::auth::http::AccessError;
 use ringhold_node::auth::{Permission, Target};
 use ringhold_request::client_policy::command::{
-    CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL, SCRIPT_ERROR, classify_command,
-    classify_script,
+    CommandRules, NEEDS_CONNECTION, NEEDS_CONNECTION_DETAIL,
 };
+use ringhold_request::error::class::{SCRIPT_ERROR, classify_command, classify_script};
 use ringhold_request::json::write_reply;
 use ringhold_types::size::ByteSize;
 use ringhold_wire::resp::Protocol;

@@ -1,7 +1,15 @@
-//! Maps RESP errors to HTTP statuses and problem codes, so that clients apply one retry policy to
-//! both protocols.
+//! Classifies RESP errors by their text: as HTTP statuses and problem codes, as memcached errors,
+//! and as faults of the cluster.
+//!
+//! Errors travel between nodes and to clients as text, and released versions match these prefixes,
+//! so they must not change.
 
-use super::AttemptOutcome;
+use ringhold_wire::memcache::encode::ErrorKind;
+
+use super::Fault;
+
+/// The problem code of a script that failed, and whose earlier writes may remain.
+pub const SCRIPT_ERROR: &str = "script-error";
 
 /// The HTTP equivalent of a RESP error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,12 +20,6 @@ pub struct ErrorClass {
     pub code: &'static str,
     /// Whether the node ignores all further requests on the connection.
     pub closes_connection: bool,
-}
-
-impl From<ErrorClass> for AttemptOutcome {
-    fn from(class: ErrorClass) -> Self {
-        Self::Status(class.status)
-    }
 }
 
 /// An error prefix with its HTTP status and problem code.
@@ -65,6 +67,20 @@ const CONNECTION_ERRORS: &[PrefixMapping] = &[
     ("ERR Protocol error: ", 400, "bad-command"),
 ];
 
+/// The starts of the errors that come from routing a script, and not from running it.
+const ROUTING_ERRORS: [&str; 10] = [
+    "TRYAGAIN the key's slot is",
+    "TRYAGAIN too many bytes",
+    "CLUSTERDOWN The cluster",
+    "NOREPLICAS Not enough",
+    "INDOUBT ",
+    "NOAUTH ",
+    "NOPERM ",
+    "ERR max number of clients",
+    "ERR the command comes too slowly",
+    "ERR Protocol error: ",
+];
+
 /// Classifies a RESP error, given without the leading `-` and the line break.
 #[must_use]
 pub fn classify(error: &[u8]) -> ErrorClass {
@@ -85,6 +101,64 @@ pub fn detail(error: &[u8]) -> &[u8] {
     match end.map(|end| error.split_at(end)) {
         Some(([_, _, ..], [b' ', rest @ ..])) => rest,
         _ => error,
+    }
+}
+
+/// Classifies the error reply to a command other than a script.
+#[must_use]
+pub fn classify_command(error: &[u8]) -> ErrorClass {
+    match classify(error) {
+        class if error.starts_with(b"CROSSSLOT ") => ErrorClass { code: "cross-slot", ..class },
+        // The caller chose the command, so this is not a defect of the server.
+        class @ ErrorClass { status: 501, .. } => ErrorClass { status: 400, ..class },
+        class => class,
+    }
+}
+
+/// Classifies the error reply to a script. An error of a command inside it must not cause a retry.
+#[must_use]
+pub fn classify_script(error: &[u8]) -> ErrorClass {
+    if ROUTING_ERRORS.iter().any(|start| error.starts_with(start.as_bytes())) {
+        return classify(error);
+    }
+    let is_missing = error.starts_with(b"NOSCRIPT ");
+    let (status, code) = if is_missing { (404, "no-such-script") } else { (409, SCRIPT_ERROR) };
+    ErrorClass { status, code, closes_connection: false }
+}
+
+/// Returns the kind and the message of the memcached error for a RESP error. Returns `None` for a
+/// value that is too large, for which that protocol has a fixed reply.
+#[must_use]
+pub fn for_memcached(text: &[u8]) -> Option<(ErrorKind, &[u8])> {
+    let mut words = text.splitn(2, |&byte| byte == b' ');
+    let (code, rest) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    Some(match code {
+        b"TOOLARGE" => return None,
+        b"NOTNUMERIC" => (ErrorKind::NotNumeric, rest),
+        b"NOAUTH" | b"NOPERM" | b"WRONGPASS" => (ErrorKind::Denied, text),
+        b"WRONGTYPE" => (ErrorKind::Invalid, text),
+        b"OOM" => (ErrorKind::OutOfMemory, &b"out of memory storing object"[..]),
+        b"TRYAGAIN" | b"CLUSTERDOWN" | b"NOREPLICAS" => (ErrorKind::Temporary, text),
+        b"ERR" => (ErrorKind::Internal, rest),
+        _ => (ErrorKind::Internal, text),
+    })
+}
+
+impl Fault {
+    /// Returns whether a RESP reply is an error that a handover or failover in progress can cause.
+    pub fn is_transient(reply: &[u8]) -> bool {
+        reply.starts_with(b"-TRYAGAIN ") || reply.starts_with(b"-INDOUBT ")
+    }
+
+    /// Classifies a RESP reply by the error codes that nodes give to faults.
+    /// Returns `None` for any other reply.
+    pub fn from_reply(reply: &[u8]) -> Option<Self> {
+        match reply.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
+            b"TRYAGAIN" | b"NOREPLICAS" => Some(Self::NotServed),
+            b"CLUSTERDOWN" => Some(Self::Down),
+            b"INDOUBT" => Some(Self::InDoubt),
+            _ => None,
+        }
     }
 }
 
