@@ -1,84 +1,38 @@
-//! Request handlers: RESP commands, in one module per command family, and HTTP requests on keys.
+//! Request handlers: RESP commands, grouped by what they work on, and HTTP requests on keys.
+//!
+//! The families are under [`strings`], [`collections`], [`keys`], [`connection`] and [`server`].
+//! The other modules serve several of them.
 //!
 //! A RESP handler is a function that takes a [`Call`]. It parses its arguments, accesses the shards
 //! through the call, and appends its reply. If it returns a [`Failure`], any output that it has
 //! appended is discarded. The table in [`ringhold_wire::resp::table`] has one row per command,
 //! which names the handler.
 
-mod acl;
 mod atomic;
-mod backup;
-mod bitfields;
-mod bitmaps;
-pub(crate) mod blocking;
-mod client;
-pub(crate) mod cluster;
-pub(crate) mod collection;
-mod command;
-mod compare;
-mod config;
+pub(crate) mod collections;
 mod connection;
-pub(crate) mod conversion;
-mod counters;
 mod deferral;
-mod diagnostics;
-mod dump;
-mod elements;
 mod entry;
 mod event_names;
-mod expire;
-mod field_ttls;
-pub(crate) mod gather;
-mod hashes;
-mod hotkeys;
 pub mod http;
-mod hyperloglog;
-mod info;
-mod internal;
-mod key_counts;
-mod keys;
-pub mod keyspace;
-mod latency;
+pub mod keys;
 pub(crate) mod layout;
-mod lcs;
-mod lists;
-mod load;
-pub(crate) mod long_read;
-mod object;
 mod observed;
 mod ops;
 pub(crate) mod options;
-mod pairs;
-mod pubsub;
-mod ranges;
-mod reports;
 mod request_limits;
-mod restore;
 mod scripts;
-mod server;
-mod sets;
-mod sorted_ranges;
-mod sorted_sets;
-pub(crate) mod streams;
-mod string_call;
+pub(crate) mod server;
 mod strings;
 mod timing;
-mod traces;
-mod tracking;
-mod transactions;
-mod versions;
 mod wall_time;
 
-pub(crate) use config::shared_config_set;
 pub(crate) use connection::changes_protocol;
+pub use connection::transactions::unwatch_all;
+pub(crate) use connection::transactions::{detach_watched, finish_forwarded};
 pub(crate) use deferral::Deferred;
-pub(crate) use info::has_keyspace_section;
-pub(crate) use internal::{ANY_HEADER, header_for_import, header_for_result, kind_of_header};
-pub(crate) use key_counts::KeyCounts;
 pub(crate) use keys::copy_options;
-pub(crate) use lcs::LcsOptions;
-pub use load::{load_report, load_text};
-pub(crate) use pairs::{Pairs, SlotPairs};
+pub(crate) use keys::internal::{ANY_HEADER, header_for_import, header_for_result, kind_of_header};
 pub(crate) use request_limits::Limits;
 use ringhold_request::args::{Args, LargeArg};
 use ringhold_request::error::{Failure, Fault};
@@ -97,10 +51,24 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::{Command, CommandId, Flags, Traits};
+pub(crate) use server::config::shared_config_set;
+pub(crate) use server::info::has_keyspace_section;
+pub(crate) use server::key_counts::KeyCounts;
+pub use server::load::{load_report, load_text};
+pub(crate) use strings::lcs::LcsOptions;
+pub(crate) use strings::pairs::{Pairs, SlotPairs};
 pub(crate) use strings::{PlainSet, reply_to_get, set_plain};
-pub use transactions::unwatch_all;
-pub(crate) use transactions::{detach_watched, finish_forwarded};
 
+use self::collections::{
+    blocking, elements, field_ttls, gather, hashes, lists, sets, sorted_ranges, sorted_sets,
+    streams,
+};
+use self::connection::{client, pubsub, transactions};
+use self::keys::{dump, expire, keyspace, object, restore};
+use self::server::{acl, cluster, command, config, hotkeys, info, latency, traces};
+use self::strings::{
+    bitfields, bitmaps, compare, counters, hyperloglog, lcs, pairs, ranges, versions,
+};
 use crate::session::Disposition;
 use crate::session::resp::{ReplyMode, RespSession};
 use crate::state::NodeState;

@@ -21,12 +21,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ringhold_cluster::map::slot_set::SlotSet;
-use ringhold_store::hash::HashSeed;
-use ringhold_types::prng::Prng;
-use ringhold_types::slot::Slot;
-use ringhold_types::time::{Duration, Instant};
-
 pub use hot::HotKey;
 use hot::HotKeys;
 pub(crate) use hot::KEY_LEN_MAX;
@@ -34,6 +28,11 @@ use hot_key_hints::HotKeyHints;
 pub(crate) use keys::SampledKeys;
 use long_term::Checkpoint;
 pub use long_term::LongTermLoad;
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_store::hash::HashSeed;
+use ringhold_types::prng::Prng;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::{Duration, Instant};
 pub(crate) use session::{Tracking, TrackingOptions, TrackingReport};
 
 /// A measured quantity.

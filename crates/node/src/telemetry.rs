@@ -19,16 +19,15 @@ pub(crate) mod spikes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+pub use distribution::Distribution;
+use monitor::Feed;
+pub(crate) use redaction::{http_args, redacted};
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::table::{COMMANDS, CommandId};
-
-pub use distribution::Distribution;
-pub(crate) use redaction::{http_args, redacted};
-
-use crate::stats::CallId;
-use monitor::Feed;
 use slow_log::SlowLog;
 use spikes::Spikes;
+
+use crate::stats::CallId;
 
 /// With a slow log threshold below this, constant-time commands may qualify, so the node traces.
 const TRACING_THRESHOLD: Duration = Duration::from_millis(1);

@@ -5,6 +5,7 @@ mod audit_log;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use audit_log::AuditLog;
 use ringhold_cluster::map::command::Command;
 use ringhold_node::auth::audit::Event;
 use ringhold_node::auth::file::AclFile;
@@ -16,7 +17,6 @@ use crate::clock::boot_time;
 use crate::random::random_bytes;
 use crate::settings::{NodeConfig, SettingsError};
 use crate::shared::Shared;
-use audit_log::AuditLog;
 
 #[derive(Debug)]
 struct Host {

@@ -32,6 +32,8 @@ use std::task::Poll;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use access::Caller;
+pub(crate) use api::namespaces::Ack;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::service::service_fn;
@@ -39,20 +41,16 @@ use hyper::{Request, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
-use tokio::sync::mpsc;
-
 pub(crate) use local_dispatch::{LocalDispatcher, RequestOutput};
-
-pub(crate) use api::namespaces::Ack;
+use routes::State;
 pub(crate) use server::handover::HandedOver;
+use server::idle_timeout::Activity;
+use server::unauthenticated::Unauthenticated;
+use tokio::sync::mpsc;
 
 use crate::monitoring::Recorder;
 use crate::shared::{Admission, Shared};
 use crate::worker::mailbox::Mailbox;
-use access::Caller;
-use routes::State;
-use server::idle_timeout::Activity;
-use server::unauthenticated::Unauthenticated;
 
 /// Maximum number of connections queued for the control plane. Further connections are closed.
 const WAITING_MAX: usize = 1024;

@@ -9,8 +9,13 @@ mod loader;
 use std::io::{self, BufWriter};
 use std::time::Duration;
 
+pub use atomic_file::AtomicFile;
+pub(crate) use directory::SnapshotDir;
+pub(crate) use loader::{LoadFailure, Loader};
 use ringhold_cluster::map::node::NodeState;
 use ringhold_cluster::map::view::View;
+pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};
+pub use ringhold_node::snapshot::page::{Page, Part};
 use ringhold_node::snapshot::save::FinalState;
 use ringhold_types::size::ByteSize;
 use ringhold_types::time::Instant;
@@ -18,11 +23,6 @@ use ringhold_types::time::Instant;
 use crate::clock::boot_time;
 use crate::http::api::namespaces::settings_json;
 use crate::shared::Shared;
-pub use atomic_file::AtomicFile;
-pub(crate) use directory::SnapshotDir;
-pub(crate) use loader::{LoadFailure, Loader};
-pub use ringhold_node::snapshot::file::{Block, FileReader, FileWriter, SavedNamespace};
-pub use ringhold_node::snapshot::page::{Page, Part};
 
 /// Size of the buffer between a snapshot and its file.
 pub const BUFFER_LEN: usize = 256 * 1024;

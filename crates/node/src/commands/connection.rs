@@ -1,14 +1,19 @@
 //! Connection commands: handshake, authentication, database selection and reset.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
+pub(super) mod client;
+pub(super) mod pubsub;
+pub(super) mod tracking;
+pub(super) mod transactions;
+
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::limits::{DEFAULT_USER, REDIS_VERSION};
 use ringhold_request::number;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
+use transactions::unwatch_all;
 
-use super::transactions::unwatch_all;
 use super::{Call, CommandResult};
 use crate::auth::LoginError;
 use crate::state::NodeState;
@@ -169,7 +174,7 @@ pub(super) fn hello(call: &mut Call<'_, '_>) -> CommandResult {
     }
     let id = i64::try_from(call.session.record.id).unwrap_or(i64::MAX);
     let mode = if call.session.is_cluster_view { "cluster" } else { "standalone" };
-    let zone = super::cluster::availability_zone(call.node);
+    let zone = super::server::cluster::availability_zone(call.node);
     let mut reply = call.reply();
     reply.map(7 + usize::from(zone.is_some()));
     for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {

@@ -17,7 +17,7 @@ use crate::stats::Counter;
 
 /// The type of value that an operation accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ValueType {
+pub(crate) enum ValueType {
     /// Every type. For operations that replace the value or do not look at it.
     Any,
     String,

@@ -7,7 +7,8 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::{CommandId, Group, Routing, Steps};
 use smallvec::{SmallVec, smallvec};
 
-use super::{bitfields, internal};
+use super::keys::internal;
+use super::strings::bitfields;
 use crate::routing::merge::{elements, head};
 
 /// A command that has changed the key in argument `idx`.

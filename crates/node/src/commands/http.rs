@@ -21,7 +21,9 @@ use ringhold_wire::http::encode::{Comparison, matches_version};
 use ringhold_wire::http::routes::decode_name;
 
 use super::entry::{Target, ValueType};
-use super::ops::{self, DeleteResult, NewValue, NotStored, Stored, TtlOptions};
+use super::ops::{
+    DeleteResult, NewValue, NotStored, Stored, TtlOptions, {self},
+};
 use super::options::Expiry;
 use crate::auth::http::AccessError;
 use crate::session::Disposition;

@@ -1,6 +1,14 @@
 //! Commands that work on keys of any value type.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
+pub(crate) mod conversion;
+pub(super) mod dump;
+pub(super) mod expire;
+pub(super) mod internal;
+pub mod keyspace;
+pub(super) mod object;
+pub(super) mod restore;
+
 use std::sync::Arc;
 
 use ringhold_request::args::Args;

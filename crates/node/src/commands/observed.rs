@@ -17,9 +17,10 @@ use ringhold_store::entry::Lookup;
 use ringhold_wire::resp::table::{CommandId, Flags, Group};
 
 use super::atomic::LockScope;
+use super::collections::blocking;
+use super::collections::streams::SideEffect;
 use super::event_names::Facts;
-use super::streams::SideEffect;
-use super::{Call, CommandResult, blocking, event_names};
+use super::{Call, CommandResult, event_names};
 
 /// `CLUSTER AS-CLIENT caller`, which has no reply.
 pub(super) fn as_client(call: &mut Call<'_, '_>) -> CommandResult {

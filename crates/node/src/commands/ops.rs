@@ -9,7 +9,9 @@ use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Outcome, Put, Value,
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::{Duration, UnixTime};
 
-use super::entry::{self, EntryError, Target};
+use super::entry::{
+    EntryError, Target, {self},
+};
 use super::options::Expiry;
 
 /// The TTL options of a write.

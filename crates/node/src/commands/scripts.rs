@@ -12,6 +12,7 @@ use ringhold_wire::resp::table::CommandId;
 use self::host::{Rules, ScriptHost};
 use super::atomic::LockScope;
 use super::{Call, CommandResult};
+use crate::commands::server::command::help;
 
 /// Lower bound of the limit on a script's heap, in bytes. Above it, that is half the node's memory.
 const HEAP_LEN_MIN: usize = 32 << 20;
@@ -203,7 +204,7 @@ pub(super) fn script(call: &mut Call<'_, '_>) -> CommandResult {
         b"kill" => kill(call)?,
         b"debug" if args.is(2, "no") => call.reply().ok(),
         b"debug" => return Err(Failure::text("ERR there is no script debugger: use redis.log")),
-        _ => super::command::help(call, CommandId::Script),
+        _ => help(call, CommandId::Script),
     }
     Ok(())
 }

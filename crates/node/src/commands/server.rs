@@ -1,5 +1,19 @@
-//! Small server commands: `TIME`, `ROLE` and `WAIT`.
+//! Commands about the node and its cluster. This file has the small ones: `TIME`, `ROLE` and `WAIT`.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
+
+pub(super) mod acl;
+pub(super) mod backup;
+pub(crate) mod cluster;
+pub(super) mod command;
+pub(super) mod config;
+pub(super) mod diagnostics;
+pub(super) mod hotkeys;
+pub(super) mod info;
+pub(super) mod key_counts;
+pub(super) mod latency;
+pub(super) mod load;
+pub(super) mod reports;
+pub(super) mod traces;
 
 use std::sync::atomic::Ordering;
 

@@ -1,5 +1,17 @@
 //! String commands that read and write whole values.
 
+pub(super) mod bitfields;
+pub(super) mod bitmaps;
+pub(super) mod compare;
+pub(super) mod counters;
+pub(super) mod editor;
+pub(super) mod hyperloglog;
+pub(super) mod lcs;
+pub(super) mod pairs;
+pub(super) mod ranges;
+pub(super) mod versions;
+
+use compare::equals;
 use ringhold_request::args::{Args, LargeArg};
 use ringhold_request::error::Failure;
 use ringhold_request::output::Output;
@@ -13,9 +25,12 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
-use super::compare::equals;
-use super::entry::{self, ValueType};
-use super::ops::{self, NewValue, TtlOptions, put_as};
+use super::entry::{
+    ValueType, {self},
+};
+use super::ops::{
+    NewValue, TtlOptions, put_as, {self},
+};
 use super::options::{Base, Expiry, ExpiryOption, Unit};
 use super::{BatchContext, Call, CommandResult};
 use crate::stats::{CallId, Counter, Counts};

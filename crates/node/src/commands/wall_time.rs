@@ -10,7 +10,7 @@ const SKEW_MAX_MS: u64 = 1000;
 
 /// The relation between wall time and the node's deadline clock during one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct WallTime {
+pub(crate) struct WallTime {
     /// The node's deadline clock.
     now: UnixTime,
     /// Wall time minus the deadline clock.

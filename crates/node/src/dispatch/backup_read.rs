@@ -9,7 +9,9 @@ use ringhold_wire::resp::table::{CommandId, Flags};
 
 use super::route::RouteContext;
 use super::{RequestBatch, RequestKind};
-use crate::commands::http::{self, RequestContext};
+use crate::commands::http::{
+    RequestContext, {self},
+};
 use crate::routing::split::Scope;
 use crate::session::{ProtocolState, Session};
 use crate::stats::Counter;

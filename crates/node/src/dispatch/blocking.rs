@@ -18,7 +18,10 @@ use ringhold_wire::resp::encode::Encoder;
 
 use super::RequestBatch;
 use super::route::{RouteContext, RouteOutcome};
-use crate::commands::{self, BatchContext, cluster};
+use crate::commands::server::cluster;
+use crate::commands::{
+    BatchContext, {self},
+};
 use crate::layout::Gate;
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;

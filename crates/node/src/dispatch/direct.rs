@@ -12,7 +12,9 @@ use super::route::RouteContext;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::layout::{Gate, is_gated};
 use crate::routing::client_context::ClientContext;
-use crate::routing::split::{self, Kind};
+use crate::routing::split::{
+    Kind, {self},
+};
 use crate::session::reply_queue::direct::Target;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;

@@ -14,11 +14,14 @@ use ringhold_wire::resp::table::CommandId;
 use super::hot_key_cache::CacheDecision;
 use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
-use crate::commands::{self, cluster};
+use crate::commands::server::cluster;
+use crate::commands::{self};
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::Merge;
-use crate::routing::split::{self, RoutedCommand, Scope, SplitRequest};
+use crate::routing::split::{
+    RoutedCommand, Scope, SplitRequest, {self},
+};
 use crate::session::reply_queue::{Dependency, Part, Route, Scatter};
 use crate::session::resp::ReplyMode;
 use crate::session::{Disposition, ProtocolState, Session};

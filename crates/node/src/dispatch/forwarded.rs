@@ -10,7 +10,7 @@ use ringhold_request::error::Fault;
 use ringhold_request::forward_frame::{
     ClientProtocol, Frame, Outcome, PEER_SESSION_FIRST, SHORT_LEN_MAX, connection_and_number_of,
 };
-use ringhold_request::output::{Insert, Output, copy_inserts};
+use ringhold_request::output::{Output, copy_inserts};
 use ringhold_shard::locks::Shards;
 use ringhold_types::id::{MapIdx, Member};
 use smallvec::SmallVec;

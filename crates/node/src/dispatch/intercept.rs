@@ -15,7 +15,9 @@ use super::route::{Footprint, RouteContext, RouteOutcome};
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::commands;
 use crate::layout::locator::Locator;
-use crate::routing::broadcast::{self, BroadcastResult};
+use crate::routing::broadcast::{
+    BroadcastResult, {self},
+};
 use crate::routing::client_context::ClientContext;
 use crate::routing::local_commands::{LocalCommands, is_local};
 use crate::routing::merge::Merge;

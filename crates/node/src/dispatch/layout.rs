@@ -17,7 +17,9 @@ use crate::commands::layout::cross_slot;
 use crate::commands::{BatchContext, http};
 use crate::layout::locator::Locator;
 use crate::layout::{Gate, is_gated};
-use crate::routing::split::{self, Scope};
+use crate::routing::split::{
+    Scope, {self},
+};
 use crate::session::reply_queue::ACK_TIMEOUT;
 use crate::session::{ProtocolState, Session};
 use crate::state::NodeState;

@@ -10,14 +10,18 @@ use ringhold_shard::access::Access;
 use ringhold_types::time::Now;
 use ringhold_wire::memcache::decode::{Decoded, Decoder};
 use ringhold_wire::memcache::encode::{Envelope, Exchange};
-use ringhold_wire::memcache::{self as wire, Format, Invalid, Operation};
+use ringhold_wire::memcache::{
+    Format, Invalid, Operation, {self as wire},
+};
 use ringhold_wire::resp::table::CommandId;
 
 use super::route::{RouteContext, RouteOutcome};
 use super::{ConnectionInput, Request, RequestBatch, RequestKind};
 use crate::commands::{BatchContext, Call};
 use crate::layout::Gate;
-use crate::memcache::{self, access, errors};
+use crate::memcache::{
+    access, errors, {self},
+};
 use crate::routing::split::Scope;
 use crate::session::resp::RespSession;
 use crate::session::{Disposition, ProtocolState, Session};

@@ -20,7 +20,9 @@ use ringhold_wire::resp::table::CommandId;
 use super::forwarded::PeerSessions;
 use super::route::{Footprint, RouteContext};
 use super::{RequestBatch, RequestKind, Sessions};
-use crate::routing::split::{self, Kind};
+use crate::routing::split::{
+    Kind, {self},
+};
 use crate::session::{PeerReplyState, ProtocolState, Session};
 use crate::state::NodeState;
 

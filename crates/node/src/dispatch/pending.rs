@@ -15,7 +15,9 @@ use super::RequestBatch;
 use super::route::RouteContext;
 use crate::session::Session;
 use crate::session::pending::SessionFormatter;
-use crate::session::reply_queue::{self, Dependency, ReplyQueue, Resume, Scatter};
+use crate::session::reply_queue::{
+    Dependency, ReplyQueue, Resume, Scatter, {self},
+};
 use crate::stats::Counter;
 
 /// A reply of the current connection that cannot be sent with this batch.

@@ -30,7 +30,9 @@ use crate::commands::layout::is_refused_in_cluster;
 use crate::commands::{BatchContext, http, unwatch_all};
 use crate::layout::locator::Locator;
 use crate::routing::client_context::ClientContext;
-use crate::routing::split::{self, Scope};
+use crate::routing::split::{
+    Scope, {self},
+};
 use crate::session::pending::SessionFormatter;
 use crate::session::reply_queue::{Dependency, HOLD_TIMEOUT, ReplyFormatter as _, ReplyQueue};
 use crate::session::resp::{ReplyMode, RespSession};

@@ -19,8 +19,9 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use super::{Gate, NamespaceRules, Rules};
-use crate::commands::keyspace::{ScanPosition, entries};
-use crate::commands::{BatchContext, conversion};
+use crate::commands::BatchContext;
+use crate::commands::keys::conversion;
+use crate::commands::keys::keyspace::{ScanPosition, entries};
 use crate::namespaces::configure;
 use crate::state::NodeState;
 

@@ -9,7 +9,7 @@ use ringhold_request::error::class::for_memcached;
 use ringhold_request::output::Output;
 use ringhold_store::entry::UpdateError;
 use ringhold_wire::memcache::Invalid;
-use ringhold_wire::memcache::encode::{Envelope, ErrorKind};
+use ringhold_wire::memcache::encode::Envelope;
 
 use crate::commands::write_error;
 use crate::stats::Counts;

@@ -16,7 +16,9 @@ use super::merge::{elements, head};
 use super::scatter::{Route, Subject};
 use super::scripts;
 use super::split::{RoutedCommand, encode_args, encode_command};
-use crate::commands::{self, KeyCounts};
+use crate::commands::{
+    KeyCounts, {self},
+};
 use crate::session::resp::RespSession;
 use crate::state::NodeState;
 

@@ -8,8 +8,12 @@
 use ringhold_request::args::Args;
 use ringhold_wire::resp::table::CommandId;
 
-use super::split::{self, Scope};
-use crate::commands::{self, parse_database};
+use super::split::{
+    Scope, {self},
+};
+use crate::commands::{
+    parse_database, {self},
+};
 use crate::layout::locator::Locator;
 use crate::session::queue::Queue;
 

@@ -11,7 +11,7 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
 use crate::commands::LcsOptions;
-use crate::commands::keyspace::ScanPosition;
+use crate::commands::keys::keyspace::ScanPosition;
 
 /// The rule for combining the replies to a request's parts.
 #[derive(Clone, Debug)]

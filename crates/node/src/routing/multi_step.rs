@@ -26,7 +26,9 @@ use ringhold_wire::resp::table::{CommandId, Routing, Steps};
 
 use crate::layout::locator::Locator;
 use crate::routing::merge::WriteProgress;
-use crate::routing::split::{self, encode_args};
+use crate::routing::split::{
+    encode_args, {self},
+};
 use crate::session::resp::RespSession;
 
 /// Maps keys to slots and slots to primaries.

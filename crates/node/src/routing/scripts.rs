@@ -13,7 +13,9 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::merge::{elements, head};
-use super::split::{self, encode_args, encode_command};
+use super::split::{
+    encode_args, encode_command, {self},
+};
 use crate::layout::locator::Locator;
 use crate::session::queue::Queue;
 use crate::state::NodeState;

@@ -20,7 +20,9 @@ use super::resp::RespSession;
 use super::{ForwardedOrigin, HotKeyLease, PeerReplyState, ProtocolState, Session};
 use crate::auth::http::{HttpAccess, Principal};
 use crate::auth::login::Login;
-use crate::commands::{self, http};
+use crate::commands::{
+    http, {self},
+};
 use crate::session::reply_queue::{Claim, Progress, RETRY_INTERVAL, ReplyFormatter, ReplyQueue};
 use crate::state::NodeState;
 

@@ -16,7 +16,7 @@ use ringhold_wire::resp::prefix_cache::PrefixCache;
 use ringhold_wire::resp::table::find;
 
 use crate::auth::login::Login;
-use crate::commands::long_read::Progress;
+use crate::commands::collections::long_read::Progress;
 use crate::memcache::MemcacheSession;
 use crate::routing::broadcast::BroadcastResult;
 use crate::session::interception::Interception;

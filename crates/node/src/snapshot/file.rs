@@ -4,7 +4,9 @@
 //! change, a missing or reordered block, and a truncation are therefore all detected.
 
 use std::fmt;
-use std::io::{self, Read, Write};
+use std::io::{
+    Read, Write, {self},
+};
 use std::sync::Arc;
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, encoded_struct};

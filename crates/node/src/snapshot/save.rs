@@ -1,6 +1,8 @@
 //! Writes the snapshot of a node that stops.
 
-use std::io::{self, Write};
+use std::io::{
+    Write, {self},
+};
 use std::sync::Arc;
 
 use ringhold_cluster::map::node::NodeState as MemberState;

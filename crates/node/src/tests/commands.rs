@@ -10,7 +10,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 
 use super::World;
-use crate::commands::long_read::STEP_COUNT;
+use crate::commands::collections::long_read::STEP_COUNT;
 
 /// The time of a [`World`] in Unix seconds (2027-01-15).
 const NOW_S: u64 = 1_800_000_000;

@@ -5,7 +5,9 @@ use ringhold_request::error::{Failure, Fault};
 use ringhold_request::output::Output;
 use ringhold_store::entry::UpdateError;
 
-use crate::commands::{self, http};
+use crate::commands::{
+    http, {self},
+};
 
 /// Returns the error that `write` produces, without the leading `-` and the line break.
 fn written(write: impl FnOnce(&mut Output)) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Reads that yield to other clients.
 
 use super::{World, send_all};
-use crate::commands::long_read::STEP_COUNT;
+use crate::commands::collections::long_read::STEP_COUNT;
 
 const COUNT: usize = 2 * STEP_COUNT + 1;
 

@@ -3,7 +3,8 @@
 //! Keys and small leaves come from glibc, which keeps them resident after they are freed.
 //! Strings that take their place use blocks instead, so the process could reach twice its limit.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::Builder;
 
 use super::{blocks, system};

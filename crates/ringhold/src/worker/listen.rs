@@ -1,12 +1,11 @@
 //! Binds the listeners. Each TCP address gets one socket per worker, and the kernel distributes
 //! clients among them.
 
-use std::fmt;
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use socket2::{Domain, Protocol, Socket, Type};
 

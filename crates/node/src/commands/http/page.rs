@@ -21,8 +21,8 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use ringhold_wire::resp::table::CommandId;
 
 use super::response::{ResponseWriter, to_u64};
+use crate::commands::collections::streams::Stream;
 use crate::commands::keys::kind_name;
-use crate::commands::streams::Stream;
 use crate::commands::{Call, run};
 use crate::session::resp::RespSession;
 use crate::state::NodeState;

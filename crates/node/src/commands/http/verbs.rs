@@ -7,11 +7,15 @@ use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::time::Now;
 use ringhold_wire::http::decode::{Method, Request};
 
-use super::super::entry::{self, EntryError, Target, ValueType};
-use super::super::ops::{self, Increment, NotAdded};
-use super::super::ranges::{Segment, rewrite};
 use super::response::{ResponseWriter, to_u64};
 use super::{Body, preconditions_hold, ttl_options_of};
+use crate::commands::entry::{
+    EntryError, Target, ValueType, {self},
+};
+use crate::commands::ops::{
+    Increment, NotAdded, {self},
+};
+use crate::commands::strings::ranges::{Segment, rewrite};
 
 /// `:incr`: a missing counter starts at `initial=` and gets `ttl=`. An existing counter keeps its
 /// TTL.

@@ -10,7 +10,9 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags, Group, Traits, find}
 
 use crate::auth::audit;
 use crate::commands::{Call, CommandResult, Limits, admit};
-use crate::routing::split::{self, Scope};
+use crate::routing::split::{
+    Scope, {self},
+};
 use crate::stats::{CallId, Counter};
 use crate::telemetry::redacted;
 

@@ -15,7 +15,9 @@ use crate::dispatch::route::is_admitted;
 use crate::dispatch::{RequestBatch, RequestKind};
 use crate::layout::Gate;
 use crate::memcache::entry::{Editor, KeyRequest};
-use crate::memcache::{self, access, errors, read};
+use crate::memcache::{
+    access, errors, read, {self},
+};
 use crate::session::reply_queue::{Dependency, ReplyQueue};
 use crate::session::resp::RespSession;
 use crate::session::{ProtocolState, Session};

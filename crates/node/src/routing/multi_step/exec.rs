@@ -21,7 +21,9 @@ use super::conditional::{Conditional, Kind, Phase};
 use super::{MultiStepCommand, Next, Placement, Request};
 use crate::routing::client_context::ClientContext;
 use crate::routing::merge::{Merge, elements, merge};
-use crate::routing::split::{self, RoutedCommand, Scope, encode_args};
+use crate::routing::split::{
+    RoutedCommand, Scope, encode_args, {self},
+};
 use crate::session::queue::Queue;
 use crate::session::reply_queue::Route;
 use crate::session::resp::{RespSession, Watched};

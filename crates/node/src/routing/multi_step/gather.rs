@@ -1,4 +1,4 @@
-//! The [commands that combine collections](crate::commands::gather), with keys on several members.
+//! The [commands that combine collections](crate::commands::collections::gather), with keys on several members.
 //!
 //! The sources are read one after another, so they are not a snapshot. The result is then written
 //! in one step. A destination that is also a source is replaced only if it has not changed since it
@@ -21,8 +21,10 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::copy::{ATTEMPTS_MAX, KEEPS_CHANGING};
 use super::{MultiStepCommand, Next, Request, StepError, error};
-use crate::commands::collection::Task;
-use crate::commands::gather::{self, Sources};
+use crate::commands::collections::Task;
+use crate::commands::collections::gather::{
+    Sources, {self},
+};
 use crate::commands::{
     ANY_HEADER, Limits, header_for_import, header_for_result, kind_of_header, layout,
 };

@@ -16,7 +16,7 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{MultiStepCommand, Next, Request, StepError, error};
-use crate::commands::streams::read::{no_group, write_read_head};
+use crate::commands::collections::streams::read::{no_group, write_read_head};
 use crate::routing::merge::{elements, head, write_in_doubt};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;

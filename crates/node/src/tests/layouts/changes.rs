@@ -14,7 +14,7 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
 
 use super::DB1;
-use crate::commands::keyspace::entries;
+use crate::commands::keys::keyspace::entries;
 use crate::layout::driver::{LayoutDriver, Preset, Report};
 use crate::namespaces::configure;
 use crate::tests::World;

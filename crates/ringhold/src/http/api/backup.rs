@@ -12,7 +12,7 @@ use hyper::http::request::Parts;
 use ringhold_cluster::codec::{Decode, Encode, Malformed, encoded_struct};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::command::Command;
-use ringhold_node::commands::keyspace::ScanPosition;
+use ringhold_node::commands::keys::keyspace::ScanPosition;
 use ringhold_node::snapshot::import::Tally;
 use ringhold_node::snapshot::page::Page;
 use ringhold_types::id::NamespaceId;

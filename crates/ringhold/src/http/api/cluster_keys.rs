@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_node::commands::http::not_served;
-use ringhold_node::commands::keyspace::ScanPosition;
+use ringhold_node::commands::keys::keyspace::ScanPosition;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::SLOTS;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};

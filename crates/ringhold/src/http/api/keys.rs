@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper::header::{HeaderName, HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringhold_node::commands::keyspace::{ScanPosition, walk};
+use ringhold_node::commands::keys::keyspace::{ScanPosition, walk};
 use ringhold_shard::Key;
 use ringhold_shard::access::Access;
 use ringhold_store::entry::Decision;

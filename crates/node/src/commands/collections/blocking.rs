@@ -1,0 +1,189 @@
+//! The blocking pops, and their attempts on a primary.
+//!
+//! A handler never waits: it pops, or replies as if the timeout had passed. That is all that
+//! happens inside a transaction or a script. Otherwise the client's node runs the command as a
+//! series of [attempts](crate::session::blocked).
+
+use std::collections::BTreeSet;
+
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::testing::mutants::{Rule, without};
+use ringhold_request::args::blocking::{Request, timeout};
+use ringhold_request::args::collection::End;
+use ringhold_request::args::stream_read::ReadRequest;
+use ringhold_request::error::{Failure, Fault};
+use ringhold_shard::Key;
+use ringhold_shard::messaging::caller::{Attempt, BLOCKED, RECEIPT_LOST};
+use ringhold_shard::messaging::waiters::Line;
+use ringhold_shard::receipts::ReceiptId;
+use ringhold_store::collection::{Kind, View};
+use ringhold_store::entry::Lookup;
+use ringhold_wire::resp::table::CommandId;
+
+use super::streams::read::last_id;
+use super::{elements, lists};
+use crate::commands::{Call, CommandResult, fault_text};
+
+/// `BLPOP key [key …] timeout`
+pub(crate) fn blpop(call: &mut Call<'_, '_>) -> CommandResult {
+    pop(call, Kind::List, End::Front)
+}
+
+/// `BRPOP key [key …] timeout`
+pub(crate) fn brpop(call: &mut Call<'_, '_>) -> CommandResult {
+    pop(call, Kind::List, End::Back)
+}
+
+/// `BZPOPMIN key [key …] timeout`
+pub(crate) fn bzpopmin(call: &mut Call<'_, '_>) -> CommandResult {
+    pop(call, Kind::SortedSet, End::Front)
+}
+
+/// `BZPOPMAX key [key …] timeout`
+pub(crate) fn bzpopmax(call: &mut Call<'_, '_>) -> CommandResult {
+    pop(call, Kind::SortedSet, End::Back)
+}
+
+fn pop(call: &mut Call<'_, '_>, kind: Kind, end: End) -> CommandResult {
+    let args = call.args;
+    timeout(args.get(args.len() - 1))?;
+    for idx in 1..args.len() - 1 {
+        let lengths = call.edit_collection(idx, kind, &mut |view, task| {
+            let ranks = end.ranks(0..view.len(), 0..1);
+            let Some(element) = end.iter(view, ranks.clone()).next() else { return Ok(()) };
+            task.reply().array(if kind == Kind::List { 2 } else { 3 });
+            task.bulk(args.get(idx))?;
+            task.bulk(element.name)?;
+            if kind == Kind::SortedSet {
+                task.score(Some(element.score))?;
+            }
+            task.remove_ranks(view, ranks)
+        })?;
+        if lengths.before > 0 {
+            return Ok(());
+        }
+    }
+    call.reply().null_array();
+    Ok(())
+}
+
+/// `BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]`
+pub(crate) fn blmpop(call: &mut Call<'_, '_>) -> CommandResult {
+    let pop = elements::MultiPop::parse(CommandId::BLMPop, call.args)?;
+    timeout(call.args.get(1)).and_then(|_| pop.run(call))
+}
+
+/// `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`
+pub(crate) fn bzmpop(call: &mut Call<'_, '_>) -> CommandResult {
+    let pop = elements::MultiPop::parse(CommandId::BZMPop, call.args)?;
+    timeout(call.args.get(1)).and_then(|_| pop.run(call))
+}
+
+/// `BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout`
+pub(crate) fn blmove(call: &mut Call<'_, '_>) -> CommandResult {
+    (3..5).try_for_each(|idx| call.args.end(idx, lists::ENDS).map(drop))?;
+    timeout(call.args.get(5)).and_then(|_| lists::lmove(call))
+}
+
+/// `BRPOPLPUSH source destination timeout`
+pub(crate) fn brpoplpush(call: &mut Call<'_, '_>) -> CommandResult {
+    timeout(call.args.get(3)).and_then(|_| lists::rpoplpush(call))
+}
+
+/// Executes an attempt of `client` at most once. The shards of its keys are locked.
+pub(crate) fn run_attempt(
+    id: CommandId,
+    (client, attempt): (u64, Attempt),
+    call: &mut Call<'_, '_>,
+) -> CommandResult {
+    let request = Request::parse(id, call.args).ok_or(Failure::SYNTAX)?;
+    let (slot, start) = (call.key(request.keys.start).at.slot, call.out.bytes.len());
+    let member = call.session.messaging().caller_member;
+    let Some(member) = member.filter(|_| id.command().is_write() && !without(Rule::Receipts))
+    else {
+        return pop_or_register(&request, attempt, call).map(drop);
+    };
+    let receipt = ReceiptId { member, client, attempt: attempt.id };
+    if let Some(reply) = call.access.held(slot).and_then(|shard| shard.receipt(slot, receipt)) {
+        mark("blocking.replayed");
+        call.out.bytes.extend_from_slice(reply);
+        return Ok(());
+    }
+    if attempt.is_repeated && call.access.held(slot).is_some_and(|it| it.lacks_receipts(slot)) {
+        call.out.bytes.extend_from_slice(RECEIPT_LOST);
+        return Ok(());
+    }
+    // The receipt of an empty repetition keeps the original from popping if it arrives late.
+    if pop_or_register(&request, attempt, call)? || attempt.is_repeated {
+        let (reply, now) = (&call.out.bytes[start..], call.now);
+        call.access.write(slot, |shard, _| shard.add_receipt(slot, receipt, reply, now));
+    }
+    Ok(())
+}
+
+/// Returns whether the command was served.
+fn pop_or_register(
+    request: &Request<'_>,
+    attempt: Attempt,
+    call: &mut Call<'_, '_>,
+) -> Result<bool, Failure> {
+    let (start, kind) = (call.out.bytes.len(), request.kind() as u8);
+    let party = call.session.messaging().party(attempt.id.waiter);
+    let keys = Vec::from_iter(request.keys.clone().map(|idx| call.key(idx)));
+    let is_other = |call: &Call<'_, '_>, key| call.kind_of(key).is_some_and(|it| it != kind);
+    let line =
+        match request.is_stream_read().then(|| ReadRequest::parse(request.args)).transpose()? {
+            Some(read) => {
+                read.group.map_or(Line::Read, |it| Line::Group(call.node.hash_seed.hash(it)))
+            }
+            None => Line::Pop(kind),
+        };
+    // The readers of a group must learn that its stream is gone.
+    let is_group = matches!(line, Line::Group(_));
+    let is_pointless = attempt.has_slept
+        && !is_group
+        && keys.iter().any(|key| is_other(call, *key))
+        && keys.iter().all(|key| call.kind_of(*key) != Some(kind));
+    let result = if is_pointless { Ok(()) } else { crate::commands::run(request.id, call) };
+    if result.is_err()
+        || !matches!(&call.out.bytes[start..], b"" | b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+    {
+        let empty = keys.iter().filter(|key| !is_group && call.kind_of(**key).is_none());
+        call.node.broker.remove_waiter(
+            party,
+            &BTreeSet::from_iter(empty.map(Key::id)),
+            call.now.instant,
+        );
+        return result.map(|()| true);
+    }
+    if !call.node.broker.add_waiter(party, attempt.since_us, line, keys.iter().map(Key::id)) {
+        return Err(Failure::text(fault_text(Fault::NotServed)));
+    }
+    call.out.bytes.truncate(start);
+    call.out.bytes.extend_from_slice(BLOCKED.as_bytes());
+    for key in keys.iter().filter(|_| line == Line::Read) {
+        let last = call.access.read(key.at.slot, |shard| {
+            let view = match shard.peek(*key, call.now) {
+                Lookup::Hit(entry) => entry.collection(shard.clock(key.at.slot, call.now)),
+                Lookup::Miss | Lookup::Expired => None,
+            };
+            last_id(
+                view.filter(|it| it.kind() == Kind::Stream)
+                    .unwrap_or_else(|| View::empty(Kind::Stream)),
+            )
+        });
+        call.out.bytes.extend_from_slice(format!(" {last}").as_bytes());
+    }
+    call.out.bytes.extend_from_slice(b"\r\n");
+    Ok(false)
+}
+
+impl Call<'_, '_> {
+    /// Returns the kind of the value at `key`, or `None` if there is none.
+    pub(crate) fn kind_of(&self, key: Key<'_>) -> Option<u8> {
+        self.access.read(key.at.slot, |shard| match shard.peek(key, self.now) {
+            Lookup::Hit(entry) => Some(entry.kind()),
+            Lookup::Miss | Lookup::Expired => None,
+        })
+    }
+}

@@ -1,0 +1,79 @@
+//! Lets a long read yield to other clients.
+//!
+//! The command builds its reply in steps. After each one it saves its [`Progress`] in the session
+//! and [defers](crate::commands::deferral) itself, which releases its locks until the next batch. Admission
+//! is checked for every step, and the reply waits for the commits that the last step finds.
+
+use ringhold_request::error::Failure;
+use ringhold_types::entry::Version;
+use ringhold_types::time::{Duration, Instant};
+
+use crate::commands::Call;
+
+/// Number of keys or elements that a read examines before it yields (at most about 2 ms).
+pub(crate) const STEP_COUNT: usize = 10_000;
+/// Time after which a read for another member stops yielding, well before that member gives up.
+const PEER_YIELD_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The results of the earlier steps of a read.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The map index when the read started. Under another map, other nodes may have to run it.
+    map_idx: u64,
+    started: Instant,
+    /// The number of keys or elements examined.
+    pub(crate) examined_count: usize,
+    /// The reply so far. A list of keys has no header yet.
+    pub(crate) reply: Vec<u8>,
+    /// For a list of keys, their number and the cursor of the next step.
+    pub(crate) key_count: usize,
+    pub(crate) cursor: Option<u64>,
+    /// For a collection, its version and length. If they change, the steps do not fit together.
+    pub(crate) state: (Version, usize),
+}
+
+impl Progress {
+    /// Returns the number of bytes that the connection buffers for the read.
+    pub(crate) fn buffered_len(&self) -> usize {
+        self.reply.len()
+    }
+}
+
+impl Call<'_, '_> {
+    /// Takes the progress of the command, if it has yielded under the current map.
+    #[inline]
+    pub(crate) fn resume(&mut self) -> Option<Box<Progress>> {
+        self.session.long_read.take().filter(|it| it.map_idx == self.node.latest_view.idx())
+    }
+
+    /// Returns the progress of a read that starts now.
+    pub(crate) fn new_progress(&self) -> Box<Progress> {
+        let (map_idx, started) = (self.node.latest_view.idx(), self.now.instant);
+        Box::new(Progress { map_idx, started, ..Progress::default() })
+    }
+
+    /// Returns the number of keys or elements that this step may examine.
+    #[inline]
+    pub(crate) fn step_count(&self, progress: Option<&Progress>) -> usize {
+        // A member's request cannot wait for the buffer budget.
+        let must_finish = |progress: &Progress| {
+            self.session.record.is_internal()
+                && (self.now.instant.since(progress.started) > PEER_YIELD_TIME_MAX
+                    || self.node.buffer_budget.is_full())
+        };
+        if self.access.transaction.is_some() || progress.is_some_and(must_finish) {
+            usize::MAX
+        } else {
+            STEP_COUNT
+        }
+    }
+
+    /// Saves `progress`, and returns the failure that defers the command.
+    pub(crate) fn yield_with(&mut self, progress: Box<Progress>) -> Failure {
+        if !self.may_exceed_budget && self.node.buffer_budget.is_full() {
+            return Failure::OVER_BUDGET;
+        }
+        self.session.long_read = Some(progress);
+        Failure::UNFINISHED
+    }
+}

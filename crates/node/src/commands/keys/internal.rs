@@ -1,0 +1,240 @@
+//! `CLUSTER KEY-…`: the steps that a primary executes for a multi-step command
+//! ([`crate::routing::multi_step`]). Clients cannot send these subcommands.
+//!
+//! The formats are in docs/protocol/peer.md.
+
+use ringhold_cluster::codec::{Decode, Encode, encoded_struct};
+use ringhold_request::args::Args;
+use ringhold_request::error::Failure;
+use ringhold_request::limits::DEADLINE_MAX_MILLIS;
+use ringhold_shard::content_types;
+use ringhold_shard::watch::Token;
+use ringhold_store::collection::{Delta, Kind};
+use ringhold_store::entry::{Decision, EntryRef, KIND_MAX, Lookup, Put, Value};
+use ringhold_types::entry::{ContentType, Deadlines, Version};
+use ringhold_types::time::UnixTime;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::table::CommandId;
+
+use crate::commands::atomic::LockScope;
+use crate::commands::entry::{
+    ValueType, {self},
+};
+use crate::commands::keys::Source;
+use crate::commands::strings::bulk_of;
+use crate::commands::{Call, CommandResult};
+use crate::session::queue::Queue;
+use crate::state::NodeState;
+
+/// The metadata of an entry. Two headers are equal only if the value and the TTL are both
+/// unchanged.
+#[derive(Default)]
+struct Header {
+    version: Version,
+    kind: u8,
+    client_flags: u32,
+    soft_ms: Option<u64>,
+    hard_ms: Option<u64>,
+    content_type: Vec<u8>,
+}
+
+encoded_struct!(Header { version, kind, client_flags, soft_ms, hard_ms, content_type });
+
+impl Header {
+    /// Returns the encoded header of `entry`, or no bytes if there is no entry.
+    fn bytes_of(entry: Option<EntryRef<'_>>, node: &NodeState) -> Vec<u8> {
+        let Some(entry) = entry else { return Vec::new() };
+        let header = Self {
+            version: entry.version(),
+            kind: entry.kind(),
+            client_flags: entry.client_flags(),
+            soft_ms: entry.deadlines().soft.map(UnixTime::as_millis),
+            hard_ms: entry.deadlines().hard.map(UnixTime::as_millis),
+            content_type: node.content_types.text(entry.content_type()).into_owned(),
+        };
+        header.to_bytes()
+    }
+
+    fn is_valid(&self) -> bool {
+        self.kind <= KIND_MAX
+            && self.content_type.len() <= ContentType::TEXT_LEN_MAX
+            && content_types::is_valid_text(&self.content_type)
+            && self.soft_ms.max(self.hard_ms) <= Some(DEADLINE_MAX_MILLIS)
+    }
+}
+
+/// The version in the header of an import for a rename. No entry has this or the next three.
+const RENAMED: Version = Version(0);
+/// The version in the header of a computed value, which gets its namespace's default TTL.
+const COMPUTED: Version = Version(1);
+/// The version in the header of an import for `MOVE`. That command has steps only between different
+/// layouts, so releases without layouts never see it.
+const MOVED: Version = Version(2);
+/// The version in the header of the result of `PFMERGE` for an existing key.
+const MERGED: Version = Version(3);
+/// The expected header of an unconditional import. It is too short to be a real one.
+pub(crate) const ANY_HEADER: &[u8] = b"*";
+
+/// Returns the header with which to import the value that command `id` has computed. An empty one
+/// deletes the key. Such a value has no content type, so that field names the command for keyspace
+/// notifications.
+pub(crate) fn header_for_result(kind: u8, id: CommandId) -> Vec<u8> {
+    let content_type = id.command().name.into();
+    Header { version: COMPUTED, kind, content_type, ..Header::default() }.to_bytes()
+}
+
+/// Returns the type of the collection that an exported header describes, if it is one.
+pub(crate) fn kind_of_header(exported: &[u8]) -> Option<Kind> {
+    Kind::of(Header::from_bytes(exported).ok()?.kind)
+}
+
+/// Returns an exported header, marked for an import by command `id`.
+#[expect(clippy::wildcard_enum_match_arm, reason = "an unmarked import is a copy")]
+pub(crate) fn header_for_import(exported: &[u8], id: CommandId) -> Option<Vec<u8>> {
+    let version = match id {
+        CommandId::Rename | CommandId::RenameNx => RENAMED,
+        CommandId::Move => MOVED,
+        CommandId::PfMerge => MERGED,
+        _ => return Some(exported.to_vec()),
+    };
+    Header::from_bytes(exported).ok().map(|header| Header { version, ..header }.to_bytes())
+}
+
+/// Returns the command that an import with this header is a step of.
+pub(crate) fn importing_command(header: &[u8]) -> Option<CommandId> {
+    let header = Header::from_bytes(header).ok()?;
+    match header.version {
+        RENAMED => Some(CommandId::Rename),
+        MOVED => Some(CommandId::Move),
+        MERGED => Some(CommandId::PfMerge),
+        COMPUTED => ringhold_wire::resp::table::find(&header.content_type)
+            .filter(|id| *id != CommandId::Cluster),
+        _ => Some(CommandId::Copy),
+    }
+}
+
+/// Returns whether a command is a `CLUSTER KEY-…` subcommand.
+pub(crate) fn is_step(id: CommandId, args: Args<'_>) -> bool {
+    id == CommandId::Cluster
+        && args.get(1).get(..4).is_some_and(|it| it.eq_ignore_ascii_case(b"key-"))
+}
+
+/// Executes a `CLUSTER KEY-…` subcommand.
+pub(crate) fn run(call: &mut Call<'_, '_>) -> CommandResult {
+    match call.args.get(1).to_ascii_lowercase().as_slice() {
+        b"key-export" => call.atomically(LockScope::Slot(call.key(2).at.slot), export)?,
+        b"key-import" => call.atomically(LockScope::Slot(call.key(2).at.slot), import)?,
+        b"key-backup" => crate::commands::server::backup::read(call)?,
+        b"key-restore" => crate::commands::server::backup::write(call)?,
+        b"key-delete" => delete(call)?,
+        b"key-explain" => crate::commands::server::diagnostics::explain(call),
+        b"key-watch" => watch(call),
+        // `guards_hold` checked the guard before the transaction's first command ran.
+        b"key-guard" => call.reply().ok(),
+        _ => return Err(Failure::SYNTAX),
+    }
+    Ok(())
+}
+
+/// `CLUSTER KEY-EXPORT key`
+fn export(call: &mut Call<'_, '_>) -> CommandResult {
+    let (key, now, protocol) = (call.key(2), call.now, call.session.protocol);
+    let contents = call.contents_of(key)?;
+    call.access.write(key.at.slot, |shard, _| {
+        shard.remove_if_expired(key, now);
+        let mut reply = Encoder::new(&mut call.out.bytes, protocol);
+        let Lookup::Hit(entry) = shard.peek(key, now) else { return reply.null() };
+        reply.array(2);
+        reply.bulk(&Header::bytes_of(Some(entry), call.node));
+        match contents {
+            Some(contents) => reply.bulk(contents.delta().bytes()),
+            None => bulk_of(&entry, call.out, protocol),
+        }
+    });
+    Ok(())
+}
+
+/// `CLUSTER KEY-IMPORT key expected header value`
+fn import(call: &mut Call<'_, '_>) -> CommandResult {
+    let (target, node) = (call.target(2, ValueType::Any), call.node);
+    let (expected, value) = (call.args.get(3), call.args.get(5));
+    let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
+    let Header { kind, client_flags, soft_ms, hard_ms, content_type, version } =
+        header.ok_or(Failure::SYNTAX)?;
+    let contents =
+        Kind::of(kind).map(|it| Delta::parse(it, value).ok_or(Failure::SYNTAX)).transpose()?;
+    let source = if matches!(version, RENAMED | MOVED) { Source::Removed } else { Source::Kept };
+    let deadlines = if version == COMPUTED {
+        call.with_editor(target.key, |editor| editor.default_deadlines())
+    } else {
+        Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) }
+    };
+    let content_type =
+        node.content_types.intern_text(if version == COMPUTED { &[] } else { &content_type });
+    let mut unexpected = None;
+    entry::edit(call.access, target, |old, clock| {
+        unexpected =
+            Some(Header::bytes_of(old, node)).filter(|it| it != expected && expected != ANY_HEADER);
+        if unexpected.is_some() || contents.is_some() {
+            return Decision::Keep;
+        }
+        if deadlines.is_expired(clock) || version == COMPUTED && value.is_empty() {
+            return Decision::Delete;
+        }
+        let (value, content_type) = (Value::Bytes(value), content_type.borrow());
+        source.decision(Put { value, kind, deadlines, client_flags, content_type })
+    })?;
+    if let Some(found) = unexpected {
+        call.reply().bulk(&found);
+        return Ok(());
+    }
+    if let Some(contents) = contents {
+        call.with_editor(target.key, |editor| editor.replace(contents, deadlines, source))?;
+    }
+    call.reply().integer(1);
+    Ok(())
+}
+
+/// `CLUSTER KEY-DELETE key expected [MOVE]`. The option only selects the keyspace notification.
+fn delete(call: &mut Call<'_, '_>) -> CommandResult {
+    let (target, expected, node) = (call.target(2, ValueType::Any), call.args.get(3), call.node);
+    let mut is_same = false;
+    entry::edit(call.access, target, |old, _| {
+        is_same = Header::bytes_of(old, node) == expected;
+        if is_same { Decision::Delete } else { Decision::Keep }
+    })?;
+    call.reply().integer(i64::from(is_same));
+    Ok(())
+}
+
+/// `CLUSTER KEY-WATCH key`
+fn watch(call: &mut Call<'_, '_>) {
+    let (key, now) = (call.key(2), call.now);
+    let token = call.access.write(key.at.slot, |shard, _| {
+        shard.remove_if_expired(key, now);
+        let token = shard.watch(key, now);
+        shard.detach_watch(key.at, token, now);
+        token
+    });
+    call.reply().bulk(&token.to_bytes());
+}
+
+/// Checks every `CLUSTER KEY-GUARD key token` in a transaction and ends its watch. Returns whether
+/// all guarded keys are unchanged.
+///
+/// The transaction's shards must be locked.
+pub(crate) fn guards_hold(queue: &Queue, call: &mut Call<'_, '_>) -> bool {
+    let mut is_changed = false;
+    for (_, args) in
+        queue.iter().filter(|(id, args)| *id == CommandId::Cluster && args.is(1, "key-guard"))
+    {
+        let Ok(token) = Token::from_bytes(args.get(3)) else { return false };
+        let key = call.key_in(token.namespace, args.get(2));
+        call.access.write(key.at.slot, |shard, _| {
+            shard.remove_if_expired(key, call.now);
+            is_changed |= shard.is_changed(key.at, token);
+            shard.end_detached_watch(key.at, token);
+        });
+    }
+    !is_changed
+}

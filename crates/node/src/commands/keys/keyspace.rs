@@ -1,0 +1,364 @@
+//! Commands that cover all keys of a database.
+//!
+//! A scan visits slots in ascending order, and the keys of a slot in hash order. A `SCAN` cursor
+//! encodes a position in that order: the slot in the upper bits and 26 bits of the hash in the
+//! lower bits. A cursor is therefore valid on every node and after a failover. A key that exists
+//! for the whole scan is returned regardless of concurrent writes.
+#![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
+
+use ringhold_request::error::Failure;
+use ringhold_request::glob::Pattern;
+use ringhold_request::number;
+use ringhold_shard::ShardState;
+use ringhold_shard::access::Access;
+use ringhold_store::entry::EntryRef;
+use ringhold_store::hash::HashSeed;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::limits::DATABASES;
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::Now;
+use ringhold_wire::resp::encode::Encoder;
+
+use crate::commands::collections::long_read::Progress;
+use crate::commands::keys::kind_name;
+use crate::commands::{Call, CommandResult};
+use crate::layout::locator::Locator;
+
+/// Number of cursor bits that hold the hash fragment.
+const FRAGMENT_BITS: u32 = 26;
+/// Default number of keys that one `SCAN` examines, as in Redis.
+const COUNT_DEFAULT: usize = 10;
+/// Maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
+const COUNT_MAX: usize = 1_000_000;
+/// Number of empty slots after which a scan lists the remaining non-empty slots in one pass. That
+/// pass costs about as much as visiting this many empty slots.
+const EMPTY_MAX: u64 = 2048;
+/// Maximum total length of the keys in one `SCAN` reply, in bytes. The call ends early beyond it.
+const PAGE_LEN_MAX: usize = 16 * 1024 * 1024;
+
+/// A position in a scan over all keys of a namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ScanPosition {
+    /// The slot being scanned.
+    pub slot: Slot,
+    /// The first hash fragment that has not been visited.
+    pub fragment: u32,
+}
+
+impl ScanPosition {
+    /// The position at which a scan starts.
+    pub const START: Self = Self { slot: Slot::MIN, fragment: 0 };
+
+    /// Returns the position of a key.
+    #[must_use]
+    pub fn of_key(key: &[u8], seed: HashSeed) -> Self {
+        let at = seed.key(key);
+        Self { slot: at.slot, fragment: at.fragment() }
+    }
+
+    /// Encodes the position as a cursor. Cursor 0 is the start.
+    #[must_use]
+    pub fn cursor(self) -> u64 {
+        u64::from(self.slot.number()) << FRAGMENT_BITS | u64::from(self.fragment)
+    }
+
+    /// Decodes a cursor. Returns `None` if it is invalid.
+    #[must_use]
+    pub fn of_cursor(cursor: u64) -> Option<Self> {
+        let slot = u16::try_from(cursor >> FRAGMENT_BITS).ok()?;
+        let fragment = u32::try_from(cursor & ((1 << FRAGMENT_BITS) - 1)).ok()?;
+        Slot::new(slot).map(|slot| Self { slot, fragment })
+    }
+}
+
+/// Visits the entries of `namespace` that this member serves, in scan order, starting at `from`.
+///
+/// Stops after `count_max` entries or when `visit` returns true. Entries with the same hash
+/// fragment are always visited together. Returns the position to resume from, or `None` at the end.
+/// Holds one shard lock at a time, and only while it scans one slot.
+pub fn walk(
+    access: &mut Access<'_>,
+    namespace: NamespaceId,
+    from: ScanPosition,
+    count_max: u64,
+    now: Now,
+    mut visit: impl FnMut(EntryRef<'_>) -> bool,
+) -> Option<ScanPosition> {
+    let mut count = 0;
+    let mut is_done = false;
+    let mut fragment = from.fragment;
+    // The remaining non-empty slots in reverse order, once they have been listed.
+    let mut used: Option<Vec<Slot>> = None;
+    let mut empty = 0;
+    let mut next = Some(from.slot);
+    while let Some(slot) = next {
+        if is_done || count >= count_max {
+            return Some(ScanPosition { slot, fragment });
+        }
+        let before = count;
+        let position = ScanPosition { slot, fragment };
+        let rest = walk_slot(access, namespace, position, now, |entry| {
+            count += 1;
+            is_done |= visit(entry);
+            is_done || count >= count_max
+        });
+        if rest.is_some() {
+            return rest;
+        }
+        fragment = 0;
+        empty += u64::from(count == before);
+        // A slot walk must check each of the member's slots, so it cannot skip empty ones.
+        if empty == EMPTY_MAX && used.is_none() && !access.has_slot_walk() {
+            access.record_visits(EMPTY_MAX);
+            used = Some(access.used_slots_after(namespace, slot));
+        }
+        next = match &mut used {
+            Some(used) => used.pop(),
+            None => Slot::new(slot.number() + 1),
+        };
+    }
+    None
+}
+
+/// Visits the entries of one slot until `visit` returns true. Returns the position to resume from.
+fn walk_slot(
+    access: &mut Access<'_>,
+    namespace: NamespaceId,
+    ScanPosition { slot, fragment }: ScanPosition,
+    now: Now,
+    mut visit: impl FnMut(EntryRef<'_>) -> bool,
+) -> Option<ScanPosition> {
+    let (mut count, mut is_done) = (0, false);
+    let rest = access.visit(slot, |shard| {
+        let (clock, mut next) = (shard.clock(slot, now), Some(fragment));
+        while let Some(at) = next.filter(|_| !is_done) {
+            // Scan one hash fragment at a time so as not to overshoot.
+            next = shard.store().scan(namespace, slot, at, 1, clock, |entry| {
+                count += 1;
+                is_done |= visit(entry);
+            });
+        }
+        next
+    });
+    access.record_visits(1 + count);
+    rest.flatten().map(|fragment| ScanPosition { slot, fragment })
+}
+
+/// Like [`walk`], but touches only the home shard of a `single` database, which may be the only
+/// one that the request has locked.
+fn walk_database(
+    access: &mut Access<'_>,
+    locator: Locator<'_>,
+    from: ScanPosition,
+    count_max: u64,
+    now: Now,
+    mut visit: impl FnMut(EntryRef<'_>) -> bool,
+) -> Option<ScanPosition> {
+    let Some(slot) = locator.home() else {
+        return walk(access, locator.namespace, from, count_max, now, visit);
+    };
+    // A cursor from before the database was converted starts over.
+    let from = if from.slot == slot { from } else { ScanPosition { slot, fragment: 0 } };
+    let mut count = 0;
+    walk_slot(access, locator.namespace, from, now, |entry| {
+        count += 1;
+        visit(entry) || count >= count_max
+    })
+}
+
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+pub(crate) fn scan(call: &mut Call<'_, '_>) -> CommandResult {
+    let from = number::parse_u64(call.args.get(1)).and_then(ScanPosition::of_cursor);
+    let from = from.ok_or(Failure::text("ERR invalid cursor"))?;
+    let (mut pattern, mut kind) = (None, None);
+    let mut count = COUNT_DEFAULT;
+    let mut idx = 2;
+    while idx < call.args.len() {
+        if idx + 1 >= call.args.len() {
+            return Err(Failure::SYNTAX);
+        }
+        if call.args.is(idx, "match") {
+            pattern = Some(Pattern::new(call.args.get(idx + 1))?);
+        } else if call.args.is(idx, "count") {
+            count = usize::try_from(call.integer(idx + 1)?).unwrap_or(0);
+            if count == 0 {
+                return Err(Failure::SYNTAX);
+            }
+        } else if call.args.is(idx, "type") {
+            kind = Some(call.args.get(idx + 1).to_ascii_lowercase());
+        } else {
+            return Err(Failure::SYNTAX);
+        }
+        idx += 2;
+    }
+    let is_listed = &|entry: EntryRef<'_>| {
+        kind.as_ref().is_none_or(|kind| kind_name(entry.kind()).as_bytes() == kind)
+            && pattern.is_none_or(|pattern| pattern.matches(entry.key()))
+    };
+    let found = list(call, from, (count.min(COUNT_MAX), PAGE_LEN_MAX), is_listed)?;
+    let mut reply = call.reply();
+    reply.array(2);
+    reply.bulk(found.cursor.unwrap_or(0).to_string().as_bytes());
+    reply.array(found.key_count);
+    call.out.bytes.extend_from_slice(&found.reply);
+    Ok(())
+}
+
+/// `KEYS pattern`
+pub(crate) fn keys(call: &mut Call<'_, '_>) -> CommandResult {
+    let (pattern, limits) = (Pattern::new(call.args.get(1))?, call.limits());
+    let bounds = (usize::MAX, limits.reply_len_max);
+    let found = list(call, ScanPosition::START, bounds, &|entry| pattern.matches(entry.key()))?;
+    limits.admit_reply(found.reply.len())?;
+    call.reply().array(found.key_count);
+    call.out.bytes.extend_from_slice(&found.reply);
+    Ok(())
+}
+
+/// Lists keys from `from` on, as a [long read](crate::commands::collections::long_read). Ends after examining `count_max`
+/// keys, or once the listed ones exceed `len_max` bytes.
+fn list(
+    call: &mut Call<'_, '_>,
+    from: ScanPosition,
+    (count_max, len_max): (usize, usize),
+    is_listed: &dyn Fn(EntryRef<'_>) -> bool,
+) -> Result<Box<Progress>, Failure> {
+    let mut found = call.resume().unwrap_or_else(|| call.new_progress());
+    let resumed_at = found.cursor.and_then(ScanPosition::of_cursor);
+    let step_count = call.step_count(Some(&found)).min(count_max - found.examined_count) as u64;
+    // The keys from earlier steps are already charged to the buffer budget.
+    let (charged_len, start, locator) = (found.reply.len(), call.out.bytes.len(), call.locator());
+    let (from, mut has_capacity) = (resumed_at.unwrap_or(from), true);
+    let next = walk_database(call.access, locator, from, step_count, call.now, |entry| {
+        found.examined_count += 1;
+        if is_listed(entry) {
+            Encoder::new(&mut found.reply, call.session.protocol).bulk(entry.key());
+            found.key_count += 1;
+            has_capacity &= call.may_exceed_budget
+                || call.node.buffer_budget.has_capacity(found.reply.len() - charged_len, start);
+        }
+        found.reply.len() > len_max || !has_capacity
+    });
+    found.cursor = next.map(ScanPosition::cursor);
+    if !has_capacity {
+        return Err(Failure::OVER_BUDGET);
+    }
+    if next.is_some() && found.examined_count < count_max && found.reply.len() <= len_max {
+        return Err(call.yield_with(found));
+    }
+    if resumed_at.is_some() && call.access.has_slot_walk() {
+        // The reply must also wait for the writes that the earlier steps have seen.
+        Slot::all().take(from.slot.index()).for_each(|slot| _ = call.access.visit(slot, |_| ()));
+    }
+    call.may_exceed_budget |= resumed_at.is_some();
+    Ok(found)
+}
+
+/// `RANDOMKEY`: returns the first key at or after a pseudo-random slot, seeded by the current time.
+pub(crate) fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
+    let mut prng = ringhold_types::prng::Prng::new(call.now.unix_micros);
+    let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
+    let locator = call.locator();
+    let from = match locator.home() {
+        Some(slot) => {
+            let fragment = u32::try_from(prng.below(1 << FRAGMENT_BITS)).unwrap_or(0);
+            ScanPosition { slot, fragment }
+        }
+        None => ScanPosition { slot: Slot::new(chosen).unwrap_or_default(), fragment: 0 },
+    };
+    let mut key = None;
+    for from in [from, ScanPosition::START] {
+        if key.is_none() {
+            walk_database(call.access, locator, from, 1, call.now, |entry| {
+                key.get_or_insert_with(|| entry.key().to_vec());
+                true
+            });
+        }
+    }
+    match key {
+        Some(key) => call.reply().bulk(&key),
+        None => call.reply().null(),
+    }
+    Ok(())
+}
+
+/// `DBSIZE`: as in Redis, includes expired entries that have not been reclaimed yet.
+pub(crate) fn dbsize(call: &mut Call<'_, '_>) -> CommandResult {
+    let namespace = call.session.namespace;
+    let in_slot = |shard: &ShardState, slot| shard.store().slot_stats(namespace, slot).entries;
+    let count = if let Some(home) = call.home_slot() {
+        call.access.read(home, |shard| in_slot(shard, home))
+    } else if call.access.has_slot_walk() {
+        call.access.record_visits(u64::from(SLOTS));
+        Slot::all().filter_map(|slot| call.access.visit(slot, |shard| in_slot(shard, slot))).sum()
+    } else {
+        entries(call.access, namespace)
+    };
+    call.reply().integer(i64::try_from(count).unwrap_or(i64::MAX));
+    Ok(())
+}
+
+/// Counts the entries of a namespace that this member serves, including expired entries that have
+/// not been reclaimed yet.
+pub fn entries(access: &Access<'_>, namespace: NamespaceId) -> u64 {
+    let mut count = 0;
+    access.read_each(|shard| count += shard.entries(namespace));
+    count
+}
+
+/// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`, which clears the 16 databases but no other namespace.
+/// Memory is always reclaimed asynchronously.
+pub(crate) fn flush(call: &mut Call<'_, '_>) -> CommandResult {
+    let NamespaceId(own) = call.session.namespace;
+    let is_all = call.args.is(0, "flushall");
+    let namespaces = if is_all { 0..DATABASES } else { own..own + 1 };
+    let is_valid = match call.args.len() {
+        1 => true,
+        2 => call.args.is(1, "async") || call.args.is(1, "sync"),
+        _ => false,
+    };
+    if !is_valid {
+        return Err(Failure::SYNTAX);
+    }
+    let now = call.now;
+    if let Some(home) = call.home_slot().filter(|_| !is_all) {
+        call.access.write(home, |shard, _| shard.clear(NamespaceId(own), home, now));
+        call.reply().ok();
+        return Ok(());
+    }
+    call.access.record_visits(u64::from(SLOTS));
+    let is_used = |namespace: &NamespaceId| {
+        let mut is_used = false;
+        call.access.read_each(|shard| {
+            is_used |= shard.store().namespace_stats(*namespace).entries > 0
+                || shard.has_fill_leases(*namespace);
+        });
+        is_used
+    };
+    let used: Vec<NamespaceId> = namespaces.map(NamespaceId).filter(is_used).collect();
+    call.access.change_each(|shard, slot| {
+        for &namespace in &used {
+            if shard.is_used(namespace, slot) {
+                shard.clear(namespace, slot, now);
+            }
+        }
+    });
+    call.reply().ok();
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_round_trips_to_its_position() {
+        for (slot, fragment) in [(0, 0), (0, 1), (16_383, (1 << 26) - 1), (77, 5)] {
+            let position =
+                ScanPosition { slot: Slot::new(slot).expect("the slot is in range"), fragment };
+            assert_eq!(ScanPosition::of_cursor(position.cursor()), Some(position));
+        }
+        assert_eq!(ScanPosition::of_cursor(1 << 40), None);
+        assert_eq!(ScanPosition::of_cursor(u64::MAX), None);
+    }
+}
