@@ -235,10 +235,6 @@ fn plain_reply(operation: &Operation, word: RespValue) -> ParsedReply {
 /// `expected`.
 fn watch_reply(before: &[RespValue], value: RespValue, expected: Value) -> ParsedReply {
     match (before, value) {
-        // A key can be watched only on its primary.
-        ([RespValue::Error(text)], _) if text.starts_with("ERR a key of another node") => {
-            ParsedReply::NotServed
-        }
         ([RespValue::Error(text)], _) => classify_error(text),
         (_, RespValue::Error(text)) => classify_error(&text),
         (_, RespValue::Bulk(Some(text))) if decode_value(&text) == expected.0 => {
@@ -255,9 +251,6 @@ fn exec_reply(word: RespValue) -> ParsedReply {
     let replies = match word {
         // The watched key was modified.
         RespValue::Array(None) => return ParsedReply::NotServed,
-        RespValue::Error(text) if text.starts_with("ERR a transaction with watched keys") => {
-            return ParsedReply::NotServed;
-        }
         RespValue::Error(text) => return classify_error(&text),
         RespValue::Array(Some(args)) => args,
         RespValue::Simple(_) | RespValue::Integer(_) | RespValue::Bulk(_) => {
