@@ -90,3 +90,21 @@ fn sweep_finds_a_dead_dormant_peer_without_an_alert() {
     node.run(6500);
     assert!(node.heartbeats.is_suspect(node.now, peer));
 }
+
+#[test]
+fn ticks_that_slack_has_slowed_are_not_taken_for_stalls() {
+    for (slack_ms, period_ms, is_suspected) in
+        [(1000, 200, true), (0, 200, false), (1000, 400, false)]
+    {
+        let mut node = Node::among(64);
+        let peer = node.heartbeats.peers().next().unwrap();
+        node.dead = Some(peer);
+        node.heartbeats.set_slack(Duration::from_millis(slack_ms));
+        for _ in 0..20 {
+            node.now = node.now.after(Duration::from_millis(period_ms - 10));
+            node.run(10);
+        }
+        let case = format!("{slack_ms} ms of slack, a tick every {period_ms} ms");
+        assert_eq!(node.heartbeats.is_suspect(node.now, peer), is_suspected, "{case}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Tests of the leader in large clusters.
 
 use super::*;
+use crate::leader::migration::MigrationPlan;
 
 fn members(count: u32) -> Vec<Member> {
     (1..=count).map(member).collect()
@@ -55,4 +56,20 @@ fn late_members_are_doubted_at_once_but_depose_the_leader_only_after_a_second() 
     assert_eq!(successor_after(&mut fixture, 800), None);
     assert_eq!(fixture.leader.doubted(fixture.now, &fixture.map), [member(19), member(20)]);
     assert_eq!(successor_after(&mut fixture, 400), Some(member(2)));
+}
+
+#[test]
+fn repair_skips_the_pause_between_orders_but_a_join_does_not() {
+    let Fixture { map, now, .. } = Fixture::with_slots(6, 120);
+    let mut plan = MigrationPlan::default();
+    let mut emits_for = |count| {
+        let mut out = LeaderOutput::default();
+        assert!(plan.update_targets(&map, members(count)));
+        plan.poll(&map, &BTreeSet::new());
+        plan.emit(now, TERM, &mut out);
+        !out.commands.is_empty()
+    };
+    assert!(emits_for(5));
+    assert!(!emits_for(6), "a member has joined");
+    assert!(emits_for(4), "two members are lost");
 }
