@@ -19,6 +19,7 @@ mod backup_read;
 mod blocking;
 mod decode;
 mod direct;
+pub mod events;
 mod execute;
 mod forward;
 pub mod forwarded;
@@ -497,7 +498,7 @@ impl RequestBatch {
 
     /// Caches a peer's reply if it comes with a hot-key lease. Call this before passing the reply
     /// to the session.
-    pub fn cache_leased_reply(&mut self, ticket: Ticket, outcome: Outcome<'_>) {
+    fn cache_leased_reply(&mut self, ticket: Ticket, outcome: Outcome<'_>) {
         if let Outcome::Leased(micros, reply) = outcome {
             let length = Duration::from_micros(micros.into()).min(HOT_KEY_LEASE_MAX);
             self.hot_keys.insert_leased(ticket, length, reply);

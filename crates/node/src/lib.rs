@@ -4,6 +4,7 @@
 //! - [`session::Session`] is the protocol state of a client connection.
 //! - [`dispatch::RequestBatch`] runs the requests of many connections against the shards, in
 //!   three phases.
+//! - [`lifecycle::Lifecycle`] takes the shards from standalone to replicated as the map changes.
 //!
 //! This crate knows no Raft, and uses no sockets, threads, clocks or files. The server does the
 //! reading and writing, and the simulator does the same with simulated devices.
@@ -13,6 +14,7 @@ pub mod auth;
 pub mod commands;
 pub mod dispatch;
 pub mod layout;
+pub mod lifecycle;
 pub mod load;
 mod memcache;
 pub mod namespaces;

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use ringhold_cluster::map::view::View;
 use ringhold_request::buffer_budget::BufferBudget;
 use ringhold_script::Scripts;
+use ringhold_shard::ShardState;
 use ringhold_shard::client_registry::Clients;
 use ringhold_shard::content_types::ContentTypes;
 use ringhold_shard::messaging::Broker;
@@ -260,6 +261,56 @@ pub fn http_fields(name: &str) -> String {
 }
 
 impl NodeState {
+    /// Creates the state of a node without listeners, users, timeouts or measurements. Callers
+    /// replace the fields that they have settings for.
+    #[must_use]
+    pub fn new(
+        name: &str,
+        geometry: Geometry,
+        hash_seed: HashSeed,
+        workers: usize,
+        started: Now,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            http_fields: http_fields(name),
+            run_id: String::new(),
+            started,
+            clock: Arc::default(),
+            resp_port: 0,
+            workers,
+            hash_seed,
+            geometry,
+            budget: Budget::new(&geometry),
+            users: Users::default(),
+            server_names: Vec::new(),
+            disabled_commands: DisabledCommands::default(),
+            has_replica_reads: false,
+            namespaces: Namespaces::default(),
+            content_types: Arc::default(),
+            tunables: Tunables::new(0, usize::MAX),
+            scripts: Scripts::default(),
+            broker: Arc::default(),
+            clients: Clients::default(),
+            buffer_budget: BufferBudget::default(),
+            stats: Stats::new(workers),
+            telemetry: Telemetry::default(),
+            load: Load::off(),
+            operations: Operations::default(),
+            process: Process::default(),
+            latest_view: LatestView::default(),
+        }
+    }
+
+    /// Creates the node's empty shards, which use its memory budget and report to its broker.
+    pub fn new_shards(&self) -> impl Iterator<Item = ShardState> {
+        (0..self.geometry.shards).map(|idx| {
+            let mut shard = ShardState::new(idx, &self.geometry, self.hash_seed, &self.budget);
+            shard.set_broker(&self.broker);
+            shard
+        })
+    }
+
     /// Returns the slot and hash of `key` in `namespace`.
     #[inline]
     #[must_use]

@@ -6,6 +6,7 @@ mod collections;
 mod commands;
 mod dump;
 mod error_classes;
+mod held_requests;
 mod layouts;
 mod long_reads;
 mod memcache;
@@ -24,23 +25,20 @@ mod wall_time;
 
 use std::sync::Arc;
 
-use ringhold_request::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, BufferBudget, FREE_LEN_MAX};
-use ringhold_shard::ShardState;
-use ringhold_shard::client_registry::{ClientRecord, Clients};
+use ringhold_request::buffer_budget::{BUFFER_LEN_MAX_DEFAULT, FREE_LEN_MAX};
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_shard::locks::{NoPeers, Shards};
-use ringhold_store::budget::{Budget, EngineConfig, Geometry};
+use ringhold_store::budget::{EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_store::large::Arrival;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::{Instant, Now};
 
-use crate::auth::Users;
 use crate::dispatch::{RequestBatch, Sessions};
 use crate::layout::locator::Locator;
-use crate::load::Load;
 use crate::session::{ProtocolState, Session};
-use crate::state::{DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields};
-use crate::stats::{CallStats, Counter, Stats};
+use crate::state::{DisabledCommands, NodeState, Tunables};
+use crate::stats::{CallStats, Counter};
 
 /// Calls `act` with the locator of a new connection.
 pub(crate) fn with_locator<R>(act: impl FnOnce(Locator<'_>) -> R) -> R {
@@ -70,43 +68,15 @@ impl World {
     fn new(session: impl FnOnce(Now) -> Session) -> Self {
         let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
         let geometry = Geometry::new(&config).expect("the config is valid");
-        let budget = Budget::new(&geometry);
-        let seed = HashSeed::new(7);
         let now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 };
-        let shards = (0..geometry.shards).map(|idx| ShardState::new(idx, &geometry, seed, &budget));
-        let shards = Shards::new(shards, NoPeers).single_threaded();
         let node = NodeState {
-            name: "test".to_owned(),
-            http_fields: http_fields("test"),
-            run_id: String::new(),
-            started: now,
-            clock: Arc::default(),
-            resp_port: 0,
-            workers: 1,
-            hash_seed: seed,
-            geometry,
-            budget,
-            users: Users::default(),
-            server_names: Vec::new(),
             disabled_commands: DisabledCommands::of(&["FLUSHALL".to_owned()])
                 .expect("FLUSHALL is a command"),
-            namespaces: crate::namespaces::Namespaces::default(),
-            content_types: Arc::default(),
-            has_replica_reads: false,
             tunables: Tunables::new(0, 1),
-            broker: Arc::default(),
-            clients: Clients::default(),
-            scripts: Default::default(),
-            buffer_budget: BufferBudget::default(),
-            stats: Stats::new(1),
-            load: Load::off(),
-            telemetry: Default::default(),
-            operations: Default::default(),
-            process: Process::default(),
-            latest_view: LatestView::default(),
+            ..NodeState::new("test", geometry, HashSeed::new(7), 1, now)
         };
+        let shards = Shards::new(node.new_shards(), NoPeers).single_threaded();
         let batch = RequestBatch::new(&node, 0);
-        shards.set_broker(&node.broker);
         Self { node, shards, batch, one: SingleSession(session(now)), now }
     }
 

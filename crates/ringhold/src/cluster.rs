@@ -45,7 +45,7 @@ pub(crate) use events::{EventChunk, map_event};
 pub(crate) use leave::{announce_departure, hand_over};
 use mio::Waker;
 pub use notice::Notice;
-pub(crate) use shards::MemberShards;
+pub(crate) use shards::ShardDriver;
 pub(crate) use startup::{Entered, Patience, PeerListener, StartContext, Startup};
 pub(crate) use status::{MemberStatus, VoterStatus};
 pub use status::{Membership, MembershipEnd, OtherVersion};

@@ -133,7 +133,11 @@ fn main() -> anyhow::Result<ExitCode> {
 fn entries() -> impl Iterator<Item = SystemEntry> {
     cluster::ENTRIES
         .into_iter()
-        .chain([cluster::restarts::ENTRY, cluster::restarts::snapshots::ENTRY])
+        .chain([
+            cluster::restarts::ENTRY,
+            cluster::restarts::snapshots::ENTRY,
+            cluster::restarts::growth::ENTRY,
+        ])
         .chain(selftest::ENTRIES)
 }
 

@@ -13,11 +13,9 @@ use ringhold_cluster::testing::coverage::mark;
 use ringhold_request::args::Args;
 use ringhold_request::forward_frame::{SHORT_LEN_MAX, SizeClass};
 use ringhold_types::id::Member;
-use ringhold_types::time::Now;
 use ringhold_wire::memcache::Operation;
 use ringhold_wire::resp::table::CommandId;
 
-use super::forwarded::PeerSessions;
 use super::route::{Footprint, RouteContext};
 use super::{RequestBatch, RequestKind, Sessions};
 use crate::routing::split::{
@@ -157,19 +155,5 @@ impl RequestBatch {
         self.output.truncate(from.bytes, from.inserts);
         self.waiting.clear();
         self.held_requests.retain(|held| held.1 != connection);
-    }
-
-    /// Returns the connections of the forwarded requests that are on hold, oldest first. One that
-    /// waits for several slots appears once per slot.
-    pub fn held_connections(&self) -> impl Iterator<Item = usize> {
-        self.held_requests.iter().map(|&(_, connection)| connection)
-    }
-
-    /// Returns whether it is time to retry the [held requests](Self::held_connections).
-    pub fn is_retry_due(&self, peer_sessions: &mut PeerSessions, now: Now) -> bool {
-        self.held_connections().any(|idx| {
-            let poll_at = peer_sessions.session(idx).and_then(|it| it.next_poll_at());
-            poll_at.is_some_and(|at| at <= now.instant)
-        })
     }
 }

@@ -30,7 +30,7 @@ use super::clock_log::ClockLog;
 use super::disk::{DataDir, Writer};
 use super::load_reporter::LoadReporter;
 use super::notice::Notice;
-use super::shards::MemberShards;
+use super::shards::ShardDriver;
 use super::status::{MembershipEnd, OtherVersion, VoterStatus};
 use super::surveyor::Surveyor;
 use super::transfer_throttle::{Pace, TransferThrottle};
@@ -94,7 +94,7 @@ pub(super) struct MemberLoop {
     poll: Poll,
     shared: Arc<Shared>,
     machine: MemberMachine,
-    shards: MemberShards,
+    shards: ShardDriver,
     connections: Connections,
     security: Arc<PeerSecurity>,
     /// The connections that are in plain text because the peer claims to run an older release.
@@ -145,7 +145,7 @@ pub(super) struct MemberLoop {
 pub(super) struct MemberLoopInit {
     pub(super) shared: Arc<Shared>,
     pub(super) machine: MemberMachine,
-    pub(super) shards: MemberShards,
+    pub(super) shards: ShardDriver,
     pub(super) listener: TcpListener,
     pub(super) security: Arc<PeerSecurity>,
     pub(super) data: Option<DataDir>,
@@ -673,7 +673,8 @@ impl MemberLoop {
 
     /// Accepts a recall if this node is still empty. Otherwise surveys decide about a merge.
     fn on_recall(&mut self, now: Instant, connection: u64, recall: Recall) -> Result<(), Exit> {
-        let Some(has_stopped) = self.shards.stop_serving_if_empty() else { return Ok(()) };
+        let stopped = self.shards.stop_serving_if_empty(self.shared.node.clock.at(now));
+        let Some(has_stopped) = stopped else { return Ok(()) };
         if !has_stopped {
             let peers = recall.peers.iter().map(ToString::to_string).collect();
             self.shared.status.note(now, Notice::CalledInVain { peers });
@@ -719,7 +720,7 @@ fn step(
     machine: &mut MemberMachine,
     clock: &mut Clock,
     input: Input<'_>,
-    shards: &mut MemberShards,
+    shards: &mut ShardDriver,
     outputs: &mut Vec<Output>,
 ) {
     let now = clock.now();

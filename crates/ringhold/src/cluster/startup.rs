@@ -16,6 +16,7 @@ use ringhold_membership::discovery::{
     RECALL_WAIT_EXTENDED,
 };
 use ringhold_membership::{MemberMachine, Origin, Rejoin, Seeds};
+use ringhold_node::lifecycle::Start;
 use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;
@@ -24,7 +25,7 @@ use super::bootstrap::{self, WaitingRoom};
 use super::disk::{self, DataDir, JOINED, Log};
 use super::member_loop::{MemberLoop, MemberLoopInit};
 use super::status::Admission;
-use super::{Cluster, ClusterError, MemberShards, announce};
+use super::{Cluster, ClusterError, ShardDriver, announce};
 use crate::clock::{Clock, boot_time};
 use crate::node::ListenAddresses;
 use crate::peer::connections::DIALED_FROM;
@@ -240,16 +241,14 @@ impl Startup {
 
     /// Creates the shard adapter for the cluster thread. Call this before serving clients: a
     /// joining node must not answer for slots that it has not been assigned.
-    pub(crate) fn shards(&self, shared: &Arc<Shared>, settings: &NodeConfig) -> MemberShards {
-        let (shared, preset) = (Arc::clone(shared), settings.layout_preset());
-        if self.is_bootstrapping() {
-            return MemberShards::standalone(shared, &preset);
-        }
+    pub(crate) fn shards(&self, shared: &Arc<Shared>, settings: &NodeConfig) -> ShardDriver {
         let logged = self.recovered.as_ref().and_then(LoggedCluster::of);
-        if logged.is_some_and(|logged| logged.is_single_node()) {
-            return MemberShards::restarting(shared, preset);
-        }
-        MemberShards::joining(shared, preset)
+        let start = match logged {
+            _ if self.is_bootstrapping() => Start::Bootstrap,
+            Some(logged) if logged.is_single_node() => Start::Restart,
+            _ => Start::Join,
+        };
+        ShardDriver::new(Arc::clone(shared), start, settings.layout_preset())
     }
 
     /// Starts the cluster thread and waits until this node is a member.
@@ -263,7 +262,7 @@ impl Startup {
         settings: &NodeConfig,
         listen_addresses: &ListenAddresses,
         shared: &Arc<Shared>,
-        shards: MemberShards,
+        shards: ShardDriver,
         patience: &mut Patience<'_>,
     ) -> Result<Entered, ClusterError> {
         let machine = self.machine(settings, listen_addresses)?;

@@ -19,12 +19,12 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
-use ringhold_cluster::replication::Ticket;
 use ringhold_node::auth::http::Principal;
+use ringhold_node::dispatch::events::{AllSessions, Events};
+use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::session::large_value::Body;
 use ringhold_node::session::{Disposition, Progress, Session};
-use ringhold_request::buffer_budget::BufferBudget;
 use ringhold_request::forward_frame::{Frame, connection_and_number_of};
 use ringhold_request::output::Insert;
 use ringhold_shard::client_registry::ClientRecord;
@@ -188,48 +188,35 @@ impl LocalWorker {
     }
 
     /// Processes messages from other members and from the shards.
-    fn process_messages(&mut self, mailbox: &Mailbox, buffer_budget: &BufferBudget) {
+    fn process_messages(&mut self, mailbox: &Mailbox, Shared { shards, node, .. }: &Shared) {
+        let (end, mut woken) = (self.requests.entries.len(), Vec::new());
+        // Only workers read peer connections and execute forwarded requests.
+        let peers = &mut PeerSessions::default();
+        let sessions = AllSessions { clients: &mut self.requests, peers };
+        let mut events = Events { batch: &mut self.batch, sessions, shards, node };
         for message in mailbox.take() {
             match message {
                 Mail::Released(released) => released.into_iter().for_each(|(ticket, release)| {
-                    self.notify(ticket, |session, number| {
-                        session.on_release(number, release) != Progress::Nothing
-                    });
+                    let (idx, progress) = events.on_release(ticket, release);
+                    woken.extend((progress != Progress::Nothing).then_some(idx));
                 }),
                 Mail::Frames { packet, .. } => packet.frames().for_each(|frame| {
                     if let Ok(Frame::Reply { ticket, map, outcome }) = Frame::from_bytes(frame) {
-                        self.notify(ticket, |it, number| {
-                            it.on_peer_reply(number, map, outcome, buffer_budget)
-                        });
+                        woken.extend(events.on_reply(ticket, map, outcome));
                     }
                 }),
                 Mail::Woken(addresses) => {
-                    addresses.into_iter().for_each(|it| self.notify(it, |_, _| true));
+                    woken.extend(addresses.into_iter().map(|it| connection_and_number_of(it).0));
                 }
-                Mail::Unsent { ticket } => self.notify(ticket, Session::on_send_failed),
-                Mail::Lost { to } => self.notify_all(|session| session.on_peer_lost(to)),
-                // Only workers read peer connections.
+                Mail::Unsent { ticket } => woken.extend(events.on_unsent(ticket)),
+                Mail::Lost { to } => woken.extend(events.on_lost(to, end)),
                 Mail::Reader(_) => {}
                 #[cfg(test)]
                 Mail::Hang(_) => {}
-                Mail::Retry | Mail::CloseListeners | Mail::Drain => self.notify_all(|_| true),
+                Mail::Retry | Mail::CloseListeners | Mail::Drain => woken.extend(0..end),
             }
-        }
-    }
-
-    fn notify(&mut self, ticket: Ticket, notify: impl FnOnce(&mut Session, u32) -> bool) {
-        let (idx, number) = connection_and_number_of(ticket);
-        if let Some(entry) = self.requests.entry(idx)
-            && notify(&mut entry.session, number)
-        {
-            entry.wake();
-        }
-    }
-
-    fn notify_all(&mut self, notify: impl Fn(&mut Session) -> bool) {
-        for entry in self.requests.entries.iter_mut().flatten() {
-            if notify(&mut entry.session) {
-                entry.wake();
+            for idx in woken.drain(..) {
+                events.sessions.clients.entry(idx).into_iter().for_each(PendingRequest::wake);
             }
         }
     }
@@ -283,7 +270,7 @@ impl LocalDispatcher {
 
     /// Processes messages from other members and from the shards.
     pub(super) fn process_messages(&self, mailbox: &Mailbox) {
-        self.worker.lock().process_messages(mailbox, &self.shared.node.buffer_budget);
+        self.worker.lock().process_messages(mailbox, &self.shared);
     }
 
     /// Returns the number of in-flight requests.

@@ -11,16 +11,12 @@ use mio::Poll;
 use ringhold_membership::Rejoin;
 use ringhold_node::auth::{LocalUsers, Users};
 use ringhold_node::load::Load;
-use ringhold_node::state::{
-    DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
-};
-use ringhold_node::stats::Stats;
+use ringhold_node::state::{DisabledCommands, NodeState, Process, Tunables};
 use ringhold_node::telemetry::Telemetry;
 use ringhold_request::buffer_budget::BufferBudget;
 use ringhold_script::Scripts;
 use ringhold_shard::ShardState;
-use ringhold_shard::client_registry::Clients;
-use ringhold_store::budget::{Budget, EngineConfig, Geometry};
+use ringhold_store::budget::{EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::clock::NodeClock;
 
@@ -302,46 +298,37 @@ pub(super) fn state(
     let mut users = Users::new(users);
     users.has_admin_listener = !settings.admin.is_empty();
     Ok(NodeState {
-        name: settings.node.clone(),
-        http_fields: http_fields(&settings.node),
         run_id: run_id()?,
-        started,
         clock,
         resp_port,
-        workers: settings.threads,
-        hash_seed: HashSeed::new(hash_seed),
-        budget: Budget::new(&geometry),
-        geometry,
         users,
         server_names: settings.host_names(),
         disabled_commands: DisabledCommands::of(&settings.disabled_commands).unwrap_or_default(),
         namespaces: ringhold_node::namespaces::Namespaces::with_eviction_policy(
             &settings.maxmemory_policy,
         ),
-        content_types: Arc::default(),
         has_replica_reads: settings.has_replica_reads,
         tunables: Tunables::new(idle_ms, settings.connections_max),
-        broker: Arc::default(),
-        clients: Clients::default(),
         scripts: Scripts::new(super::scripts::HOOKS, settings.script_timeout),
         buffer_budget: BufferBudget::new(settings.in_flight_len_max).for_memory(geometry.limit),
-        stats: Stats::new(settings.threads),
         load: Load::new(started.instant, thread_cpu_nanos),
         telemetry: Telemetry::new(settings.threads, boot_time),
-        operations: Default::default(),
         process,
-        latest_view: LatestView::default(),
+        ..NodeState::new(
+            &settings.node,
+            geometry,
+            HashSeed::new(hash_seed),
+            settings.threads,
+            started,
+        )
     })
 }
 
 /// Builds the state shared by the workers, with empty shards.
 pub(super) fn shared(settings: &NodeConfig, node: NodeState) -> Shared {
     node.broker.preset_events(settings.event_classes().expect("the settings were checked"));
-    let (geometry, seed, budget) = (&node.geometry, node.hash_seed, &node.budget);
-    let shard_states = (0..geometry.shards)
-        .map(|idx| ShardState::new(idx, geometry, seed, budget).with_diagnostics());
+    let shard_states = node.new_shards().map(ShardState::with_diagnostics);
     let mut shards = Shards::new(shard_states, SharedOutbox::default());
-    shards.set_broker(&node.broker);
     shards.outbox.broker = Arc::clone(&node.broker);
     Shared {
         shards,

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
+use ringhold_node::dispatch::events::AllSessions;
 use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::dispatch::{RequestBatch, Sessions as _};
 use ringhold_node::session::{Disposition, Session};
@@ -30,7 +31,6 @@ use ringhold_types::time::{Instant, Now};
 use super::accept::AnyListener;
 use super::connection::{Flushed, Queueing, is_transient};
 use super::connections::Connections;
-use super::forwarded::AllSessions;
 use super::listen::Listener;
 use super::mailbox::{Mail, Mailbox};
 use super::peer_readers::{PEER_TOKEN_FIRST, PeerReaders};
@@ -384,10 +384,8 @@ impl Worker {
                 self.read(idx, now);
             }
             now = self.time_of_batch();
-            let mut sessions = AllSessions {
-                connections: &mut self.connections,
-                peer_sessions: &mut self.peer_sessions,
-            };
+            let mut sessions =
+                AllSessions { clients: &mut self.connections, peers: &mut self.peer_sessions };
             self.batch.execute(&mut sessions, &self.shared.shards, &self.shared.node, now);
             now = self.shared.node.clock.catch_up(now);
             self.send_replies(now);
@@ -614,19 +612,10 @@ impl Worker {
         self.peer_sessions.session(idx)
     }
 
-    /// Unparks the forwarded requests that are on hold, and returns them oldest first. None may
-    /// overtake another, so a retry in any other order would put most of them on hold again.
-    fn unpark_held(&mut self) -> Vec<usize> {
-        self.batch.held_connections().filter(|idx| self.paused.remove(idx)).collect()
-    }
-
-    /// Requeues all parked connections after a change in the state of some slot. The writes that
-    /// have waited longest for replication go first.
+    /// Requeues all parked connections after a change in the state of some slot.
     fn retry_waiting(&mut self) {
-        let mut idxs = self.unpark_held();
-        idxs.extend(std::mem::take(&mut self.paused));
-        idxs.sort_by_cached_key(|&idx| self.session(idx).and_then(|it| it.throttled_since()));
-        idxs.into_iter().for_each(|idx| self.enqueue(idx));
+        let parked = std::mem::take(&mut self.paused);
+        self.events().on_retry(parked).into_iter().for_each(|idx| self.enqueue(idx));
     }
 
     /// Requeues the connections whose blocked command has timed out or been unblocked.
@@ -635,8 +624,8 @@ impl Worker {
         if self.paused.is_empty() {
             return;
         }
-        if self.batch.is_retry_due(&mut self.peer_sessions, now) {
-            self.unpark_held().into_iter().for_each(|idx| self.enqueue(idx));
+        for idx in self.batch.unpark_due(&mut self.peer_sessions, &mut self.paused, now) {
+            self.enqueue(idx);
         }
         let shared = Arc::clone(&self.shared);
         for idx in std::mem::take(&mut self.paused) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
 use ringhold_cluster::codec::Decode as _;
-use ringhold_request::invalidation::{Invalidations};
+use ringhold_request::invalidation::Invalidations;
 
 use crate::client::{connect, run};
 use crate::cluster::{await_all, named, poll_until, replicated, start};

@@ -21,7 +21,6 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 pub use sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::messaging::Broker;
 use crate::shard::ShardState;
 
 /// Shared access to a shard.
@@ -114,11 +113,6 @@ impl<D> Shards<D> {
 }
 
 impl<D: Delivery + ?Sized> Shards<D> {
-    /// Makes the shards report to `broker`.
-    pub fn set_broker(&self, broker: &Arc<Broker>) {
-        self.write_each().for_each(|mut shard| shard.set_broker(broker));
-    }
-
     /// Returns the number of shards, which is a power of two.
     #[inline]
     pub fn count(&self) -> usize {

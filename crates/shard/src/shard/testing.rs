@@ -124,7 +124,7 @@ pub(crate) fn shard() -> (ShardState, Arc<ContentTypes>) {
 
 /// Returns a single-node map, the same map with a second member as the transfer target of every
 /// slot, and that member.
-pub(crate) fn with_newcomer() -> (Map, Map, Member) {
+pub fn with_newcomer() -> (Map, Map, Member) {
     let name = |text| NodeName::new(text).expect("the name is valid");
     let settings = Settings::DEFAULT;
     let bootstrap =
@@ -147,7 +147,8 @@ pub(crate) fn with_newcomer() -> (Map, Map, Member) {
     (single_node_map, both, newcomer)
 }
 
-pub(crate) fn view_of(map: &Map, me: Member) -> Arc<View> {
+/// Returns the view of `me`, with a metadata lease for the first minute.
+pub fn view_of(map: &Map, me: Member) -> Arc<View> {
     let leases = Leases::default().for_map(map);
     leases.hold_meta(later(Duration::from_secs(60)).instant);
     Arc::new(View { map: Arc::new(map.clone()), me, leases: Arc::new(leases) })

@@ -43,6 +43,8 @@ pub struct Conditions {
     pub has_become_single: Cell<bool>,
     /// Whether nodes keep starting votes on the layout of a second database.
     pub is_voting: Cell<bool>,
+    /// Whether the first node serves alone for a while, and may have to convert that database.
+    pub is_growing: Cell<bool>,
     /// Whether replication messages are corrupted so that they fail the receiver's checks.
     pub is_corrupting: Cell<bool>,
     /// The settings that the cluster is bootstrapped with, unless they are the defaults.

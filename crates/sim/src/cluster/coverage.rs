@@ -4,8 +4,8 @@
 //! The shares assume several dozen full-length seeds. The prefix of an event gives its source:
 //!
 //! - `map`: commands of the metadata log.
-//! - `fence`, `report`, `removal`, `death`, `memory`, `leader`, `session`, `reply`, `relay` and
-//!   `hot-key-lease`: branches of the protocol ([`ringhold_cluster::testing::coverage`]).
+//! - `fence`, `report`, `removal`, `death`, `memory`, `leader`, `session`, `reply`, `relay`, `lifecycle`
+//!   and `hot-key-lease`: branches of the protocol ([`ringhold_cluster::testing::coverage`]).
 //! - `fault`: the simulator's generic faults.
 //! - `own`: the cluster-specific faults in [`super::faults`].
 
@@ -13,6 +13,8 @@ use crate::coverage::{Minimum, minimum, rare};
 
 /// Requirements for `cluster`.
 pub const MINIMUMS: &[Minimum] = &[
+    minimum("lifecycle.standalone", 100),
+    minimum("lifecycle.replicated", 100),
     minimum("cluster.publish", 100),
     minimum("cluster.forwarded", 100),
     minimum("cluster.expired", 90),

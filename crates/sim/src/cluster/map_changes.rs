@@ -2,13 +2,15 @@
 
 use ringhold_cluster::map::{Map, SlotConfig};
 
+use crate::cluster::conditions::Conditions;
 use crate::cluster::{KEYS_MAX, votes};
 use crate::history::{Key, Layout};
 use crate::machine::{Output, Outputs};
 
 /// Reports the slot changes between two maps. The keys of a slot that lost all replicas start a new
 /// history.
-pub(crate) fn report(before: &Map, after: &Map, layout: Layout, out: &mut Outputs) {
+pub(crate) fn report(before: &Map, after: &Map, conditions: &Conditions, out: &mut Outputs) {
+    let layout = conditions.layout.get();
     if before.idx == after.idx {
         return;
     }
@@ -25,7 +27,7 @@ pub(crate) fn report(before: &Map, after: &Map, layout: Layout, out: &mut Output
             }
         }
     }
-    if layout == Layout::Single {
+    if layout == Layout::Single || conditions.is_growing.get() {
         votes::report(before, after, out);
     }
     if before.idx.0 > 0 {

@@ -13,6 +13,7 @@ mod queues;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use client::{Client, Role};
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_types::id::NamespaceId;
@@ -29,7 +30,6 @@ use crate::swarm::Mix;
 use crate::time::Moment;
 use crate::workload::GROUP_LEN;
 use crate::world::World;
-use client::{Client, Role};
 
 /// Number of queues and of counters. Each number has its own slot, unless the layout is `single`.
 const KEYS: u32 = 4;

@@ -4,6 +4,7 @@
 mod admin;
 mod entry;
 mod layouts;
+mod lifecycle;
 mod snapshots;
 pub(crate) mod stall;
 mod surveyor;
@@ -24,7 +25,7 @@ use ringhold_membership::controller::{Controller, Identity};
 use ringhold_membership::{
     Input as MemberInput, MemberMachine, Origin, Output as MemberOutput, Rejoin, Seeds, Write,
 };
-use ringhold_shard::content_types::ContentTypes;
+use ringhold_node::lifecycle::Lifecycle;
 use ringhold_shard::invalidation::InvalidationPolls;
 use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
@@ -33,12 +34,10 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::cluster::conditions::Conditions;
 use crate::cluster::deployment::Deployment;
-use crate::cluster::memory::Memory;
 use crate::cluster::operator::Order;
-use crate::cluster::shards::{Shards, Staggered};
+use crate::cluster::shards::Shards;
 use crate::cluster::worker::{Protocol, Worker};
-use crate::cluster::{map_changes, trace};
-use crate::history::Layout;
+use crate::cluster::{map_changes, memory, trace};
 use crate::machine::{
     Address, ConnId, DiskId, Factory, Framing, HostId, Input, Machine, Output, Outputs,
     StartContext,
@@ -88,7 +87,8 @@ pub struct Node {
     system: Now,
     shards: Shards,
     worker: Worker,
-    memory: Memory,
+    /// `None` until the process has found its cluster.
+    lifecycle: Option<Lifecycle>,
     conditions: Rc<Conditions>,
     ack: AckMode,
     /// The permanently lost members, while a forced takeover is in progress.
@@ -186,28 +186,15 @@ impl Node {
         let others = (0..hosts).filter(|&host| host != birth.host.0).take(SEEDS_MAX);
         let found: Vec<Arc<str>> = others.map(|host| Arc::from(format!("{host}"))).collect();
         let seeds = Seeds { configured: found.clone(), found, ..Seeds::default() };
-        let memory = Memory::new(HASH_SEED);
-        let content_types = Arc::new(ContentTypes::default());
-        let mut shards = Shards::new(
-            &memory,
-            Arc::clone(&content_types),
-            Rc::clone(&config.conditions),
-            matches!(origin, Origin::Bootstrap(_)),
-        );
+        let worker = Worker::new();
+        let mut shards = Shards::new(worker.node(), Rc::clone(&config.conditions));
         if config.ack == AckMode::Relaxed {
             shards.enable_journal();
-        }
-        let worker = Worker::new(&memory, content_types);
-        shards.set_broker(&worker.node().broker);
-        if config.conditions.has_transactions.get() {
-            shards.follow_namespaces(Rc::clone(worker.node()));
-        }
-        if config.conditions.layout.get() == Layout::Single {
-            shards.drive_layouts(Rc::clone(worker.node()));
         }
         Self {
             host: birth.host,
             deployment: config.deployment.clone(),
+            lifecycle: starting.is_none().then(|| lifecycle::start(&origin, &worker, &shards)),
             starting,
             surveyor: surveyor::Surveyor::default(),
             machine: MemberMachine::new(Now::default(), identity, &origin, seeds, 0)
@@ -217,7 +204,6 @@ impl Node {
             ack: config.ack,
             takeover_lost: None,
             worker,
-            memory,
             conditions: Rc::clone(&config.conditions),
             syncs: 0,
             ticks: 0,
@@ -286,17 +272,12 @@ impl Node {
     fn step_machine(&mut self, now: Now, input: MemberInput<'_>, out: &mut Outputs) {
         let mut member_outputs = std::mem::take(&mut self.member_outputs);
         let before = Arc::clone(self.controller().map());
-        let (shards, worker) = (&mut self.shards, &mut self.worker);
-        if self.is_staggered {
-            let mut shards = Staggered { shards, worker, out };
-            self.machine.step(self.system, input, &mut shards, &mut member_outputs);
-        } else {
-            self.machine.step(self.system, input, shards, &mut member_outputs);
-        }
+        let (system, (machine, mut shards)) = (self.system, self.split(out));
+        machine.step(system, input, &mut shards, &mut member_outputs);
         if self.controller().map().idx != before.idx {
             out.note(|| trace::changes(&before, self.controller().map()));
         }
-        map_changes::report(&before, self.controller().map(), self.conditions.layout.get(), out);
+        map_changes::report(&before, self.controller().map(), &self.conditions, out);
         self.apply_outputs(now, member_outputs, out);
         self.run_until_idle(now, out);
     }
@@ -317,8 +298,9 @@ impl Node {
             let requests =
                 requests.into_iter().map(|(to, frame)| MemberInput::Request { to, frame });
             let messages = (!messages.is_empty()).then_some(MemberInput::Messages { messages });
+            let (system, (machine, mut shards)) = (self.system, self.split(out));
             for input in messages.into_iter().chain(requests) {
-                self.machine.step(self.system, input, &mut self.shards, &mut member_outputs);
+                machine.step(system, input, &mut shards, &mut member_outputs);
             }
             self.apply_outputs(now, member_outputs, out);
         }
@@ -350,8 +332,8 @@ impl Node {
                 MemberOutput::Request { from, frame } => {
                     self.shards.pending().received.push((from, frame));
                 }
-                MemberOutput::Unsent { frames, .. } => self.worker.unsent(&frames),
-                MemberOutput::Lost { to } => self.worker.lost(to),
+                MemberOutput::Unsent { frames, .. } => self.worker.unsent(&frames, &self.shards),
+                MemberOutput::Lost { to } => self.worker.lost(to, &self.shards),
                 MemberOutput::ProtocolViolation { from } => {
                     panic!(
                         "{from:?} violated the peer protocol, but no simulated node is malicious"
@@ -371,7 +353,7 @@ impl Node {
                     unreachable!("a run without a deployment has only one cluster")
                 }
                 MemberOutput::Recalled { connection, recall } => {
-                    self.on_recall(connection, recall, out);
+                    self.on_recall(now, connection, recall, out);
                 }
                 MemberOutput::OtherCluster { .. } => out.cover("restart.other-cluster"),
                 MemberOutput::TookOver { replicas } => out.cover(match replicas {
@@ -455,19 +437,19 @@ impl Node {
             return self.start(now, out);
         }
         self.ticks += 1;
-        self.memory.update_limit(&self.conditions);
+        memory::update_limit(&self.worker.node().budget, &self.conditions);
         self.tick_stall(now, out);
         self.leave(now, out);
         if self.has_exited {
             return;
         }
         if self.ticks.is_multiple_of(TICKS_PER_RECLAIM) && self.shards.stall.get().is_none() {
-            self.shards.reclaim(now, RECLAIMED_MAX);
+            self.shards.reclaim(now, RECLAIMED_MAX, out);
             self.worker.node().broker.tick(0, now.instant);
         }
         self.worker.tick(now);
         self.step_machine(now, MemberInput::Tick, out);
-        if self.conditions.layout.get() == Layout::Single && !self.has_exited {
+        if !self.has_exited {
             self.step_layouts(now, out);
         }
         self.step_snapshots(now, out);

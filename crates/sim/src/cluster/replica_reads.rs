@@ -10,6 +10,7 @@ mod client;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use client::{Client, Role};
 use ringhold_types::time::Duration;
 
 use super::conditions::Conditions;
@@ -23,7 +24,6 @@ use crate::swarm::Mix;
 use crate::time::Moment;
 use crate::workload::GROUP_LEN;
 use crate::world::World;
-use client::{Client, Role};
 
 /// Number of counters. Each has its own slot, unless the layout is `single`.
 const COUNTERS: u32 = 6;

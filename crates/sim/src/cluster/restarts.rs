@@ -6,6 +6,7 @@
 //! apart from reported resets, so a takeover that keeps a stale replica fails the seed. Two
 //! clusters promise nothing about their keys, but they must merge.
 
+pub mod growth;
 pub mod snapshots;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -14,12 +15,13 @@ use std::rc::Rc;
 use ringhold_cluster::map::{AckMode, ClusterId};
 use ringhold_membership::leave::HandOver;
 use ringhold_types::prng::Prng;
+use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Duration;
 
 use super::deployment::{Deployment, Disks, JoinStyle};
 use super::faults::random_index;
 use super::node::{Node, NodeConfig, Successor};
-use super::{Cluster, KEYS_MAX, SLOTS_FEW, WEIGHTS, newest_map, nodes, replicas};
+use super::{Cluster, KEYS_MAX, SLOTS_FEW, WEIGHTS, newest_map, nodes, replicas, votes};
 use crate::check::Anomaly;
 use crate::coverage::{Minimum, minimum};
 use crate::faults::KindSet;
@@ -60,6 +62,8 @@ enum Action {
     /// Sends a stop signal. The node stays down until it is started.
     Stop(HostId),
     TruncateSnapshot,
+    /// Makes a standalone node convert the second database when another node joins.
+    SpanSlots(HostId),
     Vanish(HostId),
     Start(HostId),
     Pause(HostId),
@@ -116,6 +120,10 @@ impl Restarts {
         self.cluster.conditions.has_snapshots.get()
     }
 
+    fn is_growing(&self) -> bool {
+        self.cluster.conditions.is_growing.get()
+    }
+
     fn stop(&mut self, world: &mut World, host: HostId) {
         let deadline = world.host(host).local(world.now()).after(snapshots::DRAIN_TIMEOUT);
         if let Some(node) = world.machine_mut::<Node>(host) {
@@ -146,6 +154,9 @@ impl Restarts {
                 if let Some(file) = files.values_mut().max_by_key(|file| file.len()) {
                     file.truncate(file.len() * 9 / 10);
                 }
+            }
+            Action::SpanSlots(host) => {
+                world.host(host).machine::<Node>().inspect(|it| it.span_slots(votes::DATABASE));
             }
             Action::Vanish(host) => world.vanish(host),
             Action::Start(host) => world.start(host),
@@ -322,12 +333,16 @@ impl System for Restarts {
         let style = [JoinStyle::FirstNode, styles[0], styles[1]][random_index(&mut prng, 3)];
         let disks = [Disks::All, Disks::FirstOnly, Disks::None, Disks::None];
         let disks = disks[random_index(&mut prng, 4)];
-        let (style, disks) =
-            if self.has_snapshots() { (styles[1], Disks::All) } else { (style, disks) };
+        let (style, disks, slots) = match self.has_snapshots() {
+            // A lone node serves again only once it has every slot.
+            true if self.is_growing() => (JoinStyle::FirstNode, Disks::All, SLOTS),
+            true => (styles[1], Disks::All, SLOTS_FEW),
+            false => (style, disks, SLOTS_FEW),
+        };
         let deployment = Rc::new(Deployment::new(hosts, style, disks));
         let design = NodeConfig {
             hosts,
-            slots: SLOTS_FEW,
+            slots,
             conditions: Rc::clone(&self.cluster.conditions),
             successor: Successor::SameNode,
             start_delay: Duration::ZERO,
@@ -351,6 +366,9 @@ impl System for Restarts {
             world.cover("restart.split-start");
             self.scenarios_left -= 1;
             self.schedule(world.now(), split_start(&deployment, &mut prng));
+        }
+        if self.is_growing() {
+            self.plan_growth(world, mix, &mut prng);
         }
         (self.cluster.design, self.deployment) = (Some(design), Some(deployment));
         self.prng = Some(prng);
@@ -417,6 +435,10 @@ impl System for Restarts {
     }
 
     fn minimums(&self) -> &'static [Minimum] {
-        if self.has_snapshots() { snapshots::MINIMUMS } else { MINIMUMS }
+        match self.has_snapshots() {
+            true if self.is_growing() => growth::MINIMUMS,
+            true => snapshots::MINIMUMS,
+            false => MINIMUMS,
+        }
     }
 }

@@ -8,29 +8,23 @@ use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::replication::{Release, Ticket};
-use ringhold_node::auth::Users;
 use ringhold_node::commands::load_report;
+use ringhold_node::dispatch::events::{AllSessions, Events, Received};
 use ringhold_node::dispatch::forwarded::{PeerSessions, copy_output};
 use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::load::Load;
-use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::{Disposition, Progress, Session};
-use ringhold_node::state::{
-    DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
-};
-use ringhold_node::stats::Stats;
-use ringhold_request::buffer_budget::BufferBudget;
-use ringhold_request::forward_frame::{
-    Frame, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame, ticket_of,
-};
+use ringhold_node::state::{NodeState, Process};
+use ringhold_request::forward_frame::{PEER_SESSION_FIRST, connection_and_number_of, ticket_of};
 use ringhold_shard::access::Access;
-use ringhold_shard::client_registry::{ClientRecord, Clients};
-use ringhold_shard::content_types::ContentTypes;
+use ringhold_shard::client_registry::ClientRecord;
+use ringhold_store::hash::HashSeed;
 use ringhold_types::clock::NodeClock;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Instant, Now};
 
-use crate::cluster::memory::Memory;
+use crate::cluster::memory;
+use crate::cluster::node::HASH_SEED;
 use crate::cluster::node::stall::Stall;
 use crate::cluster::shards::Shards;
 use crate::machine::{ConnId, Output, Outputs};
@@ -68,25 +62,9 @@ impl Connections {
     }
 }
 
-/// All sessions of the worker: client connections and forwarded requests.
-struct AllSessions<'a> {
-    connections: &'a mut Connections,
-    peer_sessions: &'a mut PeerSessions,
-}
-
-impl<'a> AllSessions<'a> {
-    fn into_session(self, idx: usize) -> Option<&'a mut Session> {
-        if idx < PEER_SESSION_FIRST {
-            return self.connections.get(idx).map(|connection| &mut connection.session);
-        }
-        self.peer_sessions.session(idx)
-    }
-}
-
-impl Sessions for AllSessions<'_> {
+impl Sessions for Connections {
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
-        let (connections, peer_sessions) = (&mut *self.connections, &mut *self.peer_sessions);
-        AllSessions { connections, peer_sessions }.into_session(idx)
+        self.get(idx).map(|connection| &mut connection.session)
     }
 }
 
@@ -120,36 +98,13 @@ impl Worker {
 
     /// Creates the worker of a starting node.
     #[must_use]
-    pub(crate) fn new(memory: &Memory, content_types: Arc<ContentTypes>) -> Self {
+    pub(crate) fn new() -> Self {
         let node = NodeState {
-            name: "sim".to_owned(),
-            http_fields: http_fields("sim"),
-            run_id: String::new(),
-            started: Now::default(),
-            clock: Arc::default(),
-            resp_port: 0,
-            workers: 1,
-            hash_seed: memory.seed,
-            geometry: memory.geometry,
-            budget: Arc::clone(&memory.budget),
-            users: Users::default(),
-            server_names: Vec::new(),
-            disabled_commands: DisabledCommands::default(),
-            namespaces: Namespaces::default(),
-            content_types,
             has_replica_reads: true,
-            tunables: Tunables::new(0, usize::MAX),
-            broker: Arc::default(),
-            clients: Clients::default(),
-            scripts: Default::default(),
-            buffer_budget: BufferBudget::default(),
-            stats: Stats::new(1),
             // Load accounting counts requests but assigns them no CPU time.
             load: Load::new(Instant(0), || 0),
-            telemetry: Default::default(),
-            operations: Default::default(),
             process: Process { capacity: 1000.into(), ..Process::default() },
-            latest_view: LatestView::default(),
+            ..NodeState::new("sim", memory::geometry(), HashSeed::new(HASH_SEED), 1, Now::default())
         };
         Self {
             batch: RequestBatch::new(&node, 0),
@@ -240,40 +195,31 @@ impl Worker {
     }
 
     fn session(&mut self, idx: usize) -> Option<&mut Session> {
-        let (connections, peer_sessions) = (&mut self.connections, &mut self.peer_sessions);
-        AllSessions { connections, peer_sessions }.into_session(idx)
+        self.connections.session(idx).or_else(|| self.peer_sessions.session(idx))
     }
 
-    /// Calls `notify` on the session that waits on `ticket`, and queues the session if the call
-    /// returns true.
-    fn with_session(&mut self, ticket: Ticket, notify: impl FnOnce(&mut Session, u32) -> bool) {
-        let (idx, number) = connection_and_number_of(ticket);
-        if self.session(idx).is_some_and(|session| notify(session, number)) {
-            self.enqueue(idx);
-        }
+    fn events<'a>(&'a mut self, shards: &'a Shards) -> Events<'a, Connections> {
+        let sessions =
+            AllSessions { clients: &mut self.connections, peers: &mut self.peer_sessions };
+        Events { batch: &mut self.batch, sessions, shards, node: &self.node }
     }
 
     /// Notifies the waiting sessions that these forwarded frames were never sent.
-    pub(crate) fn unsent(&mut self, frames: &[Vec<u8>]) {
+    pub(crate) fn unsent(&mut self, frames: &[Vec<u8>], shards: &Shards) {
         for ticket in frames.iter().filter_map(|frame| ticket_of(frame)) {
-            self.with_session(ticket, |session, number| session.on_send_failed(number));
+            self.events(shards).on_unsent(ticket).into_iter().for_each(|idx| self.enqueue(idx));
         }
     }
 
     /// Notifies all client sessions that requests sent to member `to` may have been lost.
-    pub(crate) fn lost(&mut self, to: Member) {
-        for idx in 0..self.connections.slab.len() {
-            if self.session(idx).is_some_and(|session| session.on_peer_lost(to)) {
-                self.enqueue(idx);
-            }
-        }
+    pub(crate) fn lost(&mut self, to: Member, shards: &Shards) {
+        let end = self.connections.slab.len();
+        self.events(shards).on_lost(to, end).into_iter().for_each(|idx| self.enqueue(idx));
     }
 
     /// Queues the waiting sessions whose timer is due.
     pub(crate) fn tick(&mut self, now: Now) {
-        if self.batch.is_retry_due(&mut self.peer_sessions, now) {
-            self.retry_held();
-        }
+        self.ready.extend(self.batch.unpark_due(&mut self.peer_sessions, &mut self.waiting, now));
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };
             if session
@@ -288,20 +234,10 @@ impl Worker {
         }
     }
 
-    /// Queues the forwarded requests that are on hold, oldest first, as the server's worker does.
-    fn retry_held(&mut self) {
-        self.ready.extend(self.batch.held_connections().filter(|idx| self.waiting.remove(idx)));
-    }
-
     /// Processes the shards' output for this node and serves sessions until none is ready.
     pub(crate) fn serve(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
         if shards.stall.get().is_some() {
             return;
-        }
-        if let Some(view) = &*shards.routes()
-            && view.map.idx.0 != self.node.latest_view.idx()
-        {
-            self.node.latest_view.set(Arc::clone(view));
         }
         shards.routes().iter().for_each(|view| self.node.broker.follow(view, now.instant));
         loop {
@@ -332,13 +268,8 @@ impl Worker {
     }
 
     fn execute(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
-        let (connections, peer_sessions) = (&mut self.connections, &mut self.peer_sessions);
-        self.batch.execute(
-            &mut AllSessions { connections, peer_sessions },
-            shards,
-            &self.node,
-            now,
-        );
+        let Events { batch, mut sessions, shards: locks, node } = self.events(shards);
+        batch.execute(&mut sessions, locks, node, now);
         for number in 0..self.batch.output_count() {
             self.send_reply(number, shards, out);
         }
@@ -351,15 +282,14 @@ impl Worker {
         }
         let outputs = self.node.broker.flush(|outputs| outputs);
         shards.pending().requests.extend(outputs.frames);
-        outputs.woken.into_iter().for_each(|address| self.with_session(address, |_, _| true));
+        outputs.woken.into_iter().for_each(|it| self.enqueue(connection_and_number_of(it).0));
         outputs.released.into_iter().for_each(|ticket| self.release(ticket, Release::Done, shards));
     }
 
     fn release(&mut self, ticket: Ticket, release: Release, shards: &Shards) {
-        if !self.peer_sessions.on_release(ticket, release, shards, &self.node) {
-            self.with_session(ticket, |it, number| {
-                it.on_release(number, release) != Progress::Nothing
-            });
+        let (idx, progress) = self.events(shards).on_release(ticket, release);
+        if progress != Progress::Nothing {
+            self.enqueue(idx);
         }
     }
 
@@ -373,27 +303,14 @@ impl Worker {
             self.release(ticket, release, shards);
         }
         for (from, frame) in received {
-            if is_link_frame(&frame) {
-                self.node.broker.receive(from, &frame, &self.node.clients, now.instant);
-                continue;
-            }
-            match Frame::from_bytes(&frame).expect("members send valid frames") {
-                Frame::ForwardedRequest(request) => {
-                    out.cover("cluster.forwarded");
-                    self.batch.add_forwarded(from, &request, &self.node);
-                }
-                Frame::Reply { ticket, map, outcome } => {
-                    self.batch.cache_leased_reply(ticket, outcome);
-                    let (idx, number) = connection_and_number_of(ticket);
-                    let (connections, peer_sessions) =
-                        (&mut self.connections, &mut self.peer_sessions);
-                    let session = AllSessions { connections, peer_sessions }.into_session(idx);
-                    if session.is_some_and(|it| {
-                        it.on_peer_reply(number, map, outcome, &self.node.buffer_budget)
-                    }) {
-                        self.enqueue(idx);
-                    }
-                }
+            match self
+                .events(shards)
+                .on_frame(from, &frame, now)
+                .expect("members send valid frames")
+            {
+                Received::Request => out.cover("cluster.forwarded"),
+                Received::Wake(idx) => self.enqueue(idx),
+                Received::Nothing => {}
             }
         }
         if self.batch.has_forwarded() {
@@ -405,8 +322,8 @@ impl Worker {
             ));
         }
         if is_ready {
-            self.retry_held();
-            std::mem::take(&mut self.waiting).into_iter().for_each(|idx| self.enqueue(idx));
+            let parked = std::mem::take(&mut self.waiting);
+            self.events(shards).on_retry(parked).into_iter().for_each(|idx| self.enqueue(idx));
         }
     }
 

@@ -3,20 +3,12 @@
 
 use std::sync::Arc;
 
-use ringhold_node::auth::Users;
 use ringhold_node::dispatch::{RequestBatch, Sessions};
-use ringhold_node::load::Load;
-use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::Session;
-use ringhold_node::state::{
-    DisabledCommands, LatestView, NodeState, Process, Tunables, http_fields,
-};
-use ringhold_node::stats::Stats;
-use ringhold_request::buffer_budget::BufferBudget;
+use ringhold_node::state::NodeState;
 use ringhold_shard::ShardState;
-use ringhold_shard::client_registry::{ClientRecord, Clients};
+use ringhold_shard::client_registry::ClientRecord;
 use ringhold_shard::locks::{NoPeers, Shards};
-use ringhold_store::budget::Budget;
 use ringhold_store::hash::HashSeed;
 
 use super::threads::{Body, check, run_concurrently};
@@ -46,40 +38,9 @@ struct Worker {
 
 impl World {
     fn new() -> Arc<Self> {
-        let budget = Budget::new(&GEOMETRY);
-        let seed = HashSeed::new(7);
         let workers = usize::try_from(THREADS).expect("the thread count fits in usize");
-        let shard = |idx| ShardState::new(idx, &GEOMETRY, seed, &budget);
-        let shards = Shards::new((0..GEOMETRY.shards).map(shard), NoPeers);
-        let node = NodeState {
-            name: "test".to_owned(),
-            http_fields: http_fields("test"),
-            run_id: String::new(),
-            started: now(0),
-            clock: Arc::default(),
-            resp_port: 0,
-            workers,
-            hash_seed: seed,
-            geometry: GEOMETRY,
-            budget,
-            users: Users::default(),
-            server_names: Vec::new(),
-            disabled_commands: DisabledCommands::default(),
-            namespaces: Namespaces::default(),
-            content_types: Arc::default(),
-            has_replica_reads: false,
-            tunables: Tunables::new(0, 1),
-            broker: Arc::default(),
-            clients: Clients::default(),
-            scripts: Default::default(),
-            buffer_budget: BufferBudget::default(),
-            stats: Stats::new(workers),
-            load: Load::off(),
-            telemetry: Default::default(),
-            operations: Default::default(),
-            process: Process::default(),
-            latest_view: LatestView::default(),
-        };
+        let node = NodeState::new("test", GEOMETRY, HashSeed::new(7), workers, now(0));
+        let shards = Shards::new(node.new_shards(), NoPeers);
         Arc::new(Self { node, shards })
     }
 }

@@ -12,9 +12,10 @@ use ringhold_membership::discovery::{
 };
 use ringhold_membership::peers::{RECALL_ACCEPTED, Recall};
 use ringhold_membership::{Input as MemberInput, MemberMachine, Origin, Rejoin, Seeds};
+use ringhold_node::lifecycle::Lifecycle;
 use ringhold_types::time::Now;
 
-use super::{LOG, Node, PORT_PEER, conn};
+use super::{LOG, Node, PORT_PEER, conn, lifecycle};
 use crate::cluster::deployment::Deployment;
 use crate::machine::{ConnId, DiskId, Framing, HostId, Input, Output, Outputs};
 
@@ -152,22 +153,27 @@ impl Node {
             (Outcome::Alone, None) => {
                 out.cover("restart.bootstrapped");
                 let cluster = ClusterId::new(now, identity.announced.nonce);
-                self.shards = self.shards.standalone(&self.memory);
-                self.shards.set_broker(&self.worker.node().broker);
                 Origin::Bootstrap(BootstrapParams { cluster, ..bootstrap })
             }
         };
         if let Outcome::Found(found) = outcome {
             seeds.found.clone_from(&found.addresses);
         }
+        self.lifecycle = Some(lifecycle::start(&origin, &self.worker, &self.shards));
         self.machine = MemberMachine::new(now, identity, &origin, seeds, 0)
             .with_clock(Arc::clone(self.worker.clock()));
         self.start(now, out);
     }
 
     /// Accepts a recall if the node is standalone and empty.
-    pub(super) fn on_recall(&mut self, connection: u64, recall: Recall, out: &mut Outputs) {
-        if self.shards.is_standalone_and_empty() {
+    pub(super) fn on_recall(
+        &mut self,
+        now: Now,
+        connection: u64,
+        recall: Recall,
+        out: &mut Outputs,
+    ) {
+        if self.drive(now, out, Lifecycle::stop_serving_if_empty) == Some(true) {
             out.cover("restart.recalled-late");
             out.send(conn(connection), RECALL_ACCEPTED.to_vec());
             let abandoned = self.controller().map().cluster;

@@ -1,14 +1,16 @@
-//! Proposes a node's layout commands in `cluster-single`: those of its driver, and those of an
+//! Proposes a node's layout commands: those of its driver and, in `cluster-single`, those of an
 //! operator who changes layouts.
 
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::layout::LayoutChange;
 use ringhold_membership::Input as MemberInput;
+use ringhold_node::lifecycle::Lifecycle;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 
 use super::Node;
 use crate::cluster::votes;
+use crate::history::Layout;
 use crate::machine::Outputs;
 
 /// Interval in ticks at which each node may start a vote. Nodes add their host number, so that they
@@ -21,10 +23,18 @@ impl Node {
         self.worker.node().layouts().is_frozen(namespace)
     }
 
+    /// Has the effect of a script that uses several slots of `namespace` on a standalone node.
+    pub(crate) fn span_slots(&self, namespace: NamespaceId) {
+        if self.lifecycle.as_ref().is_some_and(|it| it.is_settled_alone(self.controller().map())) {
+            self.worker.node().layouts().note_needs_single(namespace);
+        }
+    }
+
     /// Steps the layout driver, and starts a vote if one is due.
     pub(super) fn step_layouts(&mut self, now: Now, out: &mut Outputs) {
-        let mut commands = self.shards.step_layouts(now);
-        if self.ticks.is_multiple_of(TICKS_PER_BEGIN + u64::from(self.host.0))
+        let mut commands = self.drive(now, out, Lifecycle::step_layouts).unwrap_or_default();
+        if self.conditions.layout.get() == Layout::Single
+            && self.ticks.is_multiple_of(TICKS_PER_BEGIN + u64::from(self.host.0))
             && let Some(namespace) = self.namespace_to_change()
         {
             let change = LayoutChange::Begin { as_of: self.controller().map().idx };

@@ -14,6 +14,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 
 use super::Node;
+use crate::cluster::votes;
 use crate::machine::{Output, Outputs};
 
 /// The warm restart of one process.
@@ -21,11 +22,12 @@ use crate::machine::{Output, Outputs};
 pub(super) struct Snapshots {
     restart: WarmRestart,
     load: Option<Load<Cursor<Vec<u8>>>>,
+    needs_single: Vec<NamespaceId>,
 }
 
 impl Snapshots {
     pub(super) fn new() -> Box<Self> {
-        Box::new(Self { restart: WarmRestart::new(true), load: None })
+        Box::new(Self { restart: WarmRestart::new(true), load: None, needs_single: Vec::new() })
     }
 }
 
@@ -38,7 +40,8 @@ impl Node {
             return;
         }
         let (view, mut file) = (self.controller().view(), Vec::new());
-        let namespaces = [SavedNamespace { id: NamespaceId::DEFAULT, json: "{}".into() }];
+        let namespaces = [NamespaceId::DEFAULT, votes::DATABASE]
+            .map(|id| SavedNamespace { id, json: "{}".into() });
         let now = self.worker.clock().at(self.system.instant);
         let state = FinalState::capture(&self.shards, self.worker.node(), view);
         state.write(&mut file, &namespaces, now, drop).expect("a vector accepts all bytes");
@@ -54,6 +57,7 @@ impl Node {
                 Ok(None) => snapshots.load = Some(load),
                 Ok(Some(slots)) => {
                     out.cover("snapshot.loaded");
+                    snapshots.needs_single.append(&mut load.needs_single);
                     snapshots.restart.loaded(&slots);
                 }
                 Err(_) => out.cover("snapshot.damaged"),
@@ -67,13 +71,21 @@ impl Node {
             }
             RestartStep::Load(request) => {
                 let files = self.conditions.snapshot_files.borrow();
-                let Some(file) = files.get(&request.saved) else {
-                    return out.cover("snapshot.missing");
-                };
+                if !files.contains_key(&request.saved) {
+                    out.cover("snapshot.missing");
+                }
+                // The load itself must refuse the file of an earlier process.
+                let mut own = files.range(..=request.saved).filter(|it| it.0.node == view.me.node);
+                let Some((_, file)) = own.next_back() else { return };
                 snapshots.load =
                     Load::begin(Cursor::new(file.clone()), &request, &view.map, &self.shards).ok();
             }
-            RestartStep::Wait | RestartStep::Done => {}
+            RestartStep::Done => {
+                for id in snapshots.needs_single.drain(..).filter(|_| !self.shards.is_routed()) {
+                    self.worker.node().layouts().note_needs_single(id);
+                }
+            }
+            RestartStep::Wait => {}
         }
     }
 }

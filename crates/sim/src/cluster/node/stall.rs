@@ -5,6 +5,7 @@
 
 use ringhold_cluster::failover::busy::{Activity, BUSY_AFTER};
 use ringhold_membership::Input as MemberInput;
+use ringhold_shard::member::MemberShards as _;
 use ringhold_types::time::{Duration, Now};
 
 use super::Node;
@@ -56,7 +57,9 @@ impl Node {
         if self.worker.wanted_stall.is_none() {
             self.shards.stall.set(None);
             self.worker.resume(began, &self.shards, out);
-            self.shards.receive_unread(now);
+            for (from, messages) in std::mem::take(&mut self.shards.unread) {
+                self.split(out).1.receive(now, from, messages);
+            }
             self.step_machine(now, MemberInput::Activity { activity: Activity::Responsive }, out);
         }
     }

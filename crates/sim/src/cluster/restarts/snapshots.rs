@@ -16,12 +16,7 @@ pub const ENTRY: SystemEntry = SystemEntry {
     name: "cluster-snapshots",
     description: "all nodes stop and restart from snapshots, of which some are missing, damaged or late",
     is_correct: true,
-    make: || {
-        let system = Restarts::default();
-        system.cluster.conditions.has_snapshots.set(true);
-        system.cluster.conditions.rebuild_delay.set(Some(REBUILD_DELAY));
-        Box::new(system)
-    },
+    make: || Box::new(system()),
 };
 
 pub(super) const MINIMUMS: &[Minimum] = &[
@@ -39,6 +34,14 @@ const STOP_MS: u64 = 3400;
 /// It is longer than any planned absence, and shorter than a late node's.
 const REBUILD_DELAY: Duration = Duration::from_secs(10);
 const LATE_MS: u64 = 30_000;
+
+/// Returns a system whose nodes save snapshots.
+pub(super) fn system() -> Restarts {
+    let system = Restarts::default();
+    system.cluster.conditions.has_snapshots.set(true);
+    system.cluster.conditions.rebuild_delay.set(Some(REBUILD_DELAY));
+    system
+}
 
 /// Stops and starts all nodes. A second round may follow while they are still loading.
 pub(super) fn scenario(hosts: &[HostId], prng: &mut Prng) -> (&'static str, Script) {

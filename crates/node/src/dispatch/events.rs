@@ -1,0 +1,151 @@
+//! Delivers peer frames, commits and send failures to the sessions that wait for them.
+//!
+//! The workers, the control plane and the simulator share this. Each function returns the sessions
+//! to run in the next batch, and the caller keeps its own queue and timers.
+
+use std::collections::BTreeSet;
+
+use ringhold_cluster::codec::Malformed;
+use ringhold_cluster::replication::{Release, Ticket};
+use ringhold_request::forward_frame::{
+    Frame, Outcome, PEER_SESSION_FIRST, connection_and_number_of, is_link_frame,
+};
+use ringhold_shard::locks::Shards;
+use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::time::Now;
+
+use super::forwarded::PeerSessions;
+use super::{RequestBatch, Sessions};
+use crate::session::{Progress, Session};
+use crate::state::NodeState;
+
+/// All sessions of a worker.
+#[derive(Debug)]
+pub struct AllSessions<'a, S> {
+    /// The sessions of its own clients, with indexes below [`PEER_SESSION_FIRST`].
+    pub clients: &'a mut S,
+    /// The requests that other members have forwarded.
+    pub peers: &'a mut PeerSessions,
+}
+
+impl<S: Sessions> Sessions for AllSessions<'_, S> {
+    #[inline]
+    fn session(&mut self, idx: usize) -> Option<&mut Session> {
+        if idx < PEER_SESSION_FIRST { self.clients.session(idx) } else { self.peers.session(idx) }
+    }
+}
+
+/// The effect of a frame from another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// The batch has a request for [`RequestBatch::execute_forwarded`].
+    Request,
+    /// This session can continue.
+    Wake(usize),
+    /// The caller has nothing to do.
+    Nothing,
+}
+
+/// A worker, as far as events affect it.
+#[derive(Debug)]
+pub struct Events<'a, S> {
+    pub batch: &'a mut RequestBatch,
+    pub sessions: AllSessions<'a, S>,
+    pub shards: &'a Shards,
+    pub node: &'a NodeState,
+}
+
+impl<S: Sessions> Events<'_, S> {
+    /// Handles a frame of the request lane.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if the frame cannot be decoded. It then has no effect.
+    #[inline]
+    pub fn on_frame(
+        &mut self,
+        from: Member,
+        frame: &[u8],
+        now: Now,
+    ) -> Result<Received, Malformed> {
+        if is_link_frame(frame) {
+            let broker = &self.node.broker;
+            self.shards.routes().iter().for_each(|view| broker.follow(view, now.instant));
+            broker.receive(from, frame, &self.node.clients, now.instant);
+            return Ok(Received::Nothing);
+        }
+        Ok(match Frame::from_bytes(frame)? {
+            Frame::ForwardedRequest(request) => {
+                self.batch.add_forwarded(from, &request, self.node);
+                Received::Request
+            }
+            Frame::Reply { ticket, map, outcome } => {
+                self.batch.cache_leased_reply(ticket, outcome);
+                self.on_reply(ticket, map, outcome).map_or(Received::Nothing, Received::Wake)
+            }
+        })
+    }
+
+    /// Delivers the reply to a request that this worker has forwarded.
+    #[inline]
+    pub fn on_reply(&mut self, ticket: Ticket, map: MapIdx, outcome: Outcome<'_>) -> Option<usize> {
+        let (idx, number) = connection_and_number_of(ticket);
+        let session = self.sessions.session(idx)?;
+        session.on_peer_reply(number, map, outcome, &self.node.buffer_budget).then_some(idx)
+    }
+
+    /// Delivers the outcome of a reply that has waited for a commit. Returns the session and how
+    /// much it can send now.
+    #[inline]
+    pub fn on_release(&mut self, ticket: Ticket, release: Release) -> (usize, Progress) {
+        let (idx, number) = connection_and_number_of(ticket);
+        if self.sessions.peers.on_release(ticket, release, self.shards, self.node) {
+            return (idx, Progress::Nothing);
+        }
+        let session = self.sessions.session(idx);
+        (idx, session.map_or(Progress::Nothing, |it| it.on_release(number, release)))
+    }
+
+    /// Tells a session that its request to another member was not sent and never will be.
+    pub fn on_unsent(&mut self, ticket: Ticket) -> Option<usize> {
+        let (idx, number) = connection_and_number_of(ticket);
+        self.sessions.session(idx)?.on_send_failed(number).then_some(idx)
+    }
+
+    /// Tells the client sessions below index `end` that their requests to `to` may have been lost.
+    pub fn on_lost(&mut self, to: Member, end: usize) -> Vec<usize> {
+        let clients = &mut self.sessions.clients;
+        (0..end).filter(|&idx| clients.session(idx).is_some_and(|it| it.on_peer_lost(to))).collect()
+    }
+
+    /// Orders the `parked` sessions for a retry after the state of some slot has changed. Of the
+    /// writes that wait for replication, those that have waited longest go first.
+    pub fn on_retry(&mut self, mut parked: BTreeSet<usize>) -> Vec<usize> {
+        let mut idxs = self.batch.unpark_held(&mut parked);
+        idxs.extend(parked);
+        idxs.sort_by_cached_key(|&idx| self.sessions.session(idx)?.throttled_since());
+        idxs
+    }
+}
+
+impl RequestBatch {
+    /// Takes the forwarded requests that are on hold out of `parked`, if it is time to retry one.
+    pub fn unpark_due(
+        &self,
+        peers: &mut PeerSessions,
+        parked: &mut BTreeSet<usize>,
+        now: Now,
+    ) -> Vec<usize> {
+        let is_due = self.held_requests.iter().any(|&(_, idx)| {
+            let poll_at = peers.session(idx).and_then(|it| it.next_poll_at());
+            poll_at.is_some_and(|at| at <= now.instant)
+        });
+        if is_due { self.unpark_held(parked) } else { Vec::new() }
+    }
+
+    /// Returns the held requests oldest first. None may overtake another, so a retry in any other
+    /// order would put most of them on hold again.
+    fn unpark_held(&self, parked: &mut BTreeSet<usize>) -> Vec<usize> {
+        self.held_requests.iter().map(|&(_, idx)| idx).filter(|idx| parked.remove(idx)).collect()
+    }
+}
