@@ -10,6 +10,7 @@
 
 pub(crate) mod export;
 pub mod file;
+pub mod fuzzing;
 pub mod import;
 pub mod load;
 pub mod page;

@@ -11,6 +11,7 @@ use ringhold_types::time::{Duration, Instant};
 use crate::map::command::Command;
 use crate::map::node::NodeState;
 use crate::map::{Map, SlotConfig};
+use crate::testing::mutants::{Rule, without};
 
 /// The leader's wait for nodes with snapshots.
 #[derive(Debug)]
@@ -27,7 +28,7 @@ impl SnapshotWait {
 
     /// Removes the slots that must wait from the resets in `commands`.
     pub(super) fn postpone_resets(&mut self, now: Instant, map: &Map, commands: &mut Vec<Command>) {
-        if map.saving_nodes.is_empty() {
+        if map.saving_nodes.is_empty() || without(Rule::SnapshotWait) {
             return self.since.clear();
         }
         let lost = map.configs().map(|(config, _)| config).filter(|config| map.is_lost(config));

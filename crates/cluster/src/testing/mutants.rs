@@ -134,6 +134,12 @@ rules! {
     LinkResend,
     /// A member whose subscriptions may have changed gets every message.
     InterestLease,
+    /// A node loads only the snapshot of the member that the slot's in-sync set lists.
+    SnapshotOrigin,
+    /// A loaded slot is restored only once the whole file has been verified.
+    SnapshotVerified,
+    /// The reset of a lost slot waits for the nodes that may have a snapshot of it.
+    SnapshotWait,
 }
 
 #[cfg(ringhold_mutants)]

@@ -27,7 +27,7 @@ const BLOCK_LEN_MAX: usize = VALUE_LEN_CEILING + (16 << 20);
 const END: u8 = 0;
 const ORIGIN: u8 = 1;
 const NAMESPACE: u8 = 2;
-const PAGE: u8 = 3;
+pub(crate) const PAGE: u8 = 3;
 
 /// The member that saved a snapshot. A backup has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,7 +150,7 @@ impl<W: Write> FileWriter<W> {
         self.out.flush()
     }
 
-    fn block(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+    pub(super) fn block(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let len = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= BLOCK_LEN_MAX);
         let len = len.ok_or_else(|| io::Error::other("an entry is too large for a snapshot"))?;
         self.checksum = checksum(self.checksum, kind, payload);

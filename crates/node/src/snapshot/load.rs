@@ -7,6 +7,7 @@ use std::io::Read;
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_cluster::testing::mutants::{Rule, without};
 use ringhold_shard::locks::Shards;
 use ringhold_shard::{Key, SavedSlot, ShardState};
 use ringhold_store::entry::{Decision, UpdateError};
@@ -86,6 +87,7 @@ impl<R: Read> Load<R> {
         let origin = file.origin()?;
         if (origin.cluster, origin.cluster_incarnation, origin.member)
             != (map.cluster.0, map.cluster_incarnation, request.saved)
+            && !without(Rule::SnapshotOrigin)
         {
             return Err(LoadError::OtherHistory);
         }
@@ -120,7 +122,11 @@ impl<R: Read> Load<R> {
         node: &NodeState,
         now: Now,
     ) -> Result<Option<SlotSet>, LoadError> {
-        match self.file.next_block()? {
+        let block = match self.file.next_block() {
+            Err(_) if without(Rule::SnapshotVerified) => None,
+            block => block?,
+        };
+        match block {
             None => {
                 let complete = |slot: &_| shards.write(shards.shard_of(*slot)).complete_load(*slot);
                 return Ok(Some(self.slots.iter().filter(complete).collect()));

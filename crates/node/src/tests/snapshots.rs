@@ -15,7 +15,8 @@ use ringhold_types::slot::{SLOTS, Slot};
 
 use super::World;
 use crate::snapshot::export::{Cursor, Export};
-use crate::snapshot::file::{FileReader, FileWriter, ReadError, SavedNamespace};
+use crate::snapshot::file::{FileReader, FileWriter, PAGE, ReadError, SavedNamespace};
+use crate::snapshot::fuzzing;
 use crate::snapshot::import::Import;
 use crate::snapshot::load::{Load, LoadError, LoadRequest};
 use crate::snapshot::page::{Page, Part};
@@ -246,4 +247,19 @@ fn random_changes_to_a_page_keep_the_store_valid() {
         world.run_batch(commands.replace("; ", "\r\n").as_bytes());
     }
     Access::each(&world.shards).read_each(ShardState::check_invariants);
+}
+
+#[test]
+fn accepted_records_can_be_saved_and_restored_again() {
+    let mut prng = Prng::new(2);
+    for (count, len) in [(2, 3), (40, 100)] {
+        let page = World::with_every_type(count, len).export("PING").remove(0);
+        let block = [&[PAGE], &page[..]].concat();
+        assert_eq!(fuzzing::restore(&block), 7);
+        for _ in 0..100 {
+            let mut changed = block.clone();
+            changed[usize::try_from(prng.below(block.len() as u64)).unwrap()] ^= 1 << prng.below(8);
+            assert!(fuzzing::restore(&changed) <= 7);
+        }
+    }
 }
