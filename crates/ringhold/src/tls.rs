@@ -12,6 +12,8 @@ mod pem;
 #[cfg(feature = "node")]
 pub(crate) mod server;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 #[cfg(feature = "node")]
 pub(crate) use channel::{Channel, SEALED_LEN_MAX};
