@@ -8,6 +8,7 @@ use std::net::TcpStream;
 use mio::Poll;
 use ringhold_cluster::map::command::Command;
 use ringhold_store::budget::{EngineConfig, Geometry};
+use ringhold_testkit::eventually;
 use ringhold_types::slot::SLOTS;
 
 use super::instance::{shared, state};
@@ -111,11 +112,7 @@ fn node_with_a_hung_worker_loses_its_slots_and_warns() {
     let first = start("a", None);
     let second = start("b", Some(&first));
     let await_second = |is_expected: fn(usize) -> bool| {
-        let begin = crate::clock::boot_time();
-        while !is_expected(first.cluster().nodes[1].primaries) {
-            assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60));
-            std::thread::park_timeout(Duration::from_millis(5));
-        }
+        eventually("the slots move", || is_expected(first.cluster().nodes[1].primaries));
     };
     await_second(|primaries| primaries > 8000);
     let (hold, held) = std::sync::mpsc::sync_channel::<()>(0);
@@ -140,30 +137,18 @@ fn heartbeats_continue_while_the_shards_are_locked() {
     };
     let first = start("a", Vec::new()).expect("the node starts");
     let second = start("b", vec![first.peer().to_string()]).expect("the node joins");
-    let (begin, shared) = (crate::clock::boot_time(), second.supervisor.local.shared());
-    let step = || {
-        assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60));
-        std::thread::park_timeout(Duration::from_millis(5));
-    };
+    let shared = second.supervisor.local.shared();
     let view = || shared.status.view().expect("the node is a member");
     let lease = || view().leases.held_until(ringhold_cluster::map::FIRST_MEMBER);
     // Applying a map waits for every shard, so an attempt during which the map changes may fail.
-    loop {
-        while second.cluster().nodes[1].primaries < 8000 {
-            step();
-        }
-        let locked: Vec<_> =
+    eventually("the lease is renewed", || {
+        eventually("the node has slots", || second.cluster().nodes[1].primaries >= 8000);
+        let _locked: Vec<_> =
             (0..shared.shards.count()).map(|idx| shared.shards.write(idx)).collect();
         let (since, before) = (crate::clock::boot_time(), lease());
-        while crate::clock::boot_time().since(since) < Duration::from_secs(1) {
-            step();
-        }
-        if lease().since(before) > Duration::from_millis(500) {
-            break;
-        }
-        drop(locked);
-        step();
-    }
+        eventually("a second passes", || crate::clock::boot_time().since(since).as_secs() >= 1);
+        lease().since(before) > Duration::from_millis(500)
+    });
 }
 
 #[test]
@@ -176,21 +161,15 @@ fn embedded_node_rejoins_after_it_is_declared_dead() {
         let second = second.expect("the node joins");
         let (client, membership) = (second.client(), second.membership());
         client.set("greeting", "hello").await.expect("the cluster serves");
-        let await_second = |what: &str, is_expected: &dyn Fn() -> bool| {
-            let begin = crate::clock::boot_time();
-            while !is_expected() {
-                assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60), "{what}");
-                std::thread::park_timeout(Duration::from_millis(5));
-            }
-        };
+
         let is_replicated = || second.cluster().slots.replicated == usize::from(SLOTS);
-        await_second("every slot has two replicas", &is_replicated);
+        eventually("every slot has two replicas", is_replicated);
 
         let old = second.supervisor.local.shared();
         let member = old.status.view().expect("the node is a member").me;
         old.shards.outbox.send_command(Command::DeclareDead { member, term: None });
-        await_second("nothing else holds the old instance", &|| Arc::strong_count(&old) == 1);
-        await_second("the node has its replicas again", &is_replicated);
+        eventually("nothing else holds the old instance", || Arc::strong_count(&old) == 1);
+        eventually("the node has its replicas again", is_replicated);
         let value = client.get("greeting").await.expect("the old client still works");
         assert_eq!(value.as_deref(), Some(&b"hello"[..]));
         let remote = Client::connect([second.http()[0].to_string()]).await;
@@ -210,12 +189,9 @@ fn node_that_bootstraps_during_a_rejoin_uses_its_configured_replicas() {
     (settings.peer, settings.replicas) = (free, Some(3));
     let node = Node::start(&settings).expect("the node starts");
     let view = || node.supervisor.local.shared().status.view().expect("the node is a member");
-    let (old, begin) = (view(), crate::clock::boot_time());
+    let old = view();
     let command = Command::DeclareDead { member: old.me, term: None };
     node.supervisor.local.shared().shards.outbox.send_command(command);
-    while view().map.cluster == old.map.cluster {
-        assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60));
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
+    eventually("a new cluster starts", || view().map.cluster != old.map.cluster);
     assert_eq!(view().map.settings.replicas, 3);
 }

@@ -101,7 +101,8 @@ fn max_value_is_limited_to_an_eighth_of_the_memory() {
 
 #[test]
 fn file_errors_name_the_line_key_and_valid_values() {
-    let path = std::env::temp_dir().join(format!("ringhold-settings-{}.toml", std::process::id()));
+    let folder = ringhold_testkit::Folder::default();
+    let path = folder.join("settings.toml");
     let name = path.display().to_string();
     for (line, valid) in [
         ("memroy = \"1GiB\"", "`memory`"),

@@ -6,19 +6,12 @@ use std::time::Duration;
 
 use ringhold_cluster::map::AckMode;
 use ringhold_cluster::map::command::Command;
+use ringhold_testkit::eventually;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Instant;
 
 use super::{Client, ListenAddress, Node, Settings};
 use crate::clock::boot_time;
-
-fn wait_until(is_done: impl Fn() -> bool) {
-    let begin = boot_time();
-    while !is_done() {
-        assert!(boot_time().since(begin) < Duration::from_secs(60));
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
-}
 
 /// Starts two nodes with one worker each, and waits until they share the slots.
 fn pair() -> [Node; 2] {
@@ -35,7 +28,7 @@ fn pair() -> [Node; 2] {
         node.cluster().nodes.get(1).is_some_and(|it| it.primaries == usize::from(SLOTS / 2))
             && node.cluster().slots.replicated == usize::from(SLOTS)
     };
-    wait_until(|| nodes.iter().all(is_settled));
+    eventually("the slots are shared", || nodes.iter().all(is_settled));
     nodes
 }
 
@@ -49,8 +42,8 @@ fn writes_wait_for_a_node_whose_locks_a_long_request_holds() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let builder = || Client::builder().timeout(Duration::from_secs(60));
     // On a slow host, the first map can take longer than one attempt allows.
-    let connect = |_| runtime.block_on(builder().connect([nodes[0].http()[0].to_string()])).ok();
-    let library = (0..30).find_map(connect).unwrap();
+    let connect = || runtime.block_on(builder().connect([nodes[0].http()[0].to_string()])).ok();
+    let library = eventually("the client connects", connect);
     busy.watchdog.attach(busy.workers);
     busy.watchdog.begin(busy.workers, boot_time());
     let routes = busy.shards.routes();
@@ -70,11 +63,8 @@ fn writes_wait_for_a_node_whose_locks_a_long_request_holds() {
     });
     let set = runtime.spawn(async move { library.set("key", "value").await.map(drop) });
     let end = boot_time().after(Duration::from_secs(7));
-    runtime.block_on(async {
-        while boot_time() < end {
-            tokio::task::yield_now().await;
-        }
-    });
+    let hold = move || eventually("the timeouts pass", || boot_time() >= end);
+    runtime.block_on(runtime.spawn_blocking(hold)).unwrap();
     let after = other.status.view().unwrap();
     drop((shards, routes));
     busy.watchdog.end(busy.workers);
@@ -85,7 +75,9 @@ fn writes_wait_for_a_node_whose_locks_a_long_request_holds() {
     for client in clients {
         assert_eq!(client.lines().next().unwrap().unwrap(), "+OK");
     }
-    wait_until(|| busy.status.view().unwrap().map.ack == AckMode::Confirm);
+    eventually("the busy node applies the map", || {
+        busy.status.view().unwrap().map.ack == AckMode::Confirm
+    });
 }
 
 /// Clock readings arrive during each stall. Taken to be from its start, they would be ahead.
@@ -98,9 +90,9 @@ fn stalled_cluster_thread_does_not_advance_the_deadline_clock() {
     for _ in 0..3 {
         let (stall, end) =
             (shared.watchdog.stall.lock(), boot_time().after(Duration::from_millis(700)));
-        wait_until(|| boot_time() > end);
+        eventually("the stall ends", || boot_time() > end);
         drop(stall);
-        wait_until(|| {
+        eventually("the leader is heard again", || {
             shared.status.view().unwrap().has_leader(end.after(Duration::from_millis(1100)))
         });
     }
