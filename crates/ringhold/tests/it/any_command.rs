@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 
 use ringhold::client::Reply;
 use ringhold::{Client, ClientError};
+use ringhold_testkit::send;
 use serde_json::{Value, json};
 
 use crate::client::{TRANSPORTS, connect_over, run};
-use crate::{send, start};
+use crate::start;
 
 #[test]
 fn commands_over_http_get_results_or_problems() {
     let node = start();
-    let http = &mut crate::Client::connect(&node.http()[0]);
+    let http = &mut ringhold_testkit::Client::connect(&node.http()[0]);
     for (body, status, expected) in [
         (r#"{"command":["MSET","a",1,"b",{"b64":"/wA="}]}"#, 200, r#"{"result":"OK"}"#),
         (r#"{"command":["MGET","a","b","c"]}"#, 200, r#"["1",{"b64":"/wA="},null]"#),
@@ -37,7 +38,7 @@ fn commands_over_http_get_results_or_problems() {
 #[test]
 fn collections_are_read_in_pages() {
     let node = start();
-    let http = &mut crate::Client::connect(&node.http()[0]);
+    let http = &mut ringhold_testkit::Client::connect(&node.http()[0]);
     let mut request = |line: &str, body: &str| -> Value {
         serde_json::from_str(&send(http, line, "", body).2).expect("the response is JSON")
     };

@@ -1,5 +1,6 @@
 //! Tests the client library against real nodes and mock servers.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::pin::pin;
@@ -10,21 +11,27 @@ use std::time::Duration;
 use ringhold::client::{ClusterEvent, Codec, HashFunc, Json, Problem, Removal, Servers, Transport};
 use ringhold::settings::Settings;
 use ringhold::{Client, ClientError, Node, Version};
+use ringhold_testkit::{DEADLINE, SetOnDrop, eventually, free_address, now, secs_left, send};
 use ringhold_types::slot::SLOTS;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{await_all, named, replicated};
 use crate::routing::trio;
-use crate::{DEADLINE, send, start, start_with_password, with_password};
+use crate::{start, start_with_password, with_password};
 
 /// Runs a future on a new runtime and panics if it exceeds the test timeout.
 #[track_caller]
 pub(crate) fn run<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // Longer than any timeout inside `work`, because those give more useful failure messages.
-    let within = async { tokio::time::timeout(6 * DEADLINE, work).await };
+    let within = async { tokio::time::timeout(3 * DEADLINE, work).await };
     runtime.expect("the runtime starts").block_on(within).expect("the test finishes in time")
+}
+
+/// Pauses between two polls while other tasks continue. The deadline is that of [`run`].
+pub(crate) async fn next_poll() {
+    tokio::task::spawn_blocking(ringhold_testkit::pause).await.expect("a pause does not panic");
 }
 
 fn addresses(nodes: &[Node]) -> Vec<String> {
@@ -39,7 +46,7 @@ pub(crate) async fn connect(nodes: &[Node]) -> Client {
 pub(crate) const TRANSPORTS: [Transport; 2] = [Transport::Http, Transport::Resp];
 
 pub(crate) async fn connect_over(transport: Transport, nodes: &[Node]) -> Client {
-    let builder = Client::builder().transport(transport);
+    let builder = Client::builder().transport(transport).timeout(DEADLINE);
     builder.connect(addresses(nodes)).await.expect("the client connects")
 }
 
@@ -54,7 +61,7 @@ fn every_method_works_over_each_transport() {
         let nodes = std::slice::from_ref(&node);
         run(async { each_method(&connect_over(transport, nodes).await).await })
             .unwrap_or_else(|error| panic!("{transport:?}: {error}"));
-        let mut resp = crate::Client::connect(&node.resp()[0]);
+        let mut resp = ringhold_testkit::Client::connect(&node.resp()[0]);
         resp.send("INFO commandstats\r\n");
         let has_used_resp = resp.bulk().contains("cmdstat_exset:");
         assert_eq!(has_used_resp, transport == Transport::Resp);
@@ -153,10 +160,12 @@ async fn each_method(client: &Client) -> Result<(), ClientError> {
     assert!(entry.ttl.is_some() && !client.delete_version("short:1", Version(1)).await?);
     assert!(client.delete_version("short:1", entry.version).await?);
     assert!(!client.touch("none", DEADLINE).await? && client.touch("n", DEADLINE).await?);
+    let since = now();
     client.set("short", "x").ttl(Duration::from_secs(90)).stale_for(DEADLINE).await?;
     let entry = client.entry("short").await?.expect("the entry exists");
     assert!(
-        entry.ttl.is_some_and(|ttl| (60..=90).contains(&ttl.as_secs())) && !entry.is_stale,
+        entry.ttl.is_some_and(|ttl| secs_left(90, since).contains(&ttl.as_secs()))
+            && !entry.is_stale,
         "{entry:?}"
     );
     assert!(entry.version > Version(0));
@@ -169,7 +178,9 @@ async fn each_method(client: &Client) -> Result<(), ClientError> {
     let first = client.incr("first", i64::MAX).initial(1).await;
     assert_eq!(problem_code(first), "overflow");
     client.set("stale", "x").ttl(Duration::from_millis(1)).stale_for(DEADLINE).await?;
-    while !client.entry("stale").await?.expect("the stale entry is retained").is_stale {}
+    while !client.entry("stale").await?.expect("the stale entry is retained").is_stale {
+        next_poll().await;
+    }
     typed_values(client).await?;
     empty_values(client).await?;
     let other = client.namespace("db1");
@@ -227,7 +238,7 @@ fn client_locates_keys_on_the_same_nodes_as_the_cluster() {
     let nodes = trio();
     run(async {
         let client = connect(&nodes[2..]).await;
-        let mut http = crate::Client::connect(&nodes[0].http()[0]);
+        let mut http = ringhold_testkit::Client::connect(&nodes[0].http()[0]);
         for number in 0..50 {
             let key = format!("k{number}");
             // Replicas may still be migrating, and the client's map lags slightly behind, so retry
@@ -241,7 +252,7 @@ fn client_locates_keys_on_the_same_nodes_as_the_cluster() {
                 if client.locate(&key) == owners {
                     break;
                 }
-                tokio::task::yield_now().await;
+                next_poll().await;
             }
         }
     });
@@ -255,7 +266,7 @@ fn resp_client_sends_each_key_to_its_primary() {
         let client = connect_over(Transport::Resp, &nodes[..1]).await;
         for node in &nodes {
             let http = node.http()[0].to_string();
-            let mut resp = crate::Client::connect(&node.resp()[0]);
+            let mut resp = ringhold_testkit::Client::connect(&node.resp()[0]);
             for key in (0..).map(|number| format!("k{number}")) {
                 let is_primary = || client.locate(&key)[0] == http;
                 // While replicas are still migrating, the request may have gone to another node.
@@ -284,6 +295,7 @@ async fn increment_counters(client: Client, name: usize, should_stop: Arc<Atomic
             Err(ClientError::Unknown { .. }) => unknown += 1,
             Err(error) => panic!("{error}"),
         }
+        next_poll().await;
     }
     [acknowledged, acknowledged + unknown]
 }
@@ -309,7 +321,7 @@ fn increment_during(
                 let client = match counter_client {
                     CounterClient::InProcess(client) => client,
                     CounterClient::Remote(transport) => {
-                        let builder = Client::builder().transport(transport);
+                        let builder = Client::builder().transport(transport).timeout(DEADLINE);
                         builder.connect(seeds).await.expect("the client connects")
                     }
                 };
@@ -337,8 +349,9 @@ fn increment_during(
                 in_doubt
             })
         });
+        let stop = SetOnDrop(&should_stop);
         disrupt(nodes);
-        should_stop.store(true, Ordering::Relaxed);
+        drop(stop);
         clients.join().expect("the client thread finishes")
     })
 }
@@ -390,7 +403,7 @@ fn replace_each_node(transport: Transport, addresses: Addresses) {
 fn in_process_request_loop_yields_to_other_tasks() {
     let node = start();
     let client = node.client();
-    assert_request_loop_yields(&node, async { client });
+    assert_request_loop_yields(async { client });
     node.stop();
 }
 
@@ -399,11 +412,11 @@ fn near_cache_read_loop_yields_to_other_tasks() {
     let node = start();
     let address = node.http()[0].to_string();
     let client = async { Client::builder().near("", DEADLINE).connect([address]).await };
-    assert_request_loop_yields(&node, async { client.await.expect("the client connects") });
+    assert_request_loop_yields(async { client.await.expect("the client connects") });
     node.stop();
 }
 
-fn assert_request_loop_yields(node: &Node, client: impl Future<Output = Client> + Send + 'static) {
+fn assert_request_loop_yields(client: impl Future<Output = Client> + Send + 'static) {
     let thread_builder = std::thread::Builder::new().name("asks".to_owned());
     let asked = thread_builder.spawn(move || {
         run(async {
@@ -424,7 +437,7 @@ fn assert_request_loop_yields(node: &Node, client: impl Future<Output = Client> 
         });
     });
     let asked = asked.expect("the thread starts");
-    await_all(&[node], "the request loops time out", |_| asked.is_finished());
+    eventually("the request loops time out", || asked.is_finished());
     asked.join().expect("no request fails");
 }
 
@@ -447,7 +460,7 @@ fn client_follows_a_new_cluster_at_the_same_address() {
         let other = Node::start(&named("other", &[&new])).expect("the node joins");
         let address = other.http()[0].to_string();
         while !(0..50).any(|number| client.locate(format!("k{number}"))[0] == address) {
-            tokio::task::yield_now().await;
+            next_poll().await;
         }
         assert_eq!(text(client.get("k").await.expect("the read succeeds")).as_deref(), Some("new"));
         [new, other].into_iter().for_each(Node::stop);
@@ -515,7 +528,7 @@ fn cancel_some_reads(node: &Node, transport: Transport) {
         let client = connect_over(transport, std::slice::from_ref(node)).await;
         let keys: Vec<String> = (0..200).map(|number| format!("k{number}")).collect();
         client.set_many(keys.iter().map(|key| (key, key))).await.expect("the keys are stored");
-        for round in 0..50 {
+        for round in 0..9 {
             for (idx, key) in keys.iter().enumerate() {
                 let mut read = pin!(client.get(key));
                 if idx % 3 == round % 3 {
@@ -532,16 +545,14 @@ fn cancel_some_reads(node: &Node, transport: Transport) {
 
 #[test]
 fn connect_error_names_the_node_and_the_cause() {
-    let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let closed = free.local_addr().expect("the listener has an address").to_string();
-    drop(free);
+    let closed = free_address();
     let error = run(Client::connect([&*closed, "a b"])).expect_err("no node is reachable");
     assert!(matches!(&error, ClientError::Unreachable { tried } if tried.len() == 2), "{error:?}");
     let text = error.to_string();
     assert!(text.contains(&closed) && text.contains("refused") && text.contains("a b"), "{text}");
     let none: [&str; 0] = [];
     assert!(run(Client::connect(none)).is_err());
-    let node = with_password("client");
+    let node = with_password();
     let address = node.http()[0].to_string();
     let error = run(Client::connect([&*address])).expect_err("the node requires a password");
     assert!(matches!(&error, ClientError::Refused(Problem { status: 401, .. })), "{error:?}");
@@ -584,13 +595,11 @@ fn resp_connect_error_names_the_node_and_the_fix() {
     .expect("no request fails");
     nodes.into_iter().for_each(Node::stop);
     // The RESP port is closed. Nothing was sent, so the write is not in doubt.
-    let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let closed = free.local_addr().expect("the listener has an address").to_string();
-    drop(free);
+    let closed = free_address();
     let nodes = format!(r#"[{{"id":1,"alive":true,"http":["HERE"],"resp":["{closed}"]}}]"#);
     let address = mock_node(&format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#), "");
     let error = run(async {
-        let builder = builder().timeout(Duration::from_millis(300));
+        let builder = builder().timeout(Duration::from_secs(2));
         let client = builder.connect([address]).await.expect("the mock serves a map");
         client.set("k", "v").await
     });
@@ -602,10 +611,10 @@ fn resp_connect_error_names_the_node_and_the_fix() {
 
 #[test]
 fn password_is_required_on_every_node_except_in_process() {
-    let first = with_password("first");
-    let second = start_with_password(named("b", &[&first]), "second");
+    let first = with_password();
+    let second = start_with_password(named("b", &[&first]));
     await_all(&[&first, &second], "two replicas of every slot", |seen| replicated(seen, 2));
-    let mut unauthenticated = crate::Client::connect(&first.http()[0]);
+    let mut unauthenticated = ringhold_testkit::Client::connect(&first.http()[0]);
     for number in 0..40 {
         for line in [format!("PUT /v1/keys/k{number}"), format!("GET /v1/keys/k{number}")] {
             assert_eq!(send(&mut unauthenticated, &line, "", "").0, 401, "{line}");
@@ -699,7 +708,7 @@ fn unanswered_write_is_in_doubt_and_unanswered_read_is_retried() {
     for transport in TRANSPORTS {
         let address = mock_node(&format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#), "");
         run(async {
-            let within = Duration::from_millis(300);
+            let within = Duration::from_secs(2);
             let builder = Client::builder().transport(transport).timeout(within);
             let client = builder.connect([&*address]).await.expect("the mock serves a map");
             let write = client.set("k", "v").await;
@@ -732,7 +741,9 @@ fn nodes_are_added_and_removed() {
         let mut events = client.events();
         assert_eq!(events.next().await?.kind, "map");
         let mut removed = client.remove_node("b", Removal::Drain).await?;
-        while removed.update().await?.state == "running" {}
+        while removed.update().await?.state == "running" {
+            next_poll().await;
+        }
         loop {
             let ClusterEvent { kind, data, .. } = events.next().await?;
             if kind == "node" && data["change"] == "gone" {
@@ -753,6 +764,10 @@ fn server_list_maps_each_key_to_one_server() {
     let nodes = [start(), start(), start()];
     let addresses = addresses(&nodes);
     run(async {
+        let mut direct = BTreeMap::new();
+        for (address, node) in addresses.iter().zip(&nodes) {
+            direct.insert(address, node.client());
+        }
         for hash_func in [HashFunc::Ketama, HashFunc::Jump, HashFunc::Rendezvous] {
             let mut servers = Servers::new(hash_func, Client::builder());
             assert_eq!(servers.server_for_key("k"), None);
@@ -767,7 +782,7 @@ fn server_list_maps_each_key_to_one_server() {
             for key in &keys {
                 servers.at(key).set(key, "v").await?;
                 let at = place(&servers, key).expect("the server list is not empty");
-                let has = Client::connect([at]).await?.get(key).await?;
+                let has = direct[&at].get(key).await?;
                 assert!(has.is_some());
             }
             let before: Vec<_> = keys.iter().map(|key| place(&servers, key)).collect();

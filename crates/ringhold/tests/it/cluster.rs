@@ -3,15 +3,15 @@
 use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use ringhold::settings::{Alone, BrokenLog, Drain, Duty, ListenAddress, Settings};
 use ringhold::{ClusterSnapshot, Node, Notice};
+use ringhold_testkit::{Client, DEADLINE, Folder, SetOnDrop, eventually, pause, send};
 use ringhold_types::slot::SLOTS;
 use serde_json::Value;
 
 use crate::layouts::SUM;
-use crate::{Client, DEADLINE, send, settings, tcp};
+use crate::{settings, tcp};
 
 const SLOT_COUNT: usize = SLOTS as usize;
 
@@ -22,31 +22,42 @@ pub(crate) fn named(name: &str, join: &[&Node]) -> Settings {
     settings
 }
 
+/// Starts a node. A new cluster has its balancer paused.
 pub(crate) fn start(name: &str, join: &[&Node]) -> Node {
-    Node::start(&named(name, join)).expect("the node starts")
+    let node = Node::start(&named(name, join)).expect("the node starts");
+    if join.is_empty() {
+        pause_balancer(&node);
+    }
+    node
+}
+
+/// Keeps slots in place. On a slow host, a test's own requests are enough load to move them.
+pub(crate) fn pause_balancer(node: &Node) {
+    let http = &mut Client::connect(&node.http()[0]);
+    assert_eq!(send(http, "PATCH /v1/cluster/balancer", "", r#"{"enabled":false}"#).0, 200);
 }
 
 /// Waits until `predicate` holds for every node's view of the cluster. Panics with `what` on
 /// timeout.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 pub(crate) fn await_all(nodes: &[&Node], what: &str, predicate: impl Fn(&ClusterSnapshot) -> bool) {
-    let start = Instant::now();
-    while !nodes.iter().all(|node| predicate(&node.cluster())) {
+    eventually(what, || {
         let seen: Vec<ClusterSnapshot> = nodes.iter().map(|node| node.cluster()).collect();
-        assert!(start.elapsed() < DEADLINE, "{what}: {seen:#?}");
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
+        seen.iter().all(&predicate).then_some(()).ok_or(seen)
+    });
 }
 
 /// Returns whether exactly `nodes` nodes are alive, every slot is fully replicated, and the
-/// primaries are evenly spread.
+/// primaries and replicas are so evenly spread that no further slot will move.
 pub(crate) fn replicated(cluster: &ClusterSnapshot, nodes: usize) -> bool {
     let live = || cluster.nodes.iter().filter(|node| node.is_alive);
-    let has_share = |primaries: usize| primaries.abs_diff(SLOT_COUNT / nodes) < SLOT_COUNT / 50;
+    let copies = live().map(|node| node.copies).sum();
+    let is_share =
+        |count: usize, total: usize| (total / nodes..=total.div_ceil(nodes)).contains(&count);
     live().count() == nodes
         && cluster.slots.replicated == SLOT_COUNT
-        && live().all(|node| has_share(node.primaries))
+        && cluster.slots.moving == 0
+        && live().all(|node| is_share(node.primaries, SLOT_COUNT) && is_share(node.copies, copies))
 }
 
 pub(crate) fn await_three_voters(http: &mut Client) {
@@ -56,15 +67,12 @@ pub(crate) fn await_three_voters(http: &mut Client) {
     });
 }
 
-/// Starts a node with `text` as its cluster secret. `name` must be unique across tests, because it
-/// names the secret file.
+/// Starts a node with `text` as its cluster secret.
 fn start_with_secret(name: &str, text: &str, join: &[&Node]) -> Result<Node, String> {
-    let file = std::env::temp_dir().join(format!("ringhold-secret-{name}-{}", std::process::id()));
-    std::fs::write(&file, text).expect("the file is written");
-    let settings = Settings { secret_file: Some(file.clone()), ..named(name, join) };
-    let node = Node::start(&settings).map_err(|error| error.to_string());
-    std::fs::remove_file(file).expect("the file is removed");
-    node
+    let folder = Folder::default();
+    let settings =
+        Settings { secret_file: Some(folder.write("secret", text)), ..named(name, join) };
+    Node::start(&settings).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -89,8 +97,8 @@ fn joining_requires_the_cluster_secret() {
 
 #[test]
 fn restarted_node_recovers_its_cluster_from_the_data_dir() {
-    let folder = std::env::temp_dir().join(format!("ringhold-node-{}", std::process::id()));
-    let settings = Settings { data_dir: Some(folder.clone()), ..named("a", &[]) };
+    let folder = Folder::default();
+    let settings = Settings { data_dir: Some(folder.join("data")), ..named("a", &[]) };
     for _ in 0..3 {
         let node = Node::start(&settings).expect("the node starts");
         let error = Node::start(&settings).expect_err("the directory is locked by the first node");
@@ -102,14 +110,13 @@ fn restarted_node_recovers_its_cluster_from_the_data_dir() {
         Client::connect(&node.resp()[0]).check(&format!("{SUM}\r\n"), ":2\r\n");
         node.abandon();
     }
-    std::fs::remove_dir_all(folder).expect("the directory is removed");
 }
 
 /// The other node may have been forced to take over on the far side of a network partition.
 #[test]
 fn sole_voter_does_not_restart_while_its_peer_is_unresponsive() {
-    let folder = std::env::temp_dir().join(format!("ringhold-cut-off-{}", std::process::id()));
-    let settings = Settings { data_dir: Some(folder.clone()), ..named("a", &[]) };
+    let folder = Folder::default();
+    let settings = Settings { data_dir: Some(folder.join("data")), ..named("a", &[]) };
     let first = Node::start(&settings).expect("the node starts");
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
@@ -130,13 +137,12 @@ fn sole_voter_does_not_restart_while_its_peer_is_unresponsive() {
     });
     let _unresponsive = TcpListener::bind(peer).expect("the peer port is free");
     Node::start(&forced).expect("--force-alone skips the wait").abandon();
-    std::fs::remove_dir_all(folder).expect("the directory is removed");
 }
 
 #[test]
 fn data_dir_of_another_node_is_rejected() {
-    let folder = std::env::temp_dir().join(format!("ringhold-others-{}", std::process::id()));
-    let with_data_dir = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
+    let folder = Folder::default();
+    let with_data_dir = |settings| Settings { data_dir: Some(folder.join("data")), ..settings };
     let first = Node::start(&with_data_dir(named("a", &[]))).expect("the node starts");
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| {
@@ -154,7 +160,6 @@ fn data_dir_of_another_node_is_rejected() {
     });
     second.stop();
     first.stop();
-    std::fs::remove_dir_all(&folder).expect("the directory is removed");
 
     let unwritable = Settings { data_dir: Some("/sys".into()), ..named("a", &[]) };
     assert!(start_error(&unwritable).contains("data-dir: cannot use /sys"));
@@ -162,8 +167,8 @@ fn data_dir_of_another_node_is_rejected() {
 
 #[test]
 fn join_falls_back_to_logged_peers_when_the_seed_is_down() {
-    let folder = std::env::temp_dir().join(format!("ringhold-asks-{}", std::process::id()));
-    let with_data_dir = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
+    let folder = Folder::default();
+    let with_data_dir = |settings| Settings { data_dir: Some(folder.join("data")), ..settings };
     let first = start("a", &[]);
     let second = Node::start(&with_data_dir(named("b", &[&first]))).expect("the node starts");
     let third = start("c", &[&first]);
@@ -182,7 +187,6 @@ fn join_falls_back_to_logged_peers_when_the_seed_is_down() {
         cluster.nodes.iter().any(|node| node.name == "d") && cluster.nodes.len() == 4
     });
     [fourth, third, first].into_iter().for_each(Node::abandon);
-    std::fs::remove_dir_all(&folder).expect("the directory is removed");
 }
 
 /// Starts a node that must fail to start, and returns the error message.
@@ -193,7 +197,8 @@ fn start_error(settings: &Settings) -> String {
 
 #[test]
 fn unusable_log_is_set_aside_on_request() {
-    let folder = std::env::temp_dir().join(format!("ringhold-broken-{}", std::process::id()));
+    let parent = Folder::default();
+    let folder = parent.join("data");
     let first = start("a", &[]);
     let alone = Settings { data_dir: Some(folder.clone()), ..named("b", &[]) };
     Node::start(&alone).expect("the node bootstraps a cluster").stop();
@@ -218,7 +223,6 @@ fn unusable_log_is_set_aside_on_request() {
     std::fs::remove_dir_all(&folder).expect("the directory is removed");
     std::fs::write(&folder, "").expect("the file is written");
     assert!(start_error(&joining).contains("data-dir: cannot use"));
-    std::fs::remove_file(folder).expect("the file is removed");
 }
 
 #[test]
@@ -325,17 +329,11 @@ fn three_nodes_keep_two_replicas_and_survive_one_failure() {
 
 /// Repeats an HTTP request until the response body satisfies `predicate`.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 pub(crate) fn poll_until(client: &mut Client, line: &str, predicate: impl Fn(&str) -> bool) {
-    let start = Instant::now();
-    loop {
+    eventually(line, || {
         let (_, _, response) = send(client, line, "", "");
-        if predicate(&response) {
-            return;
-        }
-        assert!(start.elapsed() < DEADLINE, "{line}: {response}");
-        std::thread::park_timeout(Duration::from_millis(1));
-    }
+        predicate(&response).then_some(()).ok_or(response)
+    });
 }
 
 #[test]
@@ -402,6 +400,7 @@ fn write_until(
     const REFUSALS_MAX: usize = 10;
     let (mut number, mut reconnects) = (0, 0);
     while !should_stop.load(Ordering::Relaxed) {
+        pause();
         number += 1;
         let value = number.to_string();
         for (method, sent, read) in [("PUT", value.as_str(), ""), ("GET", "", value.as_str())] {
@@ -448,6 +447,7 @@ fn no_request_fails_during_a_rolling_restart() {
     let addresses = |nodes: &[Node]| nodes.iter().map(|node| node.http()[0].clone()).collect();
     let (should_stop, served) = (AtomicBool::new(false), Mutex::new(addresses(&nodes)));
     std::thread::scope(|scope| {
+        let stop = SetOnDrop(&should_stop);
         let writers = [0, 1, 2, 3, 4, 5].map(|idx| {
             let (key, client) = (format!("k{idx}"), Client::connect(&nodes[idx % 3].http()[0]));
             let (should_stop, served) = (&should_stop, &served);
@@ -471,7 +471,7 @@ fn no_request_fails_during_a_rolling_restart() {
             );
             *served.lock().expect("the lock is not poisoned") = addresses(&nodes);
         }
-        should_stop.store(true, Ordering::Relaxed);
+        drop(stop);
         for writer in writers {
             let (written, reconnects) = writer.join().expect("no request failed");
             assert!(written > 10 && reconnects > 0, "{written} {reconnects}");
@@ -522,9 +522,7 @@ fn leaving_node_serves_the_last_accepted_connection() {
             second.stop();
         });
         let is_closed = || TcpStream::connect_timeout(&tcp(&address), DEADLINE).is_err();
-        while !is_closed() {
-            std::thread::park_timeout(Duration::from_millis(1));
-        }
+        eventually("the listener is closed", is_closed);
         // The request arrives after the node has stopped accepting connections.
         last.send("HEAD /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n");
         let head = last.head();

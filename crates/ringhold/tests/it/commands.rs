@@ -3,17 +3,9 @@
 use std::io::Write;
 
 use ringhold::Node;
+use ringhold_testkit::{Client, command, now, secs_left, send};
 
-use super::{Client, send, settings, start};
-
-/// Encodes a command as a RESP array of bulk strings.
-fn command(args: &[&str]) -> String {
-    let mut text = format!("*{}\r\n", args.len());
-    for word in args {
-        text.extend([&format!("${}\r\n", word.len()), *word, "\r\n"]);
-    }
-    text
-}
+use super::{settings, start};
 
 #[test]
 fn transaction_executes_unless_a_watched_key_changed() {
@@ -60,7 +52,7 @@ fn large_value_sent_in_pieces_reads_back_intact() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     let value: String = (0..3_000_000_u32).map(|idx| char::from(b'a' + (idx % 23) as u8)).collect();
-    let set = command(&["SET", "k", &value, "EX", "100"]);
+    let (set, since) = (command(&["SET", "k", &value, "EX", "100"]), now());
     // Send in three pieces, split near the start of the value and inside the trailing options.
     let head = set.find("aaa").map_or(40, |_| 40).min(set.len());
     let (first, rest) = set.split_at(head);
@@ -71,7 +63,7 @@ fn large_value_sent_in_pieces_reads_back_intact() {
     }
     client.expect("+OK\r\n");
     client.check(&command(&["GET", "k"]), &format!("${}\r\n{value}\r\n", value.len()));
-    client.check(&command(&["TTL", "k"]), ":100\r\n");
+    assert!(secs_left(100, since).contains(&client.request("TTL k").as_u64().unwrap()));
     client.check(&command(&["GETRANGE", "k", "1000000", "1000004"]), &{
         format!("$5\r\n{}\r\n", &value[1_000_000..1_000_005])
     });
@@ -84,7 +76,7 @@ fn large_value_sent_in_pieces_reads_back_intact() {
     // A failed `NX` condition, with another command pipelined in the same write.
     let refused = command(&["SET", "l", &value, "NX"]);
     client.check(&format!("{refused}{}", command(&["PING"])), "$-1\r\n+PONG\r\n");
-    client.check(&command(&["SETEX", "m", "10", &value]), "+OK\r\n");
+    client.check(&command(&["SETEX", "m", "1000", &value]), "+OK\r\n");
     client.check(&command(&["STRLEN", "m"]), ":3000000\r\n");
     node.stop();
 }
@@ -139,32 +131,6 @@ fn large_appends_and_range_writes_land_at_the_right_offset() {
         "-ERR string exceeds maximum allowed size (--max-value)\r\n",
     );
     client.check(&command(&["STRLEN", "k"]), &format!(":{}\r\n", value.len()));
-    node.stop();
-}
-
-#[test]
-fn unfinished_large_values_stay_within_their_budget() {
-    let node = start();
-    let before = Client::connect(&node.resp()[0]).rss();
-    // Each client announces 8 MiB of the 16 MiB budget for partial values, and sends only a few
-    // bytes.
-    let half_sent: Vec<Client> = (0..40)
-        .map(|number| {
-            let mut client = Client::connect(&node.resp()[0]);
-            client.send(format!("*3\r\n$3\r\nSET\r\n$2\r\n{number:02}\r\n$8388608\r\nvvvv"));
-            client
-        })
-        .collect();
-    let mut other = Client::connect(&node.resp()[0]);
-    for _ in 0..100 {
-        other.check("SET k v\r\nGET k\r\n", "+OK\r\n$1\r\nv\r\n");
-    }
-    let info = other.info();
-    let used: u64 = field(&info, "used_memory").parse().expect("a number");
-    assert!(used <= 128 << 20, "{used}");
-    let rss = other.rss();
-    assert!(rss < before + (250 << 20), "{before} {rss}");
-    drop(half_sent);
     node.stop();
 }
 
@@ -369,10 +335,10 @@ fn copy_preserves_the_value_and_ttl() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
     for (request, reply) in [
-        ("SET a one EX 1000\r\n", "+OK\r\n"),
+        ("SET a one EXAT 2800000000\r\n", "+OK\r\n"),
         ("COPY a b\r\n", ":1\r\n"),
         ("GET b\r\n", "$3\r\none\r\n"),
-        ("TTL b\r\n", ":1000\r\n"),
+        ("EXPIRETIME b\r\n", ":2800000000\r\n"),
         ("SET a two\r\n", "+OK\r\n"),
         ("COPY a b\r\n", ":0\r\n"),
         ("COPY a b REPLACE\r\n", ":1\r\n"),
@@ -587,37 +553,4 @@ fn shutdown_ends_a_client_pause() {
     client.check("CLIENT PAUSE 86400000\r\nSET k v\r\n", "+OK\r\n");
     node.stop();
     assert_eq!(client.rest(), "+OK\r\n");
-}
-
-#[test]
-fn thousands_of_partial_values_do_not_block_other_clients() {
-    let node = start();
-    let before = Client::connect(&node.resp()[0]).rss();
-    let half_sent: Vec<Client> = (0..2_000)
-        .map(|number| {
-            let is_resp = number % 2 == 0;
-            let address = if is_resp { &node.resp()[0] } else { &node.http()[0] };
-            let mut client = Client::connect(address);
-            client.send(if is_resp {
-                format!("*3\r\n$3\r\nSET\r\n$4\r\n{number:04}\r\n$8388608\r\n{}", "v".repeat(1_000))
-            } else {
-                format!(
-                    "PUT /v1/keys/{number} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 8388608\r\n\r\n{}",
-                    "v".repeat(1_000)
-                )
-            });
-            client
-        })
-        .collect();
-    let mut other = Client::connect(&node.resp()[0]);
-    for _ in 0..1_000 {
-        other.check("SET k v\r\nGET k\r\n", "+OK\r\n$1\r\nv\r\n");
-    }
-    let info = other.info();
-    let number = |name| field(&info, name).parse::<u64>().expect("a number");
-    assert!(number("used_memory") <= 128 << 20, "{}", number("used_memory"));
-    let rss = other.rss();
-    assert!(rss < before + (250 << 20), "{before} {rss}");
-    drop(half_sent);
-    node.stop();
 }

@@ -3,7 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{Client, send, start};
+use ringhold_testkit::{Client, eventually, send};
+
+use crate::start;
 
 #[test]
 fn one_caller_fills_and_the_others_wait_for_it() {
@@ -49,8 +51,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     let line = "PUT /v1/keys/stale?ttl=1ms&stale_for=1h";
     assert_eq!(send(&mut first, line, "", "old").0, 201);
     let line = "POST /v1/keys/stale:fill-lease";
-    let granted = (0..100_000).find(|_| send(&mut first, line, "", "").0 == 201);
-    assert!(granted.is_some(), "the value becomes stale");
+    eventually("the value becomes stale", || send(&mut first, line, "", "").0 == 201);
     let (status, head, body) = send(&mut second, line, "", "");
     assert!(status == 200 && body == "old" && head.contains("ringhold; hit; ttl=-"), "{head}");
     // A fresh value is refreshed the same way if it expires within the `early` window.
@@ -65,8 +66,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     // An unused lease expires.
     let line = "POST /v1/keys/slow:fill-lease?fill_within=1ms";
     assert_eq!(send(&mut first, line, "", "").0, 201);
-    let again = (0..100_000).find(|_| send(&mut second, line, "", "").0 == 201);
-    assert!(again.is_some(), "another client gets the lease");
+    eventually("another client gets the lease", || send(&mut second, line, "", "").0 == 201);
     node.stop();
 }
 

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ringhold::{Client, ClientError, LoadError, Node};
+use ringhold_testkit::DEADLINE;
 use tokio::sync::Notify;
 
-use crate::client::{connect, run, text};
+use crate::client::{connect, next_poll, run, text};
 use crate::routing::trio;
-use crate::{DEADLINE, start};
+use crate::start;
 
 /// Returns a loader that yields `"loaded"` and counts its calls in `loads`.
 fn counting_loader(
@@ -108,7 +109,7 @@ fn stuck_load_is_taken_over_by_another_caller() {
         let client = connect(std::slice::from_ref(&node)).await;
         let (began, stuck) = (Arc::new(Notify::new()), client.clone());
         let started = Arc::clone(&began);
-        let within = Duration::from_secs(1);
+        let within = Duration::from_secs(3);
         let first = tokio::spawn(async move {
             let load = || async move {
                 started.notify_one();
@@ -242,7 +243,9 @@ fn stale_value_is_served_while_it_is_refreshed() {
             .expect("the read succeeds")
             .expect("the stale entry is retained")
             .is_stale
-        {}
+        {
+            next_poll().await;
+        }
         // This refresh never finishes, so every caller reads the stale value.
         let began = Arc::new(Notify::new());
         let started = Arc::clone(&began);

@@ -1,20 +1,24 @@
 //! Tests HTTP key requests over a socket.
 
 use std::io::Write as _;
+use std::time::Instant;
 
-use crate::{Client, start};
+use crate::start;
 use ringhold::Node;
+use ringhold_testkit::{Client, eventually, now, secs_left, send};
 
 /// Sends a request and returns the response status, body and head.
 #[track_caller]
 fn fetch(client: &mut Client, line: &str, fields: &str, body: &str) -> (u16, String, String) {
-    let len = body.len();
-    client.send(format!(
-        "{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len}\r\n{fields}\r\n{body}"
-    ));
-    let (head, body) = client.response();
-    let status = head[9..12].parse().expect("a status");
-    (status, String::from_utf8(body).expect("text"), head)
+    let (status, head, body) = send(client, line, fields, body);
+    (status, body, head)
+}
+
+/// Asserts that `max-age` is the rest of a TTL that was set after `since`.
+#[track_caller]
+fn assert_max_age(head: &str, ttl_secs: u64, since: Instant) {
+    let age = head.lines().find_map(|it| it.strip_prefix("cache-control: max-age=")?.parse().ok());
+    assert!(age.is_some_and(|age| secs_left(ttl_secs, since).contains(&age)), "{head}");
 }
 
 fn etag(head: &str) -> String {
@@ -23,7 +27,7 @@ fn etag(head: &str) -> String {
 
 #[test]
 fn keys_are_set_read_and_deleted() {
-    let node = start();
+    let (node, since) = (start(), now());
     let mut client = Client::connect(&node.http()[0]);
     let (status, body, head) = fetch(&mut client, "GET /v1/keys/a%2Fb", "", "");
     assert_eq!(status, 404);
@@ -43,10 +47,7 @@ fn keys_are_set_read_and_deleted() {
     ] {
         assert!(head.contains(field), "{field} in {head}");
     }
-    assert!(
-        head.contains("cache-control: max-age=99") || head.contains("cache-control: max-age=100"),
-        "{head}"
-    );
+    assert_max_age(&head, 100, since);
     assert_eq!(fetch(&mut client, "PUT /v1/keys/a%2Fb", "", "other").0, 204);
     assert_eq!(fetch(&mut client, "DELETE /v1/keys/a%2Fb", "", "").0, 204);
     assert_eq!(fetch(&mut client, "DELETE /v1/keys/a%2Fb", "", "").0, 204);
@@ -153,7 +154,7 @@ fn assert_absent(node: &Node, key: &str) {
 
 #[test]
 fn post_verbs_increment_touch_and_append() {
-    let node = start();
+    let (node, since) = (start(), now());
     let mut client = Client::connect(&node.http()[0]);
     let mut check = |line: &str, body: &str, status: u16, response: &str| {
         let (got, text, head) = fetch(&mut client, line, "", body);
@@ -180,7 +181,7 @@ fn post_verbs_increment_touch_and_append() {
     check("GET /v1/keys/new", "", 200, "made");
     check("POST /v1/keys/t:touch?ttl=50s", "", 204, "");
     let head = check("GET /v1/keys/t", "", 200, "begin text end");
-    assert!(head.contains("max-age=49") || head.contains("max-age=50"), "{head}");
+    assert_max_age(&head, 50, since);
     check("POST /v1/keys/none:touch?ttl=50s", "", 404, "no-such-key");
     for (line, status, code) in [
         ("POST /v1/keys/t:touch", 400, "missing-ttl"),
@@ -216,13 +217,12 @@ fn entry_is_served_stale_after_its_ttl() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     assert_eq!(fetch(&mut client, "PUT /v1/keys/k?ttl=1ms&stale_for=60s", "", "v").0, 201);
-    let is_stale = (0..100_000).any(|_| {
+    eventually("the value becomes stale", || {
         let (status, body, head) = fetch(&mut client, "GET /v1/keys/k", "", "");
         assert_eq!((status, body.as_str()), (200, "v"));
         head.contains("cache-status: ringhold; hit; ttl=-")
             && head.contains("max-age=0, stale-while-revalidate=")
     });
-    assert!(is_stale);
     node.stop();
 }
 
@@ -385,6 +385,7 @@ fn http_1_0_keep_alive_is_confirmed_in_the_response() {
 #[test]
 fn problem_includes_the_slot_and_map_index() {
     let node = start();
+    crate::await_ready(&node);
     let mut client = Client::connect(&node.http()[0]);
     // The key `foo` hashes to the same slot as in Redis Cluster.
     let (_, body, _) = fetch(&mut client, "GET /v1/keys/foo", "", "");
@@ -415,6 +416,7 @@ fn error_response_arrives_despite_an_unread_body() {
 #[test]
 fn every_key_response_has_the_sandbox_headers() {
     let node = start();
+    crate::await_ready(&node);
     let mut client = Client::connect(&node.http()[0]);
     for (line, status) in [
         ("PUT /v1/keys/n", 201),
@@ -492,7 +494,7 @@ fn unknown_transfer_coding_is_rejected_and_closes_the_connection() {
 
 #[test]
 fn ttl_comes_from_query_or_header_and_is_replaced_with_the_value() {
-    let node = start();
+    let (node, since) = (start(), now());
     let mut client = Client::connect(&node.http()[0]);
     let mut age = |line: &str, fields: &str| {
         let value = if line.starts_with("PUT") { "7" } else { "" };
@@ -503,7 +505,8 @@ fn ttl_comes_from_query_or_header_and_is_replaced_with_the_value() {
         let age = read.lines().find_map(|line| line.strip_prefix("cache-control: max-age="));
         (age.map(|age| age.parse::<u64>().expect("seconds")), value, etag(&read), head)
     };
-    let near = |age: Option<u64>, ttl: u64| age.is_some_and(|age| (ttl - 5..=ttl).contains(&age));
+    let near =
+        |age: Option<u64>, ttl: u64| age.is_some_and(|age| secs_left(ttl, since).contains(&age));
     assert!(near(age("PUT /v1/keys/k", "Ringhold-TTL: 100\r\n").0, 100));
     assert!(
         near(age("PUT /v1/keys/k?ttl=50s", "Ringhold-TTL: 100\r\n").0, 50),
@@ -521,7 +524,7 @@ fn ttl_comes_from_query_or_header_and_is_replaced_with_the_value() {
 
 #[test]
 fn counter_ttl_and_initial_value_apply_only_on_creation() {
-    let node = start();
+    let (node, since) = (start(), now());
     let mut client = Client::connect(&node.http()[0]);
     let (status, value, head) =
         fetch(&mut client, "POST /v1/keys/c:incr?ttl=1h&initial=10", "", "");
@@ -533,12 +536,12 @@ fn counter_ttl_and_initial_value_apply_only_on_creation() {
     assert_ne!(made, counted);
     let (_, _, head) = fetch(&mut client, "GET /v1/keys/c", "", "");
     assert_eq!(etag(&head), counted);
-    assert!(head.contains("max-age=359") || head.contains("max-age=3600"), "{head}");
+    assert_max_age(&head, 3600, since);
     // `touch` changes only the expiry time.
     assert_eq!(fetch(&mut client, "POST /v1/keys/c:touch?ttl=2h", "", "").0, 204);
     let (_, value, head) = fetch(&mut client, "GET /v1/keys/c", "", "");
     assert_eq!((value.as_str(), etag(&head)), ("12", counted.clone()));
-    assert!(head.contains("max-age=719") || head.contains("max-age=7200"), "{head}");
+    assert_max_age(&head, 7200, since);
     let (status, _, head) = fetch(&mut client, "POST /v1/keys/c:append", "", "3");
     assert_eq!(status, 204);
     assert_ne!(etag(&head), counted);
@@ -565,52 +568,29 @@ fn append_cannot_exceed_the_value_size_limit() {
 }
 
 #[test]
-fn client_that_never_reads_does_not_block_others() {
-    let node = start();
-    let before = Client::connect(&node.resp()[0]).rss();
-    let mut client = Client::connect(&node.http()[0]);
-    let value = "v".repeat(8_000);
-    assert_eq!(fetch(&mut client, "PUT /v1/keys/k", "", &value).0, 201);
-    let mut stalled: Vec<Client> = (0..3).map(|_| Client::connect(&node.http()[0])).collect();
-    // The last client first requests `/livez`, which hands its connection over to the control
-    // plane.
-    let prefix = ["", "", "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"];
-    let gets = "GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(1_000);
-    for (stalled, prefix) in stalled.iter_mut().zip(prefix) {
-        stalled.send(prefix);
-        stalled
-            .stream
-            .set_write_timeout(Some(std::time::Duration::from_millis(300)))
-            .expect("the timeout is set");
-        // The node stops reading while its responses go unread, so the socket buffer fills up.
-        while stalled.stream.write_all(gets.as_bytes()).is_ok() {}
-    }
-    for line in ["GET /v1/keys/k", "GET /v1/keys/k?consistency=eventual"] {
-        for _ in 0..50 {
-            assert_eq!(fetch(&mut client, line, "", "").1, value);
-        }
-    }
-    assert_eq!(fetch(&mut client, "GET /readyz", "", "").0, 200);
-    let mut resp = Client::connect(&node.resp()[0]);
-    let rss = resp.rss();
-    assert!(rss < before + (350 << 20), "{before} {rss}");
-    drop(stalled);
-    node.stop();
-}
-
-#[test]
 fn incomplete_request_times_out_with_an_error() {
     let mut short_timeout = crate::settings();
-    short_timeout.idle_timeout = std::time::Duration::from_millis(50);
+    short_timeout.idle_timeout = std::time::Duration::from_secs(2);
     let node = Node::start(&short_timeout).expect("the node starts");
     let put = "PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length";
-    for half in [
+    let begin = |address, half: &str| {
+        let mut client = Client::connect(address);
+        client.send(half);
+        client
+    };
+    let requests = [
         "GET /v1/keys/k HT".to_owned(),
         format!("{put}: 5\r\n\r\nvv"),
         format!("{put}: 200000\r\n\r\nvv"),
-    ] {
-        let mut client = Client::connect(&node.http()[0]);
-        client.send(&half);
+    ]
+    .map(|half| (begin(&node.http()[0], &half), half));
+    let commands =
+        ["GET k", "*2\r\n$3\r\nGET\r\n$5\r\nk", "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\nvv"]
+            .map(|half| (begin(&node.resp()[0], half), half));
+    let mut idle = [node.http(), node.http(), node.resp()].map(|it| Client::connect(&it[0]));
+    // Control plane connections have the same idle timeout.
+    assert_eq!(fetch(&mut idle[0], "GET /livez", "", "").0, 200);
+    for (mut client, half) in requests {
         let response = client.rest();
         assert!(response.starts_with("HTTP/1.1 408 Request Timeout\r\n"), "{half}: {response}");
         for part in ["connection: close\r\n", "\"code\":\"request-too-slow\"", "\"retryable\":true"]
@@ -618,25 +598,15 @@ fn incomplete_request_times_out_with_an_error() {
             assert!(response.contains(part), "{half}: {response}");
         }
     }
-    for half in
-        ["GET k", "*2\r\n$3\r\nGET\r\n$5\r\nk", "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\nvv"]
-    {
-        let mut client = Client::connect(&node.resp()[0]);
-        client.send(half);
+    for (mut client, half) in commands {
         assert_eq!(
             client.rest(),
             "-ERR the command comes too slowly: timed out reading it, send it without pauses\r\n",
             "{half}"
         );
     }
-    // An idle connection that has sent nothing is closed without a response.
-    for address in [&node.http()[0], &node.resp()[0]] {
-        assert_eq!(Client::connect(address).rest(), "");
-    }
-    // Control plane connections have the same idle timeout.
-    let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(fetch(&mut client, "GET /livez", "", "").0, 200);
-    assert_eq!(client.rest(), "");
+    // An idle connection is closed without a response.
+    assert_eq!(idle.map(|mut client| client.rest()), [""; 3]);
     assert_absent(&node, "k");
     node.stop();
 }

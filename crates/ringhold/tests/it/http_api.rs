@@ -2,7 +2,9 @@
 
 use std::io::{Read as _, Write as _};
 
-use crate::{Client, send, start, with_password};
+use ringhold_testkit::{Client, eventually, send};
+
+use crate::{start, with_password};
 
 /// Sends a request without a body and returns the response status and body.
 #[track_caller]
@@ -45,6 +47,7 @@ fn connection_keeps_working_after_the_hand_over() {
 #[test]
 fn node_routes_return_the_expected_status_and_body() {
     let node = start();
+    crate::await_ready(&node);
     let mut client = Client::connect(&node.http()[0]);
     for (line, status, part) in [
         ("GET /livez", 200, "ok"),
@@ -149,7 +152,8 @@ fn listing_returns_every_key_despite_concurrent_writes() {
 
 #[test]
 fn only_health_checks_and_dashboard_files_are_served_without_a_password() {
-    let node = with_password("control");
+    let node = with_password();
+    crate::await_ready(&node);
     let mut client = Client::connect(&node.http()[0]);
     for (line, status) in [
         ("GET /livez", 200),
@@ -334,12 +338,12 @@ fn async_deletion_creates_an_operation() {
     assert_eq!(status, 202, "{body}");
     let location = head.lines().find_map(|line| line.strip_prefix("location: "));
     let line = format!("GET {}", location.expect("the response has a Location header"));
-    let ended = (0..100_000).find_map(|_| {
+    let ended = eventually("the operation finishes", || {
         let (status, body) = fetch(&mut client, &line);
         assert_eq!(status, 200, "{body}");
         body.contains("\"state\":\"done\"").then_some(body)
     });
-    assert!(ended.expect("the operation finishes").contains("\"deleted\":500"));
+    assert!(ended.contains("\"deleted\":500"));
     assert!(fetch(&mut client, "GET /v1/cluster/operations").1.contains("\"id\":\"test-7380-1\""));
     assert_eq!(
         fetch(&mut client, &line.replace("GET", "DELETE")).0,
@@ -460,7 +464,7 @@ fn every_openapi_route_is_served() {
 
 #[test]
 fn unauthenticated_bodies_do_not_use_the_body_budget() {
-    let node = with_password("bodies");
+    let node = with_password();
     let head = |fields: &str| {
         format!(
             "PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n{fields}\r\n"
@@ -560,12 +564,11 @@ fn running_deletion_can_be_canceled() {
     assert!(client.response().0.starts_with("HTTP/1.1 202 "));
     let (head, body) = client.response();
     assert!(head.starts_with("HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&body));
-    let ended = (0..100_000).find_map(|_| {
+    let ended = eventually("the operation finishes", || {
         let body = fetch(&mut client, "GET /v1/cluster/operations/test-7380-1").1;
         let operation: serde_json::Value = serde_json::from_str(&body).expect("JSON");
         (operation["state"] != "running").then_some(operation)
     });
-    let ended = ended.expect("the operation finishes");
     assert_eq!(ended["state"], "cancelled");
     let deleted = ended["deleted"].as_u64().expect("a number");
     assert!(deleted < 20_000, "{deleted}");
@@ -614,12 +617,9 @@ fn concurrent_chunked_uploads_succeed_within_the_memory_limit() {
     assert!(String::from_utf8_lossy(&problem).contains("\"code\":\"value-too-large\""));
     let mut gone = Client::connect(address);
     gone.send(head("gone") + &chunk(2_000_000));
-    assert!(
-        (0..100_000).any(|_| used(&mut client) > before + 2_000_000),
-        "the partial value uses memory"
-    );
+    eventually("the partial value uses memory", || used(&mut client) > before + 2_000_000);
     drop(gone);
-    assert!((0..100_000).any(|_| used(&mut client) <= before), "the memory is released");
+    eventually("the memory is released", || used(&mut client) <= before);
     assert_eq!(fetch(&mut client, "GET /v1/keys/gone").0, 404);
     // Total upload memory is limited. A client that exceeds the limit gets a 503 and can retry.
     let before = used(&mut client);
@@ -627,14 +627,11 @@ fn concurrent_chunked_uploads_succeed_within_the_memory_limit() {
     for client in &mut many {
         client.send(head("many") + &chunk(3_000_000));
     }
-    assert!(
-        (0..100_000).any(|_| used(&mut client) > before + 6_000_000),
-        "the partial values use memory"
-    );
+    eventually("the partial values use memory", || used(&mut client) > before + 6_000_000);
     client.send(head("more") + &chunk(3_000_000) + "0\r\n\r\n");
     assert!(client.response().0.starts_with("HTTP/1.1 503 "), "at most 8 MiB may be in flight");
     drop(many);
-    assert!((0..100_000).any(|_| used(&mut client) <= before), "the memory is released");
+    eventually("the memory is released", || used(&mut client) <= before);
     node.stop();
 }
 
@@ -662,11 +659,10 @@ fn large_value_is_uploaded_over_http2() {
         sent += 0x2000;
     }
     let mut client = Client::connect(&node.http()[0]);
-    let value = (0..100_000).find_map(|_| {
+    let value = eventually("the value is stored", || {
         let (status, value) = fetch(&mut client, "GET /v1/keys/two");
         (status == 200).then_some(value)
     });
-    let value = value.expect("the value is stored");
     assert!(value.len() == sent && value.ends_with(&"j".repeat(0x2000)), "{}", value.len());
     drop(h2_client);
     node.stop();
@@ -736,7 +732,7 @@ fn malformed_request_after_hand_over_gets_a_problem_response() {
     }
     node.stop();
     let mut short_timeout = crate::settings();
-    short_timeout.idle_timeout = std::time::Duration::from_millis(50);
+    short_timeout.idle_timeout = std::time::Duration::from_secs(2);
     let node = ringhold::Node::start(&short_timeout).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
     assert_eq!(fetch(&mut client, "GET /livez").0, 200);
@@ -751,7 +747,7 @@ fn malformed_request_after_hand_over_gets_a_problem_response() {
 #[test]
 fn client_that_never_reads_its_response_is_disconnected() {
     let mut short_timeout = crate::settings();
-    short_timeout.idle_timeout = std::time::Duration::from_millis(300);
+    short_timeout.idle_timeout = std::time::Duration::from_secs(2);
     let node = ringhold::Node::start(&short_timeout).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
     let big = "x".repeat(8 << 20);
@@ -765,12 +761,11 @@ fn client_that_never_reads_its_response_is_disconnected() {
     h2_client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0");
     h2_client.send(b"\0\0\x0e\x01\x05\0\0\0\x01\x82\x84\x86\x41\x09localhost");
     let mut resp = Client::connect(&node.resp()[0]);
-    let is_only_connection = (0..100_000).any(|_| {
+    eventually("both stalled connections are closed", || {
         // A write error means that the node has closed the connection.
         drop(h2_client.stream.write_all(b"\0\0\x08\x06\0\0\0\0\0pingpong"));
         resp.info().lines().any(|line| line == "ringhold_connections:1")
     });
-    assert!(is_only_connection, "both stalled connections are closed");
     let mut read = Vec::new();
     drop(client.stream.read_to_end(&mut read));
     assert!(read.len() < 3 * big.len(), "the connection is closed mid-response");

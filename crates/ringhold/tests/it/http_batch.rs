@@ -1,10 +1,11 @@
 //! Tests `POST /v1/batch`, whose operations run as a pipeline.
 
 use ringhold::Node;
+use ringhold_testkit::{Client, send};
 use serde_json::{Value, json};
 
 use crate::routing::{http, trio};
-use crate::{Client, send, start};
+use crate::start;
 
 #[track_caller]
 fn batch(client: &mut Client, operations: &[Value]) -> Vec<Value> {

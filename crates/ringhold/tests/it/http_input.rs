@@ -1,14 +1,13 @@
 //! Tests that every part of an HTTP request is either used or refused, and that responses suit a
 //! proxy.
 
-use std::time::Instant;
-
 use ringhold::Node;
+use ringhold_testkit::{Client, eventually, send};
 use serde_json::Value;
 
 use crate::multi_step::{check, keys_of};
 use crate::routing::{http, resp, trio};
-use crate::{Client, DEADLINE, send, start, with_password};
+use crate::{start, with_password};
 
 /// Returns a connection that a worker serves and one that the control plane serves.
 fn both_paths(node: &Node) -> [Client; 2] {
@@ -78,6 +77,7 @@ fn slash_is_part_of_a_key_and_plus_is_a_space_in_a_query() {
 #[test]
 fn parameters_that_would_be_ignored_are_refused() {
     let node = start();
+    crate::await_ready(&node);
     let client = &mut http(&node);
     for (line, word) in [
         ("GET /v1/keys?consistency=eventual", "accepts prefix, cursor, limit"),
@@ -142,7 +142,7 @@ fn settings_that_were_read_can_be_sent_back() {
 
 #[test]
 fn responses_are_private_if_a_password_is_required() {
-    let node = with_password("private");
+    let node = with_password();
     let password = "Authorization: Bearer secret\r\n";
     let mut client = http(&node);
     for line in [
@@ -186,7 +186,6 @@ fn namespace_counts_the_keys_of_the_whole_cluster() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn eventual_read_is_served_by_a_backup() {
     let nodes = trio();
     let [key] = keys_of(&nodes[0]);
@@ -202,11 +201,8 @@ fn eventual_read_is_served_by_a_backup() {
     };
     assert_eq!(read(backup, "eventual"), "a miss");
     check(&mut resp(&nodes[0]), &format!("SET {key} v"), "+OK");
-    let began = Instant::now();
     // The primary responds while the backup has not heard from the metadata leader.
-    while read(backup, "eventual") != format!("{name} v") {
-        assert!(began.elapsed() < DEADLINE, "the backup responds");
-    }
+    eventually("the backup responds", || read(backup, "eventual") == format!("{name} v"));
     assert_eq!(read(backup, "linearizable"), "a v");
     assert_eq!(read(other, "eventual"), "a v");
     check(&mut resp(&nodes[0]), &format!("DEL {key}"), ":1");

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ringhold::Node;
 use ringhold::settings::Settings;
+use ringhold_testkit::Client;
 
-use crate::Client;
 use crate::cluster::{await_all, named, replicated, start};
 use crate::multi_step::{check, keys_of};
 use crate::routing::resp;

@@ -3,8 +3,8 @@
 
 use ringhold::Node;
 use ringhold::settings::Settings;
+use ringhold_testkit::Client;
 
-use crate::Client;
 use crate::cluster::{await_all, named, replicated};
 use crate::multi_step::{check, keys_of};
 use crate::routing::{resp, trio};

@@ -6,12 +6,12 @@ use ringhold::Node;
 use ringhold::settings::NodeConfig;
 use ringhold_cluster::codec::Decode as _;
 use ringhold_request::invalidation::Invalidations;
+use ringhold_testkit::{Client, DEADLINE, eventually, send};
 
-use crate::client::{connect, run};
+use crate::client::{connect, next_poll, run};
 use crate::cluster::{await_all, named, poll_until, replicated, start};
 use crate::multi_step::check;
 use crate::routing::resp;
-use crate::{Client, DEADLINE, send};
 
 /// A script whose keys are in different slots of a sharded database.
 pub(crate) const SUM: &str =
@@ -21,8 +21,9 @@ pub(crate) const SUM: &str =
 #[track_caller]
 fn put(node: &Node, name: &str, settings: &str, expected: &str) {
     let http = &mut Client::connect(&node.http()[0]);
-    let mut attempts = (0..5).map(|_| send(http, &format!("PUT /v1/ns/{name}"), "", settings));
-    let (.., body) = attempts.find(|(status, ..)| *status != 503).expect("a final response");
+    let (.., body) = eventually("a final response", || {
+        Some(send(http, &format!("PUT /v1/ns/{name}"), "", settings)).filter(|it| it.0 != 503)
+    });
     assert!(body.contains(expected), "{body}");
 }
 
@@ -78,7 +79,9 @@ fn polls_never_confirm_cached_values_of_a_single_namespace() {
         // The first poll invalidates everything, so one value would prove nothing.
         for value in ["1", "2", "3"] {
             check(&mut resp(&node), &format!("SET k {value}"), "+OK");
-            while client.get("k").await.expect("a reply").is_none_or(|it| it != value) {}
+            while client.get("k").await.expect("a reply").is_none_or(|it| it != value) {
+                next_poll().await;
+            }
         }
     });
     node.stop();

@@ -7,13 +7,11 @@ use std::time::Duration;
 use ringhold::client::{Json, Removal, Transport};
 use ringhold::settings::ListenAddress;
 use ringhold::{Client, ClientError, LoadError, Node, NodeBuilder, StartError, Version};
+use ringhold_testkit::{DEADLINE, Folder};
+
+use crate::client::run;
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime starts").block_on(future)
-}
 
 fn builder(name: &str) -> NodeBuilder {
     let resp = vec!["127.0.0.1:0".parse::<ListenAddress>().expect("the address is valid")];
@@ -63,7 +61,7 @@ async fn await_everything(address: String) -> Result<(), ClientError> {
 
 #[test]
 fn all_futures_are_send() {
-    block_on(async {
+    run(async {
         let task = tokio::spawn(async {
             let node = builder("a").start().await.expect("the node starts");
             await_everything(node.http()[0].to_string()).await.expect("all requests succeed");
@@ -76,7 +74,7 @@ fn all_futures_are_send() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the time that has passed bounds the TTL")]
 fn entry_has_its_ttl_in_milliseconds() {
-    block_on(async {
+    run(async {
         let node = builder("a").start().await.expect("the node starts");
         for transport in [Transport::Http, Transport::Resp] {
             let client = connect(&node, Client::builder().transport(transport)).await;
@@ -91,7 +89,7 @@ fn entry_has_its_ttl_in_milliseconds() {
 
 #[test]
 fn typed_load_reports_loader_and_codec_errors() {
-    block_on(async {
+    run(async {
         let node = builder("a").start().await.expect("the node starts");
         let client = node.client();
         let failed = client.get_or_load_as("k", || async { Err::<Option<u8>, _>("down") }).await;
@@ -108,9 +106,9 @@ fn typed_load_reports_loader_and_codec_errors() {
 #[test]
 fn password_may_contain_spaces_and_any_letters() {
     let password = "correct horse bättery";
-    let file = std::env::temp_dir().join(format!("ringhold-spaces-{}", std::process::id()));
-    std::fs::write(&file, password).expect("the directory is writable");
-    block_on(async {
+    let folder = Folder::default();
+    let file = folder.write("password", password);
+    run(async {
         let with_password = builder("a").with(|it| it.password_file = Some(file.clone()));
         let node = with_password.start().await.expect("the node starts");
         std::fs::remove_file(&file).expect("the file exists");
@@ -126,14 +124,14 @@ fn password_may_contain_spaces_and_any_letters() {
 
 #[test]
 fn eviction_policy_applies_from_the_start() {
-    block_on(async {
+    run(async {
         let policy = |name: &str| builder("a").configure(|it| it.maxmemory_policy = name.into());
         let unknown = policy("newest").start().await.expect_err("the name is refused");
         assert!(unknown.to_string().contains("volatile-lru"), "{unknown}");
         let node = policy("volatile-lru").memory(16 << 20).start().await.expect("the node starts");
-        let (client, value) = (node.client(), [b'v'; 1000]);
+        let (client, value) = (node.client(), [b'v'; 4000]);
         client.set("kept", "yes").await.expect("the write succeeds");
-        for number in 0..50_000 {
+        for number in 0..12_500 {
             client.set(&format!("{number}"), &value).ttl(600 * SECOND).await.expect("it evicts");
         }
         assert_eq!(client.get("kept").await.expect("the read succeeds"), Some("yes".into()));
@@ -142,14 +140,14 @@ fn eviction_policy_applies_from_the_start() {
 
 #[test]
 fn builder_secret_is_checked_required_and_not_printed() {
-    block_on(async {
+    run(async {
         let short = builder("a").secret("short").start().await.expect_err("the secret is refused");
         assert!(matches!(short, StartError::Settings(_)) && short.to_string().contains("16"));
         let first = builder("a").secret("0123456789abcdef");
         assert!(!format!("{first:?}").contains("0123456789abcdef"));
         let first = first.start().await.expect("the node starts");
         let other = builder("b").join([first.peer().to_string()]).secret("fedcba9876543210");
-        let refused = other.configure(|it| it.join_timeout = Some(SECOND)).start().await;
+        let refused = other.configure(|it| it.join_timeout = Some(DEADLINE)).start().await;
         let error = refused.expect_err("another secret cannot join");
         assert!(error.to_string().contains("secret"), "{error}");
     });

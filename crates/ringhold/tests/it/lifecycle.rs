@@ -6,8 +6,9 @@ use std::path::PathBuf;
 
 use ringhold::settings::ListenAddress;
 use ringhold::{Node, StartError};
+use ringhold_testkit::{Client, Folder, eventually, send};
 
-use crate::{Client, send, settings, start};
+use crate::{settings, start};
 
 #[test]
 fn a_port_in_use_is_refused_even_by_another_ringhold() {
@@ -22,7 +23,8 @@ fn a_port_in_use_is_refused_even_by_another_ringhold() {
 
 #[test]
 fn node_listens_on_ipv4_ipv6_and_a_unix_socket() {
-    let path: PathBuf = std::env::temp_dir().join(format!("ringhold-{}.sock", std::process::id()));
+    let folder = Folder::default();
+    let path = folder.join("socket");
     let mut several = settings();
     // Containers often have no IPv6.
     let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
@@ -88,9 +90,7 @@ fn a_node_that_stops_refuses_new_connections() {
     // A partial request keeps the draining node running.
     client.check("PING\r\nPI", "+PONG\r\n");
     node.drain();
-    let refused =
-        (0..100_000).find_map(|_| TcpStream::connect_timeout(&address, crate::DEADLINE).err());
-    let kind = refused.expect("the node stops listening").kind();
+    let kind = eventually("the node stops listening", || TcpStream::connect(address).err()).kind();
     // A connection that races with the listener's close is reset instead of refused.
     assert!(matches!(kind, ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset), "{kind}");
     client.check("NG\r\n", "+PONG\r\n");

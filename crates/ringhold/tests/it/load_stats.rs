@@ -1,14 +1,13 @@
 //! Tests the load statistics of nodes and clusters, and the detection and leasing of hot keys.
 
-use std::time::Instant;
-
 use ringhold::{ClientError, Node};
+use ringhold_testkit::{Client, eventually, send};
 use ringhold_types::slot::Slot;
 use serde_json::{Value, json};
 
 use crate::client::{TRANSPORTS, connect_over, run};
 use crate::routing::trio;
-use crate::{Client, DEADLINE, send, start};
+use crate::start;
 
 /// Returns the statistics of the slot of `key`: key count, CPU time in microseconds, bytes received
 /// and bytes sent.
@@ -22,19 +21,6 @@ fn stats(client: &mut Client, key: &str) -> [i64; 4] {
         assert_eq!(client.bulk(), field);
         client.line()[1..].parse().expect("a number")
     })
-}
-
-/// Calls the closure until it returns `Some`, and panics on timeout.
-#[track_caller]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
-fn poll_until<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        match attempt() {
-            Some(output) => return output,
-            None => assert!(start.elapsed() < DEADLINE, "timed out waiting for the condition"),
-        }
-    }
 }
 
 #[test]
@@ -53,7 +39,9 @@ fn slot_stats_show_a_command_that_costs_twice_as_much() {
     run_workloads(&mut client);
     for (key, count) in workloads {
         let len = rounds * (8 + 2 * i64::try_from(count).expect("few"));
-        let report = poll_until(|| Some(stats(&mut client, key)).filter(|stats| stats[2] >= len));
+        let report = eventually("the bytes are counted", || {
+            Some(stats(&mut client, key)).filter(|stats| stats[2] >= len)
+        });
         assert_eq!(
             [report[0], report[3]],
             [0, rounds * 4],
@@ -62,7 +50,7 @@ fn slot_stats_show_a_command_that_costs_twice_as_much() {
     }
     // CPU time stolen by other virtual machines is charged to the thread. Repeat until that
     // averages out.
-    poll_until(|| {
+    eventually("the CPU times are in proportion", || {
         let [one, other] = workloads.map(|(key, _)| stats(&mut client, key)[1]);
         let is_twice = (3 * one..6 * one).contains(&(2 * other));
         if !is_twice {
@@ -85,7 +73,7 @@ fn hotkeys_route_reports_the_most_requested_keys() {
         client.check(&format!("GET other{number}\r\nGET \"hot\\xff\"\r\n"), "$-1\r\n$-1\r\n");
     }
     let mut http = Client::connect(&node.http()[0]);
-    let keys = poll_until(|| {
+    let keys = eventually("the keys are ranked", || {
         let (status, _, body) = send(&mut http, "GET /v1/hotkeys?limit=3", "", "");
         assert_eq!(status, 200, "{body}");
         let keys: Value = serde_json::from_str(&body).expect("the body is JSON");
@@ -99,18 +87,6 @@ fn hotkeys_route_reports_the_most_requested_keys() {
     node.stop();
 }
 
-/// Reads a RESP2 reply and converts it to JSON.
-fn reply(client: &mut Client) -> Value {
-    let line = client.line();
-    match line.split_at(1) {
-        ("*", len) => (0..len.parse().expect("a length")).map(|_| reply(client)).collect(),
-        ("$", "-1") => Value::Null,
-        ("$", _) => client.line().into(),
-        (":", number) => number.parse::<i64>().expect("a number").into(),
-        (_, text) => text.into(),
-    }
-}
-
 /// Returns the field `name` of the first node in a `HOTKEYS GET` reply.
 fn tracked(report: &Value, name: &str) -> Value {
     let fields = report[0].as_array().expect("the reply has a map for each node");
@@ -122,10 +98,7 @@ fn tracked(report: &Value, name: &str) -> Value {
 fn hotkeys_session_reports_the_most_expensive_keys() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
-    let mut execute = |request: &str| {
-        client.send(format!("{request}\r\n"));
-        reply(&mut client)
-    };
+    let mut execute = |request: &str| client.request(request);
     assert_eq!(execute("HOTKEYS GET"), Value::Null, "no session has started");
     assert_eq!(execute("HOTKEYS STOP"), Value::Null);
     for wrong in [
@@ -139,15 +112,15 @@ fn hotkeys_session_reports_the_most_expensive_keys() {
     ] {
         let refused = execute(&format!("HOTKEYS START {wrong}"));
         assert!(
-            refused.as_str().is_some_and(|text| text.starts_with("ERR ")),
+            refused.as_str().is_some_and(|text| text.starts_with("-ERR ")),
             "{wrong}: {refused}"
         );
     }
-    assert_eq!(execute("HOTKEYS START METRICS 2 CPU NET COUNT 1"), "OK");
+    assert_eq!(execute("HOTKEYS START METRICS 2 CPU NET COUNT 1"), "+OK");
     let again = execute("HOTKEYS START METRICS 1 NET");
-    assert_eq!(again, "ERR hotkey tracking session already in progress");
-    assert_eq!(execute(&format!("SET hot {}", "x".repeat(1000))), "OK");
-    let report = poll_until(|| {
+    assert_eq!(again, "-ERR hotkey tracking session already in progress");
+    assert_eq!(execute(&format!("SET hot {}", "x".repeat(1000))), "+OK");
+    let report = eventually("the hot key is first", || {
         (0..20).for_each(|number| drop(execute(&format!("GET other{number}"))));
         execute("GET hot");
         let report = execute("HOTKEYS GET");
@@ -163,11 +136,11 @@ fn hotkeys_session_reports_the_most_expensive_keys() {
     assert!(tracked(&report, "total-net-bytes").as_i64() >= bytes[1].as_i64(), "{report}");
     assert_eq!(tracked(&report, "selected-slots"), json!([[0, 16383]]));
     let refused = execute("HOTKEYS RESET");
-    assert_eq!(refused, "ERR hotkey tracking session in progress, stop tracking first");
-    assert_eq!(execute("HOTKEYS STOP"), "OK");
+    assert_eq!(refused, "-ERR hotkey tracking session in progress, stop tracking first");
+    assert_eq!(execute("HOTKEYS STOP"), "+OK");
     let report = execute("HOTKEYS GET");
     assert_eq!((tracked(&report, "tracking-active"), &report), (json!(0), &execute("HOTKEYS GET")));
-    assert_eq!(execute("HOTKEYS RESET"), "OK");
+    assert_eq!(execute("HOTKEYS RESET"), "+OK");
     assert_eq!(execute("HOTKEYS GET"), Value::Null);
     node.stop();
 }
@@ -176,24 +149,20 @@ fn hotkeys_session_reports_the_most_expensive_keys() {
 fn hotkeys_session_spans_all_nodes_or_selected_slots() {
     let nodes = trio();
     let mut client = Client::connect(&nodes[1].resp()[0]);
-    let execute = |client: &mut Client, request: &str| {
-        client.send(format!("{request}\r\n"));
-        reply(client)
-    };
-    assert_eq!(execute(&mut client, "HOTKEYS START METRICS 1 NET"), "OK");
-    let report = execute(&mut client, "HOTKEYS GET");
+    assert_eq!(client.request("HOTKEYS START METRICS 1 NET"), "+OK");
+    let report = client.request("HOTKEYS GET");
     assert_eq!(report.as_array().map(Vec::len), Some(3), "{report}");
-    let other = execute(&mut client, "HOTKEYS START METRICS 1 CPU");
-    assert_eq!(other, "ERR hotkey tracking session already in progress");
-    execute(&mut client, "HOTKEYS STOP");
-    assert_eq!(execute(&mut client, "HOTKEYS RESET"), "OK");
-    assert_eq!(execute(&mut client, "HOTKEYS GET"), Value::Null);
+    let other = client.request("HOTKEYS START METRICS 1 CPU");
+    assert_eq!(other, "-ERR hotkey tracking session already in progress");
+    client.request("HOTKEYS STOP");
+    assert_eq!(client.request("HOTKEYS RESET"), "+OK");
+    assert_eq!(client.request("HOTKEYS GET"), Value::Null);
     // Only the node that owns the slot can start the session.
     let mut cluster_clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     let start = "HOTKEYS START METRICS 1 CPU SLOTS 1 7";
     let started = cluster_clients.iter_mut().filter_map(|cluster_client| {
-        let is_started = execute(cluster_client, start) == "OK";
-        is_started.then(|| execute(cluster_client, "HOTKEYS GET"))
+        let is_started = cluster_client.request(start) == "+OK";
+        is_started.then(|| cluster_client.request("HOTKEYS GET"))
     });
     let started: Vec<_> = started.collect();
     assert_eq!(started.len(), 1, "{started:?}");
@@ -206,11 +175,12 @@ fn hotkeys_session_spans_all_nodes_or_selected_slots() {
 fn any_node_reports_the_load_of_the_whole_cluster() {
     let nodes = trio();
     let mut client = Client::connect(&nodes[0].resp()[0]);
-    for number in 0..60 {
-        client.check(&format!("SET k{number} v\r\nGET k{number}\r\n"), "+OK\r\n$1\r\nv\r\n");
-    }
     let mut http = Client::connect(&nodes[2].http()[0]);
-    let load = poll_until(|| {
+    let load = eventually("every node reports load", || {
+        for number in 0..60 {
+            client.check(&format!("SET k{number} v\r\nGET k{number}\r\n"), "+OK\r\n$1\r\nv\r\n");
+        }
+
         let (status, _, body) = send(&mut http, "GET /v1/cluster/load?slots=30", "", "");
         assert_eq!(status, 200, "{body}");
         let load: Value = serde_json::from_str(&body).expect("the body is JSON");
@@ -218,7 +188,10 @@ fn any_node_reports_the_load_of_the_whole_cluster() {
         let has_load = |node: &Value| {
             node["writes_per_s"].as_f64() > Some(0.0) && node["cpu"].as_f64() > Some(0.0)
         };
-        (rates.len() == 3 && rates.iter().all(has_load)).then_some(load)
+        // Each worker reports on its own schedule.
+        let has_forwarded =
+            rates.iter().any(|it| it["name"] == "a" && it["elsewhere_per_s"] != 0.0);
+        (rates.len() == 3 && has_forwarded && rates.iter().all(has_load)).then_some(load)
     });
     let of = |name: &str| {
         let mut nodes = load["nodes"].as_array().expect("a list").iter();
@@ -275,23 +248,24 @@ const GET_HOT: &str = "*2\r\n$3\r\nGET\r\n$3\r\nhot\r\n";
 fn hot_key_is_served_by_every_node_and_never_stale() {
     let (nodes, mut web) = leasing_trio();
     let mut plain = nodes.each_ref().map(|node| Client::connect(&node.resp()[0]));
-    let (mut round, mut seen) = (0, 0);
-    poll_until(|| {
-        // Write through a different node in each round, then read through every node.
-        plain[round % 3].check(&format!("SET hot {round:06}\r\n"), "+OK\r\n");
-        for client in &mut plain {
-            let (requests, output) =
-                (GET_HOT.repeat(20), format!("$6\r\n{round:06}\r\n").repeat(20));
-            client.check(&requests, &output);
-            client.check(GET_HOT, &format!("$6\r\n{round:06}\r\n"));
+    let mut round = 0;
+    eventually("reads are served under leases", || {
+        for _ in 0..100 {
+            // Write through a different node in each round, then read through every node.
+            plain[round % 3].check(&format!("SET hot {round:06}\r\n"), "+OK\r\n");
+            for client in &mut plain {
+                let (requests, output) =
+                    (GET_HOT.repeat(20), format!("$6\r\n{round:06}\r\n").repeat(20));
+                client.check(&requests, &output);
+                client.check(GET_HOT, &format!("$6\r\n{round:06}\r\n"));
+            }
+            round += 1;
         }
-        round += 1;
-        seen = leased_reads(&mut web).iter().sum();
-        (seen >= 100 && round >= 100).then_some(())
+        leased_reads(&mut web).iter().sum::<u64>() >= 100
     });
     // Each node counts the reads that it serves. The report merges the counts into one entry for
     // the key.
-    poll_until(|| {
+    eventually("the counts are merged", || {
         plain
             .iter_mut()
             .for_each(|client| client.check(GET_HOT, &format!("$6\r\n{:06}\r\n", round - 1)));
@@ -303,7 +277,7 @@ fn hot_key_is_served_by_every_node_and_never_stale() {
     let mut cluster_clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     cluster_clients.iter_mut().for_each(|client| client.check("READONLY\r\n", "+OK\r\n"));
     let value = format!("$6\r\n{:06}\r\n", round - 1);
-    poll_until(|| {
+    eventually("every node serves the key", || {
         let served = cluster_clients.iter_mut().filter_map(|client| {
             client.send(GET_HOT);
             let line = client.line();

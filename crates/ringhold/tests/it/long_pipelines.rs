@@ -17,7 +17,7 @@ fn start(settings: Settings, pipeline_len_max: usize) -> Node {
 }
 
 /// Returns `count` rounds of `SET`, `GET` and `INCR`, with about [`VALUE_LEN`] bytes each way.
-fn pipeline(count: usize) -> Vec<u8> {
+fn pipeline(count: usize) -> String {
     let value = "v".repeat(VALUE_LEN);
     let round = |number: usize| {
         let key = number % 10;
@@ -25,7 +25,7 @@ fn pipeline(count: usize) -> Vec<u8> {
             "*3\r\n$3\r\nSET\r\n$2\r\nk{key}\r\n${VALUE_LEN}\r\n{value}\r\nGET k{key}\r\nINCR n\r\n"
         )
     };
-    (0..count).flat_map(|number| round(number).into_bytes()).collect()
+    (0..count).map(round).collect()
 }
 
 /// Reads one reply and returns its first line, or an empty string at the end of the stream.

@@ -6,8 +6,9 @@ use std::net::Shutdown;
 
 use ringhold::Node;
 use ringhold::settings::IoUring;
+use ringhold_testkit::Client;
 
-use crate::{Client, settings};
+use crate::settings;
 
 /// Number of clients, chosen to exceed one `io_uring` batch.
 const CLIENTS: usize = 70;
@@ -24,13 +25,8 @@ fn echo(len: usize, mark: &str) -> (String, String) {
     let payload_len = (0..len)
         .rev()
         .find(|payload_len| 16 + format!("${payload_len}\r\n").len() + payload_len <= len);
-    let text = frame(
-        &mark
-            .chars()
-            .chain(std::iter::repeat('.'))
-            .take(payload_len.expect("a payload fits"))
-            .collect::<String>(),
-    );
+    let text =
+        frame(&(mark.to_owned() + &".".repeat(payload_len.expect("a payload fits") - mark.len())));
     (format!("*2\r\n$4\r\nECHO\r\n{text}"), text)
 }
 

@@ -3,11 +3,11 @@
 
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
+use ringhold_testkit::{Client, eventually, send};
 
 use crate::cluster::{await_all, await_three_voters, named, replicated, start};
 use crate::multi_step::keys_of;
 use crate::routing::resp;
-use crate::{Client, send};
 
 /// Reads a reply, and checks the scalars in it.
 #[track_caller]
@@ -175,11 +175,7 @@ fn waiters_and_subscribers_outlive_a_failover() {
     call(&mut consumer, &format!("PING\r\nBLPOP none {queue} 0"), "+PONG");
 
     c.abandon();
-    let is_served = (0..20).any(|_| {
-        producer.send("DBSIZE\r\n");
-        producer.line() == ":2"
-    });
-    assert!(is_served);
+    eventually("the slots are served", || producer.request("DBSIZE") == 2);
     call(&mut producer, &format!("RPUSH {queue} job\r\nXADD {far} 2-1 f g"), ":1 2-1");
     expect(&mut consumer, &format!("{queue} job"));
     expect(&mut reader, &format!("{far} 2-1 f g"));

@@ -1,11 +1,12 @@
 //! The `/metrics` endpoint. `deploy/tests/monitoring.py` checks its syntax with Prometheus.
 
 use ringhold::Node;
+use ringhold_testkit::send;
 
 use crate::cluster::poll_until;
 use crate::multi_step::{check, keys_of};
 use crate::routing::{http, resp, trio, with_lost_slots};
-use crate::{send, start};
+use crate::start;
 
 fn sample(text: &str, name: &str) -> f64 {
     let start = format!("ringhold_{name} ");

@@ -1,12 +1,12 @@
 //! The reports on the whole cluster, and `MONITOR` over sockets.
 
 use ringhold::Node;
+use ringhold_testkit::send;
 use serde_json::{Value, json};
 
 use crate::cluster::poll_until;
 use crate::multi_step::{check, keys_of};
 use crate::routing::{http, resp, trio};
-use crate::send;
 
 fn await_json(node: &Node, path: &str, is_done: impl Fn(&Value) -> bool) {
     poll_until(&mut http(node), &format!("GET {path}"), |text| {

@@ -2,13 +2,12 @@
 //! nodes.
 
 use std::sync::Barrier;
-use std::time::Instant;
 
 use ringhold::Node;
+use ringhold_testkit::{Client, eventually, send};
 
 use crate::cluster::{await_all, replicated};
 use crate::routing::{http, resp, trio, with_lost_slots};
-use crate::{Client, DEADLINE, send};
 
 /// Returns `N` keys, in different slots, whose primary is `node`.
 pub(crate) fn keys_of<const N: usize>(node: &Node) -> [String; N] {
@@ -229,17 +228,12 @@ fn an_mset_without_its_last_value_writes_nothing() {
 
 /// Repeats a command until its reply is `expected`.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn await_line(client: &mut Client, command: &str, expected: &str) {
-    let start = Instant::now();
-    loop {
+    eventually(command, || {
         client.send(format!("{command}\r\n"));
         let line = client.line();
-        if line == expected {
-            return;
-        }
-        assert!(start.elapsed() < DEADLINE, "{command}: {line}");
-    }
+        (line == expected).then_some(()).ok_or(line)
+    });
 }
 
 /// Sends commands, waits until they have started, and resets the connection by closing the socket

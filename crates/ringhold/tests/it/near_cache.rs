@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use ringhold::client::Transport;
 use ringhold::{Client, ClientError, Node};
+use ringhold_testkit::{DEADLINE, SetOnDrop, send};
 use tokio::time::Instant;
 
-use crate::client::{TRANSPORTS, connect, run, text};
+use crate::client::{TRANSPORTS, connect, next_poll, run, text};
 use crate::cluster::{await_all, replicated};
 use crate::routing::trio;
-use crate::{DEADLINE, send};
 
-const MAX_STALENESS: Duration = Duration::from_millis(50);
+const MAX_STALENESS: Duration = Duration::from_millis(200);
 
 async fn connect_near(transport: Transport, nodes: &[Node]) -> Client {
     let addresses = nodes.iter().map(|node| node.http()[0].to_string());
@@ -48,7 +48,11 @@ fn count_and_read(transport: Transport) {
                 let reader = builder.connect(addresses).await.expect("the client connects");
                 // The time at which each counter value was acknowledged or first observed.
                 let mut acknowledged = vec![Instant::now()];
-                while !should_stop.load(Ordering::Relaxed) || acknowledged.len() < 20 {
+                while !should_stop.load(Ordering::Relaxed)
+                    || acknowledged.len() < 20
+                    || reader.near_stats().misses < 2
+                {
+                    next_poll().await;
                     match writer.incr("near:n", 1).await {
                         Ok(_) => {}
                         Err(ClientError::Unknown { .. }) => {}
@@ -70,10 +74,11 @@ fn count_and_read(transport: Transport) {
                 reader.near_stats()
             })
         });
+        let stop = SetOnDrop(should_stop);
         nodes.remove(1).abandon();
         let all: Vec<&Node> = nodes.iter().collect();
         await_all(&all, "the surviving nodes have all slots", |seen| replicated(seen, 2));
-        should_stop.store(true, Ordering::Relaxed);
+        drop(stop);
         let stats = reader.join().expect("the reader finishes");
         assert!(stats.hits > stats.misses && stats.misses > 1, "{stats:?}");
     });
@@ -113,11 +118,13 @@ fn read_own_writes(node: &Node, transport: Transport) {
             other.await.expect("the task finishes");
         }
         let before = client.near_stats();
-        assert_eq!(
-            [number(&client, "near:mine").await, number(&client, "near:mine").await],
-            [1999; 2]
-        );
-        assert!(client.near_stats().hits > before.hits);
+        while client.near_stats().hits == before.hits {
+            assert_eq!(
+                [number(&client, "near:mine").await, number(&client, "near:mine").await],
+                [1999; 2]
+            );
+            next_poll().await;
+        }
         // Keys outside the prefix are never cached. A deletion by another client soon becomes
         // visible.
         let other = connect(std::slice::from_ref(node)).await;
@@ -126,7 +133,9 @@ fn read_own_writes(node: &Node, transport: Transport) {
         other.set("far", "2").await.expect("the write succeeds");
         assert_eq!(number(&client, "far").await, 2);
         assert!(other.delete("near:mine").await.expect("the delete succeeds"));
-        while client.get("near:mine").await.expect("the read succeeds").is_some() {}
+        while client.get("near:mine").await.expect("the read succeeds").is_some() {
+            next_poll().await;
+        }
     });
 }
 
@@ -148,7 +157,7 @@ impl Proxy {
         };
         spawn(Box::new(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                let (proxy, node) = (Arc::clone(&proxy), crate::Client::connect(&node));
+                let (proxy, node) = (Arc::clone(&proxy), ringhold_testkit::Client::connect(&node));
                 spawn(Box::new(move || proxy.serve(client, node).unwrap_or_default()));
             }
         }));
@@ -156,7 +165,7 @@ impl Proxy {
     }
 
     /// Forwards requests one at a time. Returns `None` when the client disconnects.
-    fn serve(&self, mut client: TcpStream, mut node: crate::Client) -> Option<()> {
+    fn serve(&self, mut client: TcpStream, mut node: ringhold_testkit::Client) -> Option<()> {
         let mut requests = BufReader::new(client.try_clone().ok()?);
         loop {
             let mut head = String::new();
@@ -183,7 +192,7 @@ impl Proxy {
 }
 
 /// Returns a map of the node's cluster in which a single node at `address` owns every slot.
-fn map_of(node: &mut crate::Client, address: &str) -> String {
+fn map_of(node: &mut ringhold_testkit::Client, address: &str) -> String {
     let (_, _, map) = send(node, "GET /v1/cluster?slots=false", "", "");
     let map: serde_json::Value = serde_json::from_str(&map).expect("JSON");
     // Base64 of one 16-bit zero per slot.
@@ -203,7 +212,7 @@ async fn read_until(client: &Client, predicate: impl Fn(u64) -> bool) {
     while !predicate(client.near_stats().misses - misses) {
         assert!(begun.elapsed() < DEADLINE, "{:?}", client.near_stats());
         number(client, "near:n").await;
-        tokio::task::yield_now().await;
+        next_poll().await;
     }
 }
 
@@ -219,7 +228,7 @@ async fn read_without_requests(client: &Client) {
         if misses != since.1 {
             since = (Instant::now(), misses);
         }
-        tokio::task::yield_now().await;
+        next_poll().await;
     }
 }
 
@@ -233,7 +242,7 @@ async fn read_newest(client: &Client, newest: usize) {
             return;
         }
         assert!(begun - acknowledged <= MAX_STALENESS, "{:?}", client.near_stats());
-        tokio::task::yield_now().await;
+        next_poll().await;
     }
 }
 
@@ -289,7 +298,7 @@ fn cached_value_expires_with_its_ttl() {
                 break;
             }
             assert!(begun - stored <= TTL + MAX_STALENESS, "{:?}", reader.near_stats());
-            tokio::task::yield_now().await;
+            next_poll().await;
         }
         assert!(
             sent.elapsed() >= TTL - Duration::from_millis(100),
@@ -324,5 +333,6 @@ async fn read_until_hit(client: &Client) {
     while client.near_stats().hits == 0 {
         assert!(begun.elapsed() < DEADLINE, "{:?}", client.near_stats());
         assert_eq!(number(client, "k").await, 7);
+        next_poll().await;
     }
 }

@@ -2,10 +2,11 @@
 //! whichever nodes hold the keys.
 
 use ringhold::Node;
+use ringhold_testkit::Client;
 
 use crate::multi_step::{check, keys_of};
 use crate::routing::{resp, trio, with_lost_slots};
-use crate::{Client, start};
+use crate::start;
 
 /// Returns the value of a field of `INFO`.
 fn field(client: &mut Client, name: &str) -> Option<String> {
@@ -62,7 +63,9 @@ fn hello_in_a_transaction_changes_the_later_replies() {
 #[test]
 fn commands_with_several_keys_work_across_nodes() {
     check_with_any_keys(&[
-        ("MSETEX 2 @a 1 @b 2 XX; MSETEX 2 @a 1 @b 2 NX EX 100; TTL @b", ":0; :1; :100"),
+        ("MSETEX 2 @a 1 @b 2 XX; MSETEX 2 @a 1 @b 2 NX EX 9000", ":0; :1"),
+        // Neither changes the TTL, so it is between the two.
+        ("EXPIRE @b 8940 GT; EXPIRE @b 9001 LT", ":0; :0"),
         ("MSETEX 2 @a 3 @b 4 NX; MSETEX 2 @a 3 @b 4 XX KEEPTTL; PERSIST @a", ":0; :1; :1"),
         ("MSETEX 2 @a 1 @b 2 NX EX 0", "-ERR invalid expire time in 'msetex' command"),
         ("MSETEX 3 @a 1 @b 2", "-ERR syntax error"),
@@ -76,7 +79,10 @@ fn commands_with_several_keys_work_across_nodes() {
             "LCS @a @b IDX MINMATCHLEN 4",
             "*4; $7; matches; *1; *2; *2; :4; :7; *2; :5; :8; $3; len; :6",
         ),
-        ("EXPIRE @a 100; MOVE @a 1; MOVE @a 1; SELECT 1; TTL @a", ":1; :1; :0; +OK; :100"),
+        (
+            "EXPIREAT @a 2800000000; MOVE @a 1; MOVE @a 1; SELECT 1; EXPIRETIME @a",
+            ":1; :1; :0; +OK; :2800000000",
+        ),
         (
             "SET @b x; MOVE @b 0; MOVE @b 1",
             "+OK; :0; -ERR source and destination objects are the same",

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use ringhold::settings::{MemoryBy, Settings};
 use ringhold::{Node, Notice};
+use ringhold_testkit::{Client, SetOnDrop, eventually, pause, send};
 use ringhold_types::slot::SLOTS;
 use serde_json::Value;
 
-use crate::cluster::{await_all, named, start};
+use crate::cluster::{await_all, named, replicated, start};
 use crate::routing::{http, resp, trio};
-use crate::{Client, DEADLINE, send};
 
 const SLOT_COUNT: usize = SLOTS as usize;
 
@@ -27,7 +26,7 @@ fn send_json(client: &mut Client, line: &str, body: &str) -> (u16, Value) {
 fn apply_change(client: &mut Client, line: &str, body: &str) -> Value {
     let (status, operation) = send_json(client, line, body);
     assert!(matches!(status, 200 | 202), "{line}: {status} {operation}");
-    let operation = await_end(client, operation);
+    let operation = await_end(client, &operation);
     assert_eq!(operation["state"], "done", "{line}: {operation}");
     assert_eq!(operation["slots_done"], operation["slots_total"], "{operation}");
     operation
@@ -35,16 +34,12 @@ fn apply_change(client: &mut Client, line: &str, body: &str) -> Value {
 
 /// Polls an operation until it stops running, and returns its final state.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
-fn await_end(client: &mut Client, mut operation: Value) -> Value {
-    let (start, id) =
-        (Instant::now(), operation["id"].as_str().expect("the operation has an ID").to_owned());
-    while operation["state"] == "running" {
-        assert!(start.elapsed() < DEADLINE, "{operation}");
-        std::thread::park_timeout(Duration::from_millis(5));
-        operation = send_json(client, &format!("GET /v1/cluster/operations/{id}"), "").1;
-    }
-    operation
+fn await_end(client: &mut Client, operation: &Value) -> Value {
+    let id = operation["id"].as_str().expect("the operation has an ID");
+    eventually("the operation ends", || {
+        let (_, operation) = send_json(client, &format!("GET /v1/cluster/operations/{id}"), "");
+        if operation["state"] == "running" { Err(operation) } else { Ok(operation) }
+    })
 }
 
 fn replica_counts(node: &Node) -> Vec<usize> {
@@ -109,7 +104,8 @@ fn a_standby_node_is_added_drained_and_removed() {
     assert_eq!(replica_counts(&first), [SLOT_COUNT, SLOT_COUNT]);
     let membership = second.membership();
     let ending = std::thread::Builder::new().spawn(move || {
-        assert!(matches!(membership.next(), Some(Notice::LetGo)));
+        // On a slow host, warnings may come first.
+        assert!(std::iter::from_fn(|| membership.next()).any(|it| matches!(it, Notice::LetGo)));
         second.stop();
     });
     apply_change(&mut client, "DELETE /v1/cluster/nodes/b", "");
@@ -124,12 +120,7 @@ fn a_standby_node_is_added_drained_and_removed() {
 
 #[test]
 fn replicas_are_spread_across_zones() {
-    let first = start("a", &[]);
-    let (second, third) = (start("b", &[&first]), start("c", &[&first]));
-    let nodes = [&first, &second, &third];
-    await_all(&nodes, "three nodes", |cluster| {
-        cluster.slots.replicated == SLOT_COUNT && cluster.nodes.iter().all(|node| node.copies > 0)
-    });
+    let [first, second, third] = trio();
     let mut client = Client::connect(&second.http()[0]);
     apply_change(&mut client, "POST /v1/cluster/rebalance", "");
     assert!(replica_counts(&second)[2] < SLOT_COUNT, "the replicas are spread over all nodes");
@@ -149,9 +140,7 @@ fn replicas_are_spread_across_zones() {
 fn replica_count_follows_settings_and_last_replica_is_protected() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == SLOT_COUNT
-    });
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let mut client = Client::connect(&second.http()[0]);
     apply_change(&mut client, "PATCH /v1/cluster", "{\"replicas\":1}");
     assert_eq!(replica_counts(&second).iter().sum::<usize>(), SLOT_COUNT);
@@ -181,9 +170,7 @@ fn cluster_memory_setting_applies_unless_the_node_sets_its_own() {
     };
     let first = start_with("a", &[], MemoryBy::Cluster);
     let second = start_with("b", &[&first], MemoryBy::Node);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == SLOT_COUNT
-    });
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let mut clients = [&first, &second].map(|node| Client::connect(&node.http()[0]));
     let limit = |client: &mut Client| {
         send_json(client, "GET /v1/node", "").1["memory"]["limit_bytes"].clone()
@@ -191,12 +178,13 @@ fn cluster_memory_setting_applies_unless_the_node_sets_its_own() {
     let before = limit(&mut clients[0]);
     for memory in [24 << 20, 48 << 20] {
         apply_change(&mut clients[0], "PATCH /v1/cluster", &format!("{{\"memory\":{memory}}}"));
-        assert_eq!(clients.each_mut().map(limit), [memory.into(), before.clone()]);
+        eventually("the limit applies", || limit(&mut clients[0]) == memory);
+        assert_eq!(limit(&mut clients[1]), before);
     }
     let (_, refused) = send_json(&mut clients[0], "PATCH /v1/cluster", "{\"memory\":1000}");
     assert_eq!(refused["code"], "bad-setting");
     apply_change(&mut clients[0], "PATCH /v1/cluster", "{\"memory\":0}");
-    assert_eq!(clients.each_mut().map(limit), [before.clone(), before]);
+    eventually("the limit is reset", || clients.iter_mut().all(|client| limit(client) == before));
     second.stop();
     first.stop();
 }
@@ -231,9 +219,7 @@ fn cluster_ack_mode_is_the_default_for_namespaces() {
 fn removing_a_dead_node_is_permanent_and_idempotent() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
-        cluster.slots.replicated == SLOT_COUNT
-    });
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let mut client = Client::connect(&first.http()[0]);
     second.abandon();
     await_all(&[&first], "node b is down", |cluster| !cluster.nodes[1].is_alive);
@@ -255,9 +241,7 @@ fn removing_a_dead_node_is_permanent_and_idempotent() {
     assert_eq!((status, &problem["code"]), (404, &"no-such-node".into()), "{problem}");
 
     let again = start("b", &[&first]);
-    await_all(&[&first, &again], "b joins as a new node", |cluster| {
-        cluster.slots.replicated == SLOT_COUNT
-    });
+    await_all(&[&first, &again], "b joins as a new node", |cluster| replicated(cluster, 2));
     again.stop();
     first.stop();
 }
@@ -271,8 +255,11 @@ fn follow_redirects(
 ) -> (String, String, usize) {
     for redirections in 0.. {
         let client = clients.get_mut(&port).expect("the port belongs to a node");
-        client.send(command);
-        let line = client.line();
+        // A hand-over that takes more than a second asks for a retry, which is not a redirect.
+        let line = eventually("the slot is served", || {
+            client.send(command);
+            Some(client.line()).filter(|line| !line.starts_with("-TRYAGAIN "))
+        });
         let Some(moved) = line.strip_prefix("-MOVED ") else { return (port, line, redirections) };
         port = moved.rsplit_once(':').expect("an address").1.to_owned();
     }
@@ -301,12 +288,12 @@ fn redirects_do_not_loop_while_slots_move() {
     let mut moved = 0;
     std::thread::scope(|scope| {
         scope.spawn(|| {
+            let _stop = SetOnDrop(&has_changed);
             let mut operator = Client::connect(&nodes[0].http()[0]);
             for _ in 0..3 {
                 apply_change(&mut operator, "PATCH /v1/cluster/nodes/c", "{\"drain\":true}");
                 apply_change(&mut operator, "PATCH /v1/cluster/nodes/c", "{\"drain\":false}");
             }
-            has_changed.store(true, Ordering::Relaxed);
         });
         while !has_changed.load(Ordering::Relaxed) {
             for (number, home) in homes.iter_mut().enumerate() {
@@ -314,6 +301,7 @@ fn redirects_do_not_loop_while_slots_move() {
                 moved += usize::from(has_moved);
                 *home = port;
             }
+            pause();
         }
     });
     // Each drain or undrain moves a third of the keys, and a fast enough pass over the keys sees
@@ -358,7 +346,7 @@ fn check_canceled([first, second]: [&Node; 2], line: &str, body: &str) {
     let before = described(client);
     let (status, operation) = send_json(other, &begin_change(client, line, body), "");
     assert_eq!(status, 200, "{line} {body}: {operation}");
-    assert_eq!(await_end(client, operation)["state"], "cancelled", "{line} {body}");
+    assert_eq!(await_end(client, &operation)["state"], "cancelled", "{line} {body}");
     assert_eq!(described(client), before, "{line} {body}");
 }
 

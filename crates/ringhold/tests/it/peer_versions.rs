@@ -10,10 +10,11 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use ringhold::{Node, Notice};
 use ringhold_membership::handshake::{Handshake, Secret, Step};
 use ringhold_membership::peers::{PEER_VERSION, parse_version_mismatch};
+use ringhold_testkit::DEADLINE;
 use ringhold_types::slot::SLOTS;
 
 use crate::cluster::{await_all, named, start};
-use crate::{DEADLINE, start as start_alone};
+use crate::start as start_alone;
 
 const OTHER_VERSION: u8 = PEER_VERSION + 1;
 
@@ -76,9 +77,13 @@ fn listen_with_other_version(address: SocketAddr) -> SocketAddr {
             let (handshake, greeting) = Handshake::listener(Secret::default(), [7; 32]);
             let mut stream = stream.expect("a connection is accepted");
             if stream.write_all(&greeting).is_ok() {
-                let mut peer = Peer::authenticate(stream, handshake);
-                assert_eq!(peer.frame()[0], PEER_VERSION);
-                peer.send(&[b"version", &[OTHER_VERSION][..]].concat());
+                // A dial that the node gives up must not end the listener.
+                let reject = move || {
+                    let mut peer = Peer::authenticate(stream, handshake);
+                    assert_eq!(peer.frame()[0], PEER_VERSION);
+                    peer.send(&[b"version", &[OTHER_VERSION][..]].concat());
+                };
+                std::thread::Builder::new().spawn(reject).expect("the thread starts");
             }
         }
     });

@@ -1,11 +1,11 @@
 //! Shows, from the command and route tables, that nothing runs without its permission.
 
 use ringhold::Node;
+use ringhold_testkit::Client;
 use ringhold_wire::http::routes::{self, Route};
 use ringhold_wire::resp::table::{COMMANDS, Command, CommandId, Flags, Group, Traits};
 use serde_json::json;
 
-use crate::Client;
 use crate::multi_step::keys_of;
 use crate::routing::{http, resp};
 use crate::users::{FileCluster, call, request};
@@ -68,7 +68,7 @@ fn assert_refused(node: &Node, user: &str, command: &Command, args: &[&str], scr
 
 #[test]
 fn every_command_needs_its_permission_and_those_for_its_keys() {
-    let cluster = FileCluster::start("commands");
+    let cluster = FileCluster::start();
     let node = &cluster.nodes[0];
     let keys = cluster.nodes.each_ref().map(keys_of::<2>);
     let [[own, _], [other, _]] = &keys;
@@ -143,7 +143,7 @@ fn status_of(node: &Node, user: &str, route: &Route, key: &str) -> u16 {
 
 #[test]
 fn every_route_needs_its_permission() {
-    let cluster = FileCluster::start("routes");
+    let cluster = FileCluster::start();
     let (node, keys) = (&cluster.nodes[0], cluster.nodes.each_ref().map(keys_of::<1>));
     for route in routes::all() {
         let permission = permission_of(route);
@@ -174,7 +174,7 @@ fn every_route_needs_its_permission() {
 
 #[test]
 fn every_operation_of_a_batch_needs_its_permission() {
-    let cluster = FileCluster::start("batch");
+    let cluster = FileCluster::start();
     cluster.set_users("user u on >pw ~* +incr");
     let (web, body) = (&mut http(&cluster.nodes[0]), r#"{"transaction":[["INCR","n"]]}"#);
     assert_eq!(request(web, "u", "POST /v1/commands", body).0, 403);

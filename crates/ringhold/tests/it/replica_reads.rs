@@ -1,14 +1,13 @@
 //! Tests `READONLY` reads on a backup over sockets. The simulator covers faults.
 
-use std::time::Instant;
-
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
+use ringhold_testkit::{Client, eventually, send};
 
 use crate::cluster::{await_all, named, replicated};
 use crate::multi_step::{check, keys_of};
 use crate::routing::http;
-use crate::{Client, DEADLINE, send, tcp};
+use crate::tcp;
 
 fn start(name: &str, join: &[&Node]) -> Node {
     let mut config = NodeConfig::from(named(name, join));
@@ -25,7 +24,6 @@ fn replica_reads(node: &Node) -> String {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn backup_serves_reads_after_readonly() {
     let primary = start("a", &[]);
     let backup = start("b", &[&primary]);
@@ -45,11 +43,11 @@ fn backup_serves_reads_after_readonly() {
         (format!("PFCOUNT {missing}"), ":0"),
     ] {
         // The backup forwards reads while a heartbeat is late.
-        let (before, began) = (replica_reads(&backup), Instant::now());
-        while replica_reads(&backup) == before {
-            assert!(began.elapsed() < DEADLINE, "{command} is always forwarded");
+        let before = replica_reads(&backup);
+        eventually(&format!("the backup serves {command}"), || {
             check(reader, &command, reply);
-        }
+            replica_reads(&backup) != before
+        });
     }
     check(reader, &format!("TOUCH {text}; STRLEN {text}"), ":1; :1");
 

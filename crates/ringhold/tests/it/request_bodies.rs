@@ -2,7 +2,9 @@
 
 use std::io::Read as _;
 
-use super::{Client, start};
+use ringhold_testkit::Client;
+
+use super::start;
 
 #[test]
 fn stalled_large_bodies_do_not_block_other_requests() {

@@ -3,8 +3,9 @@
 use std::io::Read as _;
 use std::net::Shutdown;
 
-use crate::{Client, settings, start, with_password};
+use crate::{settings, start, with_password};
 use ringhold::Node;
+use ringhold_testkit::{Client, eventually};
 
 #[test]
 fn basic_commands_match_redis() {
@@ -22,10 +23,10 @@ fn basic_commands_match_redis() {
         ("SET k w NX XX\r\n", "-ERR syntax error\r\n"),
         ("SET k w EX 0\r\n", "-ERR invalid expire time in 'set' command\r\n"),
         ("SET k w EX x\r\n", "-ERR value is not an integer or out of range\r\n"),
-        ("SET k w PX 100000\r\n", "+OK\r\n"),
-        ("TTL k\r\n", ":100\r\n"),
-        ("SET k w KEEPTTL\r\n", "+OK\r\n"),
-        ("TTL k\r\n", ":100\r\n"),
+        // Time stands still within a transaction.
+        ("MULTI\r\nSET k w PX 100000\r\nTTL k\r\n", "+OK\r\n+QUEUED\r\n+QUEUED\r\n"),
+        ("SET k w KEEPTTL\r\nTTL k\r\n", "+QUEUED\r\n+QUEUED\r\n"),
+        ("EXEC\r\n", "*4\r\n+OK\r\n:100\r\n+OK\r\n:100\r\n"),
         ("PERSIST k\r\n", ":1\r\n"),
         ("PERSIST k\r\n", ":0\r\n"),
         ("TTL k\r\n", ":-1\r\n"),
@@ -49,7 +50,7 @@ fn basic_commands_match_redis() {
         ("GETDEL n\r\n", "$1\r\ny\r\n"),
         ("GETDEL n\r\n", "$-1\r\n"),
         ("SETEX s 0 v\r\n", "-ERR invalid expire time in 'setex' command\r\n"),
-        ("PSETEX s 5000 v\r\n", "+OK\r\n"),
+        ("PSETEX s 500000 v\r\n", "+OK\r\n"),
         ("DEL s s none\r\n", ":1\r\n"),
         ("GET\r\n", "-ERR wrong number of arguments for 'get' command\r\n"),
         ("NOPE a b\r\n", "-ERR unknown command 'NOPE', with args beginning with: 'a' 'b' \r\n"),
@@ -130,7 +131,7 @@ fn protocol_error_is_reported_and_closes_the_connection() {
 
 #[test]
 fn commands_require_authentication() {
-    let node = with_password("test");
+    let node = with_password();
     let mut client = Client::connect(&node.resp()[0]);
     for (request, expected) in [
         ("GET k\r\n", "-NOAUTH Authentication required.\r\n"),
@@ -197,7 +198,7 @@ fn eof_that_arrives_with_the_last_request_is_detected() {
 
 #[test]
 fn commands_can_be_pipelined_after_auth() {
-    let node = with_password("packet");
+    let node = with_password();
     let mut client = Client::connect(&node.resp()[0]);
     client.check("\r\nAUTH secret\r\nPING\r\n", "+OK\r\n+PONG\r\n");
     let mut client = Client::connect(&node.resp()[0]);
@@ -230,6 +231,7 @@ fn only_probes_are_served_over_the_connection_limit() {
         web.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
         web.rest()
     };
+    crate::await_ready(&node);
     // More requests than the reserve for probes has connections, so each must return its own.
     for path in ["/livez", "/readyz", "/metrics"].repeat(20) {
         let response = get(path);
@@ -273,10 +275,7 @@ fn unread_replies_cause_backpressure_without_disconnects() {
         client.check("MGET k\r\nPING\r\n", &format!("*1\r\n$4000\r\n{value}\r\n+PONG\r\n"));
         list.lines().filter(|line| omem(line)).count()
     };
-    assert!(
-        (0..100_000).any(|_| holding() >= 2),
-        "the first client and the priority client each hold a reply"
-    );
+    eventually("the first client and the priority client each hold a reply", || holding() >= 2);
     for _ in 0..100 {
         assert!(holding() <= 3, "at most one reply per worker, plus the priority client's");
     }
@@ -317,7 +316,7 @@ fn concurrent_large_commands_do_not_deadlock() {
 
 #[test]
 fn hello_can_authenticate() {
-    let node = with_password("hello");
+    let node = with_password();
     let mut client = Client::connect(&node.resp()[0]);
     let refused = "-NOAUTH HELLO must be called with the client already authenticated, otherwise \
         the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP \
@@ -415,8 +414,7 @@ fn client_buffer_usage_is_reported() {
         value.expect("CLIENT LIST has the field").trim().parse().expect("a number")
     };
     half.send(format!("*3\r\n$7\r\nDELIFEQ\r\n$1\r\nk\r\n$100000\r\n{}", "v".repeat(80_000)));
-    let is_held = (0..100_000).any(|_| field(&mut other, &half_id, "qbuf") >= 80_000);
-    assert!(is_held);
+    eventually("the command is buffered", || field(&mut other, &half_id, "qbuf") >= 80_000);
     assert!(field(&mut other, &half_id, "tot-mem") > 80_000);
     assert!(field(&mut other, &half_id, "argv-mem") > 0, "two arguments are buffered");
     assert!(field(&mut other, &half_id, "fd") > 2);
@@ -431,11 +429,10 @@ fn client_buffer_usage_is_reported() {
         "+OK\r\n",
     );
     stalled.send("GET k\r\n".repeat(1_000));
-    let is_held = (0..100_000).any(|_| {
+    eventually("a thousand unread 100 kB replies are queued", || {
         let stalled_field = |other: &mut Client, name| field(other, &stalled_id, name);
         stalled_field(&mut other, "obl") > 1_000_000 && stalled_field(&mut other, "oll") > 1
     });
-    assert!(is_held, "a thousand unread 100 kB replies are queued");
     assert!(
         field(&mut other, &stalled_id, "omem") < 1_000_000,
         "queued replies reference the stored value instead of copying it"

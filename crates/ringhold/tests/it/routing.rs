@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 use ringhold::{ClusterSnapshot, Node, Notice};
+use ringhold_testkit::{Client, SetOnDrop, eventually, loopback, now, pause, send};
 
-use crate::cluster::{await_all, named, replicated, start};
-use crate::{Client, DEADLINE, send};
+use crate::cluster::{await_all, await_three_voters, named, replicated, start};
 
 /// Starts a three-node cluster with two replicas of each slot.
 pub(crate) fn trio() -> [Node; 3] {
@@ -18,6 +17,7 @@ pub(crate) fn trio() -> [Node; 3] {
     await_all(&nodes.each_ref(), "two replicas of every slot on three nodes", |seen| {
         replicated(seen, 3)
     });
+    await_three_voters(&mut http(&nodes[0]));
     nodes
 }
 
@@ -155,7 +155,7 @@ fn version_from_one_node_is_valid_on_another() {
         c.check(&next, "+OK\r\n");
         b.check(&next, "-ERR update version is stale\r\n");
         a.check(&format!("EXCAD k{number:02} {version}\r\n"), ":0\r\n");
-        b.check(&format!("EXINCRBY n{number} 1 DEF 5 PX 9000 KEEPTTL\r\n"), ":5\r\n");
+        b.check(&format!("EXINCRBY n{number} 1 DEF 5 PX 900000 KEEPTTL\r\n"), ":5\r\n");
         cluster_client.send(format!("EXINCRBY n{number} 1 KEEPTTL\r\n"));
         let reply = cluster_client.line();
         moved += usize::from(reply.starts_with("-MOVED "));
@@ -286,6 +286,7 @@ fn count_up(node: &Node, key: &str, should_stop: &AtomicBool) -> u64 {
         if client.line() == "+OK" {
             acknowledged = next;
         }
+        pause();
     }
     acknowledged
 }
@@ -296,6 +297,7 @@ fn an_acknowledged_write_survives_the_crash_of_a_node() {
     let (survivor, should_stop) = (&first, &AtomicBool::new(false));
     let names: Vec<String> = (0..12).map(|number| format!("k{number}")).collect();
     let acknowledged: Vec<u64> = std::thread::scope(|scope| {
+        let stop = SetOnDrop(should_stop);
         let writers: Vec<_> = names
             .iter()
             .map(|name| scope.spawn(move || count_up(survivor, name, should_stop)))
@@ -306,7 +308,7 @@ fn an_acknowledged_write_survives_the_crash_of_a_node() {
         await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| {
             replicated(seen, 2)
         });
-        should_stop.store(true, Ordering::Relaxed);
+        drop(stop);
         writers.into_iter().map(|writer| writer.join().expect("the writer finishes")).collect()
     });
     for node in [&first, &second] {
@@ -371,11 +373,7 @@ fn cluster_clients_are_redirected_to_the_primary() {
         client.line()
     });
     let primary = replies.iter().position(|reply| reply == "+OK").expect("one node owns the slot");
-    let port = match &nodes[primary].resp_cluster()[0] {
-        ringhold::settings::ListenAddress::Tcp(address) => address.port(),
-        other => panic!("{other:?} is not a TCP address"),
-    };
-    let moved = format!("-MOVED 5474 127.0.0.1:{port}");
+    let moved = format!("-MOVED 5474 {}", nodes[primary].resp_cluster()[0]);
     assert_eq!(replies.iter().filter(|reply| **reply == moved).count(), 2, "{replies:?}");
     let client = &mut clients[primary];
     client.check("SET {user}.mail y\r\nCLUSTER COUNTKEYSINSLOT 5474\r\n", "+OK\r\n:2\r\n");
@@ -391,18 +389,14 @@ fn cluster_clients_are_redirected_to_the_primary() {
 
 /// Repeats `GET key` until the reply starts with `expected`.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn await_reply(client: &mut Client, key: &str, expected: &str) {
-    let start = Instant::now();
-    loop {
+    eventually(expected, || {
         client.send(format!("GET {key}\r\n"));
         let reply = client.line();
-        if reply.starts_with(expected) {
-            break;
-        }
-        let is_known = ["$-1", "-TRYAGAIN", "-MOVED"].iter().any(|word| reply.starts_with(word));
-        assert!(is_known && start.elapsed() < DEADLINE, "{reply}");
-    }
+        let known = [expected, "$-1", "-TRYAGAIN", "-MOVED"];
+        assert!(known.iter().any(|word| reply.starts_with(word)), "{reply}");
+        reply.starts_with(expected).then_some(()).ok_or(reply)
+    });
 }
 
 /// Returns two absent keys: one that the client's node owns and one that another node owns.
@@ -487,7 +481,7 @@ pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
     let (line, change) = ("PATCH /v1/cluster", r#"{"replicas":1,"auto_reset":false}"#);
     assert!(matches!(send(&mut http, line, "", change).0, 200 | 202));
     let is_single = |cluster: &ClusterSnapshot| {
-        cluster.nodes.iter().all(|node| node.copies == node.primaries && node.copies > 0)
+        cluster.nodes.iter().all(|node| node.copies == node.primaries && node.copies == 8192)
     };
     await_all(&[&first, &second], "one replica of every slot", is_single);
     let mut client = Client::connect(&first.resp_cluster()[0]);
@@ -500,18 +494,27 @@ pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test measures the wait time")]
 fn request_for_an_unserved_slot_waits_a_second_then_fails() {
+    /// A slow host can only lengthen the wait, so one attempt within the upper bound suffices.
+    fn check_held(request: impl Fn()) {
+        eventually("the request fails before the timeout for acknowledgments", || {
+            let since = now();
+            request();
+            let held = now() - since;
+            assert!(held.as_millis() >= 950, "{held:?}");
+            held.as_secs() < 4
+        });
+    }
     let (node, [_, lost]) = with_lost_slots();
-    let is_held = |since: Instant| (950..4000).contains(&since.elapsed().as_millis());
-    let (mut client, since) = (resp(&node), Instant::now());
-    client.check(&format!("SET {lost} 1\r\n"), "-TRYAGAIN ");
-    assert!(is_held(since), "{:?}", since.elapsed());
-    let since = Instant::now();
-    let (status, head, body) = send(&mut http(&node), &format!("PUT /v1/keys/{lost}"), "", "1");
-    assert!(is_held(since), "{:?}", since.elapsed());
-    assert!(status == 503 && head.contains("\r\nretry-after: 1\r\n"), "{head}");
-    assert!(body.contains("not-served") && body.contains(r#""outcome":"not_applied""#), "{body}");
+    check_held(|| resp(&node).check(&format!("SET {lost} 1\r\n"), "-TRYAGAIN "));
+    check_held(|| {
+        let (status, head, body) = send(&mut http(&node), &format!("PUT /v1/keys/{lost}"), "", "1");
+        assert!(status == 503 && head.contains("\r\nretry-after: 1\r\n"), "{head}");
+        assert!(
+            body.contains("not-served") && body.contains(r#""outcome":"not_applied""#),
+            "{body}"
+        );
+    });
     node.stop();
 }
 
@@ -582,7 +585,7 @@ fn cluster_topology_commands_list_every_node() {
                 assert_eq!(client.bulk(), name);
                 client.bulk()
             });
-            assert!(ids.contains(&fields[0]) && fields[1] == "127.0.0.1", "{fields:?}");
+            assert!(ids.contains(&fields[0]) && fields[1] == loopback().to_string(), "{fields:?}");
             assert_eq!((client.bulk(), client.line().len() > 2), ("port".to_owned(), true));
             let rest: Vec<String> = (0..5).map(|_| client.bulk()).collect();
             assert_eq!(rest, ["role", "master", "health", "online", "replication-offset"]);

@@ -1,8 +1,8 @@
 //! Tests Lua scripts in a cluster: forwarding, the shared script cache and the slot rules.
 
 use ringhold::Node;
+use ringhold_testkit::{Client, eventually};
 
-use crate::Client;
 use crate::cluster::{await_all, replicated, start};
 use crate::multi_step::{check, keys_of};
 use crate::routing::{resp, trio};
@@ -85,15 +85,15 @@ fn script_kill_reaches_a_node_whose_workers_are_busy() {
     std::thread::scope(|scope| {
         let script = scope.spawn(|| check_error(client, &endless, "SCRIPT KILL"));
         let mut kills = Vec::new();
-        while !script.is_finished() {
+        eventually("the script ends", || {
             // A command that arrives before the script counts as long waits behind it.
             kills.push(scope.spawn(|| {
                 let operator = &mut resp(&nodes[1]);
                 operator.send("SCRIPT KILL\r\n");
                 operator.line()
             }));
-            std::thread::park_timeout(std::time::Duration::from_millis(200));
-        }
+            script.is_finished()
+        });
         assert!(kills.into_iter().any(|kill| kill.join().unwrap() == "+OK"));
     });
     check(client, &format!("GET {key}"), "$-1");

@@ -1,28 +1,30 @@
 //! TLS for clients, the limits on unauthenticated connections, and the administration listener.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::net::TcpStream;
+use std::os::fd::AsRawFd as _;
+use std::time::Duration;
 
 use ringhold::Node;
 use ringhold::client::{ClientBuilder, TlsOptions};
 use ringhold::settings::{IoUring, ListenAddress, NodeConfig};
 use ringhold::tls::{Connector, Transport};
+use ringhold_testkit::{Client, DEADLINE, Folder, eventually, free_address, loopback, send};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::authority::Authority;
-use crate::{Client, DEADLINE, send, settings, start, start_with_password, tcp};
+use crate::client::run;
+use crate::{settings, start, start_with_password, tcp};
 
 const LIVEZ: &str = "GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n";
 
 /// A directory with certificates, each as `NAME.pem` and `NAME.key`.
-struct Certificates(PathBuf);
+struct Certificates(Folder);
 
 impl Certificates {
-    fn new(test: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("ringhold-tls-{test}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("the temporary folder is writable");
-        let [ca, other] = ["ca.pem", "other-ca.pem"].map(|name| Authority::new(&path.join(name)));
+    fn new() -> Self {
+        let (folder, ip) = (Folder::default(), loopback().to_string());
+        let [ca, other] = ["ca.pem", "other-ca.pem"].map(|name| Authority::new(&folder.join(name)));
         for (name, authority, year) in [
             ("node", &ca, 2999),
             ("renewed", &ca, 2999),
@@ -30,9 +32,9 @@ impl Certificates {
             ("expired", &ca, 2020),
             ("stranger", &other, 2999),
         ] {
-            authority.issue(&path.join(format!("{name}.pem")), &["cache.test", "127.0.0.1"], year);
+            authority.issue(&folder.join(format!("{name}.pem")), &["cache.test", &ip], year);
         }
-        Self(path)
+        Self(folder)
     }
 
     fn config(&self) -> NodeConfig {
@@ -56,17 +58,6 @@ impl Certificates {
     }
 }
 
-impl Drop for Certificates {
-    fn drop(&mut self) {
-        drop(std::fs::remove_dir_all(&self.0));
-    }
-}
-
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime can be created").block_on(work)
-}
-
 #[track_caller]
 fn check(stream: &mut Transport<TcpStream>, request: &str, reply: &str) {
     stream.write_all(request.as_bytes()).expect("the write succeeds");
@@ -77,13 +68,15 @@ fn check(stream: &mut Transport<TcpStream>, request: &str, reply: &str) {
 
 #[track_caller]
 fn await_close(client: &mut Client) {
+    // After 30 s, the control plane would close the connection for lack of a request.
+    client.stream.set_read_timeout(Some(Duration::from_secs(25))).expect("the timeout is valid");
     let read = client.stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
     assert!(matches!(read, Ok(_) | Err(ErrorKind::ConnectionReset)), "{read:?}");
 }
 
 #[test]
 fn long_replies_reach_clients_that_read_late() {
-    let files = Certificates::new("replies");
+    let files = Certificates::new();
     for (io_uring, len, count) in
         [(IoUring::Used, 3_000, 2_000), (IoUring::Used, 300_000, 20), (IoUring::Unused, 9_000, 600)]
     {
@@ -105,7 +98,7 @@ fn long_replies_reach_clients_that_read_late() {
 
 #[test]
 fn memcached_clients_use_tls_and_the_connection_limit() {
-    let files = Certificates::new("memcached");
+    let files = Certificates::new();
     let mut config = files.config();
     (config.memcached, config.connections_max) = (config.resp.clone(), 1);
     let node = Node::start_with(&config).unwrap();
@@ -116,7 +109,7 @@ fn memcached_clients_use_tls_and_the_connection_limit() {
 
 #[test]
 fn client_discovers_a_cluster_over_tls_as_a_named_user() {
-    let files = Certificates::new("cluster");
+    let files = Certificates::new();
     let mut config = files.config();
     std::fs::write(files.0.join("acl"), "user default off\nuser app on >hidden ~* +@all\n")
         .unwrap();
@@ -128,7 +121,7 @@ fn client_discovers_a_cluster_over_tls_as_a_named_user() {
     let builder = ClientBuilder::default().tls(&files.options()).timeout(DEADLINE);
     let builder = builder.user("app").password("hidden");
     for url in [format!("https://{}", first.http()[0]), format!("rediss://{}", second.resp()[0])] {
-        block_on(async {
+        run(async {
             let client = builder.clone().connect([&url]).await.unwrap();
             assert!(!format!("{builder:?} {client:?}").contains("hidden"));
             let value = url.repeat(5_000);
@@ -143,7 +136,7 @@ fn client_discovers_a_cluster_over_tls_as_a_named_user() {
 
 #[test]
 fn failed_handshake_names_its_cause() {
-    let files = Certificates::new("handshake");
+    let files = Certificates::new();
     let mut config = files.config();
     config.tls_client_ca_file = Some(files.0.join("ca.pem"));
     let (node, plain) = (Node::start_with(&config).unwrap(), start());
@@ -164,7 +157,7 @@ fn failed_handshake_names_its_cause() {
         (&format!("https://{}", plain.http()[0]), files.options(), "plain text"),
         (&format!("rediss://{}", plain.resp()[0]), files.options(), "plain text"),
     ] {
-        let outcome = block_on(ClientBuilder::default().tls(&options).connect([url]));
+        let outcome = run(ClientBuilder::default().tls(&options).connect([url]));
         let message = outcome.map_or_else(|error| error.to_string(), |_| "connected".into());
         assert!(message.contains(cause), "{cause}: {message}");
     }
@@ -172,7 +165,7 @@ fn failed_handshake_names_its_cause() {
 
 #[test]
 fn bad_certificate_prevents_a_start_and_is_not_reloaded() {
-    let files = Certificates::new("reload");
+    let files = Certificates::new();
     let node = Node::start_with(&files.config()).unwrap();
     for (file, cause) in
         [("expired.pem", "has expired"), ("stranger.pem", "does not match"), ("node.key", "PEM")]
@@ -191,7 +184,7 @@ fn bad_certificate_prevents_a_start_and_is_not_reloaded() {
 fn stalled_handshakes_do_not_lock_out_clients() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    let files = Certificates::new("stalled");
+    let files = Certificates::new();
     for connections_max in [100, 10_000] {
         let mut config = files.config();
         config.connections_max = connections_max;
@@ -216,7 +209,7 @@ fn stalled_handshakes_do_not_lock_out_clients() {
 fn unauthenticated_connections_time_out_on_both_planes() {
     let mut settings = settings();
     settings.connections_max = 2;
-    let node = start_with_password(settings, "unauthenticated");
+    let node = start_with_password(settings);
     let mut good = Client::connect(&node.resp()[0]);
     good.check("AUTH secret\r\n", "+OK\r\n");
     for (address, request) in [(node.resp(), "PING\r\n"), (node.http(), LIVEZ)] {
@@ -230,10 +223,7 @@ fn unauthenticated_connections_time_out_on_both_planes() {
 
 #[test]
 fn long_unauthenticated_heads_are_limited_but_valid_uploads_are_not() {
-    let node = start_with_password(
-        ringhold::settings::Settings { threads: 1, ..settings() },
-        "long-heads",
-    );
+    let node = start_with_password(ringhold::settings::Settings { threads: 1, ..settings() });
     let begin = |start: &str| {
         let mut client = Client::connect(&node.http()[0]);
         client.send(start.to_owned() + &"x".repeat(9_999));
@@ -251,7 +241,7 @@ fn long_unauthenticated_heads_are_limited_but_valid_uploads_are_not() {
 
 #[test]
 fn probes_and_administration_work_over_tls_at_the_connection_limit() {
-    let files = Certificates::new("limit");
+    let files = Certificates::new();
     let mut config = files.config();
     config.connections_max = 1;
     config.admin = config.http.clone();
@@ -265,12 +255,9 @@ fn probes_and_administration_work_over_tls_at_the_connection_limit() {
 
 #[test]
 fn node_without_a_cluster_answers_probes_over_tls() {
-    let files = Certificates::new("waiting");
+    let files = Certificates::new();
     let mut config = files.config();
-    // Other tests do not use this loopback address, so the ports stay free.
-    let [http, seed] = [(); 2]
-        .map(|()| TcpListener::bind("127.0.0.77:0").unwrap())
-        .map(|it| ListenAddress::Tcp(it.local_addr().unwrap()));
+    let [http, seed]: [ListenAddress; 2] = [(); 2].map(|()| free_address().parse().unwrap());
     config.http = vec![http.clone()];
     config.node = "waiting".into();
     config.join = vec![seed.to_string()];
@@ -282,10 +269,10 @@ fn node_without_a_cluster_answers_probes_over_tls() {
         stream.write_all(LIVEZ.as_bytes())?;
         std::io::read_to_string(stream)
     };
-    while !probe().is_ok_and(|reply| reply.starts_with("HTTP/1.1 200")) {
+    eventually("a probe succeeds", || {
         assert!(!starting.is_finished(), "no probe succeeded before the join timed out");
-        std::thread::yield_now();
-    }
+        probe().is_ok_and(|reply| reply.starts_with("HTTP/1.1 200"))
+    });
     let _seed = Node::start(&ringhold::settings::Settings { peer: seed, ..settings() }).unwrap();
     starting.join().unwrap().unwrap();
 }
@@ -308,4 +295,35 @@ fn only_the_admin_listener_accepts_administration() {
     assert!(
         map.contains(&node.http()[0].to_string()) && !map.contains(&node.admin()[0].to_string())
     );
+}
+
+#[test]
+fn key_from_a_pipe_is_read_only_once() {
+    let files = Certificates::new();
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(&std::fs::read(files.0.join("node.key")).unwrap()).unwrap();
+    drop(writer);
+    let mut config = files.config();
+    // A shell passes such a path for `<(command)`.
+    config.tls_key_file = Some(format!("/dev/fd/{}", reader.as_raw_fd()).into());
+    let node = Node::start_with(&config).unwrap();
+    node.reload_tls().expect("the drained pipe is not opened again");
+    check(&mut files.connect(&node.resp()[0]), "PING\r\n", "+PONG\r\n");
+}
+
+#[test]
+fn connection_keeps_its_login_when_the_control_plane_takes_it_over() {
+    let mut settings = settings();
+    // At the connection limit, a client has only a second to authenticate.
+    settings.connections_max = 2;
+    let node = start_with_password(settings);
+    let client = &mut Client::connect(&node.http()[0]);
+    assert_eq!(send(client, "GET /v1/keys/k", "Authorization: Bearer secret\r\n", "").0, 404);
+    for _ in 0..2 {
+        assert_eq!(send(client, "GET /livez", "", "").0, 200);
+        let mut anonymous = Client::connect(&node.http()[0]);
+        anonymous.send(LIVEZ);
+        await_close(&mut anonymous);
+    }
+    assert_eq!(send(client, "GET /livez", "", "").0, 200);
 }

@@ -1,59 +1,49 @@
 //! Users in the cluster's metadata and in files, and the audit log.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
+use ringhold_testkit::{Client, Folder, command, eventually, send};
 use serde_json::Value;
 
-use crate::cluster::{await_all, named, poll_until, replicated, start};
+use crate::cluster::{await_all, named, pause_balancer, replicated, start};
 use crate::multi_step::{check, keys_of};
 use crate::routing::{http, resp, trio};
-use crate::{Client, send, with_password};
+use crate::with_password;
 
 /// Two nodes, of which the first has an ACL file and an audit log.
 pub(crate) struct FileCluster {
     pub(crate) nodes: [Node; 2],
-    folder: PathBuf,
+    folder: Folder,
 }
 
 const OPEN: &str = "user default on nopass role=admin\n";
 
-fn empty_folder(name: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("users-{name}"));
-    drop(std::fs::remove_dir_all(&folder));
-    std::fs::create_dir_all(&folder).expect("the folder is created");
-    folder
-}
-
 impl FileCluster {
-    pub(crate) fn start(name: &str) -> Self {
-        let (folder, mut config) = (empty_folder(name), NodeConfig::from(named("a", &[])));
-        std::fs::write(folder.join("acl"), OPEN).expect("the file is written");
+    pub(crate) fn start() -> Self {
+        let (folder, mut config) = (Folder::default(), NodeConfig::from(named("a", &[])));
+        folder.write("acl", OPEN);
         (config.acl_file, config.audit_log) =
             (Some(folder.join("acl")), Some(folder.join("audit")));
         let first = Node::start_with(&config).expect("the node starts");
+        pause_balancer(&first);
         let second = start("b", &[&first]);
-        await_all(&[&first, &second], "an even share each", |cluster| {
-            replicated(cluster, 2) && cluster.nodes.iter().all(|node| node.primaries == 8192)
-        });
+        await_all(&[&first, &second], "an even share each", |cluster| replicated(cluster, 2));
         Self { nodes: [first, second], folder }
     }
 
     pub(crate) fn set_users(&self, text: &str) {
-        std::fs::write(self.folder.join("acl"), [OPEN, text].concat())
-            .expect("the file is written");
+        self.folder.write("acl", [OPEN, text].concat());
         self.nodes[0].reload_passwords().expect("the file is valid");
     }
 }
 
 /// Sends a command and returns its reply on one line, without the lengths of strings.
 pub(crate) fn call(client: &mut Client, args: &[&str]) -> String {
-    let (mut bytes, mut lines, mut missing) = (Vec::new(), Vec::new(), 1);
-    let args: Vec<_> = args.iter().map(|arg| arg.as_bytes()).collect();
-    ringhold_wire::resp::command::command(&mut bytes, &args);
-    client.send(bytes);
+    let (mut lines, mut missing) = (Vec::new(), 1);
+    client.send(command(args));
     while missing > 0 {
         let line = client.line();
         let count = |sign| line.strip_prefix(sign)?.parse::<usize>().ok();
@@ -111,7 +101,8 @@ fn concurrent_changes_to_one_user_are_all_kept() {
 #[test]
 fn stored_users_survive_a_restart() {
     let mut settings = named("a", &[]);
-    settings.data_dir = Some(empty_folder("restart"));
+    let folder = Folder::default();
+    settings.data_dir = Some(folder.to_path_buf());
     let node = Node::start(&settings).expect("the node starts");
     check(&mut resp(&node), "ACL SETUSER default >pw", "+OK");
     node.stop();
@@ -121,7 +112,7 @@ fn stored_users_survive_a_restart() {
 
 #[test]
 fn password_file_stays_in_charge_of_the_default_user() {
-    let node = with_password("users");
+    let node = with_password();
     let client = &mut resp(&node);
     check(client, "AUTH secret; ACL SETUSER default -flushall", "+OK; +OK");
     assert!(call(client, &["ACL", "SETUSER", "default", "nopass"]).contains("--password-file"));
@@ -131,7 +122,7 @@ fn password_file_stays_in_charge_of_the_default_user() {
 
 #[test]
 fn audit_log_has_actions_and_outcomes_but_no_secrets() {
-    let cluster = FileCluster::start("audit");
+    let cluster = FileCluster::start();
     let (client, web) = (&mut resp(&cluster.nodes[0]), &mut http(&cluster.nodes[0]));
     let commands = "ACL SETUSER u on >pw >hush role=metrics; ACL SETUSER v hush; GET k; FLUSHALL; \
                     AUTH hush u; AUTH u pw; CONFIG SET timeout 1";
@@ -141,13 +132,14 @@ fn audit_log_has_actions_and_outcomes_but_no_secrets() {
     request(web, "u", "DELETE /v1/cluster/nodes/b", "");
     send(web, "PUT /v1/ns/x", "", r#"{"eviction":false}"#);
     let text = || std::fs::read_to_string(cluster.folder.join("audit")).expect("the log exists");
-    poll_until(web, "GET /livez", |_| text().contains("PUT"));
+    eventually("the log is written", || text().contains("PUT"));
     let summary = |line| {
         let event: Value = serde_json::from_str(line).expect("a line is JSON");
         assert!(event["client"].as_str().is_some_and(|it| it.starts_with("127.0.0.1:")));
         ["user", "outcome", "action"].map(|field| event[field].as_str().expect(field)).join(" ")
     };
     let expected = [
+        r#"default ok PATCH /v1/cluster/balancer {"enabled":false}"#,
         "default ok ACL SETUSER u on (redacted) (redacted) role=metrics",
         "default failed ACL SETUSER (redacted) (redacted)",
         "default accepted FLUSHALL",
@@ -161,7 +153,8 @@ fn audit_log_has_actions_and_outcomes_but_no_secrets() {
 
 #[test]
 fn only_the_owner_can_read_the_data_directory() {
-    let (mut settings, folder) = (named("a", &[]), empty_folder("modes").join("data"));
+    let parent = Folder::default();
+    let (mut settings, folder) = (named("a", &[]), parent.join("data"));
     settings.data_dir = Some(folder.clone());
     let mode = |path: &Path| path.metadata().expect("the file exists").permissions().mode() & 0o777;
     for _ in 0..2 {

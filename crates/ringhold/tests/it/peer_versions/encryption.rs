@@ -1,11 +1,9 @@
 //! Tests of peer traffic that is protected by the cluster secret.
 
 use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use std::{fs, thread};
 
 use ringhold::Node;
@@ -17,74 +15,34 @@ use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_membership::handshake::{Handshake, Protection, Secret, Step, Terms};
 use ringhold_membership::peers::map_request;
+use ringhold_testkit::{Client, Folder, any_port, eventually, pause};
 use ringhold_types::id::Incarnation;
 
 use super::Peer;
 use crate::cluster::{await_all, named, replicated};
-use crate::{Client, DEADLINE};
 
 const OLD: &str = "the secret before the rotation";
 const NEW: &str = "the secret after the rotation";
 
-/// A temporary directory.
-pub(super) struct Folder(pub(super) PathBuf);
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
-
-impl Folder {
-    pub(super) fn new(test: &str) -> Self {
-        let name = format!("peer-{test}-{}", std::process::id());
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        fs::create_dir_all(&path).expect("the directory is created");
-        Self(path)
-    }
-
-    pub(super) fn write(&self, name: &str, text: &str) -> PathBuf {
-        fs::write(self.0.join(name), text).expect("the file is written");
-        self.0.join(name)
-    }
-
-    /// Returns the configuration of a node that has [`OLD`] in a file with its name.
-    pub(super) fn config(&self, name: &str, join: &[&Node]) -> NodeConfig {
-        let mut config = NodeConfig::from(named(name, join));
-        config.secret_file = Some(self.write(name, OLD));
-        config
-    }
+/// Returns the configuration of a node that has [`OLD`] in a file with its name.
+pub(super) fn with_secret(folder: &Folder, name: &str, join: &[&Node]) -> NodeConfig {
+    let mut config = NodeConfig::from(named(name, join));
+    config.secret_file = Some(folder.write(name, OLD));
+    config
 }
 
 pub(super) fn start(config: &NodeConfig) -> Node {
     Node::start_with(config).expect("the node starts")
 }
 
-/// Waits until `condition` holds.
-#[track_caller]
-#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
-pub(super) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = std::time::Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < 2 * DEADLINE, "{what}");
-        thread::park_timeout(Duration::from_millis(20));
-    }
-}
-
 fn secret(text: &str) -> Secret {
     Secret::parse(text).expect("the secret is long enough")
-}
-
-fn connect(address: SocketAddr) -> TcpStream {
-    let stream = TcpStream::connect(address).expect("the node is listening");
-    stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
-    stream
 }
 
 /// Dials `node`, and returns the connection if the handshake before TLS succeeds.
 fn dial(node: &Node, text: &str, offered: Protection) -> Option<Peer> {
     let mut handshake = Handshake::dialer(Terms { offered, ..secret(text).into() }, [7; 32]);
-    let mut peer = Peer { stream: connect(node.peer()), input: Vec::new() };
+    let mut peer = Peer { stream: Client::connect(&node.peer()).stream, input: Vec::new() };
     loop {
         match handshake.step(&mut peer.input).ok()? {
             Step::Wait => peer.read(),
@@ -98,7 +56,7 @@ fn dial(node: &Node, text: &str, offered: Protection) -> Option<Peer> {
 pub(super) fn write_keys(node: &Node, value: &str) {
     let (mut client, len) = (Client::connect(&node.resp()[0]), value.len());
     for key in 10..26 {
-        until("the write is acknowledged", || {
+        eventually("the write is acknowledged", || {
             client
                 .send(format!("*3\r\n$3\r\nSET\r\n$10\r\nprivate-{key}\r\n${len}\r\n{value}\r\n"));
             client.line() == "+OK"
@@ -109,7 +67,7 @@ pub(super) fn write_keys(node: &Node, value: &str) {
 pub(super) fn check_keys(node: &Node, value: &str) {
     let mut client = Client::connect(&node.resp()[0]);
     for key in 10..26 {
-        until("the key is readable", || {
+        eventually("the key is readable", || {
             client.send(format!("GET private-{key}\r\n"));
             let head = client.line();
             assert_ne!(head, "$-1", "key {key} is lost");
@@ -130,7 +88,7 @@ struct Relay {
 impl Relay {
     /// Starts a node that announces the relay's address.
     fn start_node(self: &Arc<Self>, mut config: NodeConfig) -> Node {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
+        let listener = TcpListener::bind(any_port()).expect("a loopback port is free");
         config.announce_peer = Some(listener.local_addr().expect("an address").to_string());
         let node = start(&config);
         let (relay, target) = (Arc::clone(self), node.peer());
@@ -168,15 +126,15 @@ fn spawn(work: impl FnOnce() + Send + 'static) {
 
 #[test]
 fn relay_can_neither_read_nor_alter_entries() {
-    let (folder, relay) = (Folder::new("relay"), Arc::new(Relay::default()));
+    let (folder, relay) = (Folder::default(), Arc::new(Relay::default()));
     let value = "confidential".repeat(1000);
-    let first = relay.start_node(folder.config("a", &[]));
+    let first = relay.start_node(with_secret(&folder, "a", &[]));
     write_keys(&first, &value);
-    let second = relay.start_node(folder.config("b", &[&first]));
+    let second = relay.start_node(with_secret(&folder, "b", &[&first]));
     await_all(&[&first, &second], "two replicas of every slot", |it| replicated(it, 2));
     for node in [&first, &second] {
         relay.is_tampering.store(true, Ordering::Relaxed);
-        until("a bit is flipped", || {
+        eventually("a bit is flipped", || {
             write_keys(node, &value);
             !relay.is_tampering.load(Ordering::Relaxed)
         });
@@ -191,9 +149,9 @@ fn relay_can_neither_read_nor_alter_entries() {
 
 #[test]
 fn large_acknowledged_writes_survive_a_kill() {
-    let (folder, value) = (Folder::new("kill"), "0123456789".repeat(100_000));
-    let first = start(&folder.config("a", &[]));
-    let second = start(&folder.config("b", &[&first]));
+    let (folder, value) = (Folder::default(), "0123456789".repeat(100_000));
+    let first = start(&with_secret(&folder, "a", &[]));
+    let second = start(&with_secret(&folder, "b", &[&first]));
     await_all(&[&first, &second], "two replicas of every slot", |it| replicated(it, 2));
     write_keys(&second, &value);
     check_keys(&first, &value);
@@ -205,11 +163,11 @@ fn large_acknowledged_writes_survive_a_kill() {
 
 #[test]
 fn rotation_fails_no_request_and_retires_the_old_secret() {
-    let folder = Folder::new("rotation");
-    let mut config = folder.config("a", &[]);
+    let folder = Folder::default();
+    let mut config = with_secret(&folder, "a", &[]);
     config.allow_plain_peers = Some(true);
     let first = start(&config);
-    let second = start(&folder.config("b", &[&first]));
+    let second = start(&with_secret(&folder, "b", &[&first]));
     await_all(&[&first, &second], "two replicas of every slot", |it| replicated(it, 2));
     let mut outsider = dial(&first, OLD, Protection::Plain).expect("the secret is current");
     outsider.send(&map_request()[0]);
@@ -217,18 +175,23 @@ fn rotation_fails_no_request_and_retires_the_old_secret() {
         let nodes = [("b", &second), ("a", &first)];
         for (name, node) in nodes {
             folder.write(&format!("{name}.next"), NEW);
-            until("the new secret is accepted", || dial(node, NEW, Protection::Secret).is_some());
+            eventually("the new secret is accepted", || {
+                dial(node, NEW, Protection::Secret).is_some()
+            });
         }
         for (name, node) in nodes {
-            let path = folder.0.join(name);
+            let path = folder.join(name);
             fs::rename(path.with_extension("next"), path).expect("the file is renamed");
-            until("the old secret is refused", || dial(node, OLD, Protection::Secret).is_none());
+            eventually("the old secret is refused", || {
+                dial(node, OLD, Protection::Secret).is_none()
+            });
         }
         outsider.stream.read_to_end(&mut Vec::new()).expect("the node closes the connection");
     };
     thread::scope(|scope| {
         let (rotation, mut client) = (scope.spawn(rotate), Client::connect(&first.resp()[0]));
         for count in (1..).take_while(|_| !rotation.is_finished()) {
+            pause();
             (0..8)
                 .for_each(|key| client.check(&format!("INCR {key}\r\n"), &format!(":{count}\r\n")));
         }
@@ -238,9 +201,9 @@ fn rotation_fails_no_request_and_retires_the_old_secret() {
 
 #[test]
 fn plain_text_follows_the_setting_in_a_cluster_that_can_encrypt() {
-    let folder = Folder::new("plain");
+    let folder = Folder::default();
     for allow_plain_peers in [None, Some(false), Some(true)] {
-        let mut config = folder.config("a", &[]);
+        let mut config = with_secret(&folder, "a", &[]);
         config.allow_plain_peers = allow_plain_peers;
         let node = start(&config);
         if allow_plain_peers == Some(true) {
@@ -248,7 +211,7 @@ fn plain_text_follows_the_setting_in_a_cluster_that_can_encrypt() {
             map_request().iter().for_each(|frame| old.send(frame));
             assert!(String::from_utf8_lossy(&old.frame()).contains(&node.peer().to_string()));
         } else {
-            until("plain text is refused", || dial(&node, OLD, Protection::Plain).is_none());
+            eventually("plain text is refused", || dial(&node, OLD, Protection::Plain).is_none());
         }
         node.abandon();
     }
@@ -256,11 +219,11 @@ fn plain_text_follows_the_setting_in_a_cluster_that_can_encrypt() {
 
 #[test]
 fn mixed_cluster_allows_plain_text_except_from_upgraded_members() {
-    let folder = Folder::new("mixed");
-    let mut config = folder.config("a", &[]);
+    let folder = Folder::default();
+    let mut config = with_secret(&folder, "a", &[]);
     config.allow_plain_peers = Some(true);
     let first = start(&config);
-    let port = TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
+    let port = TcpListener::bind(any_port()).expect("a loopback port is free");
     let address = port.local_addr().expect("an address").to_string();
     let mut announced = Box::new(Announcement::of(7, 7, &address));
     (announced.versions.max, announced.is_standby) = (1, true);
@@ -269,11 +232,11 @@ fn mixed_cluster_allows_plain_text_except_from_upgraded_members() {
     let register = Control::Propose { command, suspect: None }.to_bytes();
     let mut old = dial(&first, OLD, Protection::Plain).expect("plain text is allowed");
     old.send(&map_request()[0]);
-    until("the older node is a member", || {
+    eventually("the older node is a member", || {
         old.send(&register);
         first.cluster().nodes.len() == 2
     });
-    let second = start(&folder.config("b", &[&first]));
+    let second = start(&with_secret(&folder, "b", &[&first]));
     await_all(&[&second], "the node has slots", |it| {
         it.nodes.iter().any(|it| it.is_self && it.copies > 0)
     });
@@ -288,11 +251,11 @@ fn mixed_cluster_allows_plain_text_except_from_upgraded_members() {
 
 #[test]
 fn stalled_handshakes_time_out_and_do_not_block_a_join() {
-    let folder = Folder::new("stalled");
-    let first = start(&folder.config("a", &[]));
-    let mut stalled: Vec<_> = (0..70).map(|_| connect(first.peer())).collect();
+    let folder = Folder::default();
+    let first = start(&with_secret(&folder, "a", &[]));
+    let mut stalled: Vec<_> = (0..70).map(|_| Client::connect(&first.peer()).stream).collect();
     stalled.push(dial(&first, OLD, Protection::Secret).expect("the secret matches").stream);
-    start(&folder.config("b", &[&first])).abandon();
+    start(&with_secret(&folder, "b", &[&first])).abandon();
     for mut stream in stalled {
         let len = stream.read_to_end(&mut Vec::new()).expect("the node closes the connection");
         assert!(len <= 36, "only the greeting is revealed");
