@@ -1,21 +1,15 @@
 //! Announced addresses, as clients see them on real node processes.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpStream};
-
+use ringhold_testkit::{Client, eventually};
 use serde_json::json;
 
-use crate::cluster::{DEADLINE, Server, until};
+use crate::server::Server;
 
 /// Sends `request` and returns everything that the node replies before it closes the connection.
 fn exchange(address: &str, request: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    drop(stream.shutdown(Shutdown::Both));
-    reply
+    let mut client = Client::connect(address);
+    client.send(request);
+    client.rest()
 }
 
 /// Starts a node that announces `host` with the ports 1 to 3, which no test connects to.
@@ -28,7 +22,6 @@ fn start(name: &str, host: &str, more: &[&str]) -> Server {
 
 #[test]
 fn clients_learn_the_announced_addresses() {
-    let _exclusive = crate::exclusive_cpu();
     let a = start("a", "a.invalid", &[]);
     let b = start("b", "[::1]", &["--join", &a.peer]);
     let cluster = a.await_cluster(|it| it["nodes"][1]["primaries"].as_u64() > Some(8000));
@@ -40,7 +33,7 @@ fn clients_learn_the_announced_addresses() {
     let ask = |node: &Server, text: &str| exchange(&node.resp_cluster, &format!("{text}QUIT\r\n"));
     let reads = (0..32).map(|key| format!("GET {key}\r\n")).collect::<Vec<_>>().concat();
     for (node, other) in [(&a, "::1"), (&b, "a.invalid")] {
-        until("MOVED", || ask(node, &reads).contains(&format!(" {other}:3\r\n")).then_some(()));
+        eventually("MOVED", || ask(node, &reads).contains(&format!(" {other}:3\r\n")));
         assert!(ask(node, "CLUSTER SLOTS\r\n").contains(&format!("\r\n{other}\r\n:3\r\n")));
         assert!(ask(node, "CLUSTER NODES\r\n").contains(&format!(" {other}:3@")));
         let shards = ask(node, "CLUSTER SHARDS\r\n");

@@ -1,37 +1,24 @@
 //! Tests that the balancer moves load in a running cluster and explains its decisions.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
 
+use ringhold_testkit::{Client, Process, eventually};
 use serde_json::Value;
 
-use crate::cluster::{DEADLINE, Server, ringhold, three_nodes, until};
-use crate::exclusive_cpu;
+use crate::cluster::three_nodes;
+use crate::server::{Server, ringhold, subcommand};
 
-/// A `ringhold bench` process that sends Zipf-distributed requests. Dropping it kills the process.
-struct Load(Child);
-
-impl Load {
-    fn on(server: &Server) -> Self {
-        let flags = "bench --protocol http --connections 4 --keys 300 --zipf 1.5 --rate 3000 --duration 60s --read-share 0.9 --quiet --endpoint";
-        let mut process = Command::new(env!("CARGO_BIN_EXE_ringhold"));
-        process.args(flags.split(' ')).arg(format!("http://{}", server.http)).env_clear();
-        Self(process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
+/// Starts a `ringhold bench` process that sends Zipf-distributed requests.
+fn load(server: &Server) -> Process {
+    let flags = "bench --protocol http --connections 4 --keys 300 --zipf 1.5 --rate 3000 --duration 10m --read-share 0.9 --quiet";
+    Process::spawn(subcommand(&server.http).args(flags.split(' ')).stdout(Stdio::null()))
 }
 
 /// Runs a subcommand that needs a load report from every node, retrying until it succeeds. On a
 /// busy machine a node may report late.
 fn run_until_success(server: &Server, args: &[&str]) -> String {
-    until("all nodes report their load", || {
+    eventually("all nodes report their load", || {
         let (code, text) = ringhold(server, args);
         (code == Some(0)).then_some(text)
     })
@@ -39,7 +26,6 @@ fn run_until_success(server: &Server, args: &[&str]) -> String {
 
 #[test]
 fn balancer_moves_load_and_explains_its_decisions() {
-    let _exclusive = exclusive_cpu();
     let servers = three_nodes();
     let [a, b, _] = &servers;
     let settings =
@@ -47,11 +33,11 @@ fn balancer_moves_load_and_explains_its_decisions() {
     let (code, text) = ringhold(a, &settings.split(' ').collect::<Vec<_>>());
     assert!(code == Some(0) && text.contains("threshold            1.02"), "{text}");
     assert_eq!(ringhold(b, &["balancer", "log"]).1, "no decisions yet\n");
-    let mut watch = TcpStream::connect(&b.http).unwrap();
-    watch.set_read_timeout(Some(DEADLINE)).unwrap();
-    watch.write_all(b"GET /v1/cluster/events HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
-    let loads = [Load::on(a), Load::on(b)];
-    let decision = until("slots are moved and the load is measured again", || {
+    assert_eq!(ringhold(a, &["balancer", "resume"]).0, Some(0));
+    let mut watch = Client::connect(&b.http);
+    watch.send("GET /v1/cluster/events HTTP/1.1\r\nhost: localhost\r\n\r\n");
+    let loads = [load(a), load(b)];
+    let decision = eventually("slots are moved and the load is measured again", || {
         let log: Value =
             serde_json::from_str(&ringhold(b, &["balancer", "log", "--json"]).1).ok()?;
         let mut decisions = log["decisions"].as_array()?.iter();
@@ -86,7 +72,7 @@ fn balancer_moves_load_and_explains_its_decisions() {
     }
     let decisions = a.try_request("GET /v1/cluster/balancer/log", "").unwrap().1;
     assert!(decisions.contains("\"cause\":\"load\""), "{decisions}");
-    let mut events = BufReader::new(watch).lines().map(Result::unwrap);
+    let mut events = BufReader::new(watch.stream).lines().map(Result::unwrap);
     assert!(events.any(|line| line == "event: balancer"), "the event stream reports the decision");
     drop(loads);
 }

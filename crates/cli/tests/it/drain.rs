@@ -10,12 +10,12 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold_blackbox::client::{Connection, ListenAddresses, Protocol, Reply, Request};
+use ringhold_testkit::{Client, SetOnDrop, eventually, is_error};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::{DEADLINE, SLOTS, Server, three_nodes, three_without_backups, until};
-use crate::exclusive_cpu;
-use crate::resp::{Resp, is_error};
+use crate::cluster::{SLOTS, three_nodes, three_without_backups};
+use crate::server::{Server, ringhold};
 
 /// Number of keys per client, enough to cover every node.
 const KEYS: usize = 40;
@@ -32,6 +32,7 @@ fn count_during_graceful_stop(leaver: &mut Server, clients: &mut [impl Counter])
     clients.iter_mut().for_each(|client| client.count(1));
     let is_gone = &AtomicBool::new(false);
     std::thread::scope(|scope| {
+        let _stop = SetOnDrop(is_gone);
         for client in clients {
             scope.spawn(move || {
                 for number in 2.. {
@@ -45,7 +46,6 @@ fn count_during_graceful_stop(leaver: &mut Server, clients: &mut [impl Counter])
         }
         leaver.signal(Signal::TERM);
         let (code, log) = leaver.await_exit();
-        is_gone.store(true, Ordering::Relaxed);
         assert_eq!(code, Some(0), "{log}");
     });
 }
@@ -70,7 +70,7 @@ impl SingleNodeClient {
     }
 
     fn request(&mut self, key: &str, request: Request) -> Reply {
-        until("the request is applied", || {
+        eventually("the request is applied", || {
             self.connection.send(key, request).unwrap();
             let reply = self.connection.receive(request).unwrap();
             if !self.connection.is_open() {
@@ -94,7 +94,6 @@ impl Counter for SingleNodeClient {
 
 #[test]
 fn sigterm_hands_over_sole_replicas_without_failed_requests() {
-    let _exclusive = exclusive_cpu();
     // The first node is also the leader.
     let [mut a, b, c] = three_without_backups();
     let mut clients = [
@@ -106,7 +105,7 @@ fn sigterm_hands_over_sole_replicas_without_failed_requests() {
     assert_eq!(clients.map(|client| client.has_switched), [true, false, false]);
     let cluster = b.await_cluster(|cluster| cluster["nodes"][0]["alive"] == false);
     assert_eq!((&cluster["nodes"][0]["copies"], &cluster["served"]), (&0.into(), &SLOTS.into()));
-    let (_, list) = crate::cluster::ringhold(&b, &["node", "list"]);
+    let (_, list) = ringhold(&b, &["node", "list"]);
     assert!(list.contains("\nb ") && !list.contains("\na "), "{list}");
     b.await_cluster(|cluster| cluster["nodes"].as_array().unwrap().len() == 2);
 }
@@ -136,9 +135,7 @@ struct Http2Client {
 
 impl Http2Client {
     fn connect(name: &'static str, [first, other]: [&str; 2]) -> Self {
-        let mut stream = TcpStream::connect(first).unwrap();
-        stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        stream.set_nodelay(true).unwrap();
+        let mut stream = Client::connect(first).stream;
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
         let other = other.to_owned();
         let mut client = Self { name, stream, id_next: 1, other, has_switched: false };
@@ -212,7 +209,7 @@ impl Http2Client {
 impl Counter for Http2Client {
     fn count(&mut self, number: u64) {
         let mut keys: Vec<usize> = (0..KEYS).collect();
-        until("all requests are applied", || {
+        eventually("all requests are applied", || {
             for (key, body) in self.increment(&std::mem::take(&mut keys)) {
                 if body.contains(r#""outcome":"not_applied""#) {
                     keys.push(key);
@@ -220,14 +217,13 @@ impl Counter for Http2Client {
                     assert_eq!(body, number.to_string(), "{}{key}", self.name);
                 }
             }
-            keys.is_empty().then_some(())
+            keys.is_empty()
         });
     }
 }
 
 #[test]
 fn no_http2_request_fails_during_a_graceful_stop() {
-    let _exclusive = exclusive_cpu();
     let [a, _b, mut c] = three_nodes();
     let mut clients = ["one", "two"].map(|name| Http2Client::connect(name, [&c.http, &a.http]));
     count_during_graceful_stop(&mut c, &mut clients);
@@ -239,7 +235,7 @@ fn no_http2_request_fails_during_a_graceful_stop() {
 struct ClusterClient {
     /// Each key with its slot and the cached address of its primary.
     keys: Vec<(String, u64, String)>,
-    connections: BTreeMap<String, Resp>,
+    connections: BTreeMap<String, Client>,
 }
 
 impl ClusterClient {
@@ -255,7 +251,7 @@ impl ClusterClient {
 
     fn request(&mut self, address: &str, command: &str) -> Value {
         let connection = self.connections.entry(address.to_owned());
-        connection.or_insert_with(|| Resp::connect(address)).request(command)
+        connection.or_insert_with(|| Client::connect(address)).request(command)
     }
 
     fn refresh(&mut self, address: &str) {
@@ -278,7 +274,7 @@ impl Counter for ClusterClient {
     fn count(&mut self, number: u64) {
         for idx in 0..KEYS {
             let (key, _, mut address) = self.keys[idx].clone();
-            let reply = until("the request is applied", || {
+            let reply = eventually("the request is applied", || {
                 let reply = self.request(&address, &format!("INCR {key}"));
                 if is_error(&reply, "MOVED") {
                     self.refresh(&address);
@@ -294,7 +290,6 @@ impl Counter for ClusterClient {
 
 #[test]
 fn no_cluster_client_request_fails_during_a_graceful_stop() {
-    let _exclusive = exclusive_cpu();
     let [a, _b, mut c] = three_without_backups();
     let mut clients = ["one", "two"].map(|name| ClusterClient::connect(name, &a.resp_cluster));
     // This client sends its next request only after the node has handed over all slots and closed
@@ -305,7 +300,7 @@ fn no_cluster_client_request_fails_during_a_graceful_stop() {
     assert!(clients.iter().chain([&late]).all(|client| client.has_keys_at(&c)));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            until("the listener is closed", || TcpStream::connect(&address).err());
+            eventually("the listener is closed", || TcpStream::connect(&address).err());
             late.count(2);
         });
         count_during_graceful_stop(&mut c, &mut clients);
@@ -320,11 +315,11 @@ fn stopping_node_logs_the_number_of_closed_resp_connections() {
     {
         let mut node = Server::start("a", &[]);
         let connect = |address: &str| {
-            let mut client = Resp::connect(address);
+            let mut client = Client::connect(address);
             assert_eq!(client.request("PING"), "+PONG");
             client
         };
-        let _counted: Vec<Resp> = (0..count).map(|_| connect(&node.resp)).collect();
+        let _counted: Vec<Client> = (0..count).map(|_| connect(&node.resp)).collect();
         // The count excludes clients that have quit and clients whose protocol can redirect them.
         assert_eq!(connect(&node.resp).request("QUIT"), "+OK");
         let _others = (connect(&node.resp_cluster), TcpStream::connect(&node.http).unwrap());

@@ -6,7 +6,7 @@ use ringhold_blackbox::clock::Clock;
 use ringhold_blackbox::cluster::Cluster;
 use ringhold_blackbox::trial::{Fault, STALL_MAX, Trial};
 
-use crate::exclusive_cpu;
+use crate::server::EXE;
 
 /// Maximum time that a request waits for a slot's hand-over before it is rejected.
 const HAND_OVER_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -15,8 +15,7 @@ const KEYS: usize = 12;
 
 #[test]
 fn acknowledged_writes_survive_any_killed_or_frozen_node() {
-    let _exclusive = exclusive_cpu();
-    let mut trial = Trial::start(env!("CARGO_BIN_EXE_ringhold"), KEYS, false).unwrap();
+    let mut trial = Trial::start(EXE, KEYS, false).unwrap();
     let pause = Fault::Pause(Duration::from_millis(400));
     for (victim, fault) in [(0, Fault::Kill), (1, Fault::Stop), (2, Fault::Kill), (0, pause)] {
         let round = trial.round(victim, fault).unwrap_or_else(|error| panic!("{error:#}"));
@@ -27,9 +26,8 @@ fn acknowledged_writes_survive_any_killed_or_frozen_node() {
 
 #[test]
 fn five_and_seven_node_clusters_become_healthy() {
-    let _exclusive = exclusive_cpu();
     for count in [5, 7] {
-        let program = env!("CARGO_BIN_EXE_ringhold");
+        let program = EXE;
         let cluster = Cluster::start(program, None, &vec!["64MiB"; count], Clock::start());
         drop(cluster.unwrap_or_else(|error| panic!("{count}: {error:#}")));
     }
@@ -37,8 +35,7 @@ fn five_and_seven_node_clusters_become_healthy() {
 
 #[test]
 fn rebalance_follows_its_plan_without_failed_requests() {
-    let _exclusive = exclusive_cpu();
-    let mut trial = Trial::start(env!("CARGO_BIN_EXE_ringhold"), KEYS, false).unwrap();
+    let mut trial = Trial::start(EXE, KEYS, false).unwrap();
     for weight in [3, 1] {
         let done = trial.rebalance(weight).unwrap_or_else(|error| panic!("{error:#}"));
         assert!(done.planned > 0 && done.outcome.succeeded > 0, "{done:?}");

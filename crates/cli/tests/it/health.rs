@@ -1,37 +1,22 @@
 //! Tests what an orchestrator relies on: readiness, the stop check, signals and logs.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
+use ringhold_testkit::{Folder, Process, eventually};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::Server;
-use crate::exclusive_cpu;
-
-fn await_ready(server: &Server) {
-    server.request_until("GET /readyz", "", |status, _| status == 200);
-}
-
-/// Runs a client subcommand against `server`. Returns its exit code and output.
-fn run(server: &Server, args: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
-    command.args(args).args(["--endpoint", &format!("http://{}", server.http)]);
-    let output = command.env_clear().output().unwrap();
-    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
+use crate::server::{EXE, Server, ringhold};
 
 fn three_ready_nodes() -> [Server; 3] {
     let a = Server::start("a", &[]);
     let [b, c] = ["b", "c"].map(|name| Server::start(name, &["--join", &a.peer]));
-    [&b, &c].into_iter().for_each(await_ready);
+    [&b, &c].into_iter().for_each(Server::await_ready);
     [a, b, c]
 }
 
 #[test]
 fn killing_each_node_in_turn_loses_nothing_when_gated_on_readiness() {
-    let _machine = exclusive_cpu();
     let mut nodes = three_ready_nodes();
     let (keys, value) = (200, "v".repeat(10_000));
     (0..keys).for_each(|key| nodes[0].put(&format!("k{key}"), &value));
@@ -42,7 +27,7 @@ fn killing_each_node_in_turn_loses_nothing_when_gated_on_readiness() {
         nodes[idx].signal(Signal::KILL);
         nodes[idx].await_exit();
         nodes[idx] = Server::start(name, &["--join", &nodes[(idx + 1) % 3].peer]);
-        await_ready(&nodes[idx]);
+        nodes[idx].await_ready();
     }
     for key in 0..keys {
         let line = format!("GET /v1/keys/k{key}");
@@ -55,36 +40,40 @@ fn killing_each_node_in_turn_loses_nothing_when_gated_on_readiness() {
 
 #[test]
 fn stop_check_and_quorum_loss_are_reported() {
-    let _machine = exclusive_cpu();
     let [a, b, c] = three_ready_nodes();
     a.request_until("GET /v1/node/safe-to-stop", "", |status, _| status == 200);
-    assert_eq!(run(&a, &["node", "safe-to-stop"]), (Some(0), "node a is safe to stop\n".into()));
+    assert_eq!(
+        ringhold(&a, &["node", "safe-to-stop"]),
+        (Some(0), "node a is safe to stop\n".into())
+    );
 
     drop(c);
     let is_unsafe = |status, body: &str| status == 409 && body.contains("1 of 3 voters left");
     a.request_until("GET /v1/node/safe-to-stop", "", is_unsafe);
-    let (code, text) = run(&a, &["node", "safe-to-stop"]);
+    let (code, text) = ringhold(&a, &["node", "safe-to-stop"]);
     assert!(code == Some(1) && text.contains("not safe to stop node a"), "{text}");
-    await_ready(&a);
+    a.await_ready();
 
     drop(b);
     a.request_until("GET /readyz", "", |status, body| status == 503 && body.contains("no-quorum"));
     let (_, metrics) = a.try_request("GET /metrics", "").unwrap();
     assert!(metrics.contains("\nringhold_cluster_quorum_lost 1\n"), "{metrics}");
-    a.await_cluster(|_| run(&a, &["status"]).1.contains("\nb     unresponsive"));
-    let (_, status) = run(&a, &["status"]);
+    eventually("node b is unresponsive", || {
+        ringhold(&a, &["status"]).1.contains("\nb     unresponsive")
+    });
+    let (_, status) = ringhold(&a, &["status"]);
     assert!(status.contains("\nquorum      LOST"), "{status}");
 }
 
 #[test]
 fn sighup_reloads_the_password_file() {
-    let path = format!("{}/sighup-passwords", env!("CARGO_TARGET_TMPDIR"));
-    let client_file = format!("{path}-client");
+    let folder = Folder::default();
+    let (path, client_file) = (folder.arg("passwords"), folder.arg("client"));
     std::fs::write(&path, "old\n").unwrap();
     let mut server = Server::start("a", &["--password-file", &path]);
     let is_accepted = |password: &str| {
         std::fs::write(&client_file, password).unwrap();
-        run(&server, &["status", "--password-file", &client_file]).0 == Some(0)
+        ringhold(&server, &["status", "--password-file", &client_file]).0 == Some(0)
     };
     assert!(is_accepted("old") && !is_accepted("new"));
 
@@ -104,35 +93,34 @@ fn sighup_reloads_the_password_file() {
 
 #[test]
 fn membership_changes_and_unknown_commands_are_logged() {
-    let _machine = exclusive_cpu();
     let [a, _b, c] = three_ready_nodes();
     a.await_line(" INFO node{name=a}: node c joined the cluster");
     drop(c);
     a.await_line(" WARN node{name=a}: failover of ");
-    TcpStream::connect(&a.resp).unwrap().write_all(b"nosuch k\r\n").unwrap();
+    a.command("nosuch k");
     a.await_line("unknown or disabled command NOSUCH");
 }
 
 #[test]
 fn json_log_has_one_object_per_line_and_respects_the_level() {
     let log_of = |level: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
+        let mut command = Command::new(EXE);
         command.args(["serve", "--log-format", "json", "--log-level", level, "--memory", "64MiB"]);
         for listener in ["--http", "--resp", "--resp-cluster", "--peer"] {
             command.args([listener, "127.0.0.1:0"]);
         }
-        command.env_clear().stderr(Stdio::piped());
+        command.env_clear();
         command
     };
-    let mut process = log_of("info").spawn().unwrap();
-    let lines = BufReader::new(process.stderr.take().unwrap()).lines();
-    let mut events = lines.map(|line| line.unwrap().parse::<Value>().unwrap());
+    let mut process = Process::spawn(&mut log_of("info"));
+    let mut events = process.lines().map(|line| line.parse::<Value>().unwrap());
     let started = events.find(|event| event["message"] == "started").unwrap();
     assert!(started["http"].as_str().unwrap().starts_with("127.0.0.1:"), "{started}");
     assert!(started["level"] == "INFO" && started["timestamp"].is_string(), "{started}");
-    kill_process(Pid::from_child(&process), Signal::TERM).unwrap();
+    process.signal(Signal::TERM);
     assert!(events.any(|event| event["message"].as_str().unwrap().starts_with("stopping")));
-    assert!(process.wait().unwrap().success());
+    drop(events);
+    assert_eq!(process.await_exit().0, Some(0));
 
     let failed = log_of("error").args(["--password-file", "/no/such/file"]).output().unwrap();
     let event: Value = serde_json::from_slice(&failed.stderr).unwrap();

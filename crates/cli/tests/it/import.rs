@@ -1,17 +1,14 @@
 //! Tests of `ringhold import` from files and from another node. `.ci/migration` uses real servers.
 
-use std::path::Path;
-use std::process::Command;
-
+use ringhold_testkit::Folder;
 use ringhold_wire::rdb::encode::Payload;
 use ringhold_wire::rdb::{Element, Kind};
+use serde_json::{Value, json};
 
-use crate::released::server::Server;
-
-const EXE: &str = env!("CARGO_BIN_EXE_ringhold");
+use crate::server::{Server, ringhold};
 
 fn start() -> Server {
-    Server::start(Path::new(EXE), &["--max-value", "1MiB"])
+    Server::start("a", &["--max-value", "1MiB"])
 }
 
 fn sample() -> Vec<u8> {
@@ -22,20 +19,16 @@ fn sample() -> Vec<u8> {
 /// Runs an import, and checks its exit code and that it prints each of `expected`.
 #[track_caller]
 fn check(node: &Server, args: &[&str], code: i32, expected: &[&str]) {
-    let mut command = Command::new(EXE);
-    let output =
-        command.args(["import", "--endpoint", &node.http]).args(args).env_clear().output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{text}");
+    let (status, text) = ringhold(node, &[&["import"], args].concat());
+    assert_eq!(status, Some(code), "{text}");
     assert!(expected.iter().all(|part| text.contains(part)), "{expected:?}: {text}");
 }
 
 #[track_caller]
 fn check_file(node: &Server, file: &[u8], flags: &[&str], code: i32, expected: &[&str]) {
-    let path = format!("{}/import-{}.rdb", env!("CARGO_TARGET_TMPDIR"), node.http);
-    std::fs::write(&path, file).unwrap();
-    check(node, &[&[path.as_str()], flags].concat(), code, expected);
-    std::fs::remove_file(path).unwrap();
+    let folder = Folder::default();
+    let path = folder.write("dump.rdb", file);
+    check(node, &[&[path.to_str().unwrap()], flags].concat(), code, expected);
 }
 
 /// Returns a file with these records and without a checksum.
@@ -58,16 +51,22 @@ fn keys_move_from_a_file_to_a_node_and_on_to_another() {
     let (first, second) = (start(), start());
     first.command("MSET string:1 mine set:plain mine");
     check_file(&first, &sample(), &[], 0, &["imported 34 keys", "skipped 2 keys: already"]);
-    assert_eq!(first.command("MGET string:1 set:plain"), ["mine", "mine"]);
+    assert_eq!(first.command("MGET string:1 set:plain"), json!(["mine", "mine"]));
     check_file(&first, &sample(), &["--replace", "--json"], 0, &[r#""imported":36"#]);
-    assert_eq!(first.command("PEXPIRETIME list:plain"), [":2800000000000"]);
+    assert_eq!(first.command("PEXPIRETIME list:plain"), 2_800_000_000_000_u64);
     let source = &format!("redis://{}", first.resp);
     check(&second, &[source, "--db", "3:0"], 0, &["imported 1 key "]);
     check(&second, &[source, "--rate", "1000", "--bandwidth", "1MiB"], 0, &["imported 36 keys"]);
-    assert_eq!(second.command("MGET string:1 other"), ["12", "value"]);
-    assert_eq!(second.command("PERSIST other"), [":1"]);
-    assert_eq!(second.command("HPEXPIRETIME ttls:plain FIELDS 1 3"), [":2800000000003"]);
-    assert_eq!(second.command("XPENDING stream g"), [":5", "1-9", "626-9", "a", "2", "b", "3"]);
+    assert_eq!(second.command("MGET string:1 other"), json!(["12", "value"]));
+    assert_eq!(second.command("PERSIST other"), 1);
+    assert_eq!(
+        second.command("HPEXPIRETIME ttls:plain FIELDS 1 3"),
+        json!([2_800_000_000_003_u64])
+    );
+    assert_eq!(
+        second.command("XPENDING stream g"),
+        json!([5, "1-9", "626-9", [["a", "2"], ["b", "3"]]])
+    );
     check(&first, &[source], 1, &["the source is the node"]);
 }
 
@@ -91,7 +90,7 @@ fn bad_source_is_refused_before_anything_is_written() {
     check(&node, &[&format!("redis://{}?password=x", node.resp)], 1, &["--source-password-file"]);
     check(&node, &["file", "--db", "0:1", "--db", "0:2"], 1, &["twice"]);
     check(&node, &["file", "--db", "16"], 2, &["0 to 15"]);
-    assert_eq!(node.command("DBSIZE"), [":0"]);
+    assert_eq!(node.command("DBSIZE"), 0);
 }
 
 #[test]
@@ -120,11 +119,14 @@ fn partial_copy_of_a_large_collection_is_not_kept() {
     check_file(&node, file, &[], 0, &["skipped 1 key: already"]);
     node.command("SADD ringhold:import:unfinished k");
     check_file(&node, file, &[], 0, &["imported 1 key "]);
-    assert_eq!(node.command("LRANGE k 0 -1"), Vec::from_iter((0..30_000).map(|it| it.to_string())));
+    assert_eq!(
+        node.command("LRANGE k 0 -1"),
+        Value::from_iter((0..30_000).map(|it| it.to_string()))
+    );
     node.command("SADD ringhold:import:unfinished k");
     check_file(&node, &file_of(&[&list_record(1, 0)]), &[], 0, &["imported 1 key "]);
-    assert_eq!(node.command("LLEN k"), [":1"], "the original has shrunk");
-    assert_eq!(node.command("CONFIG SET maxmemory-policy noeviction maxmemory 16mb"), ["+OK"]);
+    assert_eq!(node.command("LLEN k"), 1, "the original has shrunk");
+    assert_eq!(node.command("CONFIG SET maxmemory-policy noeviction maxmemory 16mb"), "+OK");
     check_file(&node, &file_of(&[&list_record(40, 500_000)]), &["--replace"], 1, &["1 key: OOM"]);
-    assert_eq!(node.command("DBSIZE"), [":0"]);
+    assert_eq!(node.command("DBSIZE"), 0);
 }

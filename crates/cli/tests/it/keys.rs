@@ -1,50 +1,17 @@
 //! Tests of the key, namespace and configuration subcommands against a real node.
 
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
-/// A `ringhold serve` process. Dropping it kills the process.
-struct Node {
-    process: Child,
-    endpoint: String,
-}
+use ringhold_testkit::{Client, Folder, Process, free_address, now, secs_left};
 
-impl Node {
-    fn start() -> Self {
-        let mut process = Command::new(env!("CARGO_BIN_EXE_ringhold"))
-            .args([
-                "serve",
-                "--http",
-                "127.0.0.1:0",
-                "--resp",
-                "127.0.0.1:0",
-                "--resp-cluster",
-                "127.0.0.1:0",
-                "--peer",
-                "127.0.0.1:0",
-                "--memory",
-                "64MiB",
-            ])
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-        let address =
-            lines.find_map(|line| line.unwrap().trim().strip_prefix("HTTP").map(str::to_owned));
-        let endpoint = format!("http://{}", address.expect("the node logs its address").trim());
-        Self { process, endpoint }
-    }
+use crate::server::{EXE, Server, subcommand};
 
+impl Server {
     fn run(&self, args: &[&str]) -> Output {
-        Command::new(env!("CARGO_BIN_EXE_ringhold"))
-            .args(args)
-            .env("RINGHOLD_ENDPOINT", &self.endpoint)
-            .stdin(Stdio::null())
-            .output()
-            .unwrap()
+        subcommand(&self.http).args(args).output().unwrap()
     }
 
     /// Runs a subcommand and checks its exit code and standard output.
@@ -62,16 +29,9 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
-    }
-}
-
 #[test]
 fn keys_are_read_and_written_from_the_command_line() {
-    let node = Node::start();
+    let (node, since) = (Server::start("a", &[]), now());
     node.check(&["get", "k"], 1, "");
     node.check(&["set", "k", "value", "--ttl", "100s"], 0, "");
     node.check(&["get", "k"], 0, "value");
@@ -79,7 +39,7 @@ fn keys_are_read_and_written_from_the_command_line() {
     node.check(&["set", "none", "other", "--if-present"], 1, "");
     node.check(&["ttl", "k", "--set", "1h"], 0, "");
     let ttl: u64 = String::from_utf8_lossy(&node.run(&["ttl", "k"]).stdout).trim().parse().unwrap();
-    assert!((3590..=3600).contains(&ttl), "{ttl}");
+    assert!(secs_left(3600, since).contains(&ttl), "{ttl}");
     node.check(&["incr", "n"], 0, "1\n");
     node.check(&["incr", "n", "--by", "-5"], 0, "-4\n");
     node.check(&["incr", "k"], 1, "");
@@ -107,8 +67,8 @@ fn keys_are_read_and_written_from_the_command_line() {
 
 #[test]
 fn bench_over_http_honors_its_flags() {
-    let node = Node::start();
-    let pid = node.process.id().to_string();
+    let node = Server::start("a", &[]);
+    let pid = node.id().to_string();
     let flags = "bench --json --connections 4 --keys 300 --preload --warmup 10ms --requests 3000 --zipf 0.99 --value-len 10-3000";
     let mut args: Vec<&str> = flags.split(' ').collect();
     args.extend(["--read-share", "0.7", "--ttl", "1h", "--server-pid", &pid]);
@@ -129,7 +89,7 @@ fn bench_over_http_honors_its_flags() {
 
 #[test]
 fn namespaces_are_created_and_deleted_from_the_command_line() {
-    let node = Node::start();
+    let (node, since) = (Server::start("a", &[]), now());
     node.check(&["ns", "get", "tenant-1.a_b"], 1, "");
     node.check(&["ns", "set", "tenant-1.a_b", "--quota", "1KiB"], 1, "");
     let made =
@@ -139,7 +99,7 @@ fn namespaces_are_created_and_deleted_from_the_command_line() {
     node.check(&["set", "-n", "tenant-1.a_b", "k", "v"], 0, "");
     let ttl = node.run(&["ttl", "-n", "tenant-1.a_b", "k"]).stdout;
     let ttl: u64 = String::from_utf8_lossy(&ttl).trim().parse().unwrap();
-    assert!((3590..=3600).contains(&ttl), "{ttl}");
+    assert!(secs_left(3600, since).contains(&ttl), "{ttl}");
     let updated = node.run(&["ns", "update", "tenant-1.a_b", "--ack", "confirm", "--json"]);
     let updated: serde_json::Value = serde_json::from_slice(&updated.stdout).unwrap();
     assert_eq!((&updated["ack"], &updated["eviction"]), (&"confirm".into(), &false.into()));
@@ -156,15 +116,15 @@ fn namespaces_are_created_and_deleted_from_the_command_line() {
 
 #[test]
 fn settings_are_shown_with_their_origin() {
-    let file = std::env::temp_dir().join(format!("ringhold-config-{}.toml", std::process::id()));
+    let folder = Folder::default();
+    let file = folder.join("config.toml");
     std::fs::write(&file, "threads = 3\nmemory = \"64MiB\"\n").unwrap();
     let path = file.to_str().unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_ringhold"))
+    let output = Command::new(EXE)
         .args(["config", "--show", "--config", path, "--node", "n1"])
         .env("RINGHOLD_MEMORY", "128MiB")
         .output()
         .unwrap();
-    std::fs::remove_file(&file).unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let row = |name: &str| -> String {
         let found = text.lines().find(|line| line.starts_with(&format!("{name} = ")));
@@ -177,11 +137,7 @@ fn settings_are_shown_with_their_origin() {
     assert_eq!(row("max-value"), "max-value = \"8MiB\" # default");
     // The output must itself be a valid configuration file.
     std::fs::write(&file, &text).unwrap();
-    let again = Command::new(env!("CARGO_BIN_EXE_ringhold"))
-        .args(["config", "--config", path])
-        .output()
-        .unwrap();
-    std::fs::remove_file(&file).unwrap();
+    let again = Command::new(EXE).args(["config", "--config", path]).output().unwrap();
     let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
     assert!(again.status.success(), "{stderr}");
 }
@@ -189,7 +145,7 @@ fn settings_are_shown_with_their_origin() {
 /// Runs `config --json` with the given flags and environment. Returns each setting's `value` and
 /// `origin`.
 fn config_json(flags: &[&str], variables: &[(&str, &str)]) -> serde_json::Value {
-    let output = Command::new(env!("CARGO_BIN_EXE_ringhold"))
+    let output = Command::new(EXE)
         .args(["config", "--json"])
         .args(flags)
         .env_clear()
@@ -203,7 +159,8 @@ fn config_json(flags: &[&str], variables: &[(&str, &str)]) -> serde_json::Value 
 
 #[test]
 fn boolean_flags_and_environment_override_the_file() {
-    let file = std::env::temp_dir().join(format!("ringhold-switch-{}.toml", std::process::id()));
+    let folder = Folder::default();
+    let file = folder.join("config.toml");
     let path = file.to_str().unwrap();
     let flags = ["--config", path, "--join", "127.0.0.1:1", "--data-dir", "/nowhere"];
     for name in
@@ -233,7 +190,6 @@ fn boolean_flags_and_environment_override_the_file() {
             );
         }
     }
-    std::fs::remove_file(&file).unwrap();
     let output = ringhold(&["config", "--insecure=maybe"]);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
@@ -270,10 +226,10 @@ fn default_node_names_are_unique_and_stable() {
 
 #[test]
 fn binary_value_round_trips_through_stdin_and_stdout() {
-    let node = Node::start();
+    let node = Server::start("a", &[]);
     let value: Vec<u8> = (0..300_000_u32).map(|number| (number % 251) as u8).collect();
-    let mut set = Command::new(env!("CARGO_BIN_EXE_ringhold"))
-        .args(["set", "bytes", "--endpoint", &node.endpoint])
+    let mut set = Command::new(EXE)
+        .args(["set", "bytes", "--endpoint", &node.http])
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
@@ -284,12 +240,12 @@ fn binary_value_round_trips_through_stdin_and_stdout() {
 
 #[test]
 fn listed_binary_keys_are_accepted_by_every_subcommand() {
-    let node = Node::start();
+    let node = Server::start("a", &[]);
     // `node.run` accepts only UTF-8 arguments.
     let run = |args: &[&[u8]]| {
         let args = args.iter().map(|word| OsStr::from_bytes(word));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
-        let output = command.args(args).env("RINGHOLD_ENDPOINT", &node.endpoint).output().unwrap();
+        let mut command = Command::new(EXE);
+        let output = command.args(args).env("RINGHOLD_ENDPOINT", &node.http).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.success(), "{stderr}");
         String::from_utf8(output.stdout).unwrap()
@@ -323,7 +279,7 @@ fn listed_binary_keys_are_accepted_by_every_subcommand() {
 #[test]
 fn exit_code_distinguishes_failure_from_unknown_outcome() {
     let run = |args: &[&str], endpoint: &str| {
-        let output = Command::new(env!("CARGO_BIN_EXE_ringhold"))
+        let output = Command::new(EXE)
             .args(args)
             .env("RINGHOLD_ENDPOINT", endpoint)
             .stdin(Stdio::null())
@@ -331,8 +287,7 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
             .unwrap();
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    // The port was free a moment ago, so nothing listens on it.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = free_address();
     let (code, stderr) = run(&["set", "k", "v"], &format!("http://{free}"));
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains("request to"), "{stderr}");
@@ -354,7 +309,7 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
 }
 
 fn ringhold(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_ringhold")).args(args).env_clear().output().unwrap()
+    Command::new(EXE).args(args).env_clear().output().unwrap()
 }
 
 #[test]
@@ -384,7 +339,7 @@ fn broken_stdout_pipe_prints_no_error() {
     for args in [&["completions", "bash"][..], &["version"], &["config"], &["config", "--json"]] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
+        let mut command = Command::new(EXE);
         let output = command.args(args).env_clear().stdout(writer).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!((output.status.code(), &*stderr), (Some(1), ""), "{args:?}");
@@ -393,7 +348,8 @@ fn broken_stdout_pipe_prints_no_error() {
 
 #[test]
 fn config_file_errors_name_the_file_line_and_valid_values() {
-    let path = std::env::temp_dir().join(format!("ringhold-bad-{}.toml", std::process::id()));
+    let folder = Folder::default();
+    let path = folder.join("config.toml");
     let name = path.display().to_string();
     for (line, part) in [
         ("memory = \"much\"", "such as 512MiB"),
@@ -414,7 +370,6 @@ fn config_file_errors_name_the_file_line_and_valid_values() {
             }
         }
     }
-    std::fs::remove_file(&path).unwrap();
 }
 
 #[test]
@@ -422,12 +377,10 @@ fn low_open_file_limit_is_reported_and_survived() {
     let serve = format!(
         "ulimit -n 100; exec {} serve --http 127.0.0.1:0 --resp 127.0.0.1:0 --resp-cluster 127.0.0.1:0 \
          --peer 127.0.0.1:0 --memory 64MiB --threads 1",
-        env!("CARGO_BIN_EXE_ringhold")
+        EXE
     );
-    let mut process =
-        Command::new("sh").args(["-c", &serve]).stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-    let warning = lines.next().unwrap().unwrap();
+    let process = Process::spawn(Command::new("sh").args(["-c", &serve]));
+    let warning = process.lines().next().unwrap();
     assert!(
         warning.contains("the open file limit is 100, but 11000 connections need 11070"),
         "{warning}"
@@ -436,19 +389,11 @@ fn low_open_file_limit_is_reported_and_survived() {
         warning.contains("ulimit -n 11070") && warning.contains("--max-connections"),
         "{warning}"
     );
-    let address =
-        lines.find_map(|line| line.unwrap().trim().strip_prefix("RESP").map(str::to_owned));
-    let address = address.unwrap().trim().to_owned();
-    let _node = Node { process, endpoint: String::new() };
-    let ping = |client: &mut TcpStream| {
-        client.write_all(b"PING\r\n").unwrap();
-        let mut reply = [0; 7];
-        client.read_exact(&mut reply).unwrap();
-        assert_eq!(&reply, b"+PONG\r\n");
-    };
+    let line = process.await_line("  RESP ");
+    let address = line.split_whitespace().nth(1).unwrap();
+    let ping = |client: &mut Client| client.check("PING\r\n", "+PONG\r\n");
     // Exceed the file limit. The excess connections wait in the listen backlog until others close.
-    let mut clients: Vec<TcpStream> =
-        (0..120).map(|_| TcpStream::connect(&address).unwrap()).collect();
+    let mut clients: Vec<Client> = (0..120).map(|_| Client::connect(address)).collect();
     clients.iter_mut().take(50).for_each(ping);
     for _ in 0..60 {
         drop(clients.remove(0));

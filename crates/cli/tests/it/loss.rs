@@ -2,12 +2,13 @@
 //! and 11).
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddrV4;
 
+use ringhold_testkit::{Client, eventually, is_error};
 use serde_json::Value;
 
-use crate::cluster::{DEADLINE, Server, three_without_backups, until};
-use crate::resp::{Resp, is_error};
+use crate::cluster::three_without_backups;
+use crate::server::Server;
 
 /// Returns a key whose primary is the node called `name`.
 pub(crate) fn key_of(node: &Server, name: &str) -> String {
@@ -24,8 +25,7 @@ pub(crate) fn key_of(node: &Server, name: &str) -> String {
 
 /// Returns the events after map index `idx`, as pairs of kind and data.
 fn events_after(node: &Server, idx: &Value) -> impl Iterator<Item = (String, Value)> + use<> {
-    let mut stream = TcpStream::connect(&node.http).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    let mut stream = Client::connect(&node.http).stream;
     let line = "GET /v1/cluster/events HTTP/1.1\r\nhost: localhost";
     write!(stream, "{line}\r\nlast-event-id: {idx}\r\n\r\n").unwrap();
     let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
@@ -49,7 +49,7 @@ fn slot_resets_are_reported_in_events_metrics_and_info() {
     for node in [&a, &b] {
         let sample = format!("\nringhold_cluster_slot_resets_total {slots}\n");
         node.request_until("GET /metrics", "", |_, metrics| metrics.contains(&sample));
-        let info = Resp::connect(&node.resp).request("INFO cluster");
+        let info = Client::connect(&node.resp).request("INFO cluster");
         let field = format!("\r\nringhold_cluster_slot_resets:{slots}\r\n");
         assert!(info.as_str().unwrap().contains(&field), "{info}");
         let newest = node.await_cluster(|_| true)["index"].as_u64();
@@ -75,9 +75,11 @@ fn forced_removal_reports_the_number_of_lost_slots() {
 /// Returns the largest receive queue, in bytes, among the connections to these addresses
 /// (`/proc/net/tcp` in proc(5)).
 fn unread_len(peers: &[String; 2]) -> usize {
-    let ports =
-        peers.each_ref().map(|peer| format!(":{:04X}", peer.parse::<SocketAddr>().unwrap().port()));
-    let is_theirs = |end: &&str| ports.iter().any(|port| end.ends_with(port));
+    let ends = peers.each_ref().map(|peer| {
+        let peer: SocketAddrV4 = peer.parse().unwrap();
+        format!("{:08X}:{:04X}", u32::from_ne_bytes(peer.ip().octets()), peer.port())
+    });
+    let is_theirs = |end: &&str| ends.iter().any(|it| it == end);
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     rows.filter(|row| row[1..3].iter().any(is_theirs))
@@ -99,11 +101,10 @@ fn forwarded_write_is_in_doubt_if_the_primary_dies_first() {
     let (resp, peers) = (a.resp.clone(), [a.peer.clone(), c.peer.clone()]);
     let (key, value) = (&key, &value);
     std::thread::scope(|scope| {
-        let set = scope.spawn(move || Resp::connect(&resp).request(&format!("SET {key} {value}")));
+        let set =
+            scope.spawn(move || Client::connect(&resp).request(&format!("SET {key} {value}")));
         scope.spawn(move || {
-            until("both writes reach the frozen node", || {
-                (unread_len(&peers) >= 2 * VALUE_LEN).then_some(())
-            });
+            eventually("both writes reach the frozen node", || unread_len(&peers) >= 2 * VALUE_LEN);
             drop(c);
         });
         let (status, body) = a.try_request(&format!("PUT /v1/keys/{key}"), value).unwrap();

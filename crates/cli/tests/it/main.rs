@@ -18,26 +18,20 @@ mod memory;
 mod misses;
 mod recovery;
 mod released;
-mod resp;
 mod restart;
+mod server;
 mod snapshots;
 mod systemd;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::process::{Command, Output};
 use std::thread::Builder;
-use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use ringhold_testkit::{Process, any_port, eventually};
+use rustix::process::Signal;
 
-/// Acquires a lock that serializes CPU-heavy tests and tests that depend on timely heartbeats. Run
-/// together, the former would starve the latter.
-fn exclusive_cpu() -> MutexGuard<'static, ()> {
-    static MACHINE: Mutex<()> = Mutex::new(());
-    MACHINE.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use crate::server::EXE;
 
 /// The behavior of the mock server.
 #[derive(Clone, Copy)]
@@ -52,7 +46,7 @@ enum MockBehavior {
 /// Starts a mock RESP server for GET and SET, with a separate store per connection. Returns its
 /// address.
 fn serve(behavior: MockBehavior) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind(any_port()).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accept = move || {
         for stream in listener.incoming() {
@@ -106,7 +100,7 @@ fn serve_connection(stream: &TcpStream, behavior: MockBehavior) -> std::io::Resu
 }
 
 fn bench(flags: &[&str]) -> Output {
-    let program = env!("CARGO_BIN_EXE_ringhold");
+    let program = EXE;
     Command::new(program).arg("bench").args(flags).env_clear().output().unwrap()
 }
 
@@ -151,7 +145,7 @@ fn lost_connections_are_counted_and_reopened() {
 
 #[test]
 fn bench_fails_when_the_server_is_gone() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind(any_port()).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     Builder::new().name("server".into()).spawn(move || drop(listener.accept())).unwrap();
     let flags = "--protocol resp --connections 1 --keys 500 --preload --requests 9 --addr";
@@ -162,37 +156,34 @@ fn bench_fails_when_the_server_is_gone() {
 
 #[test]
 fn open_loop_sends_at_the_requested_rate() {
-    let (code, report) = check(MockBehavior::Correct, &["--rate", "4000", "--duration", "500ms"]);
-    assert_eq!(code, 0, "{report}");
-    let throughput = report["throughput"].as_f64().unwrap();
-    assert!((2000.0..4500.0).contains(&throughput), "{throughput}");
+    // A pause of the host distorts a run, whereas wrong pacing distorts all of them.
+    eventually("a run has the rate", || {
+        let (code, report) =
+            check(MockBehavior::Correct, &["--rate", "4000", "--duration", "500ms"]);
+        assert_eq!(code, 0, "{report}");
+        let throughput = report["throughput"].as_f64().unwrap();
+        (2000.0..4500.0).contains(&throughput).then_some(()).ok_or(throughput)
+    });
 }
 
 #[test]
 fn interrupted_bench_still_prints_its_report() {
     let address = serve(MockBehavior::Correct);
-    let mut load = Command::new(env!("CARGO_BIN_EXE_ringhold"))
-        .args(["bench", "--protocol", "resp", "--warmup", "10ms", "--json", "--addr", &address])
-        .args(["--connections", "1", "--keys", "500", "--preload", "--duration", "1h"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let status = format!("/proc/{}/status", load.id());
-    let catches_it = || {
-        let text = std::fs::read_to_string(&status).unwrap();
-        let caught = text.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
-        u64::from_str_radix(caught.trim(), 16).unwrap() & 1 << (Signal::INT.as_raw() - 1) != 0
-    };
-    let catches_it = (0..2_000).any(|_| {
-        std::thread::park_timeout(Duration::from_millis(10));
-        catches_it()
+    let (output, stdout) = std::io::pipe().unwrap();
+    let mut load = Process::spawn(
+        Command::new(EXE)
+            .args(["bench", "--protocol", "resp", "--warmup", "10ms", "--json", "--addr", &address])
+            .args(["--connections", "1", "--keys", "500", "--preload", "--duration", "1h"])
+            .stdout(stdout),
+    );
+    eventually("the measurement phase catches SIGINT", || {
+        let caught = u64::from_str_radix(&load.status("SigCgt"), 16).unwrap();
+        caught & (1 << (Signal::INT.as_raw() - 1)) != 0
     });
-    assert!(catches_it, "the measurement phase starts");
-    kill_process(Pid::from_child(&load), Signal::INT).unwrap();
-    let mut report = String::new();
-    load.stdout.take().unwrap().read_to_string(&mut report).unwrap();
-    let report: serde_json::Value = serde_json::from_str(&report).unwrap();
-    assert!(load.wait().unwrap().success(), "{report}");
+    load.signal(Signal::INT);
+    let (code, log) = load.await_exit();
+    let report: serde_json::Value = serde_json::from_reader(output).unwrap();
+    assert_eq!(code, Some(0), "{report} {log}");
     assert_eq!(report["wrong"], 0);
 }
 

@@ -3,8 +3,12 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
+use ringhold_testkit::Folder;
+
+use crate::server::EXE;
+
 fn manual(args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
+    let mut command = Command::new(EXE);
     command.arg("manual").args(args).env_clear().output().unwrap()
 }
 
@@ -18,7 +22,8 @@ fn configuration_reference_is_current() {
 
 #[test]
 fn man_pages_cover_nested_commands_and_variables() {
-    let folder = format!("{}/man-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let parent = Folder::default();
+    let folder = parent.arg("man");
     assert!(manual(&["pages", &folder]).status.success());
     let page = std::fs::read_to_string(format!("{folder}/ringhold-node-drain.1")).unwrap();
     assert!(page.contains("undo") && page.contains("RINGHOLD_ENDPOINT"), "{page}");
@@ -26,5 +31,4 @@ fn man_pages_cover_nested_commands_and_variables() {
     let refused = manual(&["pages", &format!("{folder}/ringhold.1")]);
     assert_eq!(refused.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot write the man pages"));
-    std::fs::remove_dir_all(folder).unwrap();
 }

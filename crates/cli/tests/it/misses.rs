@@ -2,11 +2,12 @@
 
 use std::process::Command;
 
+use ringhold_testkit::{Client, eventually};
 use serde_json::Value;
 
-use crate::cluster::{Server, ringhold, three_nodes, three_without_backups, until};
+use crate::cluster::{three_nodes, three_without_backups};
 use crate::loss::key_of;
-use crate::resp::Resp;
+use crate::server::{EXE, Server, ringhold};
 
 /// Waits until `node` reports `state` for `key`, and returns the explanation.
 fn await_state(node: &Server, key: &str, state: &str) -> Value {
@@ -17,7 +18,7 @@ fn await_state(node: &Server, key: &str, state: &str) -> Value {
 /// Repeats a command until it succeeds, because a loaded host can cause a failover at any time.
 fn execute(node: &Server, command: &str) {
     let is_error = |reply: &Value| reply.as_str().is_some_and(|text| text.starts_with('-'));
-    until(command, || (!is_error(&Resp::connect(&node.resp).request(command))).then_some(()));
+    eventually(command, || !is_error(&Client::connect(&node.resp).request(command)));
 }
 
 #[test]
@@ -48,7 +49,7 @@ fn explaining_is_not_an_access() {
     node.put("k", "v");
     await_state(&node, "k", "present");
     await_state(&node, "missing", "not-seen");
-    let mut resp = Resp::connect(&node.resp);
+    let mut resp = Client::connect(&node.resp);
     assert_eq!(resp.request("OBJECT FREQ k"), 0);
     let stats = resp.request("INFO stats");
     assert!(
@@ -59,7 +60,6 @@ fn explaining_is_not_an_access() {
 
 #[test]
 fn deletion_is_explained_by_any_node_and_after_a_failover() {
-    let _cpu = crate::exclusive_cpu();
     let [a, b, mut c] = three_nodes();
     let key = key_of(&a, "c");
     a.put(&key, "v");
@@ -91,7 +91,7 @@ fn sizing_reports_that_a_small_data_set_needs_no_more_memory() {
     assert!(ringhold(&node, &["sizing"]).1.contains("an estimate needs"));
     let flags = "bench --protocol resp --keys 5000 --preload --read-share 1 --pipeline 32 \
                  --connections 1 --warmup 10ms --requests 40000 --addr";
-    let mut bench = Command::new(env!("CARGO_BIN_EXE_ringhold"));
+    let mut bench = Command::new(EXE);
     assert!(bench.args(flags.split(' ')).arg(&node.resp).output().unwrap().status.success());
     let (_, text) = ringhold(&node, &["sizing"]);
     assert_eq!(text.matches("100.0%").count(), 4, "{text}");

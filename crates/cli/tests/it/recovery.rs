@@ -2,28 +2,23 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::Path;
 
+use ringhold_testkit::{Client, Folder, eventually, free_address};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::{
-    Server, alive_count, free_addresses, is_healthy, ringhold, three_nodes, until,
-};
+use crate::cluster::{alive_count, is_healthy, three_nodes};
+use crate::server::{EXE, Server, ringhold};
 
 /// Starts node `n{idx}` at `peer` without waiting for it to join.
-fn spawn(idx: usize, peer: &String, flags: &[&str]) -> Server {
-    let [http] = free_addresses();
-    Server::spawn(
-        &format!("n{idx}"),
-        flags.iter().map(ToString::to_string).collect(),
-        [&http, peer],
-    )
+fn spawn(idx: usize, peer: &str, flags: &[&str]) -> Server {
+    Server::spawn(Path::new(EXE), &format!("n{idx}"), flags, [&free_address(), peer])
 }
 
 /// Starts three nodes with one command line, apart from the data directory if there is one.
-fn spawn_three(data: Option<&PathBuf>) -> [Server; 3] {
-    let peers = free_addresses::<3>();
+fn spawn_three(data: Option<&Path>) -> [Server; 3] {
+    let peers = [(); 3].map(|()| free_address());
     std::array::from_fn(|idx| {
         let (join, dir) = (peers.join(","), data.map(|it| format!("{}/{idx}", it.display())));
         let mut flags = vec!["--join", &join, "--bootstrap-expect", "3"];
@@ -35,12 +30,10 @@ fn spawn_three(data: Option<&PathBuf>) -> [Server; 3] {
 /// Waits until the nodes form one healthy cluster, and returns its id.
 #[track_caller]
 fn await_one_cluster(nodes: &[Server]) -> Value {
-    until("the nodes agree on their cluster", || {
+    eventually("the nodes agree on their cluster", || {
         let ids: Vec<Value> =
             nodes.iter().map(|it| it.await_cluster(is_healthy)["id"].clone()).collect();
-        nodes
-            .iter()
-            .for_each(|it| drop(it.request_until("GET /readyz", "", |status, _| status == 200)));
+        nodes.iter().for_each(Server::await_ready);
         ids.iter().all(|id| *id == ids[0]).then(|| ids[0].clone())
     })
 }
@@ -52,18 +45,13 @@ fn get(node: &Server, key: &str) -> Option<String> {
     (!body.contains(r#""status":404"#)).then_some(body)
 }
 
-fn metric(node: &Server, name: &str) -> u64 {
-    let text = node.request_until("GET /metrics", "", |status, _| status == 200);
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
-}
-
 fn keys() -> impl Iterator<Item = String> {
     (0..60).map(|number| format!("k{number}"))
 }
 
 #[test]
 fn waiting_node_says_why_answers_probes_and_joins_later() {
-    let peers = free_addresses::<3>();
+    let peers = [(); 3].map(|()| free_address());
     let flags = ["--join", &peers.join(","), "--bootstrap-expect", "3"];
     let mut nodes = vec![spawn(0, &peers[0], &flags), spawn(1, &peers[1], &flags)];
     nodes[0].await_line("2 of 3 nodes are up");
@@ -80,12 +68,12 @@ fn waiting_node_says_why_answers_probes_and_joins_later() {
 
 #[test]
 fn waiting_node_rejects_redis_commands_and_stops_on_a_signal_or_timeout() {
-    let [peer, seed, resp] = free_addresses();
+    let [peer, seed, resp] = [(); 3].map(|()| free_address());
     let mut patient = spawn(0, &peer, &["--join", &seed, "--resp", &resp]);
     patient.await_line("cannot reach any cluster member");
-    let (mut stream, mut reply) = (TcpStream::connect(&resp).unwrap(), String::new());
-    stream.write_all(b"PING\r\n").unwrap();
-    stream.read_to_string(&mut reply).unwrap();
+    let mut client = Client::connect(&resp);
+    client.send("PING\r\n");
+    let reply = client.rest();
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
     patient.signal(Signal::TERM);
     assert_eq!(patient.await_exit().0, Some(143));
@@ -96,7 +84,7 @@ fn waiting_node_rejects_redis_commands_and_stops_on_a_signal_or_timeout() {
 
 #[test]
 fn clusters_bootstrapped_apart_merge_and_report_the_loss() {
-    let peers = free_addresses::<3>();
+    let peers = [(); 3].map(|()| free_address());
     let nodes = [1, 2, 0].map(|idx| {
         let node = spawn(idx, &peers[idx], &["--join", &peers[0], "--bootstrap"]);
         node.await_line("this node bootstraps one");
@@ -107,7 +95,7 @@ fn clusters_bootstrapped_apart_merge_and_report_the_loss() {
     });
     await_one_cluster(&nodes);
     let kept = ["from-n1", "from-n2"].iter().filter(|key| get(&nodes[0], key).is_some()).count();
-    let lost: u64 = nodes.iter().map(|it| metric(it, "ringhold_merge_lost_entries_total")).sum();
+    let lost: u64 = nodes.iter().map(|it| it.metric("ringhold_merge_lost_entries_total")).sum();
     assert!(kept == 1 && lost >= 1, "{kept} kept, {lost} lost");
 }
 
@@ -116,19 +104,19 @@ fn first_node_that_accepted_writes_alone_returns_to_its_cluster() {
     let mut nodes = three_nodes();
     nodes[0].put("greeting", "hello");
     let id = await_one_cluster(&nodes);
-    nodes[1..].iter().for_each(Server::freeze);
+    nodes[1..].iter().for_each(|node| node.freeze());
     nodes[0].restart();
     nodes[0].put("own", "mine");
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
     nodes[0].await_line("drops its 1 entries");
     assert_eq!(await_one_cluster(&nodes), id);
     nodes[0].await_value("greeting", "hello");
-    assert_eq!(metric(&nodes[0], "ringhold_merge_lost_entries_total"), 1);
+    assert_eq!(nodes[0].metric("ringhold_merge_lost_entries_total"), 1);
 }
 
 #[test]
 fn nodes_with_data_directories_return_at_new_addresses() {
-    let data = std::env::temp_dir().join(format!("ringhold-moved-{}", std::process::id()));
+    let data = Folder::default();
     let nodes = spawn_three(Some(&data));
     let id = await_one_cluster(&nodes);
     nodes[0].request_until("PUT /v1/ns/sessions", "{}", |status, _| status / 100 == 2);
@@ -136,21 +124,18 @@ fn nodes_with_data_directories_return_at_new_addresses() {
     let nodes = spawn_three(Some(&data));
     assert_eq!(await_one_cluster(&nodes), id);
     nodes[2].request_until("PUT /v1/ns/sessions/keys/k", "v", |status, _| status == 201);
-    drop(nodes);
-    std::fs::remove_dir_all(data).unwrap();
 }
 
 #[test]
 fn two_of_three_restart_without_data_directories() {
-    let _machine = crate::exclusive_cpu();
     let mut nodes = spawn_three(None);
     let id = await_one_cluster(&nodes);
     keys().for_each(|key| nodes[2].put(&key, &key));
-    nodes[..2].iter_mut().for_each(Server::kill);
+    nodes[..2].iter_mut().for_each(|node| node.kill());
     nodes[..2].iter_mut().for_each(Server::respawn);
     nodes[2].await_line("this node takes over");
     assert_eq!(await_one_cluster(&nodes), id);
-    assert!(metric(&nodes[0], "ringhold_cluster_slot_resets_total") > 0);
+    assert!(nodes[0].metric("ringhold_cluster_slot_resets_total") > 0);
     assert!(keys().all(|key| get(&nodes[0], &key).is_none_or(|value| value == key)));
 }
 
@@ -161,7 +146,7 @@ fn survivor_that_missed_writes_does_not_bring_old_values_back() {
     keys().for_each(|key| nodes[0].put(&key, "old"));
     nodes[2].freeze();
     keys().for_each(|key| nodes[0].put(&key, "new"));
-    nodes[..2].iter_mut().for_each(Server::kill);
+    nodes[..2].iter_mut().for_each(|node| node.kill());
     nodes[2].signal(Signal::CONT);
     nodes[..2].iter_mut().for_each(Server::respawn);
     await_one_cluster(&nodes);
@@ -173,7 +158,7 @@ fn survivor_that_missed_writes_does_not_bring_old_values_back() {
 fn nodes_that_restart_one_after_another_form_a_new_cluster() {
     let mut nodes = spawn_three(None);
     let id = await_one_cluster(&nodes);
-    nodes[..2].iter_mut().for_each(Server::kill);
+    nodes[..2].iter_mut().for_each(|node| node.kill());
     nodes[0].respawn();
     nodes[0].await_line("has not admitted this node");
     nodes[2].kill();
@@ -184,8 +169,8 @@ fn nodes_that_restart_one_after_another_form_a_new_cluster() {
 
 #[test]
 fn member_without_a_log_waits_for_the_voter_instead_of_bootstrapping() {
-    let data = std::env::temp_dir().join(format!("ringhold-joined-{}", std::process::id()));
-    let peers = free_addresses::<2>();
+    let data = Folder::default();
+    let peers = [(); 2].map(|()| free_address());
     let mut nodes = [0, 1].map(|idx| {
         let dir = format!("{}/{idx}", data.display());
         let node = spawn(
@@ -197,13 +182,11 @@ fn member_without_a_log_waits_for_the_voter_instead_of_bootstrapping() {
         node
     });
     let id = nodes[1].await_cluster(|cluster| alive_count(cluster) == 2)["id"].clone();
-    nodes.iter_mut().for_each(Server::kill);
+    nodes.iter_mut().for_each(|node| node.kill());
     nodes[1].respawn();
     nodes[1].await_line("cannot reach any cluster member");
     nodes[0].respawn();
     assert_eq!(nodes[1].await_cluster(|cluster| alive_count(cluster) == 2)["id"], id);
-    drop(nodes);
-    std::fs::remove_dir_all(data).unwrap();
 }
 
 /// The node fetches the map of a cluster that then disappears, while a client stalls on it.
@@ -211,7 +194,7 @@ fn member_without_a_log_waits_for_the_voter_instead_of_bootstrapping() {
 fn stalled_client_does_not_hold_up_a_node_that_starts_over() {
     let mut nodes = spawn_three(None);
     await_one_cluster(&nodes);
-    nodes[..2].iter_mut().for_each(Server::kill);
+    nodes[..2].iter_mut().for_each(|node| node.kill());
     nodes[0].respawn();
     nodes[0].await_line("has not admitted this node");
     let mut stalled = TcpStream::connect(&nodes[0].http).unwrap();

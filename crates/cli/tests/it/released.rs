@@ -1,6 +1,6 @@
 //! Compatibility with released versions: everything recorded in `tests/released` still works.
 
-pub(crate) mod server;
+mod data;
 mod surface;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,11 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ringhold_testkit::Folder;
 use serde_json::Value;
 
-use server::Server;
-
-const EXE: &str = env!("CARGO_BIN_EXE_ringhold");
+use crate::server::{EXE, Server};
 
 fn releases() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
@@ -22,17 +21,15 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-/// Returns a new empty directory.
-fn scratch(name: &str) -> PathBuf {
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("released-{name}"));
-    drop(fs::remove_dir_all(&path));
-    fs::create_dir_all(&path).unwrap();
-    path
+/// Returns the file `name` of each release that has one.
+fn recorded(name: &str) -> Vec<PathBuf> {
+    let paths = Vec::from_iter(releases().iter().map(|it| it.join(name)).filter(|it| it.exists()));
+    assert!(!paths.is_empty(), "{name}");
+    paths
 }
 
 #[test]
 fn released_flags_routes_fields_metrics_and_commands_exist() {
-    let _machine = crate::exclusive_cpu();
     let current = surface::collect(Path::new(EXE));
     for release in releases() {
         let recorded = fs::read_to_string(release.join("surface.txt")).unwrap();
@@ -46,17 +43,22 @@ fn released_flags_routes_fields_metrics_and_commands_exist() {
 
 #[test]
 #[ignore = "records a release; see tests/released/README.md"]
-fn record_surface() {
+fn record_release() {
     let path = |name| PathBuf::from(std::env::var_os(name).expect(name));
-    let lines = surface::collect(&path("RINGHOLD_RECORD_EXE"));
+    let (exe, release) = (path("RINGHOLD_RECORD_EXE"), path("RINGHOLD_RECORD_TO"));
+    let lines = surface::collect(&exe);
     let text: String = lines.into_iter().map(|line| line + "\n").collect();
-    fs::write(path("RINGHOLD_RECORD_TO"), text).unwrap();
+    fs::write(release.join("surface.txt"), text).unwrap();
+    data::record(&exe, &release);
 }
 
 /// Splits an `api.txt` into the lines of each item.
 fn api_items(text: &str) -> BTreeMap<&str, BTreeSet<&str>> {
     let items = text.split("\n## ").skip(1).filter_map(|item| item.split_once('\n'));
-    items.map(|(name, body)| (name, body.lines().collect())).collect()
+    // rustdoc ends the first line of a long item with a label such as "Show 55 fields".
+    let without_label =
+        |line| str::split_once(line, "{Show ").map_or(line, |(head, _)| &line[..=head.len()]);
+    items.map(|(name, body)| (name, body.lines().map(without_label).collect())).collect()
 }
 
 /// `cargo xtask gen --check` keeps the current `api.txt` equal to the code.
@@ -81,13 +83,46 @@ fn released_rust_api_exists() {
 }
 
 #[test]
+fn released_cargo_features_and_chart_values_exist() {
+    let manifest = include_str!("../../../ringhold/Cargo.toml");
+    let features = manifest.split_once("[features]").unwrap().1.split_once("\n[").unwrap().0;
+    for path in recorded("features.txt") {
+        for line in fs::read_to_string(path).unwrap().lines() {
+            let (name, implied) = line.split_once(':').unwrap();
+            let (_, rest) = features.split_once(&format!("\n{name} = [")).expect(name);
+            let list = rest.split_once(']').unwrap().0;
+            assert!(
+                implied.split_whitespace().all(|it| list.contains(&format!("\"{it}\""))),
+                "{line}"
+            );
+        }
+    }
+    let current = value_paths(include_str!("../../../../deploy/helm/ringhold/values.yaml"));
+    for path in recorded("values.yaml") {
+        let missing = &value_paths(&fs::read_to_string(path).unwrap()) - &current;
+        assert!(missing.is_empty(), "the chart lost {missing:?}");
+    }
+}
+
+/// Returns the dotted path of each key in YAML that is indented by two spaces.
+fn value_paths(yaml: &str) -> BTreeSet<String> {
+    let (mut paths, mut path) = (BTreeSet::new(), Vec::new());
+    for (key, _) in yaml.lines().filter_map(|line| line.split('#').next()?.split_once(':')) {
+        path.truncate((key.len() - key.trim_start().len()) / 2);
+        path.push(key.trim_start());
+        paths.insert(path.join("."));
+    }
+    paths
+}
+
+#[test]
 fn released_config_file_sets_every_key() {
     for release in releases() {
-        let (file, directory) = (release.join("config.toml"), scratch("config"));
+        let (file, directory) = (release.join("config.toml"), Folder::default());
         fs::write(directory.join("secret"), "0123456789abcdef0123\n").unwrap();
         let mut command = Command::new(EXE);
         command.args(["config", "--json", "--config"]).arg(&file);
-        let output = command.current_dir(directory).env_clear().output().unwrap();
+        let output = command.current_dir(&*directory).env_clear().output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let settings: Value = serde_json::from_slice(&output.stdout).unwrap();
         for line in fs::read_to_string(file).unwrap().lines() {
@@ -98,50 +133,16 @@ fn released_config_file_sets_every_key() {
     }
 }
 
-/// Returns whether `actual` has every field of `expected`, with the same values.
-fn contains(actual: &Value, expected: &Value) -> bool {
-    match (actual, expected) {
-        (Value::Object(_), Value::Object(fields)) => fields
-            .iter()
-            .all(|(name, field)| actual.get(name).is_some_and(|it| contains(it, field))),
-        (Value::Array(actual), Value::Array(expected)) => {
-            actual.len() == expected.len()
-                && actual.iter().zip(expected).all(|(actual, expected)| contains(actual, expected))
-        }
-        _ => actual == expected,
-    }
-}
-
-#[test]
-fn released_data_dir_opens_with_its_namespaces_and_settings() {
-    for release in releases() {
-        let directory = scratch("data-dir");
-        for entry in fs::read_dir(release.join("data-dir")).unwrap().map(Result::unwrap) {
-            fs::copy(entry.path(), directory.join(entry.file_name())).unwrap();
-        }
-        let flags = ["--node", "released", "--data-dir", directory.to_str().unwrap()];
-        let server = Server::start(Path::new(EXE), &flags);
-        server::await_true("the node accepts writes", || {
-            server.request("PUT", "/v1/ns/sessions/keys/k", "v").0 == 201
-        });
-        let expected = fs::read_to_string(release.join("data-dir.json")).unwrap();
-        for (route, expected) in expected.parse::<Value>().unwrap().as_object().unwrap() {
-            let actual = server.json(route);
-            assert!(contains(&actual, expected), "{route}: {actual}");
-        }
-    }
-}
-
 #[test]
 fn renamed_balancer_settings_accept_both_names() {
-    let server = Server::start(Path::new(EXE), &[]);
+    let server = Server::start("a", &[]);
     for (change, lease_ms) in [
         (r#"{"loan_ms":30}"#, 30),
         (r#"{"hot_key_lease_ms":40}"#, 40),
         (r#"{"hot_key_lease_ms":40,"loan_ms":10}"#, 10),
         (r#"{"hot_key_lease_ms":15,"loan_ms":10}"#, 15),
     ] {
-        let (status, body) = server.request("PATCH", "/v1/cluster/balancer", change);
+        let (status, body) = server.try_request("PATCH /v1/cluster/balancer", change).unwrap();
         assert_eq!(status, 200, "{body}");
         let settings = server.json("/v1/cluster/balancer");
         assert_eq!(settings["loan_ms"], lease_ms, "{change}");

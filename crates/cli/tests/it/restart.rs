@@ -2,19 +2,19 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ringhold_testkit::{Client, SetOnDrop, eventually, is_error, pause};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::{SLOTS, Server, three_nodes, three_without_backups, until};
-use crate::exclusive_cpu;
-use crate::resp::{Resp, is_error};
+use crate::cluster::{SLOTS, three_nodes, three_without_backups};
+use crate::server::Server;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Starts a node that joins `seed` and waits until it is ready.
 fn join(name: &str, seed: &Server, flags: &[&str]) -> Server {
     let node = Server::start(name, &[&["--join", &seed.peer], flags].concat());
-    node.request_until("GET /readyz", "", |status, _| status == 200);
+    node.await_ready();
     node
 }
 
@@ -28,15 +28,15 @@ fn cluster_of(count: usize, flags: &[&str]) -> Vec<Server> {
 
 /// Writes `count` values of 3,000 bytes.
 fn fill(node: &Server, count: usize) {
-    let (mut resp, value) = (Resp::connect(&node.resp), "v".repeat(3000));
+    let (mut resp, value) = (Client::connect(&node.resp), "v".repeat(3000));
     for key in 0..count {
         let command = format!("SET k{key} {value}");
-        until("the write succeeds", || (resp.request(&command) == "+OK").then_some(()));
+        eventually("the write succeeds", || resp.request(&command) == "+OK");
     }
 }
 
 fn key_count(node: &Server) -> u64 {
-    until("DBSIZE succeeds", || Resp::connect(&node.resp).request("DBSIZE").as_u64())
+    eventually("DBSIZE succeeds", || Client::connect(&node.resp).request("DBSIZE").as_u64())
 }
 
 fn slow_down_transfers(node: &Server) {
@@ -51,7 +51,6 @@ fn await_shares(node: &Server, copies: u64) {
 
 #[test]
 fn restarts_evict_nothing_from_a_full_cache() {
-    let _machine = exclusive_cpu();
     let flags = ["--memory", "16MiB"];
     let mut nodes = cluster_of(3, &flags);
     await_shares(&nodes[0], 2 * SLOTS / 3);
@@ -70,7 +69,6 @@ fn restarts_evict_nothing_from_a_full_cache() {
 
 #[test]
 fn full_cache_is_rebuilt_after_the_delay() {
-    let _machine = exclusive_cpu();
     let mut nodes = cluster_of(3, &["--memory", "16MiB", "--rebuild-delay", "1"]);
     fill(&nodes[0], 5500);
     drop(nodes.pop());
@@ -80,7 +78,6 @@ fn full_cache_is_rebuilt_after_the_delay() {
 
 #[test]
 fn stop_that_times_out_fails_only_with_sole_replicas() {
-    let _machine = exclusive_cpu();
     for (nodes, expected_code, text) in [
         (three_nodes as fn() -> [Server; 3], 0, "no slot is lost"),
         (three_without_backups, 1, "leaving with the only in-sync replica of "),
@@ -98,7 +95,6 @@ fn stop_that_times_out_fails_only_with_sole_replicas() {
 
 #[test]
 fn restarted_node_is_ready_only_when_the_killed_voter_is_replaced() {
-    let _machine = exclusive_cpu();
     let mut nodes = cluster_of(4, &[]);
     fill(&nodes[0], 100);
     for idx in 0..4 {
@@ -113,7 +109,6 @@ fn restarted_node_is_ready_only_when_the_killed_voter_is_replaced() {
 
 #[test]
 fn flushall_succeeds_while_slots_move() {
-    let _machine = exclusive_cpu();
     let mut nodes = three_nodes();
     let [a, b, seed] = &mut nodes;
     let is_done = &AtomicBool::new(false);
@@ -121,22 +116,19 @@ fn flushall_succeeds_while_slots_move() {
         // The Redis Cluster port waits only one second for a handover, and then asks for a retry.
         for (address, may_defer) in [(&a.resp, false), (&b.resp, false), (&b.resp_cluster, true)] {
             scope.spawn(move || {
-                let mut resp = Resp::connect(address);
+                let mut resp = Client::connect(address);
                 while !is_done.load(Ordering::Relaxed) {
                     let reply = resp.request("FLUSHALL");
                     assert!(reply == "+OK" || may_defer && is_error(&reply, "TRYAGAIN"), "{reply}");
+                    pause();
                 }
             });
         }
-        let moves = scope.spawn(move || {
-            for _ in 0..2 {
-                let mut node = join("d", seed, &[]);
-                node.signal(Signal::TERM);
-                assert_eq!(node.await_exit().0, Some(0));
-            }
-        });
-        let outcome = moves.join();
-        is_done.store(true, Ordering::Relaxed);
-        outcome.unwrap();
+        let _stop = SetOnDrop(is_done);
+        for _ in 0..2 {
+            let mut node = join("d", seed, &[]);
+            node.signal(Signal::TERM);
+            assert_eq!(node.await_exit().0, Some(0));
+        }
     });
 }

@@ -3,22 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ringhold_testkit::{Folder, eventually};
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::cluster::{Server, ringhold, until};
-use crate::exclusive_cpu;
-use crate::resp::{Resp, is_error};
+use crate::server::{Server, ringhold};
 
 /// A backup of the data of `fill` in format version 1. Every later release must read it.
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-1.backup");
-
-fn empty_dir(name: &str) -> String {
-    let path = format!("{}/snapshots-{name}", env!("CARGO_TARGET_TMPDIR"));
-    drop(fs::remove_dir_all(&path));
-    fs::create_dir_all(&path).unwrap();
-    path
-}
 
 fn file_in(dir: &str, suffix: &str) -> Option<PathBuf> {
     fs::read_dir(dir)
@@ -27,25 +19,16 @@ fn file_in(dir: &str, suffix: &str) -> Option<PathBuf> {
         .find(|it| it.to_str().unwrap().ends_with(suffix))
 }
 
-fn request(node: &Server, command: &str) -> Value {
-    let is_final = |reply: &Value| !is_error(reply, "TRYAGAIN") && !is_error(reply, "CLUSTERDOWN");
-    until(command, || Some(Resp::connect(&node.resp).request(command)).filter(is_final))
-}
-
-fn await_ready(node: &Server) {
-    node.request_until("GET /readyz", "", |status, _| status == 200);
-}
-
 fn stop(nodes: &mut [Server]) {
     nodes.iter().for_each(|node| node.signal(Signal::TERM));
-    for (code, log) in nodes.iter_mut().map(Server::await_exit) {
+    for (code, log) in nodes.iter_mut().map(|node| node.await_exit()) {
         assert!(code == Some(0) && log.contains("saved"), "{code:?}: {log}");
     }
 }
 
 fn fill(node: &Server) {
     for idx in 0..20 {
-        assert_eq!(request(node, &format!("SET k{idx} {idx}")), "+OK");
+        assert_eq!(node.command(&format!("SET k{idx} {idx}")), "+OK");
     }
     for command in [
         "EXPIREAT k1 2800000000",
@@ -56,7 +39,7 @@ fn fill(node: &Server) {
         "RPUSH list a b",
         "XADD stream 1-1 f v",
     ] {
-        request(node, command);
+        node.command(command);
     }
     node.request_until("PUT /v1/ns/jobs", r#"{"layout":"single"}"#, |status, _| status < 300);
     node.request_until("PUT /v1/ns/jobs/keys/job", "1", |status, _| status < 300);
@@ -75,7 +58,7 @@ fn check_filled(node: &Server) {
         ("LRANGE list 0 -1", json!(["a", "b"])),
         ("XRANGE stream - +", json!([["1-1", ["f", "v"]]])),
     ] {
-        assert_eq!(request(node, command), expected, "{command}");
+        assert_eq!(node.command(command), expected, "{command}");
     }
     node.request_until("GET /v1/ns/jobs/keys/job", "", |_, body| body == "1");
     node.request_until("GET /v1/ns/jobs", "", |_, body| body.contains("single"));
@@ -83,7 +66,8 @@ fn check_filled(node: &Server) {
 
 #[test]
 fn planned_restart_is_warm_and_a_crash_brings_nothing_back() {
-    let dir = empty_dir("one");
+    let folder = Folder::default();
+    let dir = folder.arg("one");
     let mut nodes = [Server::start("a", &["--snapshot-dir", &dir])];
     fill(&nodes[0]);
     stop(&mut nodes);
@@ -94,16 +78,17 @@ fn planned_restart_is_warm_and_a_crash_brings_nothing_back() {
     if !node.early_log.contains("node a resumed") {
         node.await_line("node a resumed");
     }
-    assert_eq!(request(node, "DEL k0"), 1);
-    until("the used snapshot is deleted", || (!path.exists()).then_some(()));
+    assert_eq!(node.command("DEL k0"), 1);
+    eventually("the used snapshot is deleted", || !path.exists());
     fs::write(path, bytes).unwrap();
     node.restart();
-    assert_eq!(request(node, "DBSIZE"), 0);
+    assert_eq!(node.command("DBSIZE"), 0);
 }
 
 #[test]
 fn damaged_snapshot_is_set_aside_and_a_failed_save_is_reported() {
-    let (dir, data_dir) = (empty_dir("damaged"), empty_dir("damaged-data"));
+    let folder = Folder::default();
+    let (dir, data_dir) = (folder.arg("damaged"), folder.arg("damaged-data"));
     let mut nodes = [Server::start("a", &["--snapshot-dir", &dir, "--data-dir", &data_dir])];
     fill(&nodes[0]);
     stop(&mut nodes);
@@ -111,8 +96,8 @@ fn damaged_snapshot_is_set_aside_and_a_failed_save_is_reported() {
     let bytes = fs::read(&path).unwrap();
     fs::write(path, &bytes[..bytes.len() - 20]).unwrap();
     node.restart();
-    assert_eq!(request(node, "DBSIZE"), 0);
-    until("the file is set aside", || file_in(&dir, "unused"));
+    assert_eq!(node.command("DBSIZE"), 0);
+    eventually("the file is set aside", || file_in(&dir, "unused"));
     fs::remove_dir_all(&dir).unwrap();
     node.signal(Signal::TERM);
     let (code, log) = node.await_exit();
@@ -121,28 +106,29 @@ fn damaged_snapshot_is_set_aside_and_a_failed_save_is_reported() {
 
 #[test]
 fn entries_that_may_not_be_evicted_wait_for_enough_memory() {
-    let dir = empty_dir("memory");
+    let folder = Folder::default();
+    let dir = folder.arg("memory");
     let flags = ["--snapshot-dir", &dir, "--maxmemory-policy", "noeviction"];
     let mut nodes = [Server::start("a", &flags)];
-    (0..100).for_each(|idx| drop(request(&nodes[0], &format!("SETRANGE k{idx} 200000 v"))));
+    (0..100).for_each(|idx| drop(nodes[0].command(&format!("SETRANGE k{idx} 200000 v"))));
     stop(&mut nodes);
     let small = [&flags[..], &["--memory", "8MiB"]].concat();
     let (code, log) = Server::start("a", &small).await_exit();
     assert!(code == Some(1) && log.contains("raise --memory"), "{code:?}: {log}");
-    assert_eq!(request(&Server::start("a", &flags), "DBSIZE"), 100);
+    assert_eq!(Server::start("a", &flags).command("DBSIZE"), 100);
 }
 
 #[test]
 fn restored_cluster_restarts_warm_and_is_backed_up_into_one_node() {
-    let _machine = exclusive_cpu();
-    let mut nodes = vec![Server::start("a", &["--snapshot-dir", &empty_dir("a")])];
+    let folder = Folder::default();
+    let mut nodes = vec![Server::start("a", &["--snapshot-dir", &folder.arg("a")])];
     for name in ["b", "c"] {
         nodes.push(Server::start(
             name,
-            &["--snapshot-dir", &empty_dir(name), "--join", &nodes[0].peer],
+            &["--snapshot-dir", &folder.arg(name), "--join", &nodes[0].peer],
         ));
     }
-    nodes.iter().for_each(await_ready);
+    nodes.iter().for_each(Server::await_ready);
     assert_eq!(
         ringhold(&nodes[1], &["restore", RELEASED]),
         (Some(0), "restored 27 entries; 0 had expired\n".into())
@@ -152,7 +138,7 @@ fn restored_cluster_restarts_warm_and_is_backed_up_into_one_node() {
     nodes.iter_mut().for_each(|node| node.await_banner().unwrap());
     check_filled(&nodes[2]);
 
-    let (file, single) = (empty_dir("backup") + "/file", Server::start("d", &[]));
+    let (file, single) = (folder.arg("backup"), Server::start("d", &[]));
     assert_eq!(ringhold(&nodes[0], &["backup", &file]).0, Some(0));
     assert_eq!(ringhold(&single, &["restore", &file]).0, Some(0));
     check_filled(&single);
@@ -160,11 +146,12 @@ fn restored_cluster_restarts_warm_and_is_backed_up_into_one_node() {
 
 #[test]
 fn refused_restore_or_backup_changes_nothing() {
+    let folder = Folder::default();
     let (node, dir, good) =
-        (Server::start("a", &[]), empty_dir("refused"), fs::read(RELEASED).unwrap());
+        (Server::start("a", &[]), folder.display().to_string(), fs::read(RELEASED).unwrap());
     let (file, mut flipped) = (format!("{dir}/file"), good.clone());
     flipped[good.len() / 2] ^= 1;
-    request(&node, "SET k0 newer");
+    node.command("SET k0 newer");
     for (bytes, cause) in [
         (&good[..good.len() - 1], "truncated"),
         (&flipped, "corrupt"),
@@ -175,7 +162,7 @@ fn refused_restore_or_backup_changes_nothing() {
         fs::write(&file, bytes).unwrap();
         let (code, text) = ringhold(&node, &["restore", &file]);
         assert!(code == Some(1) && text.contains(cause), "{cause}: {text}");
-        assert_eq!(request(&node, "MGET k0 k1"), json!(["newer", null]));
+        assert_eq!(node.command("MGET k0 k1"), json!(["newer", null]));
     }
     assert_eq!(ringhold(&node, &["backup", &file, "--namespace", "jobs"]).0, Some(1));
     assert_eq!(ringhold(&node, &["backup", &dir]).0, Some(1));

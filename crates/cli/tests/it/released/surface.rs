@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
+use ringhold_testkit::Client;
 use serde_json::Value;
 
-use super::server::{Server, await_true};
+use crate::server::Server;
 
 type Facts = BTreeSet<String>;
 
@@ -33,13 +34,10 @@ pub(super) fn collect(exe: &Path) -> Facts {
     let mut facts = Facts::new();
     command_line(exe, &[], &mut facts);
 
-    let first = Server::start(exe, &["--node", "a"]);
-    let _second = Server::start(exe, &["--node", "b", "--join", &first.peer]);
-    await_true("both nodes hold every slot", || {
-        let cluster = first.json("/v1/cluster");
-        cluster["replicated"] == 16384 && cluster["moving"] == 0
-    });
-    await_true("a write succeeds", || first.request("PUT", "/v1/keys/k", "v").0 < 300);
+    let first = Server::try_start(exe, "a", &[]).unwrap();
+    let _second = Server::try_start(exe, "b", &["--join", &first.peer]).unwrap();
+    first.await_cluster(|cluster| cluster["replicated"] == 16384 && cluster["moving"] == 0);
+    first.put("k", "v");
 
     openapi(&first.json("/openapi.json"), &mut facts);
     for route in JSON_ROUTES {
@@ -51,7 +49,14 @@ pub(super) fn collect(exe: &Path) -> Facts {
         let output = stdout(exe, &args).parse().expect(command);
         json_fields(&format!("json ringhold {command} "), &output, &mut facts);
     }
-    metrics(&first.request("GET", "/metrics", "").1, &mut facts);
+    // Latency is sampled, and a namespace has series only on the primaries of its keys.
+    let mut keys = 0..;
+    let text = first.request_until("GET /metrics", "", |_, text| {
+        first.put(&format!("k{}", keys.next().unwrap()), "v");
+        text.contains(r#"{protocol="http",family="string",access="write"}"#)
+            && text.contains("namespace_entries{")
+    });
+    metrics(&text, &mut facts);
     resp(&first, &mut facts);
     facts
 }
@@ -155,18 +160,21 @@ fn metrics(text: &str, facts: &mut Facts) {
         if let Some(family) = line.strip_prefix("# TYPE ") {
             facts.insert(format!("metric {family}"));
         } else if !line.starts_with('#') {
-            facts.insert(format!("series {}", line.rsplit_once(' ').unwrap().0));
+            let series = line.rsplit_once(' ').unwrap().0;
+            // The value of this label changes with each release.
+            facts.insert(format!("series {}", series.split_inclusive("version=").next().unwrap()));
         }
     }
 }
 
 fn resp(server: &Server, facts: &mut Facts) {
-    facts.extend(server.command("COMMAND LIST").iter().map(|name| format!("command {name}")));
-    let info = server.command("INFO");
-    let fields = info.iter().filter_map(|line| Some(line.split_once(':')?.0));
+    let strings = |line| serde_json::from_value::<Vec<String>>(server.command(line)).unwrap();
+    facts.extend(strings("COMMAND LIST").iter().map(|name| format!("command {name}")));
+    let info = Client::connect(&server.resp).info();
+    let fields = info.lines().filter_map(|line| Some(line.split_once(':')?.0));
     // These depend on the traffic so far and on the node that holds the key.
     let fields = fields.filter(|name| !name.starts_with("errorstat_") && *name != "db0");
     facts.extend(fields.map(|name| format!("info {name}")));
-    let parameters = server.command("CONFIG GET *");
+    let parameters = strings("CONFIG GET *");
     facts.extend(parameters.iter().step_by(2).map(|name| format!("parameter {name}")));
 }

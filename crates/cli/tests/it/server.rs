@@ -1,0 +1,188 @@
+//! A `ringhold serve` process of any release, and the subcommands that talk to it.
+
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
+use std::process::Command;
+
+use ringhold_testkit::{Client, Process, any_port, eventually, free_address, is_error, try_send};
+use serde_json::Value;
+
+/// The binary under test.
+pub(crate) const EXE: &str = env!("CARGO_BIN_EXE_ringhold");
+
+/// A node process and its addresses.
+pub(crate) struct Server {
+    name: String,
+    flags: Vec<String>,
+    process: Process,
+    /// The log lines that preceded the end of the banner.
+    pub(crate) early_log: String,
+    pub(crate) http: String,
+    pub(crate) resp: String,
+    pub(crate) resp_cluster: String,
+    pub(crate) peer: String,
+}
+
+impl Deref for Server {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
+    }
+}
+
+impl DerefMut for Server {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
+    }
+}
+
+impl Server {
+    /// Starts a node on free ports.
+    pub(crate) fn start(name: &str, flags: &[&str]) -> Self {
+        Self::try_start(Path::new(EXE), name, flags).unwrap_or_else(|log| panic!("{log}"))
+    }
+
+    /// Starts `exe` on free ports. Returns its log as the error if it does not start.
+    pub(crate) fn try_start(exe: &Path, name: &str, flags: &[&str]) -> Result<Self, String> {
+        let mut server = Self::spawn(exe, name, flags, [&free_address(), &free_address()]);
+        server.await_banner().map(|()| server)
+    }
+
+    /// Starts `exe` at the given addresses without waiting for it to join.
+    pub(crate) fn spawn(exe: &Path, name: &str, flags: &[&str], [http, peer]: [&str; 2]) -> Self {
+        let process = Process::spawn(
+            Command::new(exe)
+                .args(["serve", "--node", name, "--http", http, "--peer", peer])
+                .args(["--resp-cluster", &any_port(), "--threads", "2"])
+                .args(flags)
+                .env_clear()
+                .env("RINGHOLD_RESP", any_port())
+                .env("RINGHOLD_MEMORY", "64MiB"),
+        );
+        let [name, http, peer] = [name, http, peer].map(str::to_owned);
+        let flags = flags.iter().map(ToString::to_string).collect();
+        let (resp, resp_cluster, early_log) = Default::default();
+        Self { name, flags, process, early_log, http, resp, resp_cluster, peer }
+    }
+
+    /// Reads the node's addresses from its log. Returns the log as the error if it has none.
+    pub(crate) fn await_banner(&mut self) -> Result<(), String> {
+        for line in self.process.lines() {
+            match Vec::from_iter(line.split_whitespace())[..] {
+                ["HTTP", address] => address.clone_into(&mut self.http),
+                ["RESP", address] => address.clone_into(&mut self.resp),
+                [address, .., "Redis", "Cluster"] => address.clone_into(&mut self.resp_cluster),
+                ["peer", address] => {
+                    address.clone_into(&mut self.peer);
+                    return Ok(());
+                }
+                _ => self.early_log.extend([&line, "\n"]),
+            }
+        }
+        Err(self.early_log.clone())
+    }
+
+    /// Starts a killed node again with the same flags, without waiting for it to join.
+    pub(crate) fn respawn(&mut self) {
+        let flags = Vec::from_iter(self.flags.iter().map(String::as_str));
+        *self = Self::spawn(Path::new(EXE), &self.name, &flags, [&self.http, &self.peer]);
+    }
+
+    /// Kills the node and restarts it with the same flags, retrying as a supervisor would.
+    #[track_caller]
+    pub(crate) fn restart(&mut self) {
+        eventually("the node restarts", || {
+            self.kill();
+            self.respawn();
+            self.await_banner()
+        });
+    }
+
+    /// Sends a Redis command, again while its slot is unavailable, and returns the reply.
+    #[track_caller]
+    pub(crate) fn command(&self, line: &str) -> Value {
+        eventually(line, || {
+            let reply = Client::connect(&self.resp).request(line);
+            let is_refused = is_error(&reply, "TRYAGAIN") || is_error(&reply, "CLUSTERDOWN");
+            if is_refused { Err(reply) } else { Ok(reply) }
+        })
+    }
+
+    /// Sends one HTTP request and returns the status and body, or `None` without a complete
+    /// response.
+    pub(crate) fn try_request(&self, line: &str, body: &str) -> Option<(u16, String)> {
+        try_send(&self.http, line, body)
+    }
+
+    /// Repeats a request until the response satisfies `is_expected`, and returns its body.
+    #[track_caller]
+    pub(crate) fn request_until(
+        &self,
+        line: &str,
+        body: &str,
+        mut is_expected: impl FnMut(u16, &str) -> bool,
+    ) -> String {
+        eventually(&format!("{line} on {}", self.name), || match self.try_request(line, body) {
+            Some((status, body)) if is_expected(status, &body) => Ok(body),
+            other => Err(other),
+        })
+    }
+
+    #[track_caller]
+    pub(crate) fn json(&self, path: &str) -> Value {
+        self.request_until(&format!("GET {path}"), "", |status, _| status < 500)
+            .parse()
+            .expect(path)
+    }
+
+    pub(crate) fn metric(&self, name: &str) -> u64 {
+        let text = self.request_until("GET /metrics", "", |status, _| status == 200);
+        text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
+    }
+
+    #[track_caller]
+    pub(crate) fn await_ready(&self) {
+        self.request_until("GET /readyz", "", |status, _| status == 200);
+    }
+
+    /// Waits until this node's view of the cluster satisfies `is_expected`.
+    #[track_caller]
+    pub(crate) fn await_cluster(&self, is_expected: impl Fn(&Value) -> bool) -> Value {
+        let is_expected = |status, body: &str| {
+            status == 200 && serde_json::from_str(body).is_ok_and(|cluster| is_expected(&cluster))
+        };
+        let body = self.request_until("GET /v1/cluster?slots=false", "", is_expected);
+        serde_json::from_str(&body).unwrap()
+    }
+
+    #[track_caller]
+    pub(crate) fn put(&self, key: &str, value: &str) {
+        let is_done = |status, _: &str| matches!(status, 200 | 201 | 204);
+        self.request_until(&format!("PUT /v1/keys/{key}"), value, is_done);
+    }
+
+    #[track_caller]
+    pub(crate) fn await_value(&self, key: &str, value: &str) {
+        let line = format!("GET /v1/keys/{key}");
+        self.request_until(&line, "", |status, body| status == 200 && body == value);
+    }
+}
+
+/// Runs a subcommand against a node, and returns its exit code and output.
+pub(crate) fn ringhold(node: &Server, args: &[&str]) -> (Option<i32>, String) {
+    ringhold_at(&node.http, args)
+}
+
+/// Runs a subcommand against an HTTP address, and returns its exit code and output.
+pub(crate) fn ringhold_at(http: &str, args: &[&str]) -> (Option<i32>, String) {
+    let output = subcommand(http).args(args).output().unwrap();
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+/// Returns the binary, with an HTTP address as its endpoint and no other environment.
+pub(crate) fn subcommand(http: &str) -> Command {
+    let mut command = Command::new(EXE);
+    command.env_clear().env("RINGHOLD_ENDPOINT", format!("http://{http}"));
+    command
+}
