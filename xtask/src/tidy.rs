@@ -138,8 +138,8 @@ fn rust_file(name: &str, text: &str, found: &mut Findings) {
         if line.contains("\"/home/") || line.contains("\"/root/") {
             fail("machine-specific absolute path");
         }
-        if is_test && code.contains("sleep(") {
-            fail("a test must wait for an event instead of sleeping");
+        if is_test && (code.contains("sleep(") || code.contains("park_timeout")) {
+            fail("a test must wait for an event instead of sleeping: use `eventually`");
         }
         if is_test && has_fixed_port(line) {
             fail("a test must bind port 0");

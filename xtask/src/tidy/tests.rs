@@ -19,6 +19,7 @@ fn broken_rules_are_found() {
         (&*format!("//! {}\n", "x".repeat(96)), 0),
         (&*format!("//! {}\n", "x".repeat(97)), 1),
         ("//! x\nsleep(1);\n", 1),
+        ("//! x\nthread::park_timeout(PAUSE);\n", 1),
         ("//! x\nbind(\"127.0.0.1:80\");\n", 1),
         ("//! x\nbind(\"127.0.0.1:0\");\n", 0),
     ] {
