@@ -39,6 +39,7 @@ mod resp;
 mod routing;
 #[cfg(feature = "scripts")]
 mod scripts;
+mod server_list;
 mod tls;
 mod users;
 
