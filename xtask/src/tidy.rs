@@ -2,7 +2,7 @@
 //!
 //! - Crates depend on each other only as the table in ARCHITECTURE.md allows. deny.toml restricts
 //!   third-party I/O crates.
-//! - Pure crates are `#![no_std]`, and the top-level modules of `cluster` have no cycle.
+//! - Pure crates are `#![no_std]`, and no further top-level module of any crate joins a cycle.
 //! - Rust files start with `//!`, stay within the length limit, wrap their comments, cite only
 //!   documents that exist, and have no banned identifier, `FIXME` or machine-specific path.
 //! - Tests neither sleep nor bind a fixed port.
@@ -26,8 +26,6 @@ const LINES_WARN: usize = 500;
 const LINES_MAX: usize = 800;
 /// Maximum width of a comment line in characters. Tables and URLs cannot wrap and are exempt.
 const COMMENT_WIDTH_MAX: usize = 100;
-/// The sources of the crate whose top-level modules must have no cycle.
-const ACYCLIC: &str = "crates/cluster/src/";
 /// Crates without `std`.
 const NO_STD: &[&str] = &["types", "ring", "store", "wire"];
 /// Words that identifiers must not contain. docs/glossary.md has the terms to use.
@@ -54,7 +52,7 @@ pub(crate) fn root() -> PathBuf {
 pub(crate) fn run(root: &Path) -> anyhow::Result<Findings> {
     let mut found = Findings::default();
     let mut files = Vec::new();
-    let mut modules = ModuleGraph::default();
+    let mut modules = BTreeMap::<String, ModuleGraph>::new();
     walk(root, &mut files)?;
     for path in &files {
         let name = path.strip_prefix(root)?.to_string_lossy().into_owned();
@@ -64,17 +62,15 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<Findings> {
                 let text = read_to_string(path)?;
                 rust_file(&name, &text, &mut found);
                 cited_documents(root, &name, &text, &mut found);
-                if let Some(path) = name.strip_prefix(ACYCLIC) {
-                    modules.add_file(path, &text);
+                if let Some((folder, path)) = name.split_once("/src/") {
+                    modules.entry(folder.to_owned()).or_default().add_file(path, &text);
                 }
             }
             Some("md") => document(path, &name, &read_to_string(path)?, &mut found),
             _ => {}
         }
     }
-    if let Some(cycle) = modules.cycle() {
-        found.failures.push(format!("{ACYCLIC}: module cycle: {}", cycle.join(" -> ")));
-    }
+    found.failures.extend(modules.iter().flat_map(|(folder, graph)| graph.check(folder)));
     for short in NO_STD {
         let lib = root.join("crates").join(short).join("src/lib.rs");
         if lib.exists() && !read_to_string(&lib)?.contains("no_std") {

@@ -4,6 +4,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::code_of;
 
+/// The modules that are still in a cycle. This list may only shrink.
+const KNOWN: &[(&str, &str)] = &[
+    ("crates/cli", "args cluster manual node status top"),
+    ("crates/membership", "controller discovery entry peers recovery survey"),
+    (
+        "crates/node",
+        "auth commands layout memcache namespaces routing session snapshot state stats \
+         telemetry",
+    ),
+    (
+        "crates/ringhold",
+        "access client cluster http monitoring node peer persistence settings shards shared tls \
+         worker",
+    ),
+    ("crates/shard", "client_registry messaging"),
+    ("crates/sim", "check clock faults history machine swarm system workload"),
+    (
+        "crates/store",
+        "adapt budget entry evict expiry ghost handles item journal large namespace segment \
+         shard sizing spare table usage",
+    ),
+];
+
 /// The top-level modules that each top-level module refers to.
 #[derive(Debug, Default)]
 pub(super) struct ModuleGraph(BTreeMap<String, BTreeSet<String>>);
@@ -14,7 +37,7 @@ impl ModuleGraph {
     /// Tests and comments may refer to any module, so they do not count.
     pub(super) fn add_file(&mut self, path: &str, text: &str) {
         let module: Vec<&str> = path.trim_end_matches(".rs").split('/').collect();
-        if module.contains(&"tests") || module == ["lib"] {
+        if module.contains(&"tests") || module == ["lib"] || module == ["main"] {
             return;
         }
         let without_tests = text.split("\nmod tests {").next().unwrap_or(text);
@@ -25,30 +48,34 @@ impl ModuleGraph {
         self.0.entry(module[0].to_owned()).or_default().extend(targets.map(str::to_owned));
     }
 
-    /// Returns the modules of one cycle, with the first repeated at the end.
-    pub(super) fn cycle(&self) -> Option<Vec<&str>> {
-        let mut acyclic = BTreeSet::new();
-        self.0.keys().find_map(|module| self.cycle_from(module, &mut Vec::new(), &mut acyclic))
+    /// Returns the modules that refer to themselves through others.
+    fn cyclic(&self) -> BTreeSet<&str> {
+        self.0.keys().map(String::as_str).filter(|module| self.reaches_itself(module)).collect()
     }
 
-    fn cycle_from<'g>(
-        &'g self,
-        module: &'g str,
-        path: &mut Vec<&'g str>,
-        acyclic: &mut BTreeSet<&'g str>,
-    ) -> Option<Vec<&'g str>> {
-        if let Some(start) = path.iter().position(|visited| *visited == module) {
-            return Some([&path[start..], &[module]].concat());
+    fn reaches_itself(&self, start: &str) -> bool {
+        let (mut seen, mut pending) = (BTreeSet::new(), vec![start]);
+        while let Some(module) = pending.pop() {
+            let targets = self.0.get(module).into_iter().flatten().map(String::as_str);
+            pending.extend(targets.filter(|target| seen.insert(*target)));
         }
-        if acyclic.contains(module) {
-            return None;
-        }
-        path.push(module);
-        let mut targets = self.0.get(module).into_iter().flatten();
-        let cycle = targets.find_map(|target| self.cycle_from(target, path, acyclic));
-        path.pop();
-        acyclic.insert(module);
-        cycle
+        seen.contains(start)
+    }
+
+    /// Compares the cycles of the crate in `folder` with [`KNOWN`], and describes the differences.
+    pub(super) fn check(&self, folder: &str) -> Vec<String> {
+        let known = KNOWN.iter().filter(|(name, _)| *name == folder);
+        let known: BTreeSet<&str> = known.flat_map(|(_, modules)| modules.split(' ')).collect();
+        let cyclic = self.cyclic();
+        let added = cyclic.difference(&known).map(|module| {
+            format!(
+                "{folder}: `{module}` is in a module cycle: move what the modules share below them"
+            )
+        });
+        let removed = known.difference(&cyclic).map(|module| {
+            format!("{folder}: `{module}` has left its cycle: remove it from {}", file!())
+        });
+        added.chain(removed).collect()
     }
 }
 
@@ -80,6 +107,15 @@ mod tests {
     use super::ModuleGraph;
 
     #[test]
+    fn listed_module_must_still_be_in_a_cycle() {
+        let mut graph = ModuleGraph::default();
+        graph.add_file("messaging.rs", "use crate::client_registry::A;");
+        assert!(graph.check("crates/shard")[0].contains("`client_registry` has left its cycle"));
+        graph.add_file("client_registry.rs", "use crate::messaging::B;");
+        assert!(graph.check("crates/shard").is_empty());
+    }
+
+    #[test]
     fn only_references_in_code_form_a_cycle() {
         for (path, text, is_cycle) in [
             ("b.rs", "use crate::c::C;", false),
@@ -96,7 +132,7 @@ mod tests {
             let mut graph = ModuleGraph::default();
             graph.add_file("a.rs", "use crate::b::B;");
             graph.add_file(path, text);
-            assert_eq!(graph.cycle(), is_cycle.then(|| vec!["a", "b", "a"]), "{path}: {text}");
+            assert_eq!(graph.check("new").len(), if is_cycle { 2 } else { 0 }, "{path}: {text}");
         }
     }
 }
