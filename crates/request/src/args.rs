@@ -1,4 +1,7 @@
 //! The arguments of one command, stored as ranges into a read buffer.
+//!
+//! The parsers here and in the submodules fail with the error reply for the client.
+#![expect(clippy::missing_errors_doc, reason = "every error is the reply to invalid arguments")]
 
 pub mod blocking;
 pub mod collection;
@@ -40,6 +43,7 @@ impl<'a> Args<'a> {
     /// Returns the number of arguments, including the command name.
     #[inline]
     #[must_use]
+    #[expect(clippy::len_without_is_empty, reason = "a command has at least its name")]
     pub fn len(&self) -> usize {
         self.ranges.len()
     }

@@ -117,6 +117,10 @@ impl Engine {
     }
 
     /// Compiles a script and returns its index.
+    ///
+    /// # Errors
+    ///
+    /// The error reply if the source is invalid or exceeds `limits`.
     pub fn compile(&mut self, script: &Arc<Script>, limits: Limits) -> Result<usize, Failure> {
         let idx = self.scripts.len();
         self.vm.enter(limits, None, |lua| {
@@ -138,6 +142,10 @@ impl Engine {
     }
 
     /// Runs script `idx` and appends its result to `out`, which the caller truncates on failure.
+    ///
+    /// # Errors
+    ///
+    /// The error reply if the script fails, is killed or exceeds a limit.
     pub fn run(
         &mut self,
         idx: usize,

@@ -66,7 +66,11 @@ pub trait Host {
     fn is_permitted(&self, id: CommandId, args: Args<'_>) -> bool;
 
     /// Executes a command, writes its whole reply or error to the bytes of the empty `reply`, and
-    /// returns the work done. A failure ends the script, which cannot catch it.
+    /// returns the work done.
+    ///
+    /// # Errors
+    ///
+    /// A failure ends the script, which cannot catch it.
     fn call(
         &mut self,
         args: Args<'_>,
@@ -141,6 +145,10 @@ impl Scripts {
     }
 
     /// Calls `body` with an idle engine. Never blocks, so the caller may hold shard locks.
+    ///
+    /// # Errors
+    ///
+    /// The error of the closure, or the failure to create an engine.
     pub fn with_engine<R>(
         &self,
         body: impl FnOnce(&mut Engine) -> Result<R, Failure>,

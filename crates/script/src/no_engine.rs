@@ -1,5 +1,9 @@
 //! Replaces the engine in a build without the `lua` feature.
-#![expect(clippy::needless_pass_by_ref_mut, reason = "the signatures are those of the engine")]
+#![expect(
+    clippy::needless_pass_by_ref_mut,
+    clippy::missing_errors_doc,
+    reason = "the signatures are those of the engine"
+)]
 
 use std::sync::Arc;
 

@@ -66,6 +66,10 @@ impl Script {
     }
 
     /// Checks the length and the shebang line of `source`, but does not compile it.
+    ///
+    /// # Errors
+    ///
+    /// The error reply if the source is too long or its `#!` line is invalid.
     pub fn new(source: &[u8]) -> Result<Self, Failure> {
         if source.len() > SOURCE_LEN_MAX {
             return Err(Failure::limit_text(

@@ -340,8 +340,8 @@ fn lone_node_allows_undeclared_keys_and_notes_them() {
 #[test]
 fn script_locks_only_the_shard_that_it_needs() {
     let mut world = World::resp().with_single_db1();
-    // A conflicting borrow of this shard would panic.
-    let _ = Box::leak(Box::new(world.shards.read(6)));
+    // A conflicting lock on this shard would panic.
+    Box::leak(Box::new(world.shards.read(6)));
     world.check_eval("return redis.call('set', KEYS[1], 1)", "+OK");
     world.check("SELECT 1\r\n", "+OK\r\n");
     let code = "redis.call('mset', 'a', 1, 'b', 2) redis.call('info') \

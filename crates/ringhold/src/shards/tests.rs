@@ -1,6 +1,5 @@
 //! Concurrency tests of the shards, under the operating system's scheduler or, with
-//! `--cfg shuttle`, under controlled interleavings
-//! (`RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/shuttle cargo test -p ringhold --lib shards::`).
+//! `--cfg shuttle`, under controlled interleavings (`.ci/nightly interleavings`).
 
 mod history;
 mod node;

@@ -53,6 +53,10 @@ pub struct TreesMove<'k> {
 
 impl TreesMove<'_> {
     /// Moves the elements in O(1). Both shards must be held, and the caller deletes the source.
+    ///
+    /// # Errors
+    ///
+    /// [`UpdateError`] if memory is exhausted.
     pub fn run(
         self,
         access: &mut Access<'_>,

@@ -106,6 +106,10 @@ impl ShardState {
     }
 
     /// Replaces the entry at `key`, on a fast path if its slot is being loaded.
+    ///
+    /// # Errors
+    ///
+    /// [`UpdateError`] if memory is exhausted or the value is too long.
     #[inline]
     pub fn put_saved(&mut self, key: Key<'_>, put: Put<'_>, now: Now) -> Result<(), UpdateError> {
         match self.store.insert_backup_entry(self.target_of(key, now), &put, &mut self.log) {
