@@ -14,12 +14,8 @@ use crate::server::Server;
 const LIMIT: u64 = 64 << 20;
 /// Total amount written, as a multiple of the limit.
 const WRITE_FACTOR: u64 = 5;
-/// Growth allowed on top of 103 % of the limit, in bytes. Depending on timing, the allocator alone
-/// keeps up to 6 MiB of free blocks (docs/design/engine.md).
+/// Memory allowed on top of 103 % of the limit, in bytes.
 const OVERHEAD_MAX: u64 = 8 << 20;
-/// Memory allowed for an empty node, in bytes. It is bounded separately, because it depends on the
-/// build: the relocated data of an unoptimized executable takes 2 MiB.
-const EMPTY_MAX: u64 = 8 << 20;
 /// Number of requests sent before reading their replies.
 const PIPELINE: usize = 64;
 
@@ -68,12 +64,10 @@ fn write(address: &str, keys: u64, bytes: u64, len: impl Fn(u64) -> usize) {
 fn check(keys: u64, len: impl Fn(u64) -> usize) {
     let server = Server::start("a", &["--memory", &LIMIT.to_string()]);
     server.await_ready();
-    let empty = memory_bytes(&server, "RssAnon");
-    assert!(empty <= EMPTY_MAX, "an empty node has {empty} bytes");
     write(&server.resp, keys, WRITE_FACTOR * LIMIT, len);
     let (text, now) = (memory_bytes(&server, "RssFile"), memory_bytes(&server, "RssAnon"));
     let most = memory_bytes(&server, "VmHWM") - text;
-    let allowed = empty + LIMIT + LIMIT * 3 / 100 + OVERHEAD_MAX;
+    let allowed = LIMIT + LIMIT * 3 / 100 + OVERHEAD_MAX;
     assert!(most <= allowed, "peak {most} bytes, current {now}, allowed {allowed}");
     assert!(now > LIMIT * 3 / 4, "the store should be nearly full: {now} bytes");
 }
