@@ -3,8 +3,8 @@ ARG RUST_IMAGE=rust:1.95-bookworm
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .
-RUN CARGO_PROFILE_RELEASE_DEBUG=0 cargo build --release --locked -p ringhold-cli \
-    && deploy/rootfs.sh target/release/ringhold /out
+RUN CARGO_PROFILE_DIST_DEBUG=0 cargo build --profile dist --locked -p ringhold-cli \
+    && deploy/rootfs.sh target/dist/ringhold /out
 
 FROM scratch
 COPY --from=build /out/root /

@@ -28,10 +28,10 @@ fn main() -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Runs the benchmark crate in a release build.
+/// Runs the benchmark crate with the `dist` profile.
 fn bench(args: &[&str]) -> anyhow::Result<ExitCode> {
     let status = Command::new(env!("CARGO"))
-        .args(["run", "--quiet", "--release", "--package", "ringhold-bench", "--"])
+        .args(["run", "--quiet", "--profile", "dist", "--package", "ringhold-bench", "--"])
         .args(args)
         .current_dir(tidy::root())
         .status()?;

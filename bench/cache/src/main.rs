@@ -2,7 +2,7 @@
 //! `foyer-memory`.
 //!
 //! ```text
-//! cargo run --release --manifest-path bench/cache/Cargo.toml -- \
+//! cargo run --profile dist --manifest-path bench/cache/Cargo.toml -- \
 //!     [--traces FOLDER] [--quick] [speed] [hits] [memory]
 //! ```
 //!

@@ -1,5 +1,5 @@
-//! Ringhold's benchmarks. `cargo xtask bench NAME` builds this program in release mode and runs it.
-//! Reports are written to `target/bench`.
+//! Ringhold's benchmarks. `cargo xtask bench NAME` builds this program with the `dist` profile and
+//! runs it. Reports are written to `target/bench`.
 
 mod balance;
 mod client;

@@ -230,18 +230,18 @@ pub(crate) fn cpu_nanos(pid: u32) -> anyhow::Result<u64> {
     Ok(sum)
 }
 
-/// Returns the path in `RINGHOLD_EXE`, or builds the release binary and returns its path.
+/// Returns the path in `RINGHOLD_EXE`, or builds the `dist` binary and returns its path.
 #[expect(clippy::disallowed_methods, reason = "the scripts in .ci read the same variable")]
 pub(crate) fn build(root: &Path) -> anyhow::Result<String> {
     if let Ok(path) = std::env::var("RINGHOLD_EXE") {
         return Ok(path);
     }
-    let binary = root.join("target/release/ringhold");
+    let binary = root.join("target/dist/ringhold");
     let status = Command::new(env!("CARGO"))
-        .args(["build", "--quiet", "--release", "--package", "ringhold-cli"])
+        .args(["build", "--quiet", "--profile", "dist", "--package", "ringhold-cli"])
         .current_dir(root)
         .status()?;
-    ensure!(status.success() && binary.exists(), "the release build failed");
+    ensure!(status.success() && binary.exists(), "the dist build failed");
     Ok(binary.to_string_lossy().into_owned())
 }
 

@@ -16,9 +16,9 @@ fn a_free_port_is_not_zero() {
 }
 
 #[test]
-#[ignore = "needs valkey-server and the release build of ringhold, and takes seconds"]
+#[ignore = "needs valkey-server and the dist build of ringhold, and takes seconds"]
 fn comparing_valkey_with_itself_gives_a_ratio_near_one() {
-    let tool = crate::root().join("target/release/ringhold");
+    let tool = crate::root().join("target/dist/ringhold");
     let (a, b) = (start_peer(Peer::Valkey).unwrap(), start_peer(Peer::Valkey).unwrap());
     let row = compare(&tool, &CASES[2], &a, &b, 3, 1).unwrap();
     let median = row["median"].as_f64().unwrap();
