@@ -2,7 +2,7 @@
 
 Usage: install.py [packages|git]...
 
-The builds are unoptimized and share CARGO_TARGET_DIR, by default target/install.
+The builds are unoptimized and share CARGO_TARGET_DIR, by default target/unoptimized.
 """
 
 import contextlib
@@ -12,12 +12,11 @@ import shutil
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 from harness import ROOT, Node, run
 
-PARTS = ["cli", "cluster", "node", "ring", "store", "types", "wire"]
-PUBLIC = ["ringhold", *(f"ringhold-{part}" for part in PARTS)]
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target/install")).resolve()
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target/unoptimized")).resolve()
 MANIFEST = """
 [package]
 name = "consumer"
@@ -30,7 +29,12 @@ tokio = {{ version = "1", features = ["rt", "net", "time"] }}
 
 
 def cargo(folder: Path, *words: str | Path) -> str:
-    env = os.environ | {"CARGO_TARGET_DIR": str(TARGET), "CARGO_PROFILE_DEV_OPT_LEVEL": "0"}
+    env = os.environ | {
+        "CARGO_TARGET_DIR": str(TARGET),
+        "CARGO_INCREMENTAL": "0",
+        "CARGO_PROFILE_DEV_DEBUG": "0",
+        "CARGO_PROFILE_DEV_OPT_LEVEL": "0",
+    }
     return run("cargo", *words, cwd=folder, env=env)
 
 
@@ -46,18 +50,26 @@ def install_and_serve(folder: Path, *source: str | Path) -> None:
         node.stop()
 
 
+def needed_by(name: str, crates: dict[str, Any]) -> set[str]:
+    """Returns a crate and the workspace crates that it is built from."""
+    direct = {it["name"] for it in crates[name]["dependencies"] if it["kind"] != "dev"}
+    return {name}.union(*(needed_by(it, crates) for it in direct if it in crates))
+
+
 def unpack_crates(folder: Path) -> str:
     """Packages the public crates, makes them replace the registry's, and returns their version."""
     clone = folder / "clone"
     run("git", "clone", ROOT, clone)
     crates = json.loads(cargo(clone, "metadata", "--no-deps", "--format-version=1"))["packages"]
-    assert sorted(it["name"] for it in crates if it["publish"] != []) == PUBLIC
+    public = sorted(it["name"] for it in crates if it["publish"] != [])
+    needed = needed_by("ringhold-cli", {it["name"]: it for it in crates})
+    assert public == sorted(needed), f"published: {public}, needed: {sorted(needed)}"
     version: str = crates[0]["version"]
     # Installing them is the verification.
-    cargo(clone, "package", "--locked", "--no-verify", *(f"--package={it}" for it in PUBLIC))
+    cargo(clone, "package", "--locked", "--no-verify", *(f"--package={it}" for it in public))
     shutil.rmtree(clone)
     patches = "[patch.crates-io]\n"
-    for name in PUBLIC:
+    for name in public:
         run("tar", "-xmf", TARGET / f"package/{name}-{version}.crate", "-C", folder)
         for file in "LICENSE-APACHE", "LICENSE-MIT", "README.md":
             packaged = (folder / f"{name}-{version}" / file).read_text()
