@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from harness import HOST, Node, wait_until
+from harness import HOST, Node, run, wait_until
 from load import Load
 
 VARIANTS = ["plain", "secret", "data-dir", "secret+data-dir", "single", "single+secret+data-dir"]
@@ -19,6 +19,7 @@ KEYS = [f"k{number}" for number in range(500)]
 LARGE = "0123456789" * 30_000
 NAMESPACE = {"quota": "16MiB", "default_ttl": "2h", "eviction": False, "ack": "confirm"}
 SETTINGS = {"transfer_rate": 100 << 20, "auto_reset": False}
+# Commands that version 0.0.0 lacks.
 NEW_FEATURES = {
     "HSET hash a 1": ":1",
     "RPUSH list a": ":1",
@@ -37,11 +38,23 @@ SHARED = (
     "MULTI; INCR x#; INCR y#; EXEC; DBSIZE; KEYS x*; EXISTS x# y# z#; DEL x# y#; "
     "FLUSHDB; DBSIZE"
 )
+# For an old build with collections: values that it writes, and commands that edit and read them.
+COLLECTIONS = (
+    "HSET h# a 1 b 2; RPUSH l# a b; SADD s# a; ZADD z# 1 a 2 b; XADD x# 1-1 a 1; "
+    "XGROUP CREATE x# group 0; XREADGROUP GROUP group me STREAMS x# >; SETBIT b# 99 1; PFADD p# a"
+)
+SHARED_COLLECTIONS = (
+    "HINCRBY h# a 1; HINCRBY h# a -1; HMGET h# a b; LPUSH l# c; BLPOP l# 0; LRANGE l# 0 -1; "
+    "SADD s# b; SREM s# b; SMEMBERS s#; ZADD z# 3 c; ZPOPMAX z#; ZRANGE z# 0 -1 WITHSCORES; "
+    "XRANGE x# - +; XPENDING x# group; BITPOS b# 1; PFCOUNT p#; PUBLISH c# hello; "
+    "EVAL \"return redis.call('HLEN', KEYS[1])\" 1 h#"
+)
 
 
 class Cluster:
-    def __init__(self, folder: Path, variant: str) -> None:
+    def __init__(self, folder: Path, variant: str, old: Path) -> None:
         self.variant = variant
+        self.has_collections = run(old, "--version").split()[1] != "0.0.0"
         self.nodes = [Node(name, folder) for name in "abc"]
         (folder / "secret").write_text(secrets.token_hex(32) + "\n")
 
@@ -68,7 +81,16 @@ class Cluster:
         wait_until("the cluster has settled", lambda: all(map(is_settled, self.nodes)))
 
 
-def fill(node: Node) -> None:
+def on_collections(node: Node, commands: str) -> list[str]:
+    """Runs the commands, none of which may fail, on six sets of keys."""
+    replies = node.resp(*(it for n in "012345" for it in commands.replace("#", n).split("; ")))
+    assert not any(it.startswith("-") for it in replies), replies
+    return replies
+
+
+def fill(cluster: Cluster, node: Node) -> None:
+    if cluster.has_collections:
+        on_collections(node, COLLECTIONS)
     node.json("/v1/cluster", "PATCH", SETTINGS)
     node.json("/v1/ns/pages", "PUT", NAMESPACE)
     writes = [f"SET {key} v{key}" for key in KEYS]
@@ -80,7 +102,7 @@ def fill(node: Node) -> None:
         node.json(f"/v1/ns/pages/keys/{key}", "PUT", key)
 
 
-def contents(node: Node) -> dict[str, object]:
+def contents(cluster: Cluster, node: Node) -> dict[str, object]:
     """Reads everything that `fill` wrote, except the deadlines, and runs the shared commands."""
     reads = [f"GET {key}" for key in KEYS]
     namespace = node.json("/v1/ns/pages")
@@ -90,6 +112,8 @@ def contents(node: Node) -> dict[str, object]:
         "namespace": {name: it for name, it in namespace.items() if name.startswith((*NAMESPACE,))},
         "settings": node.json("/v1/cluster?slots=false")["settings"],
     }
+    if cluster.has_collections:
+        found["collections"] = on_collections(node, SHARED_COLLECTIONS)
     with contextlib.closing(node.connect()) as http:
         for key in KEYS[:20]:
             http.request("GET", f"/v1/ns/pages/keys/{key}")
@@ -117,8 +141,8 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
         stack.callback(node.kill)
         cluster.start(node, old)
     cluster.await_replicas()
-    fill(a)
-    expected, deadlines = contents(a), deadlines_ms(a)
+    fill(cluster, a)
+    expected, deadlines = contents(cluster, a), deadlines_ms(a)
     assert min(deadlines) > 0
     load = Load(cluster.nodes)
     stack.callback(load.stop)
@@ -131,7 +155,7 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
             if exe == old:
                 cluster.await_replicas()
         for entry in cluster.nodes:
-            for name, found in contents(entry).items():
+            for name, found in contents(cluster, entry).items():
                 assert found == expected[name], (entry.name, name, found, expected[name])
         # Nodes agree on the wall time only to within 50 ms.
         assert all(abs(x - y) <= 100 for x, y in zip(deadlines_ms(node), deadlines, strict=True))
@@ -144,11 +168,13 @@ def upgrade(cluster: Cluster, old: Path, new: Path, stack: contextlib.ExitStack)
         restart(a, old)
     for node in a, b:
         restart(node, new, *flags)
-        check_features_are_refused(node)
+        if not cluster.has_collections:
+            check_features_are_refused(node)
     restart(c, new, *flags)
     if rolls_back_late:
         restart(c, old)
-        check_features_are_refused(a)
+        if not cluster.has_collections:
+            check_features_are_refused(a)
         restart(c, new)
     for node, (command, reply) in zip(itertools.cycle(cluster.nodes), NEW_FEATURES.items()):
         assert node.resp(command) == [reply], command
@@ -167,11 +193,11 @@ def replace_single_node(
     stack.callback(a.kill)
     stack.callback(b.kill)
     cluster.start(a, old)
-    fill(a)
-    expected = contents(a)
+    fill(cluster, a)
+    expected = contents(cluster, a)
     cluster.start(b, new)
     a.stop()
-    assert contents(b) == expected
+    assert contents(cluster, b) == expected
     assert b.resp(*NEW_FEATURES) == list(NEW_FEATURES.values())
     print("  the new node has everything", flush=True)
 
@@ -185,7 +211,7 @@ def main() -> None:
         with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
             try:
                 scenario = replace_single_node if "single" in variant else upgrade
-                scenario(Cluster(Path(folder), variant), old, new, stack)
+                scenario(Cluster(Path(folder), variant, old), old, new, stack)
             except Exception:
                 for log in sorted(Path(folder).glob("*.log")):
                     print(f"== {log.name}\n{log.read_text()}")
