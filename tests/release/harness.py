@@ -35,24 +35,24 @@ def wait_until(what: str, is_done: Callable[[], object]) -> None:
         time.sleep(0.1)
 
 
-def free_ports() -> Iterator[int]:
+def free_ports(first: int) -> Iterator[int]:
     """Yields ports below the ephemeral range, which stay free while their node restarts."""
-    for port in range(24000, 25000):
+    for port in range(first, first + 1000):
         with contextlib.suppress(OSError):
             socket.create_server((HOST, port)).close()
             yield port
 
 
-PORTS = free_ports()
+PORTS = free_ports(24000)
 
 
 class Node:
     """A server that keeps its name and addresses across restarts."""
 
-    def __init__(self, name: str, folder: Path) -> None:
+    def __init__(self, name: str, folder: Path, ports: Iterator[int] = PORTS) -> None:
         self.name = name
         self.log = folder / f"{name}.log"
-        self.ports = {kind: next(PORTS) for kind in ("http", "resp", "resp-cluster", "peer")}
+        self.ports = {kind: next(ports) for kind in ("http", "resp", "resp-cluster", "peer")}
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, exe: str | Path, *flags: str) -> None:

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from harness import ROOT, Node, run
+from harness import ROOT, Node, free_ports, run
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target/unoptimized")).resolve()
 MANIFEST = """
@@ -40,7 +40,8 @@ def cargo(folder: Path, *words: str | Path) -> str:
 
 def install_and_serve(folder: Path, *source: str | Path) -> None:
     cargo(folder, "install", "--debug", "--locked", "--root", folder, *source)
-    exe, node = folder / "bin/ringhold", Node("a", folder)
+    # These ports are apart from those of the upgrade test, which may run at the same time.
+    exe, node = folder / "bin/ringhold", Node("a", folder, free_ports(25000))
     with contextlib.ExitStack() as stack:
         stack.callback(node.kill)
         node.start(exe)
