@@ -120,18 +120,18 @@ await_lanes() {
 # summary NAME...: fails unless each of these steps passed or was skipped.
 summary() {
     local name outcome seconds tested detail
-    local -A count=([passed]=0 [failed]=0 [skipped]=0 [started]=0)
+    local -A totals=([passed]=0 [failed]=0 [skipped]=0 [started]=0)
     for name; do
         [[ -f $state/$name.result ]] || continue
         read -r outcome seconds tested detail <"$state/$name.result"
-        count[$outcome]=$((count[$outcome] + 1))
+        totals[$outcome]=$((totals[$outcome] + 1))
         case $outcome in
         passed) detail=$(sed -n 's/^skip \(.*\) (needs.*/without \1/p' "$state/$name.log" | paste -sd ';') ;;
         failed | started) detail=$state/$name.log ;;
         esac
         printf '%-7s %-38s %5s s  %s  %s\n' "$outcome" "$name" "$seconds" "$tested" "$detail"
     done
-    echo "${count[passed]} passed, ${count[failed]} failed, ${count[skipped]} skipped," \
-        "${count[started]} unfinished"
-    ((count[failed] + count[started] == 0))
+    echo "${totals[passed]} passed, ${totals[failed]} failed, ${totals[skipped]} skipped," \
+        "${totals[started]} unfinished"
+    ((totals[failed] + totals[started] == 0))
 }
