@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from cluster import TIMEOUT_SECONDS, Node, Relay, cluster, wait_until
+from cluster import Node, Relay, cluster, wait_until
 
 SCENARIOS = {file.stem: file for file in sorted(Path(__file__).parent.glob("scenarios/*.*"))}
 INTERPRETERS = {
@@ -18,6 +18,8 @@ INTERPRETERS = {
     ".py": [sys.executable],
     ".rb": ["ruby", "-W0"],
 }
+# This only ends a scenario that hangs. The longest one takes minutes on a busy host.
+SCENARIO_SECONDS_MAX = 900
 # These scenarios retry failed requests, so they keep running during a failover.
 RETRYING = {"redis-py-retry"}
 # These scenarios store no keys, or have a worker that always has a request in flight, so
@@ -43,7 +45,7 @@ def run(name: str, node: Node, before_request: Callable[[Relay], None] = lambda 
     variable, label = ("MEMCACHED_PORT", "memcached clients") if is_memcached else ("PORT", "RESP")
     with contextlib.closing(Relay(node, label, before_request)) as relay:
         result = subprocess.run(
-            ["timeout", str(TIMEOUT_SECONDS), *INTERPRETERS[file.suffix], str(file)],
+            ["timeout", str(SCENARIO_SECONDS_MAX), *INTERPRETERS[file.suffix], str(file)],
             env=os.environ | {variable: str(relay.port)},
             stdin=subprocess.DEVNULL,
             capture_output=True,
