@@ -140,10 +140,7 @@ class Migration(Servers):
         fill_small(source)
         fill_large(source)
         self.check_import(source)
-        self.check_migrate(source, ["ttls:large", "stream:large"])
-        assert "ringhold import" in call(
-            self.target, "RESTORE", "k", 0, call(source, "DUMP", "set:large")
-        )
+        self.check_migrate(source, ["ttls:large", "stream:large", "set:large"])
 
     def check_cluster(self, program: str) -> None:
         buses = [free_port() for _ in range(2)]
