@@ -1,5 +1,5 @@
-//! Fuzzes snapshots and backups. Input is either rejected, or leaves a valid store that can be saved
-//! and restored again.
+//! Fuzzes snapshots and backups. Input is either rejected, or leaves a valid store that can be
+//! saved and restored again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -2,8 +2,8 @@
 //! and its shards.
 //!
 //! [`MemberMachine`] takes the current time and one input, and returns the connections to open, the
-//! frames to send and the data to write. The caller owns the shards ([`MemberShards`]) because other
-//! threads use them too. Their outgoing messages come back as [`Input::Messages`].
+//! frames to send and the data to write. The caller owns the shards ([`MemberShards`]) because
+//! other threads use them too. Their outgoing messages come back as [`Input::Messages`].
 //!
 //! This crate knows no client command. It has no sockets, files or timers, so the server and the
 //! simulator run the same code.
@@ -151,7 +151,8 @@ pub enum Output {
     /// [`receive`]) and report [`Input::Heard`] instead of [`Input::Received`]. The end of the
     /// connection must still be reported.
     ReplicationOpen { connection: u64, from: Member },
-    /// From now on, this inbound connection carries only [`ringhold_request::forward_frame`] frames.
+    /// From now on, this inbound connection carries only [`ringhold_request::forward_frame`]
+    /// frames.
     ///
     /// Once all earlier outputs are performed, any thread may read it directly and report
     /// [`Input::HeardRequests`], bypassing [`Input::Received`] and [`Output::Request`]. The end of

@@ -105,7 +105,8 @@ pub(crate) enum PeerOutput {
     ChannelOpen { to: Member, lane: Lane, connection: u64 },
     /// From now on, this inbound connection carries only replication messages.
     ReplicationOpen { connection: u64, from: Member },
-    /// From now on, this inbound connection carries only [`ringhold_request::forward_frame`] frames.
+    /// From now on, this inbound connection carries only [`ringhold_request::forward_frame`]
+    /// frames.
     RequestsOpen { connection: u64, from: Member },
     /// A connection to a member was refused, so its process is gone.
     Refused { member: Member },
@@ -272,8 +273,8 @@ impl Peers {
         }
     }
 
-    /// Sends a [`ringhold_request::forward_frame`] frame, or emits [`PeerOutput::Unsent`] if that is
-    /// impossible.
+    /// Sends a [`ringhold_request::forward_frame`] frame, or emits [`PeerOutput::Unsent`] if that
+    /// is impossible.
     pub(crate) fn send_request(
         &mut self,
         now: Instant,

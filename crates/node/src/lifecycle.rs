@@ -1,4 +1,5 @@
-//! Takes a node's shards through the views of its cluster. The server and the simulator both run it.
+//! Takes a node's shards through the views of its cluster. The server and the simulator both run
+//! it.
 //!
 //! ```text
 //! Start::Restart ──▶ Restarting ─────────── the map lists another node ───────────┐

@@ -1,7 +1,8 @@
 //! Deferral of commands that cannot complete now.
 //!
-//! A command is deferred if it would exceed the buffer budget ([`ringhold_request::buffer_budget`]). A
-//! long-running command defers itself after each step until it is done.
+//! A command is deferred if it would exceed the buffer budget
+//! ([`ringhold_request::buffer_budget`]). A long-running command defers itself after each step
+//! until it is done.
 
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_request::error::Failure;

@@ -1,4 +1,5 @@
-//! Commands about the node and its cluster. This file has the small ones: `TIME`, `ROLE` and `WAIT`.
+//! Commands about the node and its cluster. This file has the small ones: `TIME`, `ROLE` and
+//! `WAIT`.
 #![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 pub(super) mod acl;

@@ -1,5 +1,5 @@
-//! Charges connections to the [buffer budget](ringhold_request::buffer_budget) after a batch, and defers
-//! requests while the budget is full.
+//! Charges connections to the [buffer budget](ringhold_request::buffer_budget) after a batch, and
+//! defers requests while the budget is full.
 
 use ringhold_request::buffer_budget::FREE_LEN_MAX;
 use ringhold_types::time::Now;

@@ -1,4 +1,5 @@
-//! The steps around a request that uses [messaging](ringhold_shard::messaging), and the output of pushes.
+//! The steps around a request that uses [messaging](ringhold_shard::messaging), and the output of
+//! pushes.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Reads, touches, and the recache flags of `mg`.
 //!
-//! The client that gets `W` holds the key's [fill lease](ringhold_shard::fill_leases), and the others
-//! get `Z`. On a miss memcached stores an empty item for this purpose. Here only the reply looks
-//! like one, so that other clients never read an empty value.
+//! The client that gets `W` holds the key's [fill lease](ringhold_shard::fill_leases), and the
+//! others get `Z`. On a miss memcached stores an empty item for this purpose. Here only the reply
+//! looks like one, so that other clients never read an empty value.
 
 use ringhold_request::error::Failure;
 use ringhold_request::output::Output;

@@ -1,5 +1,5 @@
-//! Runs the shards' [`Lifecycle`] on the cluster thread: the timed waits for locks, the work that is
-//! left to the applier, and the log lines.
+//! Runs the shards' [`Lifecycle`] on the cluster thread: the timed waits for locks, the work that
+//! is left to the applier, and the log lines.
 //!
 //! Every wait for a lock is bounded, because a request may hold shards and routes for minutes.
 

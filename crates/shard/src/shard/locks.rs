@@ -44,11 +44,12 @@ pub trait Delivery: Debug {
         self.send_request(to, frame.to_vec());
     }
 
-    /// Delivers a [`ringhold_request::forward_frame`] frame to this member, `me`, as if a peer had sent it.
+    /// Delivers a [`ringhold_request::forward_frame`] frame to this member, `me`, as if a peer had
+    /// sent it.
     fn send_to_self(&self, me: Member, frame: Vec<u8>);
 
-    /// Returns the bytes of long replies ([`ringhold_request::forward_frame::long_reply_len`]) in class
-    /// `class` that are queued for `to`. The recipient may be this member, `me`.
+    /// Returns the bytes of long replies ([`ringhold_request::forward_frame::long_reply_len`]) in
+    /// class `class` that are queued for `to`. The recipient may be this member, `me`.
     fn undelivered_len(&self, to: Member, me: Member, class: SizeClass) -> usize;
 }
 

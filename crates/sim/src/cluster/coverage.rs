@@ -4,8 +4,9 @@
 //! The shares assume several dozen full-length seeds. The prefix of an event gives its source:
 //!
 //! - `map`: commands of the metadata log.
-//! - `fence`, `report`, `removal`, `death`, `memory`, `leader`, `session`, `reply`, `relay`, `lifecycle`
-//!   and `hot-key-lease`: branches of the protocol ([`ringhold_cluster::testing::coverage`]).
+//! - `fence`, `report`, `removal`, `death`, `memory`, `leader`, `session`, `reply`, `relay`,
+//!   `lifecycle` and `hot-key-lease`: branches of the protocol
+//!   ([`ringhold_cluster::testing::coverage`]).
 //! - `fault`: the simulator's generic faults.
 //! - `own`: the cluster-specific faults in [`super::faults`].
 

@@ -1,8 +1,9 @@
 //! Lets a long read yield to other clients.
 //!
 //! The command builds its reply in steps. After each one it saves its [`Progress`] in the session
-//! and [defers](crate::commands::deferral) itself, which releases its locks until the next batch. Admission
-//! is checked for every step, and the reply waits for the commits that the last step finds.
+//! and [defers](crate::commands::deferral) itself, which releases its locks until the next batch.
+//! Admission is checked for every step, and the reply waits for the commits that the last step
+//! finds.
 
 use ringhold_request::error::Failure;
 use ringhold_types::entry::Version;

@@ -293,7 +293,8 @@ impl<'o> Task<'o> {
     }
 
     /// Replies with the elements at `ranks`, starting at `from`. A read that replies with nothing
-    /// else can [yield](crate::commands::collections::long_read) here. Of a hash, all ranks must be read.
+    /// else can [yield](crate::commands::collections::long_read) here. Of a hash, all ranks must be
+    /// read.
     pub(crate) fn range(
         &mut self,
         shape: Shape,

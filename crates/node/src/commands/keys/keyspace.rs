@@ -215,8 +215,8 @@ pub(crate) fn keys(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Lists keys from `from` on, as a [long read](crate::commands::collections::long_read). Ends after examining `count_max`
-/// keys, or once the listed ones exceed `len_max` bytes.
+/// Lists keys from `from` on, as a [long read](crate::commands::collections::long_read). Ends after
+/// examining `count_max` keys, or once the listed ones exceed `len_max` bytes.
 fn list(
     call: &mut Call<'_, '_>,
     from: ScanPosition,

@@ -1,4 +1,5 @@
-//! The [commands that combine collections](crate::commands::collections::gather), with keys on several members.
+//! The [commands that combine collections](crate::commands::collections::gather), with keys on
+//! several members.
 //!
 //! The sources are read one after another, so they are not a snapshot. The result is then written
 //! in one step. A destination that is also a source is replaced only if it has not changed since it

@@ -18,8 +18,8 @@ pub(crate) const PEER_REPLIES_LEN_MAX: usize = 8 * 1024 * 1024;
 /// How long a request that is next in line waits for reply memory before it fails.
 pub(crate) const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The share of the [buffer budget](ringhold_request::buffer_budget) that a long reply needs in order to be
-/// kept.
+/// The share of the [buffer budget](ringhold_request::buffer_budget) that a long reply needs in
+/// order to be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
     /// Nothing, because the reply fits the connection's free allowance or is not expected.

@@ -1,5 +1,5 @@
-//! Runs the shipped [`Lifecycle`] on a simulated node, as `ringhold::cluster::shards` does on a real
-//! one. A lock cannot be taken while a stalled worker holds it.
+//! Runs the shipped [`Lifecycle`] on a simulated node, as `ringhold::cluster::shards` does on a
+//! real one. A lock cannot be taken while a stalled worker holds it.
 
 use std::rc::Rc;
 use std::sync::Arc;

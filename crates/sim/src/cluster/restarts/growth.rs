@@ -1,8 +1,8 @@
 //! The system `cluster-growth`: one node serves alone and may restart, and then others join it.
 //!
 //! This takes the first node through every mode of its lifecycle under load. In half of the seeds a
-//! second database has to become `single` before another node may receive data. No slot may be reset
-//! unless the node was killed while it had the only replicas.
+//! second database has to become `single` before another node may receive data. No slot may be
+//! reset unless the node was killed while it had the only replicas.
 
 use std::rc::Rc;
 
