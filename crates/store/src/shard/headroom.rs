@@ -130,7 +130,8 @@ impl Shard {
     }
 
     /// The last resort when nothing can be evicted: reclaims space in the namespace at index
-    /// `only`, or in any namespace with protected entries. Returns whether it made progress.
+    /// `only`, or in any namespace with protected entries or cleared slots. Returns whether it made
+    /// progress.
     pub(super) fn reclaim_any(
         &mut self,
         only: Option<usize>,
@@ -140,7 +141,7 @@ impl Shard {
         let context = &mut self.normal;
         self.stores.iter_mut().enumerate().any(|(idx, store)| {
             only.is_none_or(|only| only == idx)
-                && store.eviction != Eviction::All
+                && (store.eviction != Eviction::All || !store.detached.is_empty())
                 && context.evacuations_left() > 0
                 && store.reclaim_any(context, log, now)
         })

@@ -510,6 +510,30 @@ fn full_backup_without_primary_slots_gets_memory_from_the_primary() {
     assert!(first.removed().evicted > 0, "the entries do not all fit");
 }
 
+/// A transfer that starts over clears its slot. If that space did not count, a returning node would
+/// make its primaries evict entries for which it has memory.
+#[test]
+fn backup_with_nothing_to_evict_reclaims_cleared_slots_before_its_next_tick() {
+    let (mut backup, value) = (shard().0, [b'v'; 2000]);
+    let slots = [Slot::of_key(b"0"), Slot::of_key(b"1")];
+    let names = Vec::from_iter((0..3000).map(|number| format!("{{{}}}{number}", number % 2)));
+    slots.iter().for_each(|slot| backup.store.set_role(*slot, Role::Backup));
+    backup.with_version(Version(1), |backup| {
+        for name in &names {
+            let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
+            backup.update(key(0, name.as_bytes()), START, |_| decision).unwrap();
+        }
+        backup.store.clear(NamespaceId(0), slots[1], &mut backup.log);
+    });
+    let need = backup.store().limit() / 3;
+    assert!(!backup.store().can_fit_replicated(slots[1], need));
+    while !backup.store().can_fit_replicated(slots[1], need) {
+        assert!(backup.evict_one(START), "half of the memory in use is cleared");
+    }
+    assert_eq!(backup.store().stats().entries, 1500);
+    backup.check_invariants();
+}
+
 #[test]
 fn standalone_data_is_kept_and_synced_to_a_new_member() {
     let (single_node_map, both, newcomer) = with_newcomer();
