@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use ringhold_request::client_policy::command::CommandRules;
 use ringhold_shard::access::Access;
 use ringhold_shard::prefetch::prefetch_keys;
 use ringhold_wire::resp::table::{CommandId, Traits};
@@ -118,7 +119,12 @@ impl RequestBatch {
         if self.is_awaiting_users && session.is_client() && self.depends_on_users(idx) {
             let (routes, latest) = (ctx.map(|it| it.view), node.latest_view.get());
             let view = routes.or(latest.as_deref()).expect("a node that awaits a map has a view");
-            return Some(self.hold_for_map(idx, session, RouteContext { shards, node, now, view }));
+            let outcome = self.hold_for_map(idx, session, RouteContext { shards, node, now, view });
+            // The rest of a pipeline would run outside its transaction, or in another database.
+            if outcome == RouteOutcome::Done && self.sets_connection_state(idx) {
+                session.disposition = Disposition::Close;
+            }
+            return Some(outcome);
         }
         if let (Some((id, args)), ProtocolState::Resp(resp), None) =
             (self.command_of(idx), &mut session.protocol, &session.forwarded)
@@ -160,6 +166,11 @@ impl RequestBatch {
                 RequestKind::Http { .. } | RequestKind::Memcache { .. }
             ),
         }
+    }
+
+    fn sets_connection_state(&self, idx: usize) -> bool {
+        self.command_of(idx)
+            .is_some_and(|(_, args)| CommandRules::of(args.get(0), args.get(1)).needs_connection)
     }
 
     fn audit(&self, idx: usize, reply_start: usize, session: &Session, node: &NodeState) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::view::View;
 use ringhold_types::prng::Prng;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
 use super::{World, send_all};
 use crate::auth::file::AclFile;
@@ -211,5 +211,22 @@ fn requests_wait_until_the_stored_users_are_known() {
         world.node.users.follow(&map, &world.node.namespaces);
         world.run_batch(b"");
         assert!(world.batch.output().bytes.starts_with(refusal.as_bytes()));
+    }
+}
+
+#[test]
+fn pipeline_ends_at_a_change_of_its_connection_that_times_out_before_the_first_map() {
+    for first in ["MULTI", "WATCH k", "SELECT 1", "AUTH user password", "HELLO 3", "GET k"] {
+        let mut world = World::resp();
+        world.node.latest_view.set(View::of_non_member());
+        world.node.users.await_map();
+        world.check(&format!("{first}\r\nPING\r\n"), "");
+        world.now.instant = world.now.instant.after(Duration::from_secs(10));
+        let (rest, disposition) = match first {
+            "GET k" => ("+PONG\r\n", Disposition::Open),
+            _ => ("", Disposition::Close),
+        };
+        world.check("", &format!("-CLUSTERDOWN The cluster is down\r\n{rest}"));
+        assert_eq!(world.one.0.disposition(), disposition, "{first}");
     }
 }
