@@ -96,6 +96,9 @@ pub(crate) fn run(root: &Path, flags: &[&str]) -> anyhow::Result<()> {
     let trend = growth.map_or_else(|| "too few rounds".to_owned(), |it| format!("{it:+.1} MiB"));
     let Load { write_count, failed_count, .. } = load;
     writeln!(text, "\n{write_count} writes, {failed_count} errors. Growth: {trend}.")?;
+    if growth.is_none() {
+        writeln!(text, "skip growth (needs {JUDGED_ROUNDS_MIN} rounds)")?;
+    }
     let topic = Topic { name: "soak", title: "Resident memory of the largest node" };
     let command = format!("cargo xtask bench soak {}", flags.join(" "));
     report::write(root, topic, &command, &text, &json!({ "means": means, "peak": peak }))?;

@@ -2,8 +2,8 @@
 //! diverge.
 //!
 //! A [`ShardState`] executes operations on its keys and stamps every change with the slot's next
-//! version. Changes take `&mut self` and lookups take `&self`. The server wraps it in a lock, and
-//! the simulator needs none.
+//! version. Changes take `&mut self` and lookups take `&self`. [`locks::Shards`] puts it behind a
+//! lock.
 //!
 //! Invariant: the version of a slot never decreases.
 

@@ -75,7 +75,7 @@ impl Broker {
         }
     }
 
-    /// Handles a [link frame](crate::messaging::is_link_frame). One that is invalid, or whose
+    /// Handles a [link frame](ringhold_request::forward_frame::is_link_frame). One that is invalid, or whose
     /// sender is not in the map yet, counts as lost.
     pub fn receive(&self, from: Member, frame: &[u8], clients: &Clients, now: Instant) {
         let state = &mut *self.lock_at(now);
