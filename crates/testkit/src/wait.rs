@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 /// Timeout of every wait. It is just below the minute after which a node gives up on a stalled
 /// connection, so that this last resort cannot make a test pass.
 pub const DEADLINE: Duration = Duration::from_secs(55);
+/// Timeout of a wait for an idle connection to close. After 30 s, the control plane would close it
+/// for lack of a request.
+pub const IDLE_DEADLINE: Duration = Duration::from_secs(25);
 /// The pause after the first poll. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(50);

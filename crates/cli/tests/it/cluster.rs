@@ -113,20 +113,15 @@ fn sole_voter_of_two_nodes_restarts_without_data_loss() {
     b.await_cluster(is_replicated_pair);
     // The survivor becomes the voter and is killed next.
     let mut nodes = [a, b];
-    let resets = |node: &Server| node.metric("ringhold_cluster_slot_resets_total");
+    nodes[0].put("greeting", "hello");
     for _ in 0..3 {
-        // If the host delays the last heartbeats, the survivor cannot know that its data is
-        // current. It must then reset the slots, and the round does not count.
-        eventually("a takeover resets no slot", || {
-            nodes[0].put("greeting", "hello");
-            nodes[1].await_cluster(|cluster| is_replicated_pair(cluster) && is_even(cluster));
-            let before = resets(&nodes[1]);
-            nodes[0].restart();
-            nodes[0].await_cluster(is_replicated_pair);
-            nodes.swap(0, 1);
-            resets(&nodes[0]) == before
-        });
+        // A takeover keeps the data only if heartbeats were timely until the exit, and moving slots
+        // is what delays them.
+        nodes[1].await_cluster(|cluster| is_replicated_pair(cluster) && is_even(cluster));
+        nodes[0].restart();
         nodes.iter().for_each(|node| node.await_value("greeting", "hello"));
+        nodes[0].await_cluster(is_replicated_pair);
+        nodes.swap(0, 1);
     }
 }
 

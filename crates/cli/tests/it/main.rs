@@ -157,13 +157,13 @@ fn bench_fails_when_the_server_is_gone() {
 #[test]
 fn open_loop_sends_at_the_requested_rate() {
     // A pause of the host distorts a run, whereas wrong pacing distorts all of them.
-    eventually("a run has the rate", || {
+    let rates = [(); 3].map(|()| {
         let (code, report) =
             check(MockBehavior::Correct, &["--rate", "4000", "--duration", "500ms"]);
         assert_eq!(code, 0, "{report}");
-        let throughput = report["throughput"].as_f64().unwrap();
-        (2000.0..4500.0).contains(&throughput).then_some(()).ok_or(throughput)
+        report["throughput"].as_f64().unwrap()
     });
+    assert!(rates.iter().any(|rate| (2000.0..4500.0).contains(rate)), "{rates:?}");
 }
 
 #[test]

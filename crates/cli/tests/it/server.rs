@@ -131,7 +131,7 @@ impl Server {
 
     #[track_caller]
     pub(crate) fn json(&self, path: &str) -> Value {
-        self.request_until(&format!("GET {path}"), "", |status, _| status < 500)
+        self.request_until(&format!("GET {path}"), "", |status, _| status != 503)
             .parse()
             .expect(path)
     }

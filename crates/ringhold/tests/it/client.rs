@@ -294,7 +294,8 @@ async fn increment_counters(client: Client, name: usize, should_stop: Arc<Atomic
             Err(ClientError::Unknown { .. }) => unknown += 1,
             Err(error) => panic!("{error}"),
         }
-        next_poll().await;
+        // One task always has a request in flight, and the others leave CPU time to the nodes.
+        if name == 0 { tokio::task::yield_now().await } else { next_poll().await }
     }
     [acknowledged, acknowledged + unknown]
 }
@@ -320,7 +321,7 @@ fn increment_during(
                 let client = match counter_client {
                     CounterClient::InProcess(client) => client,
                     CounterClient::Remote(transport) => {
-                        let builder = Client::builder().transport(transport).timeout(DEADLINE);
+                        let builder = Client::builder().transport(transport);
                         builder.connect(seeds).await.expect("the client connects")
                     }
                 };
@@ -527,7 +528,7 @@ fn cancel_some_reads(node: &Node, transport: Transport) {
         let client = connect_over(transport, std::slice::from_ref(node)).await;
         let keys: Vec<String> = (0..200).map(|number| format!("k{number}")).collect();
         client.set_many(keys.iter().map(|key| (key, key))).await.expect("the keys are stored");
-        for round in 0..9 {
+        for round in 0..50 {
             for (idx, key) in keys.iter().enumerate() {
                 let mut read = pin!(client.get(key));
                 if idx % 3 == round % 3 {

@@ -588,6 +588,10 @@ fn incomplete_request_times_out_with_an_error() {
         ["GET k", "*2\r\n$3\r\nGET\r\n$5\r\nk", "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\nvv"]
             .map(|half| (begin(&node.resp()[0], half), half));
     let mut idle = [node.http(), node.http(), node.resp()].map(|it| Client::connect(&it[0]));
+    idle[0]
+        .stream
+        .set_read_timeout(Some(ringhold_testkit::IDLE_DEADLINE))
+        .expect("the timeout is valid");
     // Control plane connections have the same idle timeout.
     assert_eq!(fetch(&mut idle[0], "GET /livez", "", "").0, 200);
     for (mut client, half) in requests {

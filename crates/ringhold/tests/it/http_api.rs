@@ -736,6 +736,10 @@ fn malformed_request_after_hand_over_gets_a_problem_response() {
     let node = ringhold::Node::start(&short_timeout).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
     assert_eq!(fetch(&mut client, "GET /livez").0, 200);
+    client
+        .stream
+        .set_read_timeout(Some(ringhold_testkit::IDLE_DEADLINE))
+        .expect("the timeout is valid");
     client.send("GET /livez HT");
     let (head, problem) = client.response();
     assert!(head.starts_with("HTTP/1.1 408 "), "{head}");

@@ -118,7 +118,8 @@ fn read_own_writes(node: &Node, transport: Transport) {
             other.await.expect("the task finishes");
         }
         let before = client.near_stats();
-        while client.near_stats().hits == before.hits {
+        for attempt in (0..).take_while(|_| client.near_stats().hits == before.hits) {
+            assert!(attempt < 20, "a repeated read is served locally");
             assert_eq!(
                 [number(&client, "near:mine").await, number(&client, "near:mine").await],
                 [1999; 2]

@@ -178,13 +178,13 @@ fn cluster_memory_setting_applies_unless_the_node_sets_its_own() {
     let before = limit(&mut clients[0]);
     for memory in [24 << 20, 48 << 20] {
         apply_change(&mut clients[0], "PATCH /v1/cluster", &format!("{{\"memory\":{memory}}}"));
-        eventually("the limit applies", || limit(&mut clients[0]) == memory);
+        assert_eq!(limit(&mut clients[0]), memory);
         assert_eq!(limit(&mut clients[1]), before);
     }
     let (_, refused) = send_json(&mut clients[0], "PATCH /v1/cluster", "{\"memory\":1000}");
     assert_eq!(refused["code"], "bad-setting");
     apply_change(&mut clients[0], "PATCH /v1/cluster", "{\"memory\":0}");
-    eventually("the limit is reset", || clients.iter_mut().all(|client| limit(client) == before));
+    assert!(clients.iter_mut().all(|client| limit(client) == before));
     second.stop();
     first.stop();
 }

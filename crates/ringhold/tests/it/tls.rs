@@ -68,8 +68,10 @@ fn check(stream: &mut Transport<TcpStream>, request: &str, reply: &str) {
 
 #[track_caller]
 fn await_close(client: &mut Client) {
-    // After 30 s, the control plane would close the connection for lack of a request.
-    client.stream.set_read_timeout(Some(Duration::from_secs(25))).expect("the timeout is valid");
+    client
+        .stream
+        .set_read_timeout(Some(ringhold_testkit::IDLE_DEADLINE))
+        .expect("the timeout is valid");
     let read = client.stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
     assert!(matches!(read, Ok(_) | Err(ErrorKind::ConnectionReset)), "{read:?}");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use ringhold_testkit::Client;
+use ringhold_testkit::{Client, eventually};
 use serde_json::Value;
 
 use crate::server::Server;
@@ -56,6 +56,15 @@ pub(super) fn collect(exe: &Path) -> Facts {
         text.contains(r#"{protocol="http",family="string",access="write"}"#)
             && text.contains("namespace_entries{")
     });
+    // The overview has latencies only while its last interval has sampled requests.
+    let status = eventually("the status has latencies", || {
+        (0..32).for_each(|number| first.put(&format!("k{number}"), "v"));
+        let status: Value =
+            stdout(exe, &["status", "--json", "--endpoint", &endpoint]).parse().unwrap();
+        let overview = &status["overview"];
+        (overview.is_null() || overview["total"]["p99_us"].is_number()).then_some(status)
+    });
+    json_fields("json ringhold status ", &status, &mut facts);
     metrics(&text, &mut facts);
     resp(&first, &mut facts);
     facts

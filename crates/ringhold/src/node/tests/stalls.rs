@@ -63,8 +63,11 @@ fn writes_wait_for_a_node_whose_locks_a_long_request_holds() {
     });
     let set = runtime.spawn(async move { library.set("key", "value").await.map(drop) });
     let end = boot_time().after(Duration::from_secs(7));
-    let hold = move || eventually("the timeouts pass", || boot_time() >= end);
-    runtime.block_on(runtime.spawn_blocking(hold)).unwrap();
+    // This thread must keep running, or the watchdog would take it for a stuck one.
+    eventually("the timeouts pass", || {
+        runtime.block_on(tokio::task::yield_now());
+        boot_time() >= end
+    });
     let after = other.status.view().unwrap();
     drop((shards, routes));
     busy.watchdog.end(busy.workers);
