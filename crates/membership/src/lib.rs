@@ -148,8 +148,8 @@ pub enum Output {
     /// From now on, this inbound connection carries only replication messages.
     ///
     /// The owner of the shards may read it directly ([`crate::peers::messages_in`],
-    /// [`receive`]) and report [`Input::Heard`] instead of [`Input::Received`]. The end of the
-    /// connection must still be reported.
+    /// [`ringhold_shard::member::receive`]) and report [`Input::Heard`] instead of
+    /// [`Input::Received`]. The end of the connection must still be reported.
     ReplicationOpen { connection: u64, from: Member },
     /// From now on, this inbound connection carries only [`ringhold_request::forward_frame`]
     /// frames.

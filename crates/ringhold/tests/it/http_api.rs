@@ -731,6 +731,10 @@ fn malformed_request_after_hand_over_gets_a_problem_response() {
         assert_eq!(client.response().1, b"GET / ");
     }
     node.stop();
+}
+
+#[test]
+fn incomplete_head_on_the_control_plane_times_out() {
     let mut short_timeout = crate::settings();
     short_timeout.idle_timeout = std::time::Duration::from_secs(2);
     let node = ringhold::Node::start(&short_timeout).expect("the node starts");

@@ -3,7 +3,6 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd as _;
-use std::time::Duration;
 
 use ringhold::Node;
 use ringhold::client::{ClientBuilder, TlsOptions};

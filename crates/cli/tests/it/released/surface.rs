@@ -161,7 +161,8 @@ fn json_fields(path: &str, value: &Value, facts: &mut Facts) {
         Value::Number(_) => ": number",
         Value::String(_) => ": string",
     };
-    facts.insert(format!("{path}{kind}"));
+    // A field that was null when a release was recorded may be set now.
+    facts.extend([path.to_owned(), format!("{path}{kind}")]);
 }
 
 fn metrics(text: &str, facts: &mut Facts) {

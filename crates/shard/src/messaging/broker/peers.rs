@@ -75,8 +75,8 @@ impl Broker {
         }
     }
 
-    /// Handles a [link frame](ringhold_request::forward_frame::is_link_frame). One that is invalid, or whose
-    /// sender is not in the map yet, counts as lost.
+    /// Handles a [link frame](ringhold_request::forward_frame::is_link_frame). One that is invalid,
+    /// or whose sender is not in the map yet, counts as lost.
     pub fn receive(&self, from: Member, frame: &[u8], clients: &Clients, now: Instant) {
         let state = &mut *self.lock_at(now);
         let Some(link) = state.links.get_mut(&from) else { return };
