@@ -6,6 +6,7 @@ mod collections;
 mod commands;
 mod dump;
 mod error_classes;
+mod expiry;
 mod held_requests;
 mod layouts;
 mod long_reads;

@@ -135,12 +135,13 @@ impl<'a> Call<'a, '_> {
         read: impl FnOnce(&EntryRef<'_>, UnixTime, &mut Output) -> R,
     ) -> Result<Option<R>, Failure> {
         let Target { key, value_type, now } = target;
-        let out = &mut *self.out;
+        let (out, mut has_expired) = (&mut *self.out, false);
         let found = self.access.read(key.at.slot, |shard| {
             let lookup = match usage {
                 Usage::Touch => shard.lookup(key, now),
                 Usage::Peek => shard.peek(key, now),
             };
+            has_expired = matches!(lookup, Lookup::Expired);
             match lookup {
                 Lookup::Hit(entry) if value_type.accepts(&entry) => {
                     Ok(Some(read(&entry, shard.clock(key.at.slot, now), out)))
@@ -149,7 +150,36 @@ impl<'a> Call<'a, '_> {
                 Lookup::Miss | Lookup::Expired => Ok(None),
             }
         })?;
+        if has_expired {
+            self.log_expiry(key);
+        }
         self.counts.add(if found.is_some() { Counter::Hits } else { Counter::Misses }, 1);
         Ok(found)
+    }
+
+    /// Calls `read` with the entry at `key`, whatever its type, without counting an access. Returns
+    /// `None` if the key does not exist.
+    pub(super) fn peek<R>(
+        &mut self,
+        key: Key<'_>,
+        read: impl FnOnce(&EntryRef<'_>) -> R,
+    ) -> Option<R> {
+        let (found, has_expired) =
+            self.access.read(key.at.slot, |shard| match shard.peek(key, self.now) {
+                Lookup::Hit(entry) => (Some(read(&entry)), false),
+                Lookup::Miss => (None, false),
+                Lookup::Expired => (None, true),
+            });
+        if has_expired {
+            self.log_expiry(key);
+        }
+        found
+    }
+
+    /// Deletes an expired entry that the reply reports as missing. Otherwise it could return on a
+    /// new primary whose clock is behind.
+    #[cold]
+    fn log_expiry(&mut self, key: Key<'_>) {
+        self.access.write(key.at.slot, |shard, _| shard.remove_if_expired(key, self.now));
     }
 }

@@ -18,7 +18,7 @@ use ringhold_shard::collections::TreesMove;
 use ringhold_shard::content_types::OwnedContentType;
 use ringhold_shard::{Key, ShardState};
 use ringhold_store::collection::{Collection, Kind};
-use ringhold_store::entry::{Decision, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
+use ringhold_store::entry::{Decision, Outcome, Put, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Arrival, Large, LargeWriter};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::id::NamespaceId;
@@ -70,11 +70,7 @@ pub(super) fn kind_name(kind: u8) -> &'static str {
 
 /// `TYPE key`
 pub(super) fn kind(call: &mut Call<'_, '_>) -> CommandResult {
-    let (key, now) = (call.key(1), call.now);
-    let name = call.access.read(key.at.slot, |shard| match shard.peek(key, now) {
-        Lookup::Hit(entry) => kind_name(entry.kind()),
-        Lookup::Miss | Lookup::Expired => "none",
-    });
+    let name = call.peek(call.key(1), |entry| kind_name(entry.kind())).unwrap_or("none");
     call.reply().simple(name);
     Ok(())
 }
@@ -248,26 +244,22 @@ impl OwnedValue {
 }
 
 /// Returns a snapshot of the entry at `source`, or `None` if the key does not exist.
-fn content_of(call: &Call<'_, '_>, source: Key<'_>) -> Option<OwnedEntry> {
-    let now = call.now;
-    call.access.read(source.at.slot, |shard| match shard.peek(source, now) {
-        Lookup::Hit(entry) => Some(OwnedEntry {
-            value: match entry.value() {
-                ValueRef::Bytes(bytes) => OwnedValue::Bytes(bytes.to_vec()),
-                ValueRef::Large(large) => OwnedValue::Large(Arc::clone(large)),
-            },
-            trees: entry.trees().map(Collection::kind),
-            kind: entry.kind(),
-            deadlines: entry.deadlines(),
-            client_flags: entry.client_flags(),
-            content_type: OwnedContentType::of(entry.content_type()),
-        }),
-        Lookup::Miss | Lookup::Expired => None,
+fn content_of(call: &mut Call<'_, '_>, source: Key<'_>) -> Option<OwnedEntry> {
+    call.peek(source, |entry| OwnedEntry {
+        value: match entry.value() {
+            ValueRef::Bytes(bytes) => OwnedValue::Bytes(bytes.to_vec()),
+            ValueRef::Large(large) => OwnedValue::Large(Arc::clone(large)),
+        },
+        trees: entry.trees().map(Collection::kind),
+        kind: entry.kind(),
+        deadlines: entry.deadlines(),
+        client_flags: entry.client_flags(),
+        content_type: OwnedContentType::of(entry.content_type()),
     })
 }
 
-pub(super) fn is_present(call: &Call<'_, '_>, key: Key<'_>) -> bool {
-    call.access.read(key.at.slot, |shard| matches!(shard.peek(key, call.now), Lookup::Hit(_)))
+pub(super) fn is_present(call: &mut Call<'_, '_>, key: Key<'_>) -> bool {
+    call.peek(key, |_| ()).is_some()
 }
 
 /// Moves the entry of argument 1 to the key in argument 2 and returns whether it was moved. An

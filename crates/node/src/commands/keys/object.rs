@@ -3,7 +3,7 @@
 use ringhold_request::error::Failure;
 use ringhold_request::number;
 use ringhold_store::collection::{Kind, View};
-use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
+use ringhold_store::entry::{EntryRef, ValueRef};
 use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::table::CommandId;
 
@@ -22,13 +22,13 @@ const NO_IDLE_TIME: Failure = Failure::text(
 pub(crate) fn object(call: &mut Call<'_, '_>) -> CommandResult {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
-        b"encoding" => match inspect(call, encoding) {
+        b"encoding" => match call.peek(call.key(2), encoding) {
             Some(name) => call.reply().bulk(name.as_bytes()),
             None => call.reply().null(),
         },
         b"freq" => integer(call, |entry| i64::from(entry.freq())),
         b"refcount" => integer(call, |_| 1),
-        b"idletime" => match inspect(call, |_| ()) {
+        b"idletime" => match call.peek(call.key(2), |_| ()) {
             Some(()) => return Err(NO_IDLE_TIME),
             None => call.reply().null(),
         },
@@ -54,17 +54,8 @@ pub(crate) fn memory(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Applies `inspect` to the entry of argument 2 without counting an access.
-fn inspect<R>(call: &Call<'_, '_>, inspect: impl FnOnce(&EntryRef<'_>) -> R) -> Option<R> {
-    let (key, now) = (call.key(2), call.now);
-    call.access.read(key.at.slot, |shard| match shard.peek(key, now) {
-        Lookup::Hit(entry) => Some(inspect(&entry)),
-        Lookup::Miss | Lookup::Expired => None,
-    })
-}
-
 fn integer(call: &mut Call<'_, '_>, of: impl FnOnce(&EntryRef<'_>) -> i64) {
-    match inspect(call, of) {
+    match call.peek(call.key(2), of) {
         Some(number) => call.reply().integer(number),
         None => call.reply().null(),
     }

@@ -85,7 +85,11 @@ impl Editor<'_> {
             Lookup::Miss | Lookup::Expired => None,
         };
         let (len, changed) = match (decide(old.map(|it| it.value()))?, old) {
-            (Write::Nothing, _) => return Ok(0),
+            (Write::Nothing, None) => {
+                self.shard.remove_if_expired(key, now);
+                return Ok(0);
+            }
+            (Write::Nothing, Some(_)) => return Ok(0),
             (Write::Update(value), Some(old)) => {
                 let format = ValueFormat::of(&old);
                 return self.put(&value, old.deadlines(), &format);

@@ -6,7 +6,6 @@ use std::ops::Range;
 use ringhold_request::args::Args;
 use ringhold_request::error::Failure;
 use ringhold_request::number;
-use ringhold_store::entry::Lookup;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
@@ -138,10 +137,7 @@ fn store(id: CommandId, call: &mut Call<'_, '_>) -> Result<bool, Failure> {
     };
     check_streamed(call)?;
     call.transact(LockScope::Command(id), |call| {
-        let exists = |idx| {
-            let (key, now) = (call.key(idx), call.now);
-            call.access.read(key.at.slot, |shard| matches!(shard.peek(key, now), Lookup::Hit(_)))
-        };
+        let mut exists = |idx| call.peek(call.key(idx), |_| ()).is_some();
         if pairs.must_exist.is_some_and(|wanted| pairs.key_idxs().any(|idx| exists(idx) != wanted))
         {
             return Ok(false);
