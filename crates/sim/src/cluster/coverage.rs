@@ -130,16 +130,14 @@ pub const MINIMUMS_LIBRARY: [Minimum; 7] = [
 ];
 
 /// Requirements for `cluster-tight`.
-pub const MINIMUMS_TIGHT: [Minimum; 9] = [
+pub const MINIMUMS_TIGHT: [Minimum; 7] = [
     minimum("cluster.evicted", 90),
     minimum("cluster.long-value", 90),
     minimum("memory.freed", 90),
     minimum("memory.eviction-requested", 50),
     minimum("memory.evicted-for-backup", 50),
     minimum("memory.backup-full", 50),
-    minimum("memory.backup-gives-up", 20),
     minimum("memory.transfer-refused", 20),
-    minimum("removal.gave-up", 20),
 ];
 
 /// Requirements for `cluster-relaxed`.
@@ -180,6 +178,8 @@ pub const MINIMUMS_BUSY: &[Minimum] = &[
 
 /// Requirements for `cluster-limits`, which a few seeds meet.
 pub const MINIMUMS_LIMITS: &[Minimum] = &[
+    minimum("memory.backup-gives-up", 25),
+    minimum("removal.gave-up", 25),
     minimum("own.busy", 50),
     minimum("own.stuck", 25),
     minimum("stall.view-postponed", 25),
