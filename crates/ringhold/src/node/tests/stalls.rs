@@ -63,10 +63,11 @@ fn writes_wait_for_a_node_whose_locks_a_long_request_holds() {
     });
     let set = runtime.spawn(async move { library.set("key", "value").await.map(drop) });
     let end = boot_time().after(Duration::from_secs(7));
-    // This thread must keep running, or the watchdog would take it for a stuck one.
-    eventually("the timeouts pass", || {
-        runtime.block_on(tokio::task::yield_now());
-        boot_time() >= end
+    // This thread must use the CPU, or the watchdog would take it for a stuck one.
+    runtime.block_on(async {
+        while boot_time() < end {
+            tokio::task::yield_now().await;
+        }
     });
     let after = other.status.view().unwrap();
     drop((shards, routes));
