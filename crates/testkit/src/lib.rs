@@ -15,4 +15,6 @@ pub use client::http::{send, try_send};
 pub use client::resp::{command, is_error};
 pub use folder::Folder;
 pub use process::Process;
-pub use wait::{DEADLINE, IDLE_DEADLINE, Outcome, SetOnDrop, eventually, now, pause, secs_left};
+pub use wait::{
+    DEADLINE, IDLE_DEADLINE, Outcome, SetOnDrop, eventually, now, pause, secs_left, within,
+};

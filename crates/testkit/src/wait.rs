@@ -70,7 +70,26 @@ pub fn eventually<O: Outcome>(what: &str, mut poll: impl FnMut() -> O) -> O::Val
     }
 }
 
-/// Pauses between two rounds of a loop that generates load or has its own deadline.
+/// Calls `attempt` until it succeeds, for a request that the node holds before it refuses.
+///
+/// # Panics
+///
+/// Panics with `what` and the last observation after `attempts_max` failures.
+#[track_caller]
+pub fn within<O: Outcome>(
+    attempts_max: u32,
+    what: &str,
+    mut attempt: impl FnMut() -> O,
+) -> O::Value {
+    for _ in 1..attempts_max {
+        if let Ok(value) = attempt().into_result() {
+            return value;
+        }
+    }
+    attempt().into_result().expect(what)
+}
+
+/// Pauses between two rounds of a loop that has its own deadline.
 pub fn pause() {
     std::thread::park_timeout(PAUSE_MIN);
 }

@@ -86,6 +86,18 @@ fn memory_stays_near_its_limit_under_writes_of_every_length() {
     });
 }
 
+/// Checks that requests succeed, and that the process has grown little since `rss_before`.
+fn check_other_client_is_served(node: &Server, rss_before: u64) {
+    let mut other = Client::connect(&node.resp);
+    for _ in 0..1_000 {
+        other.check("SET k v\r\nGET k\r\n", "+OK\r\n$1\r\nv\r\n");
+    }
+    let used = used_memory(&mut other);
+    assert!(used <= 128 << 20, "{used}");
+    let rss = memory_bytes(node, "VmRSS");
+    assert!(rss < rss_before + (250 << 20), "{rss_before} {rss}");
+}
+
 #[test]
 fn unfinished_large_values_stay_within_their_budget() {
     let node = Server::start("a", &[]);
@@ -99,14 +111,7 @@ fn unfinished_large_values_stay_within_their_budget() {
             client
         })
         .collect();
-    let mut other = Client::connect(&node.resp);
-    for _ in 0..100 {
-        other.check("SET k v\r\nGET k\r\n", "+OK\r\n$1\r\nv\r\n");
-    }
-    let used = used_memory(&mut other);
-    assert!(used <= 128 << 20, "{used}");
-    let rss = memory_bytes(&node, "VmRSS");
-    assert!(rss < before + (250 << 20), "{before} {rss}");
+    check_other_client_is_served(&node, before);
     drop(half_sent);
 }
 
@@ -132,14 +137,7 @@ fn thousands_of_partial_values_do_not_block_other_clients() {
             client
         })
         .collect();
-    let mut other = Client::connect(&node.resp);
-    for _ in 0..1_000 {
-        other.check("SET k v\r\nGET k\r\n", "+OK\r\n$1\r\nv\r\n");
-    }
-    let used = used_memory(&mut other);
-    assert!(used <= 128 << 20, "{used}");
-    let rss = memory_bytes(&node, "VmRSS");
-    assert!(rss < before + (250 << 20), "{before} {rss}");
+    check_other_client_is_served(&node, before);
     drop(half_sent);
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringhold_testkit::{Client, SetOnDrop, eventually, is_error, pause};
+use ringhold_testkit::{Client, SetOnDrop, eventually, is_error};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -120,7 +120,6 @@ fn flushall_succeeds_while_slots_move() {
                 while !is_done.load(Ordering::Relaxed) {
                     let reply = resp.request("FLUSHALL");
                     assert!(reply == "+OK" || may_defer && is_error(&reply, "TRYAGAIN"), "{reply}");
-                    pause();
                 }
             });
         }

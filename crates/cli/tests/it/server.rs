@@ -4,7 +4,9 @@ use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::process::Command;
 
-use ringhold_testkit::{Client, Process, any_port, eventually, free_address, is_error, try_send};
+use ringhold_testkit::{
+    Client, Process, any_port, eventually, free_address, is_error, try_send, within,
+};
 use serde_json::Value;
 
 /// The binary under test.
@@ -102,7 +104,7 @@ impl Server {
     /// Sends a Redis command, again while its slot is unavailable, and returns the reply.
     #[track_caller]
     pub(crate) fn command(&self, line: &str) -> Value {
-        eventually(line, || {
+        within(5, line, || {
             let reply = Client::connect(&self.resp).request(line);
             let is_refused = is_error(&reply, "TRYAGAIN") || is_error(&reply, "CLUSTERDOWN");
             if is_refused { Err(reply) } else { Ok(reply) }

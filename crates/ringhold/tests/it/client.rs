@@ -45,7 +45,7 @@ pub(crate) async fn connect(nodes: &[Node]) -> Client {
 pub(crate) const TRANSPORTS: [Transport; 2] = [Transport::Http, Transport::Resp];
 
 pub(crate) async fn connect_over(transport: Transport, nodes: &[Node]) -> Client {
-    let builder = Client::builder().transport(transport).timeout(DEADLINE);
+    let builder = Client::builder().transport(transport);
     builder.connect(addresses(nodes)).await.expect("the client connects")
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold::settings::{Alone, BrokenLog, Drain, Duty, ListenAddress, Settings};
 use ringhold::{ClusterSnapshot, Node, Notice};
-use ringhold_testkit::{Client, DEADLINE, Folder, SetOnDrop, eventually, pause, send};
+use ringhold_testkit::{Client, DEADLINE, Folder, SetOnDrop, eventually, send};
 use ringhold_types::slot::SLOTS;
 use serde_json::Value;
 
@@ -400,7 +400,6 @@ fn write_until(
     const REFUSALS_MAX: usize = 10;
     let (mut number, mut reconnects) = (0, 0);
     while !should_stop.load(Ordering::Relaxed) {
-        pause();
         number += 1;
         let value = number.to_string();
         for (method, sent, read) in [("PUT", value.as_str(), ""), ("GET", "", value.as_str())] {
@@ -427,7 +426,8 @@ fn no_request_fails_during_a_rolling_restart() {
     /// The node that drains only its primaries and does not wait for its replicas to be rebuilt
     /// elsewhere.
     const FAST: &str = "c";
-    let mut nodes = vec![start("a", &[])];
+    // The balancer runs, so its moves compete with the drains.
+    let mut nodes = vec![Node::start(&named("a", &[])).expect("the node starts")];
     nodes.push(start("b", &nodes.iter().collect::<Vec<_>>()));
     let fast = named(FAST, &nodes.iter().collect::<Vec<_>>());
     let fast = Settings { drain: Drain::Primaries, ..fast };

@@ -15,7 +15,7 @@ use crate::client::{TRANSPORTS, connect, next_poll, run, text};
 use crate::cluster::{await_all, replicated};
 use crate::routing::trio;
 
-const MAX_STALENESS: Duration = Duration::from_millis(200);
+const MAX_STALENESS: Duration = Duration::from_millis(50);
 
 async fn connect_near(transport: Transport, nodes: &[Node]) -> Client {
     let addresses = nodes.iter().map(|node| node.http()[0].to_string());

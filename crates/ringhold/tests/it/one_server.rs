@@ -63,9 +63,8 @@ fn hello_in_a_transaction_changes_the_later_replies() {
 #[test]
 fn commands_with_several_keys_work_across_nodes() {
     check_with_any_keys(&[
-        ("MSETEX 2 @a 1 @b 2 XX; MSETEX 2 @a 1 @b 2 NX EX 9000", ":0; :1"),
-        // Neither changes the TTL, so it is between the two.
-        ("EXPIRE @b 8940 GT; EXPIRE @b 9001 LT", ":0; :0"),
+        ("MSETEX 2 @a 1 @b 2 XX; MSETEX 2 @a 1 @b 2 NX EXAT 2800000000", ":0; :1"),
+        ("EXPIRETIME @b", ":2800000000"),
         ("MSETEX 2 @a 3 @b 4 NX; MSETEX 2 @a 3 @b 4 XX KEEPTTL; PERSIST @a", ":0; :1; :1"),
         ("MSETEX 2 @a 1 @b 2 NX EX 0", "-ERR invalid expire time in 'msetex' command"),
         ("MSETEX 3 @a 1 @b 2", "-ERR syntax error"),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold::settings::{MemoryBy, Settings};
 use ringhold::{Node, Notice};
-use ringhold_testkit::{Client, SetOnDrop, eventually, pause, send};
+use ringhold_testkit::{Client, SetOnDrop, eventually, send, within};
 use ringhold_types::slot::SLOTS;
 use serde_json::Value;
 
@@ -104,8 +104,7 @@ fn a_standby_node_is_added_drained_and_removed() {
     assert_eq!(replica_counts(&first), [SLOT_COUNT, SLOT_COUNT]);
     let membership = second.membership();
     let ending = std::thread::Builder::new().spawn(move || {
-        // On a slow host, warnings may come first.
-        assert!(std::iter::from_fn(|| membership.next()).any(|it| matches!(it, Notice::LetGo)));
+        assert!(matches!(membership.next(), Some(Notice::LetGo)));
         second.stop();
     });
     apply_change(&mut client, "DELETE /v1/cluster/nodes/b", "");
@@ -256,7 +255,7 @@ fn follow_redirects(
     for redirections in 0.. {
         let client = clients.get_mut(&port).expect("the port belongs to a node");
         // A hand-over that takes more than a second asks for a retry, which is not a redirect.
-        let line = eventually("the slot is served", || {
+        let line = within(3, "the slot is served", || {
             client.send(command);
             Some(client.line()).filter(|line| !line.starts_with("-TRYAGAIN "))
         });
@@ -301,7 +300,6 @@ fn redirects_do_not_loop_while_slots_move() {
                 moved += usize::from(has_moved);
                 *home = port;
             }
-            pause();
         }
     });
     // Each drain or undrain moves a third of the keys, and a fast enough pass over the keys sees

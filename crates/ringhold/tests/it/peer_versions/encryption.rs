@@ -15,7 +15,7 @@ use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_membership::handshake::{Handshake, Protection, Secret, Step, Terms};
 use ringhold_membership::peers::map_request;
-use ringhold_testkit::{Client, Folder, any_port, eventually, pause};
+use ringhold_testkit::{Client, Folder, any_port, eventually};
 use ringhold_types::id::Incarnation;
 
 use super::Peer;
@@ -191,7 +191,6 @@ fn rotation_fails_no_request_and_retires_the_old_secret() {
     thread::scope(|scope| {
         let (rotation, mut client) = (scope.spawn(rotate), Client::connect(&first.resp()[0]));
         for count in (1..).take_while(|_| !rotation.is_finished()) {
-            pause();
             (0..8)
                 .for_each(|key| client.check(&format!("INCR {key}\r\n"), &format!(":{count}\r\n")));
         }
