@@ -15,10 +15,9 @@ mod hot;
 mod hot_key_hints;
 mod keys;
 mod long_term;
+mod rows;
 mod session;
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use hot::HotKey;
@@ -34,6 +33,8 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 pub(crate) use session::{Tracking, TrackingOptions, TrackingReport};
+
+use self::rows::Rows;
 
 /// A measured quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,10 +84,6 @@ const BATCH_NANOS_MAX: f64 = 100_000.0;
 /// Maximum average number of requests that one sample represents.
 const GAP_MAX: u64 = 1 << 20;
 
-/// Number of rows that a scan copies per lock acquisition. Workers that report samples block during
-/// the copy.
-const SCAN_CHUNK_ROWS: usize = 64;
-
 /// Returns, for each window, the share of the EWMA's weight that lies within the last `elapsed`.
 fn seen(elapsed: Duration) -> [f64; WINDOWS.len()] {
     WINDOWS.map(|window| (1.0 - decay_factor(elapsed, window)).max(f64::EPSILON))
@@ -98,9 +95,7 @@ pub struct Load {
     /// Returns the calling thread's CPU time in nanoseconds. `None` disables measurement.
     cpu_clock: Option<fn() -> u64>,
     started_at: Instant,
-    /// Statistics per slot. The key `None` collects keyless requests and costs that belong to no
-    /// slot. Rows are boxed, because the unused space in the tree's nodes would take megabytes.
-    rows: Mutex<BTreeMap<Option<Slot>, Box<SlotStats>>>,
+    rows: Mutex<Rows>,
     /// The slots that this node served at the last long-term estimate. `None` before the first one.
     served_slots: Mutex<Option<SlotSet>>,
     /// One top-k sketch per ranking in [`RANKINGS`].
@@ -208,7 +203,7 @@ impl Load {
 
     fn add(&self, now: Instant, amounts: impl Iterator<Item = (Option<Slot>, Amounts)>) {
         let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
-        amounts.for_each(|(slot, amounts)| rows.entry(slot).or_default().add(now, &amounts));
+        amounts.for_each(|(slot, amounts)| rows.update(slot, |row| row.add(now, &amounts)));
     }
 
     /// Visits all rows in chunks and calls `pause` after each chunk. Rows may change between
@@ -218,16 +213,14 @@ impl Load {
         mut visit: impl FnMut(Option<Slot>, SlotStats),
         mut pause: impl FnMut(),
     ) {
-        let (mut chunk, mut after) = (Vec::with_capacity(SCAN_CHUNK_ROWS), Bound::Unbounded);
-        loop {
-            let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
-            let next = rows.range((after, Bound::Unbounded)).take(SCAN_CHUNK_ROWS);
-            chunk.extend(next.map(|(slot, row)| (*slot, **row)));
-            drop(rows);
-            let Some((last, _)) = chunk.last() else { return };
-            after = Bound::Excluded(*last);
-            chunk.drain(..).for_each(|(slot, row)| visit(slot, row));
-            pause();
+        let mut chunk = Vec::new();
+        for page in 0..rows::PAGES {
+            // Workers that report samples block during the copy.
+            chunk.extend(self.rows.lock().unwrap_or_else(PoisonError::into_inner).page(page));
+            if !chunk.is_empty() {
+                chunk.drain(..).for_each(|(slot, row)| visit(slot, row));
+                pause();
+            }
         }
     }
 

@@ -35,8 +35,8 @@ const CHECKPOINT_INTERVAL_NANOS: u64 = 2_500_000_000;
 /// A slot's short-window rates at the start of an interval in which it received requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Checkpoint {
-    at: Instant,
-    rates: Amounts,
+    pub(super) at: Instant,
+    pub(super) rates: Amounts,
 }
 
 /// A slot whose load has not changed significantly.
@@ -132,10 +132,11 @@ impl Load {
         let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
         for slot in Slot::all().filter(|&slot| before.contains(slot) != served_slots.contains(slot))
         {
-            let row = rows.entry(Some(slot)).or_default();
             let since =
                 if served_slots.contains(slot) { now } else { now.after(CLIENT_REFRESH_DELAY) };
-            **row = SlotStats { since, at: now, total: row.total, ..SlotStats::default() };
+            rows.update(Some(slot), |row| {
+                *row = SlotStats { since, at: now, total: row.total, ..SlotStats::default() };
+            });
         }
     }
 }
