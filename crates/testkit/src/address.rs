@@ -5,7 +5,8 @@
 //! all of 127.0.0.0/8 to the loopback interface, so each test has an IP address of its own.
 
 use std::net::{Ipv4Addr, TcpListener};
-use std::sync::atomic::{AtomicU16, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU16, AtomicU32};
 
 /// Returns the loopback address of this thread, and therefore of this test.
 #[must_use]

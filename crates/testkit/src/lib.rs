@@ -16,5 +16,5 @@ pub use client::resp::{command, is_error};
 pub use folder::Folder;
 pub use process::Process;
 pub use wait::{
-    DEADLINE, IDLE_DEADLINE, Outcome, SetOnDrop, eventually, now, pause, secs_left, within,
+    DEADLINE, IDLE_DEADLINE, Outcome, SetOnDrop, eventually, now, pause, retry, secs_left,
 };

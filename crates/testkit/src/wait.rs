@@ -76,7 +76,7 @@ pub fn eventually<O: Outcome>(what: &str, mut poll: impl FnMut() -> O) -> O::Val
 ///
 /// Panics with `what` and the last observation after `attempts_max` failures.
 #[track_caller]
-pub fn within<O: Outcome>(
+pub fn retry<O: Outcome>(
     attempts_max: u32,
     what: &str,
     mut attempt: impl FnMut() -> O,
@@ -85,6 +85,7 @@ pub fn within<O: Outcome>(
         if let Ok(value) = attempt().into_result() {
             return value;
         }
+        std::thread::park_timeout(PAUSE_MAX);
     }
     attempt().into_result().expect(what)
 }

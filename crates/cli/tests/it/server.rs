@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use ringhold_testkit::{
-    Client, Process, any_port, eventually, free_address, is_error, try_send, within,
+    Client, Process, any_port, eventually, free_address, is_error, retry, try_send,
 };
 use serde_json::Value;
 
@@ -104,7 +104,7 @@ impl Server {
     /// Sends a Redis command, again while its slot is unavailable, and returns the reply.
     #[track_caller]
     pub(crate) fn command(&self, line: &str) -> Value {
-        within(5, line, || {
+        retry(5, line, || {
             let reply = Client::connect(&self.resp).request(line);
             let is_refused = is_error(&reply, "TRYAGAIN") || is_error(&reply, "CLUSTERDOWN");
             if is_refused { Err(reply) } else { Ok(reply) }

@@ -6,7 +6,7 @@ use ringhold::Node;
 use ringhold::settings::NodeConfig;
 use ringhold_cluster::codec::Decode as _;
 use ringhold_request::invalidation::Invalidations;
-use ringhold_testkit::{Client, DEADLINE, send, within};
+use ringhold_testkit::{Client, DEADLINE, retry, send};
 
 use crate::client::{connect, next_poll, run};
 use crate::cluster::{await_all, named, poll_until, replicated, start};
@@ -21,7 +21,7 @@ pub(crate) const SUM: &str =
 #[track_caller]
 fn put(node: &Node, name: &str, settings: &str, expected: &str) {
     let http = &mut Client::connect(&node.http()[0]);
-    let (.., body) = within(5, "a final response", || {
+    let (.., body) = retry(5, "a final response", || {
         Some(send(http, &format!("PUT /v1/ns/{name}"), "", settings)).filter(|it| it.0 != 503)
     });
     assert!(body.contains(expected), "{body}");

@@ -2,7 +2,7 @@
 
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
-use ringhold_testkit::{Client, send, within};
+use ringhold_testkit::{Client, retry, send};
 
 use crate::cluster::{await_all, await_three_voters, named, replicated};
 use crate::multi_step::{check, keys_of};
@@ -23,7 +23,7 @@ fn connect(node: &Node) -> Client {
 
 /// Sends a read until it succeeds, and returns the lines before `END`.
 fn read_all(client: &mut Client, request: &str) -> Vec<String> {
-    within(20, "the keys are available", || {
+    retry(20, "the keys are available", || {
         client.send(format!("{request}\r\nmn\r\n"));
         let mut lines: Vec<_> =
             std::iter::repeat_with(|| client.line()).take_while(|line| line != "MN").collect();

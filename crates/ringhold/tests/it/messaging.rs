@@ -3,7 +3,7 @@
 
 use ringhold::Node;
 use ringhold::settings::NodeConfig;
-use ringhold_testkit::{Client, send, within};
+use ringhold_testkit::{Client, retry, send};
 
 use crate::cluster::{await_all, await_three_voters, named, replicated, start};
 use crate::multi_step::keys_of;
@@ -175,7 +175,7 @@ fn waiters_and_subscribers_outlive_a_failover() {
     call(&mut consumer, &format!("PING\r\nBLPOP none {queue} 0"), "+PONG");
 
     c.abandon();
-    within(20, "the slots are served", || producer.request("DBSIZE") == 2);
+    retry(20, "the slots are served", || producer.request("DBSIZE") == 2);
     call(&mut producer, &format!("RPUSH {queue} job\r\nXADD {far} 2-1 f g"), ":1 2-1");
     expect(&mut consumer, &format!("{queue} job"));
     expect(&mut reader, &format!("{far} 2-1 f g"));

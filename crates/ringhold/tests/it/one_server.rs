@@ -66,6 +66,9 @@ fn commands_with_several_keys_work_across_nodes() {
         ("MSETEX 2 @a 1 @b 2 XX; MSETEX 2 @a 1 @b 2 NX EXAT 2800000000", ":0; :1"),
         ("EXPIRETIME @b", ":2800000000"),
         ("MSETEX 2 @a 3 @b 4 NX; MSETEX 2 @a 3 @b 4 XX KEEPTTL; PERSIST @a", ":0; :1; :1"),
+        // The conditions bracket the TTL without depending on the time that has passed.
+        ("MSETEX 2 @a 3 @b 4 EX 1000; EXPIRE @b 900 GT; EXPIRE @b 1001 LT", ":1; :0; :0"),
+        ("EXPIRE @a 900 GT; EXPIRE @a 1001 LT", ":0; :0"),
         ("MSETEX 2 @a 1 @b 2 NX EX 0", "-ERR invalid expire time in 'msetex' command"),
         ("MSETEX 3 @a 1 @b 2", "-ERR syntax error"),
         ("MSETEX 0 @a 1", "-ERR invalid numkeys value or out of range"),

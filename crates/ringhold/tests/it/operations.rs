@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold::settings::{MemoryBy, Settings};
 use ringhold::{Node, Notice};
-use ringhold_testkit::{Client, SetOnDrop, eventually, send, within};
+use ringhold_testkit::{Client, SetOnDrop, eventually, retry, send};
 use ringhold_types::slot::SLOTS;
 use serde_json::Value;
 
@@ -255,7 +255,7 @@ fn follow_redirects(
     for redirections in 0.. {
         let client = clients.get_mut(&port).expect("the port belongs to a node");
         // A hand-over that takes more than a second asks for a retry, which is not a redirect.
-        let line = within(3, "the slot is served", || {
+        let line = retry(3, "the slot is served", || {
             client.send(command);
             Some(client.line()).filter(|line| !line.starts_with("-TRYAGAIN "))
         });

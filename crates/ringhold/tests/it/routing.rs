@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold::{ClusterSnapshot, Node, Notice};
-use ringhold_testkit::{Client, SetOnDrop, eventually, loopback, now, send, within};
+use ringhold_testkit::{Client, SetOnDrop, eventually, loopback, now, retry, send};
 
 use crate::cluster::{await_all, await_three_voters, named, replicated, start};
 
@@ -496,7 +496,7 @@ pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
 fn request_for_an_unserved_slot_waits_a_second_then_fails() {
     /// A slow host can only lengthen the wait, so one attempt within the upper bound suffices.
     fn check_held(request: impl Fn()) {
-        within(2, "the request fails before the timeout for acknowledgments", || {
+        retry(2, "the request fails before the timeout for acknowledgments", || {
             let since = now();
             request();
             let held = now() - since;
